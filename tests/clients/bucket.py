@@ -1,4 +1,4 @@
-"""An object store that can be away: moto, an S3 of one process, which `tests/stores/install` installs."""
+"""An object store that can be away: MinIO, an S3 of one process, which `tests/stores/install` installs."""
 
 import http.client
 import signal
@@ -7,26 +7,28 @@ import subprocess
 import time
 
 START_SECONDS = 60
-#: Any will do, and some have to be there.
-KEYS = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
+#: MinIO's own, until it is told others.
+KEYS = {"AWS_ACCESS_KEY_ID": "minioadmin", "AWS_SECRET_ACCESS_KEY": "minioadmin"}
 
 
 def program(home):
     """What has to be installed."""
-    return home / "venv/bin/moto_server"
+    return home / "minio/bin/minio"
 
 
 class Bucket:
-    """An empty one, which is gone with its process."""
+    """An empty one, with what it keeps in a folder beside its log."""
 
     def __init__(self, home, folder):
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             self.port = probe.getsockname()[1]
-        self.url = f"s3://bucket/prefix?endpoint=http://127.0.0.1:{self.port}"
+        # A bucket is a folder there.
+        (folder / "store/bucket").mkdir(parents=True)
+        command = [program(home), "server", "--quiet", folder / "store"]
+        command += ["--address", f"127.0.0.1:{self.port}", "--console-address", "127.0.0.1:0"]
         with open(folder / "store.log", "ab") as log:
-            command = [str(program(home).absolute()), "-H", "127.0.0.1", "-p", str(self.port)]
-            self.process = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def __enter__(self):
         try:
@@ -36,21 +38,22 @@ class Bucket:
             raise
         return self
 
+    def url(self, prefix):
+        return f"s3://bucket/{prefix}?endpoint=http://127.0.0.1:{self.port}"
+
     def start(self):
         end = time.monotonic() + START_SECONDS
-        while (status := self.make()) is None:
+        while not self.is_ready():
             assert self.process.poll() is None and time.monotonic() < end, "the object store did not start"
             time.sleep(0.05)
-        assert status == 200, f"the object store makes no bucket: status {status}"
 
-    def make(self):
-        """Asks for the bucket. None if nobody listens yet."""
+    def is_ready(self):
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=START_SECONDS)
         try:
-            connection.request("PUT", "/bucket")
-            return connection.getresponse().status
+            connection.request("GET", "/minio/health/ready")
+            return connection.getresponse().status == http.HTTPStatus.OK
         except ConnectionRefusedError:
-            return None
+            return False
         finally:
             connection.close()
 

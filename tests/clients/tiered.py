@@ -11,11 +11,12 @@ committed, and no producer gets an id that another one had.
 Then another broker's store is away while producers go on: they are slowed when as much waits for it as may, and
 nothing fails or is lost.
 
-Needs confluent-kafka, which `tests/clients/install` puts below --home, kcat, and for a store that can be away
-moto, which `tests/stores/install` puts below --stores.
+Needs confluent-kafka, which `tests/clients/install` puts below --home, kcat, and MinIO, which
+`tests/stores/install` puts below --stores. Without MinIO the store is a folder, which is never away.
 """
 
 import argparse
+import json
 import os
 import shutil
 import subprocess
@@ -141,7 +142,17 @@ def wait_for(address, place, least):
     consumer.close()
 
 
-def lose_the_disk(broker, asked, folder):
+def doubts(thalweg, store):
+    """How many of doctor's checks of a store it fails. To be slow is a warning only."""
+    command = [thalweg, "doctor", "--json", "--only", "clock-source", "--store", store]
+    report = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout)
+    checks = [check for check in report["checks"] if check["topic"] == "object-store"]
+    for check in checks:
+        print(f"doctor on the store: {check['title']}: {check['found']} ({check['reason']})")
+    return 2 - sum(check["verdict"] in ("pass", "warn") for check in checks)
+
+
+def lose_the_disk(broker, store, asked, folder):
     """What is wrong, by what was done."""
     records = asked.megabytes * 1024 * 1024 // (VALUE_BYTES + 100) // PARTITIONS
     create(broker.address, asked.local_megabytes)
@@ -160,7 +171,6 @@ def lose_the_disk(broker, asked, folder):
     broker.process.kill()
     broker.process.wait()
     shutil.rmtree(folder / "data")
-    store = f"file://{folder / 'store'}"
     config = folder / "engine.toml"  # the new directory is to have files of the same length
     config.write_text(f"[wal]\nfile_bytes = {WAL}\n")
     command = [asked.thalweg, "--config", str(config), "recover", "--from", store, "--data-dir", str(folder / "data")]
@@ -215,16 +225,21 @@ def run(asked, folder):
     lost, away = folder / "disk-lost", folder / "store-away"
     lost.mkdir()
     away.mkdir()
-    with serving(asked, lost, [f"store.url=file://{lost / 'store'}"]) as broker:
-        wrong = lose_the_disk(broker, asked, lost)
-    if asked.outage_seconds == 0:
-        return wrong
     if not program(asked.stores).is_file():
-        print(f"!! NOT RUN: an object store that is away (tests/stores/install {asked.stores} installs one)")
-        return wrong
+        print(f"!! NOT RUN: topics in MinIO, and while it is away (tests/stores/install {asked.stores} installs it)")
+        url = f"file://{folder / 'store'}"
+        with serving(asked, lost, [f"store.url={url}"]) as broker:
+            return lose_the_disk(broker, url, asked, lost)
     os.environ.update(KEYS)
-    with Bucket(asked.stores, away) as bucket, serving(asked, away, [f"store.url={bucket.url}", *OUTAGE]) as broker:
-        return wrong | outlive_the_store(broker, bucket, asked)
+    with Bucket(asked.stores, folder) as bucket:
+        url = bucket.url("lost")
+        wrong = {"what doctor finds wrong with the store": doubts(asked.thalweg, url)}
+        with serving(asked, lost, [f"store.url={url}"]) as broker:
+            wrong |= lose_the_disk(broker, url, asked, lost)
+        if asked.outage_seconds:
+            with serving(asked, away, [f"store.url={bucket.url('away')}", *OUTAGE]) as broker:
+                wrong |= outlive_the_store(broker, bucket, asked)
+    return wrong
 
 
 def main():
@@ -234,7 +249,7 @@ def main():
     arguments.add_argument("--local-megabytes", type=int, default=4, help="how much of it the disk keeps")
     arguments.add_argument("--outage-seconds", type=int, default=10, help="how long a store is away; 0: never")
     arguments.add_argument("--home", type=Path, default=HERE.parent.parent / "target/clients", help="where the clients are")
-    arguments.add_argument("--stores", type=Path, default=HERE.parent.parent / "target/stores", help="where moto is")
+    arguments.add_argument("--stores", type=Path, default=HERE.parent.parent / "target/stores", help="where MinIO is")
     asked = arguments.parse_args()
     if asked.local_megabytes * 2 >= asked.megabytes:
         arguments.error("--local-megabytes has to be less than half of --megabytes, or nothing leaves the disk")

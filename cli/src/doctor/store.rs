@@ -27,7 +27,9 @@ const SLOW_MS: f64 = 500.0;
 
 /// Asks the store that `url` names. Nothing stays there.
 pub(super) fn examine(url: &str) -> anyhow::Result<Vec<Examined>> {
-    let (store, runtime) = (open(url)?, runtime()?);
+    let config = PatientConfig { deadline_ms: DEADLINE_MS, ..PatientConfig::default() };
+    let store = Arc::new(Patient::new(open(url)?, config)?);
+    let runtime = runtime()?;
     let examined = |id, title, finding| Examined { topic: "object-store", id, title, finding };
     let answers = runtime.block_on(ask(&store));
     let is_there = answers.verdict != Verdict::Fail;
@@ -55,16 +57,11 @@ fn failed(error: &StoreError) -> Finding {
 }
 
 /// Whether it does everything a history needs, and how fast.
-async fn ask(store: &Arc<dyn ObjectStore>) -> Finding {
-    let config = PatientConfig { deadline_ms: DEADLINE_MS, ..PatientConfig::default() };
-    let patient = match Patient::new(store.clone(), config) {
-        Ok(patient) => patient,
-        Err(error) => return finding(Verdict::Unknown, "not asked".into(), error.to_string(), None),
-    };
-    if let Err(error) = write_and_read(&patient).await {
+async fn ask(store: &Patient) -> Finding {
+    if let Err(error) = write_and_read(store).await {
         return failed(&error);
     }
-    let figures = patient.figures();
+    let figures = store.figures();
     let middle_ms = |operation| {
         let figures = figures.operations.get(&operation);
         figures.map_or(0.0, |figures| figures.latency_us.value_at_quantile(0.5) as f64 / 1000.0)
@@ -106,8 +103,9 @@ async fn write_and_read(store: &dyn ObjectStore) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Whether the store keeps the one promise that the history is built on.
-async fn compete(store: Arc<dyn ObjectStore>) -> Finding {
+/// Whether the store keeps the one promise that the history is built on. Asked with patience, as the history
+/// asks: MinIO hangs up on some of those who come second.
+async fn compete(store: Arc<Patient>) -> Finding {
     match timeout(RACE_MAX, race(store, ROUNDS, WRITERS)).await {
         Ok(Ok(report)) if report.is_trustworthy() => {
             finding(Verdict::Pass, "one winner each".into(), report.to_string(), None)

@@ -29,7 +29,7 @@ const AZURITE_SIGNED: &str = "sp=cw&ss=b&srt=c&se=2999-01-01T00%3A00%3A00Z&sv=20
 pub(crate) struct Elsewhere {
     process: Child,
     port: u16,
-    _data: TempDir,
+    data: TempDir,
 }
 
 impl Drop for Elsewhere {
@@ -43,6 +43,16 @@ impl Drop for Elsewhere {
 pub(crate) fn with_keys(url: &str, (id, secret): (&str, &str)) -> Arc<dyn ObjectStore> {
     let keys = Some(Keys { id: id.to_owned(), secret: secret.to_owned() });
     open(url, &StoreOptions { keys }).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// An S3 as people run it themselves.
+pub(crate) fn minio() -> Option<(Elsewhere, Arc<dyn ObjectStore>)> {
+    let arguments = "server --quiet --address 127.0.0.1:{port} --console-address 127.0.0.1:0 {data}";
+    let minio = start("minio/bin/minio", arguments)?;
+    // A bucket is a folder there.
+    std::fs::create_dir(minio.data.path().join("bucket")).unwrap();
+    let url = format!("s3://bucket/prefix?endpoint={}", minio.address());
+    Some((minio, with_keys(&url, ("minioadmin", "minioadmin"))))
 }
 
 /// An S3 that is good for one writer: it looks whether a name is taken, and writes later.
@@ -86,7 +96,7 @@ pub(crate) fn start(program: &str, arguments: &str) -> Option<Elsewhere> {
         .current_dir(data.path())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    let mut started = Elsewhere { process: command.spawn().unwrap(), port, _data: data };
+    let mut started = Elsewhere { process: command.spawn().unwrap(), port, data };
     let began = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(began.elapsed() < START_MAX, "{program} does not listen");

@@ -75,6 +75,13 @@ async fn nobody_there_is_unreachable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn minio_is_an_object_store() {
+    let Some((_minio, store)) = elsewhere::minio() else { return };
+    // It hangs up on some whose create comes second.
+    suite::all(&(patient(store) as Arc<dyn ObjectStore>)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn moto_is_an_object_store_for_one_writer() {
     let Some((_moto, store)) = elsewhere::moto() else { return };
     suite::for_one_writer(&store).await;

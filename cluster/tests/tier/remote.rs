@@ -64,6 +64,12 @@ fn a_history_on_s3_is_whole_whatever_happens_on_the_way() {
 }
 
 #[test]
+fn a_history_on_minio_is_whole() {
+    let Some((_minio, store)) = elsewhere::minio() else { return };
+    put_through_everything(0, store.clone(), &store, || {});
+}
+
+#[test]
 fn a_history_on_moto_is_whole() {
     let Some((_moto, store)) = elsewhere::moto() else { return };
     put_through_everything(0, store.clone(), &store, || {});
