@@ -3,11 +3,12 @@
 //! A fetch costs two requests at most: the index of the run, and a piece of it. Both are cached, and asked
 //! for once by however many readers wait for them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quick_cache::Weighter;
-use quick_cache::sync::Cache;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use thalweg::segment::{ENTRY_BYTES, IndexEntry, read_entry};
 use thalweg::{BatchView, FileNumber, History, HistoryFetch, HistoryFrom, Offset, PartitionId};
 use tokio::runtime::Handle;
@@ -17,10 +18,16 @@ use super::edit::object_name;
 use super::lineage::Shown;
 use crate::store::ObjectStore;
 
-/// Entries of an index that are read as one piece: 64 KiB each, or one batch if that is longer.
-const PIECE_ENTRIES: usize = 4;
-/// Pieces that are asked for ahead of a reader that goes on where it was: 2 MiB.
+/// Bytes that are read as one piece, unless a single entry of the index has more: four entries of small
+/// batches, each a little over 64 KiB.
+const PIECE_BYTES_MAX: u64 = 320 << 10;
+/// Pieces that are asked for ahead of a reader that goes on where it was: 2 MiB of small batches.
 const AHEAD_PIECES: usize = 8;
+/// The part of the cache that is for what was used again. What is read ahead waits for its reader in the
+/// rest: in the usual 3 % it was gone before he came.
+const HOT_PART: f64 = 0.5;
+/// One reader is ahead by one part in so many of the cache at most.
+const AHEAD_ONE_IN: u64 = 4;
 /// Readers whose place is remembered, to see whether they go on.
 const PLACES_MAX: usize = 4096;
 
@@ -31,9 +38,12 @@ enum Key {
     Piece(FileNumber, u32, usize),
 }
 
+/// The entries of a run, piece by piece.
+type Index = Arc<[Vec<IndexEntry>]>;
+
 #[derive(Clone)]
 enum Cached {
-    Index(Arc<[IndexEntry]>),
+    Index(Index),
     Piece(Arc<[BatchView]>),
 }
 
@@ -42,8 +52,8 @@ struct ByBytes;
 
 impl Weighter<Key, Cached> for ByBytes {
     fn weight(&self, _: &Key, cached: &Cached) -> u64 {
-        let bytes = match cached {
-            Cached::Index(entries) => entries.len() * ENTRY_BYTES,
+        let bytes: usize = match cached {
+            Cached::Index(index) => index.iter().map(|entries| entries.capacity() * ENTRY_BYTES).sum(),
             Cached::Piece(batches) => batches.iter().map(|batch| batch.bytes().len() + 64).sum(),
         };
         bytes as u64 + 128
@@ -59,12 +69,27 @@ struct Inner {
     store: Arc<dyn ObjectStore>,
     catalog: Shown,
     cache: Cache<Key, Cached, ByBytes>,
-    /// Where fetches would go on.
-    places: Mutex<BTreeSet<(PartitionId, Offset)>>,
+    /// Where fetches would go on, and the first piece of that run which was not asked for ahead.
+    places: Mutex<BTreeMap<(PartitionId, Offset), usize>>,
 }
 
 fn unwanted() -> String {
     "nobody waits for it any more".to_owned()
+}
+
+fn bytes_of(entries: &[IndexEntry]) -> u64 {
+    entries.iter().map(|entry| u64::from(entry.bytes)).sum()
+}
+
+fn in_pieces(entries: Vec<IndexEntry>) -> Index {
+    let mut pieces: Vec<Vec<IndexEntry>> = Vec::new();
+    for entry in entries {
+        match pieces.last_mut() {
+            Some(last) if bytes_of(last) + u64::from(entry.bytes) <= PIECE_BYTES_MAX => last.push(entry),
+            _ => pieces.push(vec![entry]),
+        }
+    }
+    pieces.into()
 }
 
 impl History for Reader {
@@ -82,7 +107,16 @@ impl Reader {
         cache_bytes: u64,
     ) -> Reader {
         let items = (cache_bytes / (64 << 10)).max(64) as usize;
-        let cache = Cache::with_weighter(items, cache_bytes, ByBytes);
+        let mut options = OptionsBuilder::new();
+        // Undivided: two threads use it, and a piece may have some MiB.
+        options
+            .shards(1)
+            .hot_allocation(HOT_PART)
+            .estimated_items_capacity(items)
+            .weight_capacity(cache_bytes);
+        let options = options.build().expect("both capacities are given");
+        let cache =
+            Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
         Reader(Arc::new(Inner { runtime, store, catalog, cache, places: Mutex::default() }))
     }
 
@@ -111,21 +145,23 @@ impl Reader {
 
     /// The batches from the fetch's start on that lie in one piece, and where to go on.
     async fn read(&self, placed: &Placed, fetch: &HistoryFetch) -> Result<(Vec<BatchView>, Offset), String> {
-        let entries = self.index(placed, || fetch.is_wanted()).await?;
+        let index = self.index(placed, || fetch.is_wanted()).await?;
         let wanted = |entry: &IndexEntry| match fetch.from() {
             HistoryFrom::Offset(offset) => entry.end_offset > offset,
             HistoryFrom::Timestamp(ms) => entry.max_timestamp_ms >= ms,
         };
-        let Some(first) = entries.iter().position(wanted) else {
+        let Some(piece) = index.iter().position(|entries| entries.iter().any(wanted)) else {
             return Ok((Vec::new(), placed.run.end_offset));
         };
-        let piece = first / PIECE_ENTRIES;
+        let mut asked_to = 0;
         if let HistoryFrom::Offset(offset) = fetch.from()
-            && self.went_on(fetch.partition(), offset)
+            && let Some(before) = self.went_on(fetch.partition(), offset)
         {
-            self.read_ahead(fetch.partition(), placed, &entries, piece + 1);
+            asked_to = self.reach(&index, piece + 1);
+            // Each once: where readers drive out what others have read ahead, asking again makes it worse.
+            self.read_ahead(fetch.partition(), placed, &index, before.max(piece + 1)..asked_to);
         }
-        let found = self.piece(placed, &entries, piece, || fetch.is_wanted()).await?;
+        let found = self.piece(placed, &index, piece, || fetch.is_wanted()).await?;
         let begins = |batch: &&BatchView| match fetch.from() {
             HistoryFrom::Offset(offset) => batch.end_offset() > offset,
             HistoryFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
@@ -141,22 +177,18 @@ impl Reader {
         }
         let last = batches.last().map_or(placed.run.end_offset, BatchView::end_offset);
         // Behind the last batch a run may cover offsets without records.
-        let ends = entries.last().is_none_or(|entry| entry.end_offset <= last);
+        let ends = index.iter().flatten().next_back().is_none_or(|entry| entry.end_offset <= last);
         let next = if ends { placed.run.end_offset.max(last) } else { last };
-        self.remember(fetch.partition(), next);
+        self.remember(fetch.partition(), next, if ends { 0 } else { asked_to });
         Ok((batches, next))
     }
 
     /// The index of a run. Who waits for another's answer may be `wanted` no more when his turn comes.
-    async fn index(&self, placed: &Placed, wanted: impl Fn() -> bool) -> Result<Arc<[IndexEntry]>, String> {
+    async fn index(&self, placed: &Placed, wanted: impl Fn() -> bool) -> Result<Index, String> {
         let key = Key::Index(placed.file, placed.run.first_entry);
         let read = async { if wanted() { self.read_index(placed).await } else { Err(unwanted()) } };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
-        if let Cached::Index(entries) = cached {
-            Ok(entries)
-        } else {
-            Err("another thing was cached".to_owned())
-        }
+        if let Cached::Index(index) = cached { Ok(index) } else { Err("another thing was cached".to_owned()) }
     }
 
     async fn read_index(&self, placed: &Placed) -> Result<Cached, String> {
@@ -172,20 +204,20 @@ impl Reader {
             return Err(format!("the index of a run in {} has {} B", object_name(placed.file), bytes.len()));
         }
         let entries = bytes.chunks_exact(ENTRY_BYTES).map(IndexEntry::read).collect::<Result<Vec<_>, _>>();
-        Ok(Cached::Index(entries.map_err(|error| error.to_string())?.into()))
+        Ok(Cached::Index(in_pieces(entries.map_err(|error| error.to_string())?)))
     }
 
     /// A piece of a run: whole batches, checked.
     async fn piece(
         &self,
         placed: &Placed,
-        entries: &[IndexEntry],
+        index: &Index,
         piece: usize,
         wanted: impl Fn() -> bool,
     ) -> Result<Arc<[BatchView]>, String> {
         let key = Key::Piece(placed.file, placed.run.first_entry, piece);
         let read =
-            async { if wanted() { self.read_piece(placed, entries, piece).await } else { Err(unwanted()) } };
+            async { if wanted() { self.read_piece(placed, &index[piece]).await } else { Err(unwanted()) } };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
         if let Cached::Piece(batches) = cached {
             Ok(batches)
@@ -194,13 +226,7 @@ impl Reader {
         }
     }
 
-    async fn read_piece(
-        &self,
-        placed: &Placed,
-        entries: &[IndexEntry],
-        piece: usize,
-    ) -> Result<Cached, String> {
-        let entries: Vec<_> = entries.iter().skip(piece * PIECE_ENTRIES).take(PIECE_ENTRIES).collect();
+    async fn read_piece(&self, placed: &Placed, entries: &[IndexEntry]) -> Result<Cached, String> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Err("the run has no such piece".to_owned());
         };
@@ -208,7 +234,7 @@ impl Reader {
         let name = object_name(placed.file);
         let bytes = self.0.store.get_range(&name, range).await.map_err(|error| error.to_string())?;
         let mut batches = Vec::new();
-        for entry in &entries {
+        for entry in entries {
             let at = (entry.position - first.position) as usize;
             let of_entry = bytes.get(at..at + entry.bytes as usize).ok_or("the index is out of order")?;
             let read = read_entry(entry, placed.run.partition, of_entry);
@@ -217,34 +243,43 @@ impl Reader {
         Ok(Cached::Piece(batches.into()))
     }
 
-    /// Whether a fetch goes on where another one ended.
-    fn went_on(&self, partition: PartitionId, from: Offset) -> bool {
+    /// If a fetch goes on where another one ended: up to which piece that one has asked ahead.
+    fn went_on(&self, partition: PartitionId, from: Offset) -> Option<usize> {
         let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
         places.remove(&(partition, from))
     }
 
-    fn remember(&self, partition: PartitionId, next: Offset) {
+    fn remember(&self, partition: PartitionId, next: Offset, asked_to: usize) {
         let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
         if places.len() >= PLACES_MAX {
             places.clear(); // they are back with the next fetch
         }
-        places.insert((partition, next));
+        places.insert((partition, next), asked_to);
     }
 
-    /// Asks for the next pieces, and for the index of the run behind this one when its end is near.
-    fn read_ahead(&self, id: PartitionId, placed: &Placed, entries: &Arc<[IndexEntry]>, from: usize) {
-        let pieces = entries.len().div_ceil(PIECE_ENTRIES);
-        for piece in from..pieces.min(from + AHEAD_PIECES) {
+    /// The end of the pieces that are read ahead, `from` being the first.
+    fn reach(&self, index: &Index, from: usize) -> usize {
+        let mut bytes = 0;
+        let fits = |piece: &&Vec<IndexEntry>| {
+            bytes += bytes_of(piece);
+            bytes <= self.0.cache.capacity() / AHEAD_ONE_IN
+        };
+        from + index.iter().skip(from).take(AHEAD_PIECES).take_while(fits).count()
+    }
+
+    /// Asks for some pieces, and for the index of the run behind this one when its end is near.
+    fn read_ahead(&self, id: PartitionId, placed: &Placed, index: &Index, pieces: Range<usize>) {
+        for piece in pieces.clone() {
             let key = Key::Piece(placed.file, placed.run.first_entry, piece);
             if self.0.cache.peek(&key).is_none() {
-                let (reader, placed, entries) = (self.clone(), *placed, entries.clone());
+                let (reader, placed, index) = (self.clone(), *placed, index.clone());
                 // Whoever needs it asks again if this fails.
                 self.0
                     .runtime
-                    .spawn(async move { drop(reader.piece(&placed, &entries, piece, || true).await) });
+                    .spawn(async move { drop(reader.piece(&placed, &index, piece, || true).await) });
             }
         }
-        if pieces <= from + AHEAD_PIECES {
+        if index.len() <= pieces.end {
             let end = HistoryFrom::Offset(placed.run.end_offset);
             let next = self.0.catalog.look().locate(id, end);
             if let Some(next) = next {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use thalweg::{Offset, ReadFrom, Record};
+use thalweg::{Config, Offset, ReadFrom, Record};
 use thalweg_cluster::store::{Answer, Created, Memory, ObjectInfo, ObjectStore};
+use thalweg_cluster::tier::TierConfig;
 
-use crate::world::World;
+use crate::world::{World, asked, new_folder};
 
 #[test]
 fn a_reader_from_the_start_sees_everything_while_the_disk_forgets() {
@@ -91,18 +92,32 @@ impl ObjectStore for Counting {
 
 #[test]
 fn one_cold_record_of_a_large_object_costs_two_requests_and_a_piece() {
+    fetch_one_cold_record(50, |_| {});
+}
+
+#[test]
+fn one_cold_record_costs_no_more_among_batches_of_a_megabyte() {
+    fetch_one_cold_record(1000, |config| {
+        config.limits.batch_bytes_max = 1 << 20;
+        config.wal.file_bytes = 8 << 20;
+        config.cache.bytes = config.cache_bytes_min();
+    });
+}
+
+fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config)) {
     let counting = Counting { store: Memory::default(), reads: 0.into(), bytes: 0.into() };
     let store = Arc::new(counting);
-    let mut world = World::on(store.clone());
-    world.close();
+    let dir = new_folder();
+    let mut world = World::closed(dir.path(), store.clone());
+    world.adjust = adjust;
     world.config.object_bytes_max = 56 << 20;
     world.config.upload_bytes_min = u64::MAX;
     world.config.upload_age_max_ms = 3_600_000;
     world.open();
     let a = world.create("a", 1 << 20);
-    for _ in 0..22 {
-        let append = |_| a.append((0..50).map(|_| Record::new(vec![7; 1000])).collect::<Vec<_>>());
-        let tickets: Vec<_> = (0..50).map(append).collect();
+    for _ in 0..11 {
+        let append = |_| a.append((0..batch_records).map(|_| Record::new(vec![7; 1000])).collect::<Vec<_>>());
+        let tickets: Vec<_> = (0..5000 / batch_records).map(append).collect();
         tickets.into_iter().for_each(|ticket| assert!(ticket.wait().is_ok()));
     }
     world.flush();
@@ -115,4 +130,20 @@ fn one_cold_record_of_a_large_object_costs_two_requests_and_a_piece() {
     let (reads, bytes) =
         (store.reads.load(Ordering::Relaxed) - reads, store.bytes.load(Ordering::Relaxed) - bytes);
     assert!(reads <= 2 && bytes <= 1 << 20, "{reads} requests for {bytes} B");
+}
+
+#[test]
+fn a_reader_of_more_than_the_cache_holds_gets_each_byte_from_the_store_once() {
+    let store = Arc::new(Counting { store: Memory::default(), reads: 0.into(), bytes: 0.into() });
+    let mut world = World::on(store.clone());
+    world.config = TierConfig { object_bytes_max: 8 << 20, cache_bytes: 8 << 20, ..asked() };
+    world.reopen();
+    world.create("a", 1 << 20);
+    world.fill("a", 0, 32_000);
+    world.flush();
+    world.until("the disk forgets", |world| world.info("a").local_start > Offset(28_000));
+    let before = store.bytes.load(Ordering::Relaxed);
+    world.check("a", 0, 32_000);
+    let (moved, kept) = (store.bytes.load(Ordering::Relaxed) - before, world.tier().status().object_bytes);
+    assert!(moved <= kept, "{moved} B were read of {kept} B");
 }
