@@ -31,11 +31,6 @@ impl Request {
             Request::Query(request) => request.refuse(),
         }
     }
-
-    /// Whether somebody waits for it who counts microseconds: a shard stays awake for the next of those only.
-    pub(crate) fn is_pressing(&self) -> bool {
-        !matches!(self, Request::Fetch(request) if request.for_history)
-    }
 }
 
 /// Why a request was not queued.

@@ -318,7 +318,7 @@ impl<B: Backend> Shard<B> {
         self.witnessed = formed.marker;
         self.in_flight.push_back(InFlight { pending, formed });
         drop(held);
-        early.into_iter().for_each(|request| core.fetch(request));
+        early.into_iter().for_each(|request| _ = core.fetch(request));
     }
 
     /// Whether nothing shows yet that the last group was durable.

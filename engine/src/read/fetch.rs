@@ -35,16 +35,18 @@ enum Look {
 
 impl<B: Backend> Core<B> {
     /// Answers a fetch now, later from disk, or when there is more; not at all if nobody waits for it.
-    pub(crate) fn fetch(self: &Rc<Self>, request: FetchRequest) {
+    /// Returns whether it is this shard that answers.
+    pub(crate) fn fetch(self: &Rc<Self>, request: FetchRequest) -> bool {
         if !request.is_wanted() {
-            return;
+            return false;
         }
-        let Some(request) = self.fetch_elsewhere(request) else { return };
+        let Some(request) = self.fetch_elsewhere(request) else { return false };
         match self.look(&request) {
             Look::Done(answer) => request.slot.fill(answer),
             Look::Wait(end) => self.wait_at_end(request, end),
             Look::Disk(plan, bounds) => self.fetch_from_disk(request, plan, bounds),
         }
+        true
     }
 
     fn look(&self, request: &FetchRequest) -> Look {

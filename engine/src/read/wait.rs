@@ -50,7 +50,7 @@ impl<B: Backend> Core<B> {
             state.waiting_count -= waiting.len();
             waiting
         };
-        waiting.into_iter().for_each(|request| self.fetch(request));
+        waiting.into_iter().for_each(|request| _ = self.fetch(request));
     }
 }
 

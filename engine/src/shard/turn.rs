@@ -98,14 +98,12 @@ impl<B: Backend> Shard<B> {
         while drained < DRAIN_MAX && self.takes_arrivals() {
             let Some(request) = core.mailbox.receive() else { break };
             drained += 1;
-            pressing = true;
-            self.take(request, now);
+            pressing |= self.take(request, now);
         }
         for _ in 0..DRAIN_MAX {
             let Some(request) = core.mailbox.receive_read() else { break };
             drained += 1;
-            pressing |= request.is_pressing();
-            self.take(request, now);
+            pressing |= self.take(request, now);
         }
         if drained > 0 {
             core.mailbox.release(0);
@@ -147,13 +145,19 @@ impl<B: Backend> Shard<B> {
         self.full || self.core.state().arrival_bytes < u64::from(self.core.config.group.bytes_max) * 2
     }
 
-    fn take(&mut self, request: Request, now: Nanos) {
+    /// Returns whether somebody waits for it who counts microseconds: a shard stays awake for the next of
+    /// those only, not for what goes to the history or comes from there.
+    fn take(&mut self, request: Request, now: Nanos) -> bool {
         match request {
             Request::Append(request) => self.arrive(Arrival::Append(request), now),
             Request::Control(request) => self.arrive(Arrival::Control(request), now),
-            Request::Fetch(request) => self.core.fetch(request),
+            Request::Fetch(request) => {
+                let for_history = request.for_history;
+                return self.core.fetch(request) && !for_history;
+            }
             Request::Query(request) => self.core.answer(request),
         }
+        true
     }
 
     /// Queues something for the next group.

@@ -12,7 +12,10 @@ use crate::ids::{ShardId, WalPosition};
 use crate::shard::recover::{Recovering, ShardPlace};
 use crate::shard::thread::finish_open;
 use crate::shard::turn::Shard;
-use crate::{Ack, AppendOptions, FetchOptions, Log, Offset, PartitionConfig, ReadFrom, ReadLevel};
+use crate::{
+    Ack, AppendOptions, FetchOptions, History, HistoryFetch, Log, Offset, PartitionConfig, ReadFrom,
+    ReadLevel,
+};
 
 fn open(disk: &SimDisk) -> (Shard<SimBackend>, Log) {
     let config = Arc::new(super::config());
@@ -75,6 +78,29 @@ fn a_shard_stays_awake_for_readers_but_not_for_what_is_kept_elsewhere() {
         shard.turn();
         assert_eq!(shard.polling.borrow().is_idle(), for_history);
     }
+}
+
+#[test]
+fn a_shard_does_not_stay_awake_for_readers_of_the_history() {
+    struct Emptied;
+    impl History for Emptied {
+        fn fetch(&self, fetch: HistoryFetch) {
+            fetch.answer(Vec::new(), Offset(1));
+        }
+    }
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let (mut shard, log) = open(&disk);
+    let tiered = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+    let p = block_on(&mut shard, log.start_create("p", tiered)).unwrap();
+    block_on(&mut shard, p.append("a record")).unwrap();
+    block_on(&mut shard, p.kept_elsewhere(Offset(0)..Offset(1), Arc::new(Emptied))).unwrap();
+    block_on(&mut shard, p.trim(Offset(1))).unwrap();
+    while shard.turn() {}
+    shard.park_unless(|| true);
+    let fetch = p.fetch(Offset(0), FetchOptions::default());
+    shard.turn();
+    assert!(shard.polling.borrow().is_idle());
+    assert_eq!(block_on(&mut shard, fetch).unwrap().next, Offset(1));
 }
 
 #[test]
