@@ -5,4 +5,5 @@
 mod memory;
 pub mod metadata;
 pub mod store;
+mod stretches;
 pub mod tier;

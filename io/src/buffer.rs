@@ -8,6 +8,7 @@ use std::slice;
 
 use crate::arena::Arena;
 use crate::backend::BLOCK;
+use crate::priority::{STRETCH_BYTES, stretches};
 
 /// Smaller buffers gain nothing by lying on a huge page.
 const ARENA_BYTES_MIN: usize = 16 << 10;
@@ -59,7 +60,7 @@ impl AlignedBuf {
     pub fn padded(bytes: &[u8]) -> AlignedBuf {
         let mut buf = AlignedBuf::to_fill(bytes.len());
         let (taken, rest) = buf.split_at_mut(bytes.len());
-        taken.copy_from_slice(bytes);
+        taken.chunks_mut(STRETCH_BYTES).zip(stretches(bytes)).for_each(|(to, from)| to.copy_from_slice(from));
         rest.fill(0);
         buf
     }

@@ -1,24 +1,49 @@
 //! How a thread that works in the background gives way to those that somebody waits for.
 
+use std::cell::Cell;
 use std::io;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use crate::Nanos;
 
 /// By how much its share of a core is smaller where others want it too: a tenth of what it was.
 const NICE: i32 = 10;
 /// How long its turns are, ns. More than any thread has by itself (3 ms at most), and not so long that one
 /// which has had its share would miss it.
 const TURN_NS: u64 = 10_000_000;
+/// How long it works before it offers its core again, ns: a tenth of a commit.
+const STRETCH_NS: u64 = 15_000;
+/// Bytes that take about as long to check, copy or encrypt.
+pub const STRETCH_BYTES: usize = 64 << 10;
+/// An offer that takes longer was taken by somebody who computes, ns.
+const LOST_NS_MIN: u64 = 1_000_000;
+/// One part in so many of the time may be lost that way.
+const LOST_ONE_IN: u64 = 10;
+/// And so much more at once, ns: a host that stops the machine for a moment changes nothing.
+const LOST_AT_ONCE_NS: u64 = 50_000_000;
+
+/// One for all threads: one that went on by itself would be what the others lose their time to.
+static LOSSES: Losses = Losses::new();
+
+thread_local! {
+    /// When this thread last got its core back; none if it does not give way.
+    static RESUMED: Cell<Option<Nanos>> = const { Cell::new(None) };
+}
 
 /// Gives the calling thread, and those that it starts from now on, a smaller share of its core and long
 /// turns.
 ///
 /// Since Linux 6.12 whoever wakes up and has shorter turns than the running thread goes first at once. Else
 /// he may wait for some milliseconds until its turn is over, and the kernel thread that ends a commit is one
-/// of those who wake up. Before 6.12 only the share counts, and where the kernel weighs whole sessions or
-/// control groups against each other it makes no clear difference to that thread.
+/// of those who wake up. But who has just had more than his share waits all the same, until the kernel
+/// chooses anew: for that there is [`make_way`].
 ///
 /// # Errors
 /// The kernel refuses the one or the other, as a container may have it. It does what it allows.
 pub fn give_way() -> io::Result<()> {
+    RESUMED.set(Some(now()));
     let share = rustix::process::nice(NICE);
     let mut attributes = attributes()?;
     attributes.sched_runtime = TURN_NS;
@@ -28,6 +53,59 @@ pub fn give_way() -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     share.map(drop).map_err(io::Error::from)
+}
+
+/// Offers the core to whoever waits for it, if the calling thread has called [`give_way`] and has worked for
+/// a while. To be called every few microseconds of long work.
+///
+/// An offer costs the thread the rest of its turn, so beside one that never sleeps it would get next to
+/// nothing done. While more than a tenth of the time is lost that way there are no offers.
+pub fn make_way() {
+    let Some(resumed) = RESUMED.get() else { return };
+    let before = now();
+    if before.since(resumed) >= STRETCH_NS && LOSSES.are_bearable(before) {
+        std::thread::yield_now();
+        let after = now();
+        LOSSES.note(before, after);
+        RESUMED.set(Some(after));
+    }
+}
+
+/// `bytes` in stretches, before each of which the thread [makes way](make_way).
+pub fn stretches(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.chunks(STRETCH_BYTES).inspect(|_| make_way())
+}
+
+fn now() -> Nanos {
+    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Nanos(FIRST.elapsed().as_nanos() as u64)
+}
+
+/// Time that offers of a core have cost: a leaky bucket.
+struct Losses {
+    /// When all of it will be made up for, ns.
+    until: AtomicU64,
+}
+
+impl Losses {
+    const fn new() -> Losses {
+        Losses { until: AtomicU64::new(0) }
+    }
+
+    fn are_bearable(&self, now: Nanos) -> bool {
+        self.until.load(Ordering::Relaxed) <= now.0 + LOST_AT_ONCE_NS * LOST_ONE_IN
+    }
+
+    /// An offer lasted from `before` to `after`.
+    fn note(&self, before: Nanos, after: Nanos) {
+        // No turn is as long as this: the process was stopped.
+        const LOST_NS_MAX: u64 = 1_000_000_000;
+        let lost = after.since(before).min(LOST_NS_MAX);
+        if lost >= LOST_NS_MIN {
+            self.until.fetch_max(before.0, Ordering::Relaxed);
+            self.until.fetch_add(lost * LOST_ONE_IN, Ordering::Relaxed);
+        }
+    }
 }
 
 /// What the kernel knows of the calling thread.
@@ -48,6 +126,35 @@ mod tests {
     fn granted() -> (i32, u64) {
         let found = attributes().unwrap();
         (found.sched_nice, found.sched_runtime)
+    }
+
+    /// Stretches of work in a minute, and offers between them, if the `n`th offer takes `offer_ns(n)`.
+    fn work(offer_ns: impl Fn(u64) -> u64) -> (u64, u64) {
+        let (losses, mut now, mut stretches, mut offers) = (Losses::new(), 0, 0, 0);
+        while now < 60_000_000_000 {
+            (now, stretches) = (now + STRETCH_NS, stretches + 1);
+            if losses.are_bearable(Nanos(now)) {
+                let after = now + offer_ns(offers);
+                losses.note(Nanos(now), Nanos(after));
+                (now, offers) = (after, offers + 1);
+            }
+        }
+        (stretches, offers)
+    }
+
+    #[test]
+    fn work_goes_on_beside_a_thread_that_never_sleeps() {
+        let (alone, _) = work(|_| 0);
+        for lost_ns in [2_000_000, 90_000_000] {
+            let (beside, offers) = work(|_| lost_ns);
+            assert!(beside > alone * 85 / 100 && offers > 50, "{beside} of {alone}, {offers} offers");
+        }
+    }
+
+    #[test]
+    fn short_waits_and_a_rare_stall_end_no_offers() {
+        let (stretches, offers) = work(|n| if n % 10_000 == 0 { 20_000_000 } else { 30_000 });
+        assert_eq!(stretches, offers);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use opendal::{Builder, ErrorKind, HttpTransporter, Metadata, OperationContext, O
 pub(super) use self::services::open;
 use self::transport::{CHECKSUM, NoAnswer, Transport};
 use super::{Answer, Created, Failure, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use crate::stretches;
 
 /// Most objects that a service lists at once.
 const PAGE_MAX: usize = 1000;
@@ -61,7 +62,7 @@ impl Remote {
 
     async fn create_now(&self, name: &str, bytes: Bytes) -> Result<Created, StoreError> {
         name::check(&self.url, Operation::Create, name, bytes.len())?;
-        let checksum = format!("{:08x}", crc32c::crc32c(&bytes));
+        let checksum = format!("{:08x}", stretches::checksum(&bytes));
         let options = WriteOptions {
             if_not_exists: true,
             user_metadata: Some(HashMap::from([(CHECKSUM.to_owned(), checksum)])),

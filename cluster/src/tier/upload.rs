@@ -6,8 +6,8 @@ use thalweg::{FetchError, FetchOptions, FileNumber, Log, Partition, PartitionId,
 
 use super::edit::{ObjectMeta, object_name};
 use super::plan::{Part, Plan};
-use crate::memory;
 use crate::store::{Claim, Failure, ObjectStore, StoreError, claim};
+use crate::{memory, stretches};
 
 /// Bytes asked of a shard at a time. While commits are under way it gives fewer.
 const FETCH_BYTES: u32 = 1 << 20;
@@ -131,7 +131,7 @@ pub(super) async fn send(
     let identity = SegmentIdentity { file, directory, shard, kind, created_ms, sequence_end: 0 };
     let (bytes, footer, trailer) = image.finish(identity);
     let bytes = memory::share(bytes);
-    let crc = crc32c::crc32c(&bytes);
+    let crc = stretches::checksum(&bytes);
     let name = object_name(file);
     let object = ObjectMeta {
         file,
@@ -158,7 +158,7 @@ pub(super) async fn verify(store: &dyn ObjectStore, object: &ObjectMeta) -> Resu
     // Once more if it differs: it may have been damaged on its way to us.
     for _ in 0..READS {
         let found = store.get(&name).await?;
-        let crc = crc32c::crc32c(&found);
+        let crc = stretches::checksum(&found);
         if (found.len() as u64, crc) == (object.bytes, object.crc) {
             return Ok(());
         }

@@ -1,6 +1,8 @@
 //! The batch: the unit that is checksummed, stored and handed to readers, the same bytes in the
 //! WAL, in a segment and on the way to a reader.
 
+use thalweg_io::priority::stretches;
+
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::wire::{Fields, Malformed, Writer, check_crc};
 
@@ -155,7 +157,8 @@ impl BatchHeader {
 /// [`Malformed`] if it is not a whole, undamaged batch.
 pub fn check_batch(bytes: &[u8]) -> Result<BatchHeader, Malformed> {
     let header = BatchHeader::read(bytes)?;
-    check_crc("batch", header.crc, crc32c::crc32c(&bytes[4..header.len as usize]))?;
+    let crc = stretches(&bytes[4..header.len as usize]).fold(0, crc32c::crc32c_append);
+    check_crc("batch", header.crc, crc)?;
     Ok(header)
 }
 

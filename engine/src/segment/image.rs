@@ -1,6 +1,7 @@
 //! A segment in memory: made of batches that were read, to be kept somewhere else than on a shard's disk,
 //! and read back piece by piece.
 
+use thalweg_io::priority::stretches;
 use thalweg_io::{AlignedBuf, BLOCK, View};
 
 use crate::ids::{Offset, PartitionId};
@@ -34,7 +35,7 @@ impl SegmentImage {
     /// Adds the next batch of the run.
     pub fn add(&mut self, batch: &BatchView) {
         self.index.add(batch.header(), self.bytes.len() as u64);
-        self.bytes.extend_from_slice(batch.bytes());
+        stretches(batch.bytes()).for_each(|stretch| self.bytes.extend_from_slice(stretch));
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
     }
 

@@ -11,7 +11,7 @@ use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, pread, retry_on_intr};
 use thalweg_io::{AlignedBuf, BLOCK};
 
-use crate::memory;
+use crate::{memory, stretches};
 
 /// Smaller pieces go the usual way.
 const DIRECT_BYTES_MIN: usize = 256 << 10;
@@ -68,7 +68,7 @@ fn read_direct(file: &File, range: &Range<u64>, bytes: &mut Vec<u8>) -> io::Resu
         if end <= at {
             break;
         }
-        bytes.extend_from_slice(&buf[(at - start) as usize..(end - start) as usize]);
+        stretches::append(bytes, &buf[(at - start) as usize..(end - start) as usize]);
         at = end;
         if read < wanted {
             break;

@@ -3,13 +3,16 @@
 //! opendal's own transport brings another HTTP client and another TLS library, compiled from C. This one
 //! follows no redirect: a signed request is not valid elsewhere, and the store's answer says where to go.
 
+use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::stream;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::HeaderMap;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -19,6 +22,9 @@ use hyper_util::rt::TokioExecutor;
 use opendal::{Buffer, Error, ErrorKind, HttpBody, HttpTransport};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{ClientConfig, RootCertStore};
+use thalweg_io::priority::{STRETCH_BYTES, make_way};
+
+use crate::{memory, stretches};
 
 /// Where an object's checksum is kept beside it: a name that all three services take.
 pub(super) const CHECKSUM: &str = "thalwegcrc32c";
@@ -29,6 +35,9 @@ const CHECKSUM_HEADERS: [&str; 3] =
 
 /// Longest wait for a connection. Who asks has a limit of his own for the whole request.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// Most memory that is taken for an answer before its bytes have come: a usual object at its largest.
+const ANNOUNCED_BYTES_MAX: usize = 64 << 20;
 
 /// An answer that is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +51,7 @@ pub(super) enum NoAnswer {
 /// The HTTP client. Clones share its connections.
 #[derive(Clone)]
 pub(super) struct Transport {
-    client: Client<HttpsConnector<HttpConnector>, Full<Buffer>>,
+    client: Client<HttpsConnector<HttpConnector>, Sent>,
 }
 
 impl Transport {
@@ -60,7 +69,9 @@ impl Transport {
             builder => builder?,
         };
         let connector = builder.https_or_http().enable_http1().wrap_connector(tcp);
-        Ok(Self { client: Client::builder(TokioExecutor::new()).build(connector) })
+        // No more than a stretch goes to the socket or comes from it at a time.
+        let client = Client::builder(TokioExecutor::new()).http1_max_buf_size(STRETCH_BYTES).build(connector);
+        Ok(Self { client })
     }
 }
 
@@ -80,34 +91,64 @@ fn believing_nobody() -> std::io::Result<ClientConfig> {
 impl HttpTransport for Transport {
     async fn fetch(&self, request: Request<Buffer>) -> opendal::Result<Response<HttpBody>> {
         let is_get = request.method() == Method::GET;
-        let answer = self.client.request(request.map(Full::new)).await.map_err(broken)?;
+        let answer = self.client.request(request.map(Sent)).await.map_err(broken)?;
         let (parts, body) = answer.into_parts();
         // Whole objects are wanted in one piece anyway, and only then can they be checked.
-        let chunks = collect(body).await?;
-        if is_get && parts.status == StatusCode::OK && !has_checksum(&parts.headers, &chunks) {
+        let bytes = collect(body).await?;
+        if is_get && parts.status == StatusCode::OK && !has_checksum(&parts.headers, &bytes) {
             return Err(no_answer(NoAnswer::Damaged, "the answer was damaged".to_owned()));
         }
-        let length = chunks.iter().map(|chunk| chunk.len() as u64).sum();
-        let buffer = Buffer::from(chunks);
+        let length = bytes.len() as u64;
+        let buffer = Buffer::from(bytes);
         let pieces = (!buffer.is_empty()).then_some(Ok(buffer));
         Ok(Response::from_parts(parts, HttpBody::new(stream::iter(pieces), Some(length))))
     }
 }
 
-async fn collect(mut body: Incoming) -> opendal::Result<Vec<Bytes>> {
-    let mut chunks = Vec::new();
+/// What is left of the body of a request, which goes a stretch at a time.
+struct Sent(Buffer);
+
+impl Body for Sent {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if self.is_end_stream() {
+            return Poll::Ready(None);
+        }
+        make_way();
+        let stretch = self.0.slice(..self.0.len().min(STRETCH_BYTES)).to_bytes();
+        self.0.advance(stretch.len());
+        Poll::Ready(Some(Ok(Frame::data(stretch))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.len() as u64)
+    }
+}
+
+async fn collect(mut body: Incoming) -> opendal::Result<Bytes> {
+    let announced = body.size_hint().lower() as usize;
+    let mut bytes = memory::take(announced.min(ANNOUNCED_BYTES_MAX));
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame.map_err(broken)?.into_data() {
-            chunks.push(data);
+            stretches::append(&mut bytes, &data);
         }
     }
-    Ok(chunks)
+    Ok(memory::share(bytes))
 }
 
 /// Whether the body is what was written, as far as one can tell.
-fn has_checksum(headers: &HeaderMap, chunks: &[Bytes]) -> bool {
+fn has_checksum(headers: &HeaderMap, bytes: &[u8]) -> bool {
     let wanted = CHECKSUM_HEADERS.iter().find_map(|name| headers.get(*name));
-    let found = chunks.iter().fold(0, |crc, chunk| crc32c::crc32c_append(crc, chunk));
+    let found = stretches::checksum(bytes);
     wanted.is_none_or(|wanted| wanted.as_bytes() == format!("{found:08x}").as_bytes())
 }
 
