@@ -20,7 +20,7 @@ use thalweg_cluster::tier::{Tier, TierConfig};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-use crate::append::{kept, warm_up};
+use crate::append::{kept, us, warm_up};
 use crate::bench::{Bench, Place, quiet, run_at, settle};
 use crate::clock;
 use crate::load::{self, Loaded};
@@ -37,8 +37,9 @@ const TURNS: u64 = 8;
 const CACHE_BYTES: u64 = 16 << 20;
 /// Records of an append that fills a partition.
 const FILL_RECORDS: usize = 64;
-/// Appends a second beside an upload, by the clock.
-const APPENDS_PER_S: f64 = 5_000.0;
+/// Appends a second beside an upload, by the clock, and their turns in a round. At the higher rate a host
+/// that counts its guests' time stops the machine, and the p99 is that.
+const APPENDS: [(u32, u64); 2] = [(1_000, TURNS), (5_000, 2)];
 /// Places that are fetched from, far from each other.
 const FETCHES: u64 = 32;
 /// The folder of the plain copies in the store.
@@ -64,7 +65,7 @@ struct Round {
     catch_up: f64,
 }
 
-/// What appends and others did to each other in one turn: p99, ns, and bytes/s.
+/// What appends and others did to each other in one turn: p99, µs, and bytes/s.
 struct Turn {
     alone: f64,
     beside_upload: f64,
@@ -73,11 +74,17 @@ struct Turn {
     catch_up: f64,
 }
 
-/// Distributions over all rounds.
-struct Curves {
+/// Appends by the clock at one rate, over all rounds.
+struct Appends {
+    per_s: u32,
+    turns: Vec<Turn>,
     alone: Histogram<u64>,
-    beside: Histogram<u64>,
-    reading: Histogram<u64>,
+    beside_upload: Histogram<u64>,
+    beside_reader: Histogram<u64>,
+}
+
+/// Fetches of old records, over all rounds.
+struct Fetches {
     cold: Histogram<u64>,
     warm: Histogram<u64>,
 }
@@ -92,18 +99,14 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     let bytes = if bench.effort.quick { BYTES_QUICK } else { BYTES };
     let bed = Bed::open(bench, "tier", &folder, bytes)?;
     let away = Bed::open(bench, "tier-away", "memory:", bytes / TURNS)?;
-    let mut curves = Curves {
-        alone: load::histogram(),
-        beside: load::histogram(),
-        reading: load::histogram(),
-        cold: load::histogram(),
-        warm: load::histogram(),
-    };
-    let (mut rounds, mut turns) = (Vec::new(), Vec::new());
+    let mut fetches = Fetches { cold: load::histogram(), warm: load::histogram() };
+    let (mut rounds, mut appends) = (Vec::new(), APPENDS.map(|(per_s, _)| Appends::new(per_s)));
     for nth in bench.rounds("a history in an object store") {
-        rounds.push(bed.round(nth, &mut curves)?);
-        for _ in 0..if bench.effort.quick { 1 } else { TURNS } {
-            turns.push(away.turn(turns.len(), &mut curves)?);
+        rounds.push(bed.round(nth, &mut fetches)?);
+        for (appends, (_, turns)) in appends.iter_mut().zip(APPENDS) {
+            for _ in 0..if bench.effort.quick { 1 } else { turns } {
+                away.turn(appends)?;
+            }
         }
     }
     bed.close()?;
@@ -113,41 +116,53 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     bench.clear("tier-store")?;
     bench.clear("tier-files")?;
     bench.clear("tier-away-files")?;
-    tell(bench, &rounds, &turns, curves);
+    tell(bench, &rounds, fetches);
+    appends.into_iter().for_each(|appends| appends.tell(bench));
     Ok(())
 }
 
-fn tell(bench: &Bench<'_>, rounds: &[Round], turns: &[Turn], curves: Curves) {
-    let Curves { alone, beside, reading, cold, warm } = curves;
-    let group = "appends beside an object store, 5,000/s by the clock";
-    bench.curve("tier.appends.alone", "5,000 appends/s, alone", group, Loop::Open, alone);
-    bench.curve("tier.appends.beside", "5,000 appends/s, beside an upload", group, Loop::Open, beside);
-    let what = "5,000 appends/s, beside a reader of the history";
-    bench.curve("tier.appends.reading", what, group, Loop::Open, reading);
+fn tell(bench: &Bench<'_>, rounds: &[Round], fetches: Fetches) {
     let group = "one fetch of old records from an object store";
-    bench.curve("tier.fetch.cold", "never read before", group, Loop::Closed, cold);
-    bench.curve("tier.fetch.warm", "read before", group, Loop::Closed, warm);
+    bench.curve("tier.fetch.cold", "never read before", group, Loop::Closed, fetches.cold);
+    bench.curve("tier.fetch.warm", "read before", group, Loop::Closed, fetches.warm);
     let of = |value: fn(&Round) -> f64| rounds.iter().map(value).collect::<Vec<f64>>();
-    let beside = |value: fn(&Turn) -> f64| turns.iter().map(value).collect::<Vec<f64>>();
     let (upload, copy) = (of(|round| round.upload), of(|round| round.copy));
-    let alone = beside(|turn| turn.alone);
     let mut report = bench.report.borrow_mut();
     let what = "upload to an object store / plain copy of the same objects to it";
     report.row("tier.upload", what, Unit::RateRatio, Target::AtLeast(0.8), &over(&upload, &copy));
-    let what = "5,000 appends/s: p99 beside an upload at full speed / alone";
-    let ratios = over(&beside(|turn| turn.beside_upload), &alone);
-    report.row("tier.appends.p99", what, Unit::Ratio, Target::AtMost(1.1), &ratios);
-    let what = "5,000 appends/s: p99 beside a reader of the history at full speed / alone";
-    let ratios = over(&beside(|turn| turn.beside_reader), &alone);
-    report.row("tier.appends.reading.p99", what, Unit::Ratio, Target::AtMost(1.1), &ratios);
     report.figure("tier.upload.speed", "upload to an object store", Unit::BytesPerS, &upload);
-    let what = "upload beside 5,000 appends/s, to a store in memory";
-    report.figure("tier.upload.beside", what, Unit::BytesPerS, &beside(|turn| turn.upload));
-    let what = "a reader beside 5,000 appends/s, from a store in memory";
-    report.figure("tier.catch_up.beside", what, Unit::BytesPerS, &beside(|turn| turn.catch_up));
     report.figure("tier.copy.speed", "plain copy to it", Unit::BytesPerS, &copy);
     let what = "a reader from offset 0, all of it from the object store";
     report.figure("tier.catch_up", what, Unit::BytesPerS, &of(|round| round.catch_up));
+}
+
+impl Appends {
+    fn new(per_s: u32) -> Appends {
+        let [alone, beside_upload, beside_reader] = std::array::from_fn(|_| load::histogram());
+        Appends { per_s, turns: Vec::new(), alone, beside_upload, beside_reader }
+    }
+
+    fn tell(self, bench: &Bench<'_>) {
+        let (id, appends) = (format!("tier.appends.{}", self.per_s), format!("{} appends/s", self.per_s));
+        let of = |value: fn(&Turn) -> f64| self.turns.iter().map(value).collect::<Vec<f64>>();
+        let (group, alone) = (format!("{appends} by the clock"), of(|turn| turn.alone));
+        bench.curve(&format!("{id}.alone"), "alone", &group, Loop::Open, self.alone);
+        let what = format!("{appends}: p99 alone");
+        bench.report.borrow_mut().figure(&format!("{id}.alone.p99"), &what, Unit::Us, &alone);
+        let beside = |name, other, latency, p99: Vec<f64>, speed: Vec<f64>| {
+            let id = format!("{id}.{name}");
+            bench.curve(&id, &format!("beside {other}"), &group, Loop::Open, latency);
+            let mut report = bench.report.borrow_mut();
+            let what = format!("{appends}: p99 beside {other} at full speed / alone");
+            report.row(&format!("{id}.p99"), &what, Unit::Ratio, Target::AtMost(1.1), &over(&p99, &alone));
+            let what = format!("{other} beside {appends}, with a store in memory");
+            report.figure(&format!("{id}.speed"), &what, Unit::BytesPerS, &speed);
+        };
+        let (p99, speed) = (of(|turn| turn.beside_upload), of(|turn| turn.upload));
+        beside("upload", "an upload", self.beside_upload, p99, speed);
+        let (p99, speed) = (of(|turn| turn.beside_reader), of(|turn| turn.catch_up));
+        beside("reader", "a reader of the history", self.beside_reader, p99, speed);
+    }
 }
 
 impl Bed {
@@ -185,7 +200,7 @@ impl Bed {
         Ok(self.engine.close()?)
     }
 
-    fn round(&self, nth: usize, curves: &mut Curves) -> Result<Round> {
+    fn round(&self, nth: usize, fetches: &mut Fetches) -> Result<Round> {
         let (first, second) = (format!("a-{nth}"), format!("b-{nth}"));
         let old = self.fill(&first)?;
         // Whoever is second finds a busier disk.
@@ -194,8 +209,8 @@ impl Bed {
         let copy = before.map_or_else(|| self.copy(), Ok)?;
         let older = self.fill(&second)?;
         self.upload()?;
-        fetch_some(&old, &mut curves.cold)?;
-        fetch_some(&old, &mut curves.warm)?;
+        fetch_some(&old, &mut fetches.cold)?;
+        fetch_some(&old, &mut fetches.warm)?;
         let (end, begin) = (forget(&older)?, Instant::now());
         let catch_up = read_all(&older, end)? as f64 / begin.elapsed().as_secs_f64();
         self.remove(&first)?;
@@ -204,27 +219,28 @@ impl Bed {
     }
 
     /// Appends by the clock, alone, beside an upload, and beside a reader of what was uploaded.
-    fn turn(&self, nth: usize, curves: &mut Curves) -> Result<Turn> {
-        let name = format!("c-{nth}");
+    fn turn(&self, appends: &mut Appends) -> Result<()> {
+        let (nth, per_s) = (appends.turns.len() as u64, appends.per_s);
+        let name = format!("c-{per_s}-{nth}");
         let filled = self.fill(&name)?;
         // Whoever comes first finds a busier disk. How long an upload takes is known from the turns before.
-        let usual = curves.beside.len().checked_div(nth as u64).filter(|_| !nth.is_multiple_of(2));
-        let first = usual.map(|records| self.append_alone(records)).transpose()?;
-        let (beside, upload) = self.append_beside(|| self.upload())?;
-        let alone = first.map_or_else(|| self.append_alone(beside.records), Ok)?;
-        let (reading, catch_up) = self.append_beside(|| read_for(&filled, beside.time))?;
-        let turn = Turn {
-            alone: p99(&alone.latency),
-            beside_upload: p99(&beside.latency),
-            beside_reader: p99(&reading.latency),
+        let usual = appends.beside_upload.len().checked_div(nth).filter(|_| !nth.is_multiple_of(2));
+        let first = usual.map(|records| self.append_alone(per_s, records)).transpose()?;
+        let (beside, upload) = self.append_beside(per_s, || self.upload())?;
+        let alone = first.map_or_else(|| self.append_alone(per_s, beside.records), Ok)?;
+        let end = forget(&filled)?;
+        let (reading, catch_up) = self.append_beside(per_s, || read_for(&filled, end, beside.time))?;
+        appends.turns.push(Turn {
+            alone: us(&alone.latency, 0.99),
+            beside_upload: us(&beside.latency, 0.99),
+            beside_reader: us(&reading.latency, 0.99),
             upload,
             catch_up,
-        };
-        curves.reading.add(reading.latency)?;
-        curves.alone.add(alone.latency)?;
-        curves.beside.add(beside.latency)?;
-        self.remove(&name)?;
-        Ok(turn)
+        });
+        appends.alone.add(alone.latency)?;
+        appends.beside_upload.add(beside.latency)?;
+        appends.beside_reader.add(reading.latency)?;
+        self.remove(&name)
     }
 
     /// A new partition, full.
@@ -295,13 +311,13 @@ impl Bed {
     }
 
     /// Appends so many records with nothing beside them.
-    fn append_alone(&self, records: u64) -> Result<Loaded> {
+    fn append_alone(&self, per_s: u32, records: u64) -> Result<Loaded> {
         settle(&self.engine)?;
-        self.append(|sent, _| sent < records)
+        self.append(per_s, |sent, _| sent < records)
     }
 
     /// Appends for as long as `other` takes, on a thread of its own; with what it says.
-    fn append_beside(&self, other: impl FnOnce() -> Result<f64> + Send) -> Result<(Loaded, f64)> {
+    fn append_beside(&self, per_s: u32, other: impl FnOnce() -> Result<f64> + Send) -> Result<(Loaded, f64)> {
         settle(&self.engine)?;
         let ended = OnceLock::new();
         thread::scope(|scope| {
@@ -310,16 +326,16 @@ impl Bed {
                 ended.get_or_init(Instant::now);
                 done
             });
-            let appended = self.append(|_, due| ended.get().is_none_or(|end| due < *end));
+            let appended = self.append(per_s, |_, due| ended.get().is_none_or(|end| due < *end));
             let said = beside.join().map_err(|_| "what goes on beside the appends panicked")??;
             Ok((appended?, said))
         })
     }
 
     /// Appends by the clock for as long as `go_on` says: see [`clock::open_while`].
-    fn append(&self, go_on: impl Fn(u64, Instant) -> bool) -> Result<Loaded> {
+    fn append(&self, per_s: u32, go_on: impl Fn(u64, Instant) -> bool) -> Result<Loaded> {
         run_at(Place::Caller);
-        let loaded = clock::open_while(std::slice::from_ref(&self.hot), APPENDS_PER_S, go_on);
+        let loaded = clock::open_while(std::slice::from_ref(&self.hot), per_s.into(), go_on);
         run_at(Place::Anywhere);
         loaded
     }
@@ -347,10 +363,6 @@ async fn copy_one(
         Created::Yes => Ok((bytes.len() as u64, bytes.try_into_mut().map(Vec::from).unwrap_or_default())),
         Created::Exists => Err(format!("{name} was there already").into()),
     }
-}
-
-fn p99(latency: &Histogram<u64>) -> f64 {
-    latency.value_at_quantile(0.99) as f64
 }
 
 /// Lets the disk forget a partition: what is read of it comes from the store.
@@ -389,9 +401,9 @@ fn read_all(partition: &Partition, wanted: Offset) -> Result<usize> {
     Ok(bytes)
 }
 
-/// Reads a partition from the store, from its start over and over, for `time` at least; bytes a second.
-fn read_for(partition: &Partition, time: Duration) -> Result<f64> {
-    let (end, begin, mut bytes) = (forget(partition)?, Instant::now(), 0);
+/// Reads a partition from the store, up to `end` over and over, for `time` at least; bytes a second.
+fn read_for(partition: &Partition, end: Offset, time: Duration) -> Result<f64> {
+    let (begin, mut bytes) = (Instant::now(), 0);
     while begin.elapsed() < time {
         bytes += read_all(partition, end)?;
     }

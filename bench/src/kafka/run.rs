@@ -2,6 +2,8 @@
 //!
 //! The engine's own figures are taken on the broker's log, by the same thread, in the same rounds.
 
+use std::time::Duration;
+
 use thalweg::{Batch, Partition};
 
 use crate::Result;
@@ -30,6 +32,9 @@ const ENOUGH: Target = Target::AtLeast(0.6);
 const DELIVERED_PER_S: u32 = 1000;
 /// A latency measurement lasts so many times longer than others: it is about one in a hundred.
 const LONGER: u32 = 4;
+/// Those whose medians are subtracted take turns of this length within a round. The device drifts by more
+/// than their difference within a second, and who came last had the upkeep of all before him beside it.
+const TURN: Duration = Duration::from_millis(23);
 
 /// Runs it all.
 ///
@@ -73,9 +78,12 @@ fn one_in_flight(bench: &Bench<'_>, served: &Served, engine: &Partition) -> Resu
         let sync = floor.measure(FloorKind::WriteThenSync, LONE_GROUP_BYTES, time)?;
         let alone = if us(&dsync, 0.5) < us(&sync, 0.5) { dsync } else { sync };
         run_at(Place::Caller);
-        let appended = load::one_by_one(engine, Waiting::Park, time)?.latency;
-        let answered = closed(&mut bare, &mut requests, 1, time)?.latency;
-        let produced = closed(&mut producers, &mut requests, 1, time)?.latency;
+        let [mut appended, mut answered, mut produced] = std::array::from_fn(|_| load::histogram());
+        for _ in 0..time.as_micros().div_ceil(TURN.as_micros()) {
+            appended.add(load::one_by_one(engine, Waiting::Park, TURN)?.latency)?;
+            answered.add(closed(&mut bare, &mut requests, 1, TURN)?.latency)?;
+            produced.add(closed(&mut producers, &mut requests, 1, TURN)?.latency)?;
+        }
         more.push(us(&produced, 0.5) - us(&appended, 0.5));
         more_if_bare.push(us(&answered, 0.5) - us(&appended, 0.5));
         of_floor.push(us(&produced, 0.5) / us(&alone, 0.5));
