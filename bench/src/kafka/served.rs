@@ -2,15 +2,15 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 
 use thalweg::Log;
 use thalweg_broker::broker::{Broker, BrokerError, Running};
 use thalweg_broker::config::{AdminConfig, BrokerConfig, ListenerConfig};
 use thalweg_broker::server::runtime;
 use thalweg_broker::topics::{Settings, Topic};
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
 use crate::Result;
 use crate::append::KEPT_BYTES;
@@ -20,7 +20,7 @@ use crate::bench::{Bench, Place, run_at};
 pub(super) struct Served {
     /// Where.
     pub(super) address: SocketAddr,
-    runtime: Runtime,
+    runtime: Handle,
     broker: Arc<Broker>,
     serving: JoinHandle<std::result::Result<(), BrokerError>>,
     stop: oneshot::Sender<()>,
@@ -35,10 +35,10 @@ impl Served {
         let address = running.listeners().first().ok_or("a broker without a listener")?.address;
         let broker = running.broker().clone();
         let (stop, stopped) = oneshot::channel();
-        let serving = runtime.spawn(running.serve(async {
-            let _ = stopped.await;
-        }));
-        Ok(Served { address, runtime, broker, serving, stop })
+        let handle = runtime.handle().clone();
+        let serve = move || runtime.block_on(running.serve(async { _ = stopped.await }));
+        let serving = thread::Builder::new().name("clients".into()).spawn(serve)?;
+        Ok(Served { address, runtime: handle, broker, serving, stop })
     }
 
     /// The log below: what the broker is compared with runs on the same shards.
@@ -55,10 +55,10 @@ impl Served {
 
     /// Ends it.
     pub(super) fn close(self) -> Result<()> {
-        let Served { runtime, broker, serving, stop, .. } = self;
+        let Served { broker, serving, stop, .. } = self;
         drop(broker);
         let _ = stop.send(());
-        Ok(runtime.block_on(serving)??)
+        Ok(serving.join().map_err(|_| "the broker panicked")??)
     }
 }
 

@@ -176,12 +176,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let patience = self.patience(pieces.remaining(), &answer.room);
         self.broker.metrics.traffic.sent_bytes.add(pieces.remaining() as u64);
         let written = async {
-            self.stream.write_all_buf(&mut pieces).await?;
+            match pieces.chunk() {
+                // `send` has a shorter way through the kernel than `writev`.
+                all if all.len() == pieces.remaining() => self.stream.write_all(all).await?,
+                _ => self.stream.write_all_buf(&mut pieces).await?,
+            }
             self.stream.flush().await
         };
-        match tokio::time::timeout(patience, written).await {
-            Ok(written) => written.map_err(FrameError::from)?,
-            Err(_) => return Err(End::Slow(patience)),
+        tokio::select! {
+            biased;
+            written = written => written.map_err(FrameError::from)?,
+            () = self.alarm.ring(self.last + patience) => return Err(End::Slow(patience)),
         }
         self.reader.go_on();
         answer.close.map_or(Ok(()), |reason| Err(End::Refused(reason)))
