@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use thalweg::{Config, Offset, ReadFrom, Record};
+use thalweg::{Config, Offset, Partition, ReadFrom, Record};
 use thalweg_cluster::store::{Answer, Created, Memory, ObjectInfo, ObjectStore};
 use thalweg_cluster::tier::TierConfig;
 
@@ -92,19 +92,20 @@ impl ObjectStore for Counting {
 
 #[test]
 fn one_cold_record_of_a_large_object_costs_two_requests_and_a_piece() {
-    fetch_one_cold_record(50, |_| {});
+    fetch_one_cold_record(50, |_| {}, |_| {});
 }
 
 #[test]
 fn one_cold_record_costs_no_more_among_batches_of_a_megabyte() {
-    fetch_one_cold_record(1000, |config| {
+    let large = |config: &mut Config| {
         config.limits.batch_bytes_max = 1 << 20;
         config.wal.file_bytes = 8 << 20;
         config.cache.bytes = config.cache_bytes_min();
-    });
+    };
+    fetch_one_cold_record(1000, large, |a| assert!(a.trim(Offset(41_000)).wait().is_ok()));
 }
 
-fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config)) {
+fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config), forget: fn(&Partition)) {
     let counting = Counting { store: Memory::default(), reads: 0.into(), bytes: 0.into() };
     let store = Arc::new(counting);
     let dir = new_folder();
@@ -123,7 +124,8 @@ fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config)) {
     world.flush();
     let status = world.tier().status();
     assert!(status.objects == 1 && status.object_bytes > 50 << 20, "as large as they get: {status:?}");
-    world.partition("a").trim(Offset(40_000)).wait().unwrap();
+    forget(&a);
+    world.until("the disk forgets", |world| world.info("a").local_start > Offset(40_000));
     let (reads, bytes) = (store.reads.load(Ordering::Relaxed), store.bytes.load(Ordering::Relaxed));
     let batch = a.fetch(Offset(32_100), thalweg::FetchOptions::default()).wait().unwrap();
     assert!(batch.batches[0].base_offset() <= Offset(32_100));
