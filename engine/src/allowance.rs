@@ -37,6 +37,11 @@ impl Allowance {
         let _ = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
+    /// Whether more has come in than small requests take.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) > LEFT_BYTES_MAX as i64
+    }
+
     /// Whether a request was waiting for its time.
     pub(crate) fn had_next(&self, start: Nanos) -> bool {
         self.next.load(Ordering::Relaxed) > start.0
@@ -94,6 +99,7 @@ mod tests {
         let appends = async {
             while appended.get() < APPENDED {
                 let (start, reads) = (reactor.now(), disk.count(OpKind::Read));
+                governor.committing(start);
                 reactor.sleep_us(100).await;
                 if disk.count(OpKind::Read) > reads {
                     reactor.sleep_us(400).await;
@@ -113,6 +119,35 @@ mod tests {
         };
         reactor.block_on(zip(appends, reads));
         read.get() as f64 / APPENDED as f64
+    }
+
+    #[test]
+    fn commits_that_stall_by_themselves_do_not_slow_what_is_kept_elsewhere() {
+        let options = SimOptions { latency_ns_min: 50_000, latency_ns_max: 50_000, ..SimOptions::random() };
+        let disk = SimDisk::with_options(1, options);
+        disk.put("segment", &AlignedBuf::zeroed(256 << 10));
+        let reactor = Reactor::new(disk.backend());
+        let governor = Governor::new(reactor.clone(), Pace::new(), 32 << 20);
+        let (commits, read) = (Cell::new(0), Cell::new(0));
+        // Ten seconds: one in each millisecond, and of a hundred one takes five.
+        let appends = async {
+            while commits.replace(commits.get() + 1) < 10_000 {
+                let start = reactor.now();
+                governor.committing(start);
+                reactor.sleep_us(if commits.get() % 100 == 0 { 5000 } else { 200 }).await;
+                governor.committed(start, reactor.now(), BLOCK as u64);
+                reactor.sleep_us(750).await;
+            }
+        };
+        let reads = async {
+            let (file, len) = reactor.open("segment", OpenMode::Read).await.unwrap();
+            while commits.get() < 10_000 {
+                drop(governor.read(Work::History, file, 0, AlignedBuf::zeroed(len as usize)).await.unwrap());
+                read.set(read.get() + len);
+            }
+        };
+        reactor.block_on(zip(appends, reads));
+        assert!(read.get() > 270 << 20, "{} of the 320 MiB that may be read", read.get() >> 20);
     }
 
     #[test]

@@ -24,11 +24,13 @@ impl<B: Backend> Governor<B> {
             let read = self.reactor().read(file, position, buf).await;
             return whole(position, read);
         }
-        drop(permit);
-        let (mut buf, mut at) = (buf, 0);
+        let (mut buf, mut at, mut first) = (buf, 0, Some(permit));
         let mut piece = AlignedBuf::to_fill(REQUEST_BYTES_MAX.min(total));
         while at < total {
-            let permit = self.permit(work, total - at).await;
+            let permit = match first.take() {
+                Some(permit) => permit,
+                None => self.permit(work, total - at).await,
+            };
             let here = position + at as u64;
             piece.set_len(permit.bytes().min(total - at));
             piece = whole(here, self.reactor().read(file, here, piece).await)?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use event_listener::Event;
-use thalweg_io::{BLOCK, Backend, Nanos, Reactor};
+use thalweg_io::{BLOCK, Backend, Nanos, Reactor, priority};
 
 use crate::allowance::Allowance;
 use crate::pace::Waiting;
@@ -103,6 +103,12 @@ impl<B: Backend> Governor<B> {
         Governor::new(reactor, Pace::new(), u64::MAX)
     }
 
+    /// A commit is in flight from `start` on.
+    pub(crate) fn committing(&self, start: Nanos) {
+        self.pace.committing(start);
+        priority::ask_for_way();
+    }
+
     /// A commit of `bytes` was in flight from `start` to `end`.
     pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
         self.pace.committed(start, end, bytes);
@@ -165,7 +171,9 @@ impl<B: Backend> Governor<B> {
         }
         // Looked at anew each time: commits may have stopped meanwhile, for want of this very request.
         let depth_max = || if awaited || self.is_free(work) { QUIET_DEPTH_MAX } else { BUSY_DEPTH_MAX };
-        let enter = |own| self.pace.enter(work, depth_max(), self.shard, own);
+        let ready = self.reactor.now();
+        let enter =
+            |own| !self.lets_commit_end(work, ready) && self.pace.enter(work, depth_max(), self.shard, own);
         if !enter(self.waiting.get()) {
             let _waiting = Waiting::begin(&self.pace, &self.waiting);
             let mut looks = 0;
@@ -177,6 +185,13 @@ impl<B: Backend> Governor<B> {
         }
         self.bytes.set(self.bytes.get() + bytes as u64);
         Permit { governor: self, work, bytes }
+    }
+
+    /// Whether a request that is `ready` waits for the commit in flight. What is kept elsewhere has the time
+    /// for one; and a request that began during every stall of the device would be blamed for all of them.
+    fn lets_commit_end(&self, work: Work, ready: Nanos) -> bool {
+        let has_time = work == Work::History && !self.pace.allowance.is_behind();
+        has_time && self.pace.is_committing(ready) && !self.is_quiet()
     }
 
     /// Waits for a request to end: our own rings, another shard's is looked for.

@@ -49,6 +49,8 @@ pub(crate) enum Work {
 pub(crate) struct Pace {
     /// When a commit was last completed, ns; 0 is never.
     last_commit: AtomicU64,
+    /// When one last began, ns.
+    last_begun: AtomicU64,
     /// Usual distance of two commits, ns.
     interval: AtomicU64,
     /// Background requests in flight.
@@ -162,6 +164,17 @@ impl Pace {
     /// A number for a shard that works at this pace.
     pub(crate) fn join(&self) -> u32 {
         self.shards.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// A commit is in flight from `start` on.
+    pub(crate) fn committing(&self, start: Nanos) {
+        self.last_begun.store(start.0, Ordering::Relaxed);
+    }
+
+    /// Whether a commit is in flight, and none has ended after `since`.
+    pub(crate) fn is_committing(&self, since: Nanos) -> bool {
+        let ended = self.last_commit.load(Ordering::Relaxed);
+        ended <= since.0 && ended < self.last_begun.load(Ordering::Relaxed)
     }
 
     /// A commit of `bytes` was in flight from `start` to `end`.

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use crate::Nanos;
@@ -23,7 +23,10 @@ const LOST_NS_MIN: u64 = 1_000_000;
 const LOST_ONE_IN: u64 = 10;
 /// And so much more at once, ns: a host that stops the machine for a moment changes nothing.
 const LOST_AT_ONCE_NS: u64 = 50_000_000;
+/// For how long cores are offered after somebody has asked, ns: longer than a commit takes.
+const ASKED_FOR_NS: u64 = 50_000_000;
 
+static DEMAND: Demand = Demand::new();
 /// One for all threads: one that went on by itself would be what the others lose their time to.
 static LOSSES: Losses = Losses::new();
 
@@ -55,15 +58,20 @@ pub fn give_way() -> io::Result<()> {
     share.map(drop).map_err(io::Error::from)
 }
 
-/// Offers the core to whoever waits for it, if the calling thread has called [`give_way`] and has worked for
-/// a while. To be called every few microseconds of long work.
+/// Says that something has begun which should not wait for a core: threads [make way](make_way) for a while.
+pub fn ask_for_way() {
+    DEMAND.ask();
+}
+
+/// Offers the core to whoever waits for it, if the calling thread has called [`give_way`], has worked for a
+/// while, and somebody [has asked](ask_for_way). To be called every few microseconds of long work.
 ///
 /// An offer costs the thread the rest of its turn, so beside one that never sleeps it would get next to
 /// nothing done. While more than a tenth of the time is lost that way there are no offers.
 pub fn make_way() {
     let Some(resumed) = RESUMED.get() else { return };
     let before = now();
-    if before.since(resumed) >= STRETCH_NS && LOSSES.are_bearable(before) {
+    if before.since(resumed) >= STRETCH_NS && DEMAND.holds(before) && LOSSES.are_bearable(before) {
         std::thread::yield_now();
         let after = now();
         LOSSES.note(before, after);
@@ -79,6 +87,33 @@ pub fn stretches(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn now() -> Nanos {
     static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
     Nanos(FIRST.elapsed().as_nanos() as u64)
+}
+
+/// Whether offers are of use to anybody: else threads in the background only take the core from each other.
+struct Demand {
+    asked: AtomicBool,
+    /// Until when `asked` is left alone, ns: so those who ask hardly ever write.
+    until: AtomicU64,
+}
+
+impl Demand {
+    const fn new() -> Demand {
+        Demand { asked: AtomicBool::new(false), until: AtomicU64::new(0) }
+    }
+
+    fn ask(&self) {
+        if !self.asked.load(Ordering::Relaxed) {
+            self.asked.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn holds(&self, now: Nanos) -> bool {
+        let lasts = || now.0 < self.until.load(Ordering::Relaxed);
+        if !lasts() && self.asked.swap(false, Ordering::Relaxed) {
+            self.until.store(now.0 + ASKED_FOR_NS, Ordering::Relaxed);
+        }
+        lasts()
+    }
 }
 
 /// Time that offers of a core have cost: a leaky bucket.
@@ -149,6 +184,16 @@ mod tests {
             let (beside, offers) = work(|_| lost_ns);
             assert!(beside > alone * 85 / 100 && offers > 50, "{beside} of {alone}, {offers} offers");
         }
+    }
+
+    #[test]
+    fn cores_are_offered_for_a_while_after_somebody_has_asked() {
+        let demand = Demand::new();
+        assert!(!demand.holds(Nanos(0)));
+        demand.ask();
+        assert!(demand.holds(Nanos(0)) && demand.holds(Nanos(ASKED_FOR_NS - 1)));
+        demand.ask();
+        assert!(demand.holds(Nanos(ASKED_FOR_NS)) && !demand.holds(Nanos(2 * ASKED_FOR_NS)));
     }
 
     #[test]

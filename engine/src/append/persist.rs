@@ -305,8 +305,7 @@ impl<B: Backend> Shard<B> {
         state.note_placed(&formed.placed, now_ms);
         let Some(view) = state.cache.publish(total) else { unreachable!("reserved above") };
         let early = state.take_early_readers(&formed.placed);
-        formed.bytes = total as u64;
-        formed.formed_at = core.reactor.now();
+        self.note_formed(&mut formed, total as u64);
         let (buf, durability) = (Buffer::View(view), planted::group_durability());
         let pending = core.reactor.start(Op::Write { file, position: at, buf, durability });
         if planted(Planted::SyncBeforeWriteEnds) {
@@ -319,6 +318,14 @@ impl<B: Backend> Shard<B> {
         self.in_flight.push_back(InFlight { pending, formed });
         drop(held);
         early.into_iter().for_each(|request| _ = core.fetch(request));
+    }
+
+    /// A group of so many bytes goes to the disk now.
+    fn note_formed(&self, formed: &mut Formed, bytes: u64) {
+        (formed.bytes, formed.formed_at) = (bytes, self.core.reactor.now());
+        if !formed.marker {
+            self.core.governor.committing(formed.formed_at);
+        }
     }
 
     /// Whether nothing shows yet that the last group was durable.
