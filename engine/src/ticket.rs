@@ -97,7 +97,9 @@ impl<T> Future for Ticket<T> {
 
 impl<T> Drop for Ticket<T> {
     fn drop(&mut self) {
-        Waiting::take_back(&self.waiting);
+        if !self.waiting.is_empty() {
+            Waiting::take_back(&self.waiting);
+        }
     }
 }
 

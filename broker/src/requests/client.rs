@@ -62,14 +62,14 @@ impl Client {
 
     /// Whether it has shown that it is a client of Kafka's, and who it is where that is asked for.
     pub(crate) fn is_known(&self, now: Instant) -> bool {
-        self.known && self.login.principal(now).is_some()
+        self.known && self.login.is_somebody(now)
     }
 
     /// The largest request it may send at present.
     pub(crate) fn frame_bytes_max(&self, limits: &LimitsConfig, now: Instant) -> u32 {
-        match self.login.principal(now) {
-            Some(_) => limits.frame_bytes_max,
-            None => limits.unauthenticated_frame_bytes_max,
+        match self.login.is_somebody(now) {
+            true => limits.frame_bytes_max,
+            false => limits.unauthenticated_frame_bytes_max,
         }
     }
 
@@ -178,13 +178,13 @@ fn begin(
     match body {
         RequestKind::Produce(request) => {
             let wants_answer = request.acks != 0;
-            let producing = produce::begin(&call, request);
+            let producing = produce::begin(&call, &request);
             if !producing.has_begun() {
                 // What follows has to wait: its batches could overtake those that have not begun.
                 *kind = Kind::Change;
             }
             Box::pin(async move {
-                let answer = producing.finish().await;
+                let answer = producing.finish(&call).await;
                 timed.end_with(answer.errors());
                 if !wants_answer {
                     return Answer { close: produce::failure(&answer), ..Answer::default() };

@@ -29,6 +29,7 @@ pub(crate) use client::{Client, Prepared};
 
 use crate::broker::Broker;
 use crate::security::Access;
+use crate::server::alarm::SharedAlarm;
 use crate::session::Session;
 use crate::topics::TopicPartition;
 
@@ -37,6 +38,7 @@ pub(crate) struct Caller {
     pub broker: Arc<Broker>,
     pub session: Session,
     pub access: Access,
+    alarm: SharedAlarm,
 }
 
 /// A request's surroundings: its [`Caller`], and its version.
@@ -48,7 +50,7 @@ pub(crate) struct Call {
 impl Caller {
     fn new(broker: Arc<Broker>, session: Session) -> Arc<Caller> {
         let access = broker.security.access(&session.principal, session.peer.ip());
-        Arc::new(Caller { broker, session, access })
+        Arc::new(Caller { broker, session, access, alarm: SharedAlarm::new() })
     }
 }
 

@@ -2,17 +2,15 @@
 //! at. The answer waits until all of it would survive a power cut.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::produce_request::PartitionProduceData;
-use kafka_protocol::messages::{ProduceRequest, TopicName};
+use kafka_protocol::messages::ProduceRequest;
 use thalweg::Ack;
-use tokio::time::Instant;
 
 use crate::batch::{self, BatchHeader, Compression, check_produced};
-use crate::metrics::{Load, Metrics};
+use crate::metrics::Load;
 use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic};
 use crate::requests::Call;
 use crate::requests::refusal::Refusal;
@@ -24,96 +22,105 @@ const ZSTD_SINCE: i16 = 7;
 
 /// A request whose batches are on their way.
 pub(crate) struct Producing {
-    topics: Vec<(TopicName, Vec<One>)>,
+    /// All of it but what is `awaited`.
+    answer: ProduceAnswer,
+    awaited: Vec<Awaited>,
     deadline: Instant,
-    /// The answer is held back for so long: the object store has to catch up.
-    wait: Option<Duration>,
-    metrics: Arc<Metrics>,
 }
 
-/// A partition's part in it.
-struct One {
-    index: i32,
+/// A batch that was taken.
+struct Awaited {
+    /// Which topic of the answer it is of, and which of its partitions.
+    place: (usize, usize),
     stamped: bool,
-    /// First offset kept; -1 if there is no such partition.
-    log_start: i64,
     load: Load,
-    state: Result<State, Refusal>,
+    state: State,
 }
 
 enum State {
     UnderWay(Guarded),
     Done(Result<Placed, ResponseError>),
     /// Has to wait for others before it can be appended.
-    Later {
-        partition: Arc<TopicPartition>,
-        header: BatchHeader,
-        bytes: Bytes,
-        ack: Ack,
-    },
+    Later(Box<Later>),
+}
+
+struct Later {
+    partition: Arc<TopicPartition>,
+    header: BatchHeader,
+    bytes: Bytes,
+    ack: Ack,
 }
 
 /// Sends every batch on its way.
-pub(crate) fn begin(call: &Call, request: ProduceRequest) -> Producing {
+pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
     // With one copy, what is on the disk is on all disks: 1 and -1 (all) mean the same.
     let ack = if request.acks == 0 { Ack::Accepted } else { Ack::Flushed };
-    let allowed = match request.acks {
-        -1..=1 if request.transactional_id.is_none() => Ok(()),
-        -1..=1 => Err(Refusal::new(ResponseError::InvalidRequest, "there are no transactions")),
-        other => Err(Refusal::new(ResponseError::InvalidRequiredAcks, format!("acks={other}: 0, 1 or -1"))),
-    };
-    let topics = request.topic_data.into_iter().map(|data| {
-        let topic = allowed.clone().and_then(|()| find(call, &data.name));
-        let ones = data.partition_data.into_iter().map(|part| match &topic {
-            Ok(topic) => begin_one(call, topic, part, ack),
-            Err(refusal) => One {
+    let (mut topics, mut awaited) = (Vec::with_capacity(request.topic_data.len()), Vec::with_capacity(1));
+    for data in &request.topic_data {
+        let topic = find(call, request, &data.name);
+        let mut partitions = Vec::with_capacity(data.partition_data.len());
+        for part in &data.partition_data {
+            let mut produced = ProducedPartition {
                 index: part.index,
-                stamped: false,
-                log_start: -1,
-                load: Load::default(),
-                state: Err(refusal.clone()),
-            },
-        });
-        let ones = ones.collect();
-        (data.name, ones)
-    });
-    let patience = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-    let (topics, deadline) = (topics.collect(), Instant::now() + patience);
+                base_offset: -1,
+                append_time_ms: -1,
+                log_start_offset: -1,
+                ..ProducedPartition::default()
+            };
+            let begun = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
+                let unknown = Refusal::of(ResponseError::UnknownTopicOrPartition);
+                let partition = topic.partition(part.index).ok_or(unknown)?;
+                produced.log_start_offset = partition.log_start();
+                let bytes = part.records.clone().unwrap_or_default();
+                append(call, topic, partition, bytes, ack, (topics.len(), partitions.len()))
+            });
+            match begun {
+                Ok(begun) => awaited.push(begun),
+                Err(refusal) => refuse(&mut produced, refusal),
+            }
+            partitions.push(produced);
+        }
+        topics.push(ProducedTopic { name: data.name.clone(), partitions });
+    }
+    let deadline = Instant::now() + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    // The answer is held back while the object store has to catch up.
     let wait = call.broker.history.as_ref().and_then(|history| history.wait());
-    Producing { topics, deadline, wait, metrics: call.broker.metrics.clone() }
+    let throttle_ms = wait.map_or(0, |wait| wait.as_millis() as i32);
+    Producing { answer: ProduceAnswer { topics, throttle_ms }, awaited, deadline }
 }
 
-fn find(call: &Call, name: &str) -> Result<Arc<Topic>, Refusal> {
+/// A topic, if this request may append to it.
+fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>, Refusal> {
+    if !(-1..=1).contains(&request.acks) {
+        let why = format!("acks={}: 0, 1 or -1", request.acks);
+        return Err(Refusal::new(ResponseError::InvalidRequiredAcks, why));
+    }
+    if request.transactional_id.is_some() {
+        return Err(Refusal::new(ResponseError::InvalidRequest, "there are no transactions"));
+    }
     if !call.access.allows(Operation::Write, Resource::Topic(name)) {
         return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
     }
     call.broker.topics.topic(name).ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))
 }
 
-fn begin_one(call: &Call, topic: &Topic, part: PartitionProduceData, ack: Ack) -> One {
-    let stamped = topic.rules.timestamp_type == TimestampType::LogAppendTime;
-    let partition = topic.partition(part.index);
-    let log_start = partition.map_or(-1, |partition| partition.log_start());
-    let mut load = Load::default();
-    let state = match partition {
-        Some(found) => append(call, topic, found, part.records.unwrap_or_default(), ack, &mut load),
-        None => Err(Refusal::of(ResponseError::UnknownTopicOrPartition)),
-    };
-    One { index: part.index, stamped, log_start, load, state }
+#[cold]
+fn refuse(produced: &mut ProducedPartition, refusal: Refusal) {
+    (produced.error, produced.message) = (refusal.code(), refusal.message());
 }
 
 fn append(
     call: &Call,
     topic: &Topic,
     partition: &Arc<TopicPartition>,
-    bytes: Bytes,
+    mut bytes: Bytes,
     ack: Ack,
-    load: &mut Load,
-) -> Result<State, Refusal> {
+    place: (usize, usize),
+) -> Result<Awaited, Refusal> {
     let now = now_ms();
     let checked = check_produced(&bytes, &topic.rules.limits, now);
     let mut header = checked.map_err(|rejected| Refusal::new(rejected.code(), rejected.to_string()))?;
-    *load =
+    let load =
         Load { records: header.count.unsigned_abs().into(), bytes: bytes.len() as u64, ..Load::default() };
     if call.version < ZSTD_SINCE && header.compression() == Ok(Compression::Zstd) {
         let why = format!("zstd needs version {ZSTD_SINCE} of Produce");
@@ -123,47 +130,55 @@ fn append(
         let why = "the topic is compacted: every record needs a key";
         return Err(Refusal::new(ResponseError::InvalidRecord, why));
     }
-    let bytes = match topic.rules.timestamp_type {
-        TimestampType::CreateTime => bytes,
-        TimestampType::LogAppendTime => {
-            header.max_timestamp_ms = now;
-            batch::stamp(bytes, now)
-        }
-    };
-    Ok(match partition.append(&header, bytes.clone(), ack, now) {
+    let stamped = topic.rules.timestamp_type == TimestampType::LogAppendTime;
+    if stamped {
+        (header.max_timestamp_ms, bytes) = (now, batch::stamp(bytes, now));
+    }
+    let state = match partition.append(&header, bytes.clone(), ack, now) {
         Appending::UnderWay(under_way) => State::UnderWay(under_way),
         Appending::Done(done) => State::Done(done),
-        Appending::Waiting => State::Later { partition: partition.clone(), header, bytes, ack },
-    })
+        Appending::Waiting => {
+            State::Later(Box::new(Later { partition: partition.clone(), header, bytes, ack }))
+        }
+    };
+    Ok(Awaited { place, stamped, load, state })
 }
 
 impl Producing {
     /// Whether every batch is on its way. If not, none of a later request may be: it could overtake one.
     pub(crate) fn has_begun(&self) -> bool {
-        let mut all = self.topics.iter().flat_map(|(_, ones)| ones);
-        !all.any(|one| matches!(one.state, Ok(State::Later { .. })))
+        !self.awaited.iter().any(|one| matches!(one.state, State::Later(_)))
     }
 
     /// The answer, when every batch has its place, or the client's patience is over.
-    pub(crate) async fn finish(self) -> ProduceAnswer {
-        let (mut topics, mut stored) = (Vec::with_capacity(self.topics.len()), Load::default());
-        for (name, ones) in self.topics {
-            let mut partitions = Vec::with_capacity(ones.len());
-            for mut one in ones {
-                let produced = one.finish(self.deadline).await;
-                if produced.error == 0 {
+    pub(crate) async fn finish(mut self, call: &Call) -> ProduceAnswer {
+        let mut stored = Load::default();
+        for mut one in self.awaited {
+            let placed = match &mut one.state {
+                State::UnderWay(under_way) => call.alarm.until(self.deadline, under_way).await,
+                State::Done(done) => Some(*done),
+                State::Later(later) => {
+                    // In a box, for every request would have a place for it.
+                    let appending =
+                        Box::pin(later.partition.append_later(&later.header, &later.bytes, later.ack));
+                    call.alarm.until(self.deadline, appending).await
+                }
+            };
+            let produced = &mut self.answer.topics[one.place.0].partitions[one.place.1];
+            match placed.unwrap_or(Err(ResponseError::RequestTimedOut)) {
+                Ok(placed) => {
+                    produced.base_offset = placed.base_offset as i64;
+                    produced.append_time_ms = if one.stamped { placed.appended_ms } else { -1 };
                     stored += one.load;
                 }
-                partitions.push(produced);
+                Err(error) => refuse(produced, Refusal::of(error)),
             }
-            topics.push(ProducedTopic { name, partitions });
         }
-        self.metrics.traffic.produced(stored);
-        let wait = self.wait.unwrap_or_default();
-        if !wait.is_zero() {
-            tokio::time::sleep(wait).await;
+        call.broker.metrics.traffic.produced(stored);
+        if self.answer.throttle_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(self.answer.throttle_ms as u64)).await;
         }
-        ProduceAnswer { topics, throttle_ms: wait.as_millis() as i32 }
+        self.answer
     }
 }
 
@@ -171,44 +186,4 @@ impl Producing {
 pub(crate) fn failure(answer: &ProduceAnswer) -> Option<String> {
     let error = ResponseError::try_from_code(answer.errors().find(|code| *code != 0)?)?;
     Some(format!("a batch sent with acks=0 was not appended: {error}"))
-}
-
-impl One {
-    async fn finish(&mut self, deadline: Instant) -> ProducedPartition {
-        let placed = match &mut self.state {
-            Ok(state) => {
-                let placed = tokio::time::timeout_at(deadline, state.finish()).await;
-                placed.unwrap_or(Err(ResponseError::RequestTimedOut)).map_err(Refusal::of)
-            }
-            Err(refusal) => Err(refusal.clone()),
-        };
-        let answer = ProducedPartition {
-            index: self.index,
-            base_offset: -1,
-            append_time_ms: -1,
-            log_start_offset: self.log_start,
-            ..ProducedPartition::default()
-        };
-        match placed {
-            Ok(placed) => ProducedPartition {
-                base_offset: placed.base_offset as i64,
-                append_time_ms: if self.stamped { placed.appended_ms } else { -1 },
-                ..answer
-            },
-            Err(refusal) => ProducedPartition { error: refusal.code(), message: refusal.message(), ..answer },
-        }
-    }
-}
-
-impl State {
-    async fn finish(&mut self) -> Result<Placed, ResponseError> {
-        match self {
-            State::UnderWay(under_way) => under_way.await,
-            State::Done(done) => *done,
-            State::Later { partition, header, bytes, ack } => {
-                // In a box, for every request would have a place for it.
-                Box::pin(partition.append_later(header, bytes, *ack)).await
-            }
-        }
-    }
 }

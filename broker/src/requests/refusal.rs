@@ -13,6 +13,7 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
+    #[cold]
     pub(crate) fn new(error: ResponseError, message: impl Into<String>) -> Refusal {
         Refusal { error, message: Some(message.into()) }
     }
@@ -26,6 +27,7 @@ impl Refusal {
         self.error.code()
     }
 
+    #[cold]
     pub(crate) fn message(self) -> Option<StrBytes> {
         Some(self.message.unwrap_or_else(|| self.error.to_string()).into())
     }

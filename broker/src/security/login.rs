@@ -46,6 +46,13 @@ struct State {
     refused: bool,
 }
 
+impl State {
+    fn principal(&self, now: Instant) -> Option<&Principal> {
+        let is_over = self.refused || self.expires.is_some_and(|expires| expires <= now);
+        if is_over { None } else { self.proven.as_ref().or(self.given.as_ref()) }
+    }
+}
+
 /// Why an authentication does not begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoExchange {
@@ -70,9 +77,12 @@ impl Login {
     /// SaslHandshake and SaslAuthenticate may be answered then.
     #[must_use]
     pub fn principal(&self, now: Instant) -> Option<Principal> {
-        let state = self.state();
-        let is_over = state.refused || state.expires.is_some_and(|expires| expires <= now);
-        if is_over { None } else { state.proven.as_ref().or(state.given.as_ref()).cloned() }
+        self.state().principal(now).cloned()
+    }
+
+    /// Whether he has a [principal](Self::principal).
+    pub(crate) fn is_somebody(&self, now: Instant) -> bool {
+        self.state().principal(now).is_some()
     }
 
     /// Whether the next frame is a message of SASL and nothing else: so it is after SaslHandshake 0.

@@ -1,7 +1,10 @@
 //! A timer that is seldom set. A deadline of a connection moves with each request, and hardly any is reached:
 //! to set a timer each time, and to remove it, costs more than to let an old one ring.
 
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use tokio::time::{Sleep, sleep};
@@ -16,17 +19,42 @@ impl Alarm {
 
     /// Resolves at this time. May be dropped, and asked for another one.
     pub(crate) async fn ring(&mut self, at: Instant) {
+        poll_fn(|context| self.poll(at, context)).await;
+    }
+
+    /// Whether it is this time. If not, the task that asked last is woken by then.
+    pub(crate) fn poll(&mut self, at: Instant, context: &mut Context<'_>) -> Poll<()> {
         let at = tokio::time::Instant::from_std(at);
         if at < self.0.deadline() {
             self.0.as_mut().reset(at);
         }
         loop {
-            self.0.as_mut().await;
+            ready!(self.0.as_mut().poll(context));
             if self.0.deadline() == at {
-                return;
+                return Poll::Ready(());
             }
             self.0.as_mut().reset(at);
         }
+    }
+}
+
+/// One timer for the requests of a connection, which are waited for one after the other.
+pub(crate) struct SharedAlarm(Mutex<Alarm>);
+
+impl SharedAlarm {
+    pub(crate) fn new() -> SharedAlarm {
+        SharedAlarm(Mutex::new(Alarm::new()))
+    }
+
+    /// What `work` comes to; none if it has not by this time.
+    pub(crate) async fn until<F: Future + Unpin>(&self, at: Instant, mut work: F) -> Option<F::Output> {
+        poll_fn(|context| match Pin::new(&mut work).poll(context) {
+            Poll::Ready(done) => Poll::Ready(Some(done)),
+            Poll::Pending => {
+                self.0.lock().unwrap_or_else(PoisonError::into_inner).poll(at, context).map(|()| None)
+            }
+        })
+        .await
     }
 }
 
@@ -35,6 +63,21 @@ mod tests {
     use tokio::time::timeout_at;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_late_is_given_up_and_what_is_there_is_not() {
+        let (alarm, begun) = (SharedAlarm::new(), tokio::time::Instant::now());
+        let after = |seconds| (begun + Duration::from_secs(seconds)).into_std();
+        let work = || Box::pin(sleep(Duration::from_secs(10)));
+        assert_eq!(alarm.until(after(15), work()).await, Some(()));
+        assert_eq!(
+            alarm.until(after(60), work()).await,
+            Some(()),
+            "the first one's time has passed meanwhile"
+        );
+        assert_eq!((alarm.until(after(22), work()).await, begun.elapsed().as_secs()), (None, 22));
+        assert_eq!(alarm.until(after(0), std::future::ready(7)).await, Some(7));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn it_rings_at_the_time_last_asked_for() {

@@ -4,7 +4,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Buf as _;
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::broker::Broker;
@@ -172,14 +172,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     async fn write(&mut self, answer: Answer) -> Result<(), End> {
         self.last = Instant::now();
-        let mut pieces = Pieces::new(answer.pieces);
-        let patience = self.patience(pieces.remaining(), &answer.room);
-        self.broker.metrics.traffic.sent_bytes.add(pieces.remaining() as u64);
+        let bytes = answer.pieces.iter().map(Bytes::len).sum();
+        let patience = self.patience(bytes, &answer.room);
+        self.broker.metrics.traffic.sent_bytes.add(bytes as u64);
         let written = async {
-            match pieces.chunk() {
+            match &answer.pieces[..] {
                 // `send` has a shorter way through the kernel than `writev`.
-                all if all.len() == pieces.remaining() => self.stream.write_all(all).await?,
-                _ => self.stream.write_all_buf(&mut pieces).await?,
+                [all] => self.stream.write_all(all).await?,
+                _ => self.stream.write_all_buf(&mut Pieces::new(answer.pieces)).await?,
             }
             self.stream.flush().await
         };

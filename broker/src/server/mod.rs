@@ -1,6 +1,6 @@
 //! Connections: from bytes to requests, and answers back in the order of the requests.
 
-mod alarm;
+pub(crate) mod alarm;
 mod connection;
 pub(crate) mod frame;
 mod listener;
