@@ -40,6 +40,10 @@ const FILL_RECORDS: usize = 64;
 /// Appends a second beside an upload, by the clock, and their turns in a round. At the higher rate a host
 /// that counts its guests' time stops the machine, and the p99 is that.
 const APPENDS: [(u32, u64); 2] = [(1_000, TURNS), (5_000, 2)];
+/// The rest before appends are measured, on top of that until the log has settled. Two seconds after memory
+/// is freed a guest gives it back to its host, and the disk stands still for 10 ms or more: that hit appends
+/// alone most often, and flattered all that is compared with them.
+const REST: Duration = Duration::from_millis(1500);
 /// Places that are fetched from, far from each other.
 const FETCHES: u64 = 32;
 /// The folder of the plain copies in the store.
@@ -56,6 +60,7 @@ struct Bed {
     /// What the plain copies go through: an upload has its memory from the one before too.
     memory: Mutex<Vec<Vec<u8>>>,
     bytes: u64,
+    rest: Duration,
 }
 
 /// How fast everything was in one round, bytes/s.
@@ -185,8 +190,18 @@ impl Bed {
         };
         let tier = Tier::start(engine.log(), store.clone(), copy, config, false)?;
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let mut bed =
-            Bed { engine, hot, store, tier, runtime, files: Vec::new(), memory: Mutex::default(), bytes };
+        let rest = if bench.effort.quick { Duration::ZERO } else { REST };
+        let mut bed = Bed {
+            engine,
+            hot,
+            store,
+            tier,
+            runtime,
+            files: Vec::new(),
+            memory: Mutex::default(),
+            bytes,
+            rest,
+        };
         warm_up(&bed.hot)?;
         bed.fill("first")?;
         bed.upload()?;
@@ -313,12 +328,14 @@ impl Bed {
     /// Appends so many records with nothing beside them.
     fn append_alone(&self, per_s: u32, records: u64) -> Result<Loaded> {
         settle(&self.engine)?;
+        thread::sleep(self.rest);
         self.append(per_s, |sent, _| sent < records)
     }
 
     /// Appends for as long as `other` takes, on a thread of its own; with what it says.
     fn append_beside(&self, per_s: u32, other: impl FnOnce() -> Result<f64> + Send) -> Result<(Loaded, f64)> {
         settle(&self.engine)?;
+        thread::sleep(self.rest);
         let ended = OnceLock::new();
         thread::scope(|scope| {
             let beside = scope.spawn(|| {

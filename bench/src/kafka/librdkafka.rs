@@ -15,18 +15,11 @@ use crate::kafka::client::{Client, Load};
 use crate::kafka::producer::PATIENCE;
 use crate::load::{Loaded, RECORD_BYTES, histogram, note};
 
-pub(super) struct Librdkafka(ThreadedProducer<Answers>);
+/// For so long a new producer sends before it is measured: it has its connection and knows its topic then.
+const WARM_UP: Duration = Duration::from_millis(1);
 
-impl Librdkafka {
-    pub(super) fn connect(address: SocketAddr) -> Result<Librdkafka> {
-        run_at(Place::Anywhere); // its threads run where this one may
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", address.to_string()).set("acks", "all");
-        // What is there leaves at once: batches are what came together meanwhile.
-        config.set("linger.ms", "0");
-        Ok(Librdkafka(config.create_with_context(Answers::default())?))
-    }
-}
+/// A producer for each load: for every request it looks at all partitions that it has ever known.
+pub(super) struct Librdkafka(pub(super) SocketAddr);
 
 impl Client for Librdkafka {
     fn name(&self) -> (&'static str, &'static str) {
@@ -38,6 +31,27 @@ impl Client for Librdkafka {
     }
 
     fn send(&mut self, load: &Load<'_>, time: Duration) -> Result<Loaded> {
+        let producer = Connected::to(self.0)?;
+        producer.send(load, WARM_UP)?;
+        producer.send(load, time)
+    }
+}
+
+struct Connected(ThreadedProducer<Answers>);
+
+impl Connected {
+    fn to(address: SocketAddr) -> Result<Connected> {
+        run_at(Place::Anywhere); // its threads run where this one may
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", address.to_string()).set("acks", "all");
+        // What is there leaves at once: batches are what came together meanwhile.
+        config.set("linger.ms", "0");
+        let producer = config.create_with_context(Answers::default())?;
+        run_at(Place::Caller);
+        Ok(Connected(producer))
+    }
+
+    fn send(&self, load: &Load<'_>, time: Duration) -> Result<Loaded> {
         let value = vec![b'x'; RECORD_BYTES];
         let in_flight = load.in_flight as u64 * u64::from(load.records);
         let answers = self.0.context();
@@ -73,11 +87,13 @@ struct Answers {
 struct Answered {
     latency: Histogram<u64>,
     failed: Option<KafkaError>,
+    /// Whether the sender has to be woken: that is a system call, whether he sleeps or not.
+    is_awaited: bool,
 }
 
 impl Default for Answered {
     fn default() -> Answered {
-        Answered { latency: histogram(), failed: None }
+        Answered { latency: histogram(), failed: None, is_awaited: false }
     }
 }
 
@@ -88,8 +104,10 @@ impl Answers {
 
     /// Waits until there are more than so many answers, and returns how many.
     fn wait_beyond(&self, known: u64) -> Result<u64> {
-        let nothing_new =
-            |answered: &mut Answered| answered.latency.len() == known && answered.failed.is_none();
+        let nothing_new = |answered: &mut Answered| {
+            answered.is_awaited = answered.latency.len() == known && answered.failed.is_none();
+            answered.is_awaited
+        };
         let waited = self.more.wait_timeout_while(self.lock(), PATIENCE, nothing_new);
         let (mut answered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         match answered.failed.take() {
@@ -111,6 +129,9 @@ impl ProducerContext for Answers {
         if let Err((error, _)) = result {
             answered.failed = Some(error.clone());
         }
-        self.more.notify_one();
+        if std::mem::take(&mut answered.is_awaited) {
+            drop(answered);
+            self.more.notify_one();
+        }
     }
 }

@@ -48,7 +48,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     one_in_flight(bench, &served, &engine)?;
     let mut clients: Vec<Box<dyn Client>> = vec![Box::new(Producers(served.address))];
     #[cfg(feature = "librdkafka")]
-    clients.push(Box::new(crate::kafka::librdkafka::Librdkafka::connect(served.address)?));
+    clients.push(Box::new(crate::kafka::librdkafka::Librdkafka(served.address)));
     for client in &mut clients {
         many_in_flight(bench, &served, &engine, client.as_mut())?;
         batched(bench, &served, &engine, client.as_mut())?;
