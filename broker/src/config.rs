@@ -87,6 +87,9 @@ pub struct StoreConfig {
     pub url: Option<String>,
     /// How long it is waited for, and how hard it may be pressed.
     pub requests: PatientConfig,
+    /// Members of an etcd, as `http://host:2379`: uploads then need a lease there, and say there how far they
+    /// are. None: the lock of the data directory and the store itself keep other brokers out.
+    pub etcd: Vec<String>,
 }
 
 /// One address that clients connect to.
@@ -338,6 +341,14 @@ impl BrokerConfig {
             }
         }
         self.security.validate()?;
+        if let Some(member) = self.store.etcd.first() {
+            let refused = |rule| Err(ConfigError::new("store.etcd", member, rule));
+            if !cfg!(feature = "etcd") {
+                return refused("needs a program that was built with --features etcd");
+            } else if self.store.url.is_none() {
+                return refused("is for a history: set store.url beside it");
+            }
+        }
         let requests = self.store.requests.validate();
         requests.map_err(|wrong| {
             ConfigError::new(format!("store.requests.{}", wrong.key), wrong.value, wrong.rule)

@@ -101,7 +101,13 @@ impl History {
             leave_metadata(log)?;
             return Ok(None);
         };
-        let tier = Tier::start(log, store, copy, config.tier.clone(), false)?;
+        let tier = match &config.store.etcd[..] {
+            #[cfg(feature = "etcd")]
+            members @ [_, ..] => {
+                Tier::start_leased(log, store, copy, config.tier.clone(), in_etcd(members)?)?
+            }
+            _ => Tier::start(log, store, copy, config.tier.clone(), false)?,
+        };
         keep_metadata(log)?;
         Ok(Some(Arc::new(History { tier, warned: false.into() })))
     }
@@ -152,6 +158,18 @@ impl History {
             );
         }
     }
+}
+
+/// A lease in this etcd, which is not asked yet. For a thread of tokio's that may block.
+#[cfg(feature = "etcd")]
+fn in_etcd(members: &[String]) -> Result<thalweg_cluster::tier::LeaseTerms, ConfigError> {
+    /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
+    const TTL: Duration = Duration::from_secs(10);
+    let refused = |rule: String| ConfigError::new("store.etcd", members.join(", "), rule);
+    let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
+    let etcd = runtime.block_on(thalweg_cluster::metadata::Etcd::connect(members));
+    let metadata = Arc::new(etcd.map_err(|error| refused(error.to_string()))?);
+    Ok(thalweg_cluster::tier::LeaseTerms { metadata, ttl: TTL })
 }
 
 /// None below the bound; from there on the longer the fuller.

@@ -5,7 +5,12 @@ use thalweg_io::priority::stretches;
 
 /// The CRC-32C of `bytes`.
 pub(crate) fn checksum(bytes: &[u8]) -> u32 {
-    stretches(bytes).fold(0, crc32c::crc32c_append)
+    checksum_on(0, bytes)
+}
+
+/// The CRC-32C of what had `crc`, with `bytes` behind it.
+pub(crate) fn checksum_on(crc: u32, bytes: &[u8]) -> u32 {
+    stretches(bytes).fold(crc, crc32c::crc32c_append)
 }
 
 /// Puts `bytes` behind what is in `to`.

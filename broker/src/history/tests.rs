@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use thalweg::{Config, OwnedShard, ReadFrom};
-use thalweg_cluster::store::{Answer, Created, Memory, ObjectInfo, PatientConfig};
+use thalweg_cluster::store::{Answer, Created, Memory, Multipart, ObjectInfo, PatientConfig};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use tokio::time::Instant;
 
@@ -63,6 +63,10 @@ impl ObjectStore for Silent {
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
         self.ask(self.store.list(prefix, after, max))
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        self.ask(self.store.multipart(name, step))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {

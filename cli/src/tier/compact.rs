@@ -14,15 +14,12 @@ use crate::log::size;
 use crate::output::Out;
 use crate::progress::{Progress, ProgressKind, Unit};
 
-/// The largest objects that `tier.object_bytes_max` allows.
-const LARGEST_BYTES: u64 = 56 << 20;
-
 /// Arguments of `thalweg tier compact`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompactArgs {
     #[command(flatten)]
     from: FromArgs,
-    /// Make objects as large as they may be, 56 MiB instead of 16: one for each partition that fits
+    /// Give each partition one object, of up to 16 GiB; if that is cut off, the same command goes on with it
     #[arg(long)]
     single_object: bool,
     /// How to show progress
@@ -44,21 +41,20 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
     let (runtime, store) = (runtime()?, args.from.open()?);
     let known = runtime.block_on(catalog(&*store))?;
     let (engine, copy) = owner::open(global, &*store, &known)?;
-    let mut config = TierConfig::default();
-    if args.single_object {
-        // Two of them at once are as much memory as the usual ones.
-        (config.object_bytes_max, config.uploads_max) = (LARGEST_BYTES, 1);
-    }
+    // Clearing up would end an upload that this is to go on with.
+    let config = TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() };
     let tier = Tier::start(engine.log(), store.clone(), copy.clone(), config, false)?;
     let mut progress = Progress::start(args.progress, Unit::Bytes, None);
     let mut look = |status: &TierStatus| {
-        progress.show(status.uploaded_bytes, || {
+        progress.show(status.uploaded_bytes + status.copied_bytes, || {
             format!("{} objects uploaded, {} merged", status.uploaded_objects, status.merged_objects)
         });
     };
     runtime.block_on(watched(&tier, tier.flush(), &mut look)).map_err(explain)?;
     let before = tier.catalog();
-    runtime.block_on(watched(&tier, tier.pack(), &mut look)).map_err(explain)?;
+    let merging =
+        async { if args.single_object { tier.make_single_objects().await } else { tier.pack().await } };
+    runtime.block_on(watched(&tier, merging, &mut look)).map_err(explain)?;
     let (after, status) = (tier.catalog(), tier.status());
     drop(tier);
     progress.finish(|| format!("{} objects merged", status.merged_objects));

@@ -9,6 +9,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::home::{Home, PATIENCE};
+use crate::served::Served;
 
 struct Server {
     process: Child,
@@ -73,4 +74,20 @@ fn doctor_says_whether_etcd_can_be_trusted() {
     assert_eq!(one_of_two("etcd-answers").as_deref(), Some("warn"));
     let none = verdicts(&format!("--etcd http://{nobody}"));
     assert_eq!((none("etcd-answers").as_deref(), none("etcd-conditions")), (Some("fail"), None));
+}
+
+#[test]
+fn a_broker_uploads_under_a_lease_and_says_how_far_it_is() {
+    let home = Home::new();
+    let Some(Server { address, .. }) = &Server::start(&home) else { return };
+    let url = format!("file://{}", home.path("store").display());
+    let broker = Served::new(&format!(
+        "store = {{ url = {url:?}, etcd = [{address:?}] }}\ntier.upload_age_max_ms = 50"
+    ));
+    broker.run("topic create orders").quiet();
+    let (begun, dump) = (Instant::now(), || home.run(&format!("meta dump --etcd {address}")));
+    while !dump().text().contains(&format!("/thalweg/storage/manifests/{url}")) {
+        assert!(begun.elapsed() < PATIENCE, "{:?}", dump());
+    }
+    assert!(dump().text().contains("/thalweg/storage/owners/shard/file:"));
 }

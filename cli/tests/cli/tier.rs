@@ -105,9 +105,11 @@ fn small_objects_become_one_and_what_nobody_needs_goes() {
     assert!(home.run(&format!("tier gc {from}")).quiet().starts_with("nothing to delete"));
     // What is on disk only goes first.
     home.run("log append a late").quiet();
-    let done = home.run(&format!("tier compact {from} --single-object --json")).json().remove(0);
+    let done = home.run(&format!("tier compact {from} --json")).json().remove(0);
     assert_eq!((&done["uploaded_objects"], &done["merged_objects"]), (&json!(1), &json!(7)), "{done}");
     assert_eq!(objects(&home).len(), 1, "those that were merged are gone");
+    home.run(&format!("tier compact {from} --single-object")).quiet();
+    assert_eq!(objects(&home).len(), 2, "one for each partition");
     home.run(&format!("tier verify {from}")).quiet();
     let status = home.run(&format!("tier status {from} --json")).json().remove(0);
     assert_eq!(status["partitions"][0]["end"], 61, "{status}");

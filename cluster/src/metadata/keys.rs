@@ -28,7 +28,7 @@ pub const LAYOUT_VERSION: &str = "1";
 pub enum Thing {
     /// What a shard uploads.
     Shard {
-        /// The data directory's name.
+        /// The data directory's name: where it keeps its history, which the next one may take over.
         directory: String,
         /// The shard's number in it.
         shard: u16,
@@ -50,6 +50,12 @@ impl fmt::Display for Thing {
 #[must_use]
 pub fn owner(thing: &Thing) -> String {
     format!("{STORAGE}owners/{thing}")
+}
+
+/// How far the catalog of a history has come.
+#[must_use]
+pub fn manifest(history: &str) -> String {
+    format!("{STORAGE}manifests/{history}")
 }
 
 /// A writer that is alive: ends with its lease.

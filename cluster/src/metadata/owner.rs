@@ -223,6 +223,15 @@ impl Ownership {
         self.explain(deleted)
     }
 
+    /// Asks the store whether this is the owner still.
+    ///
+    /// # Errors
+    /// [`OwnedError`].
+    pub async fn confirm(&self) -> Result<(), OwnedError> {
+        // No writer is without a name: this deletes nothing.
+        self.delete_if(&keys::writer(""), &[]).await.map(drop)
+    }
+
     /// Lets go: the next one need not wait for the lease to end.
     ///
     /// # Errors

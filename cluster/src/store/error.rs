@@ -70,6 +70,8 @@ impl StoreError {
 pub enum Operation {
     /// [`create`](super::ObjectStore::create)
     Create,
+    /// [`multipart`](super::ObjectStore::multipart)
+    Multipart,
     /// [`get`](super::ObjectStore::get)
     Get,
     /// [`get_range`](super::ObjectStore::get_range)
@@ -88,6 +90,7 @@ impl Operation {
     pub fn label(self) -> &'static str {
         match self {
             Self::Create => "create",
+            Self::Multipart => "multipart",
             Self::Get => "get",
             Self::GetRange => "get_range",
             Self::Info => "info",

@@ -17,7 +17,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::place::Place;
-use super::{Answer, Created, Failure, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use super::multipart::staged;
+use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
 
 /// Objects as files below one folder.
 pub struct Folder {
@@ -90,6 +91,10 @@ impl ObjectStore for Folder {
         self.blocking(Operation::Get, name, 0, |place, name| place.read(name, None))
     }
 
+    fn read_back<'a>(&'a self, name: &'a str) -> Answer<'a, (u64, u32)> {
+        self.blocking(Operation::Get, name, 0, |place, name| place.read_back(name))
+    }
+
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
         self.blocking(Operation::GetRange, name, 0, |place, name| place.read(name, Some(range)))
     }
@@ -104,6 +109,14 @@ impl ObjectStore for Folder {
         }
         let after = after.to_owned();
         self.blocking(Operation::List, prefix, 0, move |place, prefix| place.list(prefix, &after, max))
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        Box::pin(staged(self, name, step, move |parts| async move {
+            parts.iter().try_for_each(|part| name::check(&self.url, Operation::Multipart, part, 0))?;
+            let parts = parts.to_vec();
+            self.blocking(Operation::Multipart, name, 0, move |place, name| place.compose(name, &parts)).await
+        }))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {

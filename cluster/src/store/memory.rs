@@ -7,7 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::{Answer, Created, Failure, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use super::multipart::staged;
+use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
 
 /// Objects in one map behind one lock, which makes a create atomic. Clones share it.
 #[derive(Clone)]
@@ -48,6 +49,10 @@ impl Memory {
 
     fn create_now(&self, name: &str, bytes: Bytes) -> Result<Created, StoreError> {
         name::check(self.url(), Operation::Create, name, bytes.len())?;
+        self.insert(name, bytes)
+    }
+
+    fn insert(&self, name: &str, bytes: Bytes) -> Result<Created, StoreError> {
         let mut objects = self.objects();
         if objects.contains_key(name) {
             return Ok(Created::Exists);
@@ -121,6 +126,14 @@ impl ObjectStore for Memory {
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
         Box::pin(async move { Ok(self.list_now(prefix, after, max)) })
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        Box::pin(staged(self, name, step, move |parts| async move {
+            let parts: Result<Vec<_>, _> =
+                parts.iter().map(|part| self.read(Operation::Multipart, part)).collect();
+            self.insert(name, parts?.concat().into()).map(drop)
+        }))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {

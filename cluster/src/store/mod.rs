@@ -7,6 +7,7 @@ mod claim;
 mod error;
 mod fs;
 mod memory;
+mod multipart;
 mod name;
 mod patient;
 mod race;
@@ -24,10 +25,13 @@ pub use self::claim::{Claim, claim};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
 pub use self::memory::Memory;
+pub(crate) use self::multipart::parts_of;
+pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
 pub use self::patient::{OperationFigures, Patient, PatientConfig, PatientConfigError, StoreFigures};
 pub use self::race::{RaceReport, race};
 pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open};
+use crate::stretches::checksum;
 
 /// An answer on its way from a store.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
@@ -70,11 +74,25 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// [`StoreError`]. The object may be there all the same, now or later.
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created>;
 
+    /// Takes a step in writing a new object in parts. The answer is empty unless [`Multipart`] names one.
+    ///
+    /// # Errors
+    /// [`StoreError`]; [`Failure::NotFound`] if the store has forgotten the upload, or a part of it.
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String>;
+
     /// All of an object.
     ///
     /// # Errors
     /// [`Failure::NotFound`], and others.
     fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes>;
+
+    /// Length and CRC-32C of an object, found by reading all of it: a store may do so without keeping it.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    fn read_back<'a>(&'a self, name: &'a str) -> Answer<'a, (u64, u32)> {
+        Box::pin(async { self.get(name).await.map(|bytes| (bytes.len() as u64, checksum(&bytes))) })
+    }
 
     /// Exactly these bytes of an object.
     ///

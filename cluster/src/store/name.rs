@@ -8,7 +8,7 @@ use super::{Failure, Operation, StoreError};
 /// Longest name, in bytes: stores take 1024, and a prefix may come before it.
 pub const NAME_BYTES_MAX: usize = 512;
 
-/// Longest object, in bytes: it is written by one request, from memory. The largest batch that a log can take
+/// Longest object that is written by one request, from memory, bytes. The largest batch that a log can take
 /// fits, of 1 GiB, and every service takes four times as much. The whole catalog of a history is one object
 /// too, with 64 B for each run of a partition in each segment.
 pub const OBJECT_BYTES_MAX: u64 = (1 << 30) + (1 << 20);

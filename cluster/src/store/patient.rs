@@ -17,7 +17,12 @@ use self::figures::Gathered;
 pub use self::figures::{OperationFigures, StoreFigures};
 use super::claim::{Claim, whose};
 use super::name::{OBJECT_BYTES_MAX, USUAL_BYTES_MAX};
-use super::{Answer, Created, Failure, ObjectInfo, ObjectStore, Operation, StoreError};
+use super::{
+    Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, PART_BYTES, StoreError,
+};
+
+/// A store puts parts together so many times faster than the slowest way to it is.
+const COMPOSED_FASTER: usize = 8;
 
 /// Any store, asked with patience: what fails in passing is tried again up to a deadline.
 ///
@@ -182,6 +187,12 @@ impl ObjectStore for Patient {
         }))
     }
 
+    fn read_back<'a>(&'a self, name: &'a str) -> Answer<'a, (u64, u32)> {
+        Box::pin(self.persist(Request { operation: Operation::Get, name, bytes: None }, move |_| {
+            Box::pin(async move { self.store.read_back(name).await.map_err(|error| self.doubt(error)) })
+        }))
+    }
+
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
         let bytes = Some(range.end.saturating_sub(range.start));
         Box::pin(self.persist(Request { operation: Operation::GetRange, name, bytes }, move |_| {
@@ -218,6 +229,27 @@ impl ObjectStore for Patient {
                 self.store.list(prefix, after, max)
             }),
         )
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        let (bytes, completes) = match &step {
+            Multipart::Part { bytes, .. } => (bytes.len(), false),
+            Multipart::Complete { receipts, .. } => (receipts.len() * (PART_BYTES / COMPOSED_FASTER), true),
+            Multipart::Begin | Multipart::Close { .. } => (0, false),
+        };
+        let request = Request { operation: Operation::Multipart, name, bytes: Some(bytes as u64) };
+        Box::pin(self.persist(request, move |is_first| {
+            let step = step.clone();
+            Box::pin(async move {
+                // An upload whose last answer was lost is no longer known.
+                let is_done = completes && !is_first && self.store.info(name).await?.is_some();
+                let answer = if is_done { String::new() } else { self.store.multipart(name, step).await? };
+                if completes {
+                    self.remember(name);
+                }
+                Ok(answer)
+            })
+        }))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {

@@ -1,23 +1,28 @@
 //! Stores in a cloud, and whatever speaks like one: S3, Google Cloud Storage, Azure Blob Storage.
 //!
 //! Each operation is one request, tried once; `patient.rs` tries again. A checksum is kept beside each
-//! object, so that who reads it whole is given what was written, or an error. A range has none.
+//! object, so that who reads it whole is given what was written, or an error. A range has none, nor has
+//! an object that was written in parts.
 
 mod address;
+mod parts;
 mod services;
+mod signed;
 mod transport;
 
 use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{TryFutureExt, TryStreamExt};
 use opendal::options::{ListOptions, WriteOptions};
 use opendal::{Builder, ErrorKind, HttpTransporter, Metadata, OperationContext, Operator};
 
+use self::parts::{Dialect, compose};
 pub(super) use self::services::open;
 use self::transport::{CHECKSUM, NoAnswer, Transport};
-use super::{Answer, Created, Failure, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use super::multipart::staged;
+use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
 use crate::stretches;
 
 /// Most objects that a service lists at once.
@@ -27,6 +32,7 @@ const PAGE_MAX: usize = 1000;
 pub(super) struct Remote {
     url: String,
     operator: Operator,
+    dialect: Dialect,
 }
 
 impl Remote {
@@ -34,13 +40,13 @@ impl Remote {
     ///
     /// # Errors
     /// What is missing to reach it. Nothing is asked of the service yet.
-    pub(super) fn new(url: String, service: impl Builder) -> Result<Self, String> {
+    fn new(url: String, (service, dialect): (impl Builder, Dialect)) -> Result<Self, String> {
         let transport = Transport::new(url.contains("endpoint=http://")).map_err(|error| {
             format!("install ca-certificates, or name a file of them in SSL_CERT_FILE: {error}")
         })?;
         let context = OperationContext::new().with_http_transport(HttpTransporter::new(transport));
         let operator = Operator::new(service).map_err(|error| error.message().to_owned())?;
-        Ok(Self { url, operator: operator.with_context(context) })
+        Ok(Self { url, operator: operator.with_context(context), dialect })
     }
 
     fn error(&self, operation: Operation, name: &str, error: &opendal::Error) -> StoreError {
@@ -196,6 +202,21 @@ impl ObjectStore for Remote {
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
         Box::pin(self.list_now(prefix, after, max))
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        Box::pin(async move {
+            name::check(&self.url, Operation::Multipart, name, 0)?;
+            let (operator, failed) = (&self.operator, |error| self.error(Operation::Multipart, name, &error));
+            match &self.dialect {
+                Dialect::S3(uploads) => uploads.step(operator, name, step).await.map_err(failed),
+                Dialect::Azure(blocks) => blocks.step(operator, name, step).await.map_err(failed),
+                Dialect::Google => {
+                    staged(self, name, step, |all| compose(operator, name, all.to_vec()).map_err(failed))
+                        .await
+                }
+            }
+        })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {

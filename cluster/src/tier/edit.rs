@@ -115,6 +115,12 @@ pub(super) fn object_name(file: FileNumber) -> String {
     format!("segment/{:016x}.log", file.0)
 }
 
+/// The segment whose object has this name.
+pub(super) fn object_file(name: &str) -> Option<FileNumber> {
+    let digits = name.strip_prefix("segment/")?.strip_suffix(".log")?;
+    u64::from_str_radix(digits, 16).ok().map(FileNumber)
+}
+
 fn push_retention(out: &mut Vec<u8>, retention: &Retention) {
     for bound in [retention.bytes_max, retention.age_max_ms] {
         out.push(u8::from(bound.is_some()));

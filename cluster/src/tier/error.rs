@@ -3,6 +3,8 @@
 use thalweg::{FetchError, Offset};
 
 use super::catalog::Conflict;
+use crate::metadata::MetadataError;
+use crate::metadata::owner::{ClaimError, OwnedError};
 use crate::store::StoreError;
 
 /// Why the history did not go on.
@@ -30,6 +32,12 @@ pub enum TierError {
         /// The step that was his.
         number: u64,
     },
+    /// The right to upload can't be had at present. It is asked for again.
+    #[error("uploads wait for their lease: {0}")]
+    Lease(#[from] ClaimError),
+    /// The lease has ended, and another owner has come. Nothing is uploaded any more.
+    #[error("{0}; this log uploads nothing any more. Only one data directory may keep its history there")]
+    LeaseLost(OwnedError),
     /// A step in the store is damaged, or of a newer version.
     #[error("{store}: {name}: {reason}")]
     Damaged {
@@ -106,7 +114,13 @@ impl TierError {
     /// Whether the same may succeed a little later.
     #[must_use]
     pub fn is_passing(&self) -> bool {
-        matches!(self, TierError::Store(error) if error.is_passing())
+        match self {
+            TierError::Store(error) => error.is_passing(),
+            TierError::Lease(ClaimError::Metadata(error)) => {
+                matches!(error, MetadataError::Unavailable { .. })
+            }
+            other => matches!(other, TierError::Lease(_)),
+        }
     }
 
     /// The same once more, if nothing can go on behind it: everybody is told.
@@ -116,6 +130,7 @@ impl TierError {
                 let (store, owner, epoch, number) = (store.clone(), *owner, *epoch, *number);
                 Some(TierError::Fenced { store, owner, epoch, number })
             }
+            TierError::LeaseLost(lost) => Some(TierError::LeaseLost(lost.clone())),
             TierError::Panicked(words) => Some(TierError::Panicked(words.clone())),
             _ => None,
         }

@@ -13,6 +13,7 @@ use super::backlog::keep_measuring;
 use super::config::{TierConfig, TierConfigError};
 use super::error::TierError;
 use super::history::Reader;
+use super::lease::{LeaseTerms, UploadLease};
 use super::lineage::{Lineage, Shown};
 use super::status::{Shared, TierStatus};
 use super::worker::{Command, Wanted, Worker};
@@ -67,6 +68,28 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
+        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, takes_over, None))
+    }
+
+    /// As [`start`](Self::start), but the history goes on only under a lease. Until that is had, records wait
+    /// on disk as they do for a store that is away; readers need none.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_leased(
+        log: &Log,
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        config: TierConfig,
+        terms: LeaseTerms,
+    ) -> Result<Tier, StartError> {
+        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, false, Some(terms)))
+    }
+
+    fn on_threads(
+        log: &Log,
+        starting: impl Future<Output = Result<Tier, StartError>> + Send + 'static,
+    ) -> Result<Tier, StartError> {
         let shards = log.clone();
         let runtime = Builder::new_multi_thread()
             .worker_threads(THREADS)
@@ -76,8 +99,6 @@ impl Tier {
             .build()
             .map_err(StartError::Threads)?;
         let (runtime, threads) = (runtime.handle().clone(), Threads(Some(runtime)));
-        let log = log.clone();
-        let starting = async move { Tier::start_within(&log, store, copy, config, takes_over).await };
         Ok(Tier { _threads: Some(threads), ..run_on(&runtime, starting)? })
     }
 
@@ -93,8 +114,20 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
+        Tier::begin(log.clone(), store, copy, config, takes_over, None).await
+    }
+
+    async fn begin(
+        log: Log,
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        config: TierConfig,
+        takes_over: bool,
+        terms: Option<LeaseTerms>,
+    ) -> Result<Tier, StartError> {
         config.validate()?;
-        let lineage = Lineage::open(store.clone(), copy, log.identity(), takes_over).await?;
+        let mut lineage = Lineage::open(store.clone(), copy, log.identity(), takes_over).await?;
+        lineage.lease = terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
         let catalog = lineage.catalog().clone();
         let reader = Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes);
         let shared = Arc::new(Shared::default());
@@ -169,6 +202,16 @@ impl Tier {
     /// [`TierError`]. What was merged so far stays so.
     pub async fn pack(&self) -> Result<(), TierError> {
         self.ask(Wanted::Pack).await
+    }
+
+    /// Gives each partition one object of its own: one for each 16 GiB, and another for what came after a
+    /// recovery. Retention drops such an object as a whole. Uploads wait meanwhile.
+    ///
+    /// # Errors
+    /// [`TierError`]. Asked again, also after a restart, it goes on with the parts that were sent, unless
+    /// clearing up has come in between.
+    pub async fn make_single_objects(&self) -> Result<(), TierError> {
+        self.ask(Wanted::Singles).await
     }
 
     async fn ask(&self, wanted: Wanted) -> Result<(), TierError> {

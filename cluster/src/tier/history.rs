@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
-use thalweg::segment::{ENTRY_BYTES, IndexEntry, read_entry};
+use thalweg::segment::{ENTRY_BYTES, IndexEntry};
 use thalweg::{BatchView, FileNumber, History, HistoryFetch, HistoryFrom, Offset, PartitionId};
 use tokio::runtime::Handle;
 
 use super::catalog::Placed;
-use super::edit::object_name;
 use super::lineage::Shown;
+use super::ranges;
 use crate::store::ObjectStore;
 
 /// Bytes that are read as one piece, unless a single entry of the index has more: four entries of small
@@ -150,9 +150,11 @@ impl Reader {
             HistoryFrom::Offset(offset) => entry.end_offset > offset,
             HistoryFrom::Timestamp(ms) => entry.max_timestamp_ms >= ms,
         };
-        let Some(piece) = index.iter().position(|entries| entries.iter().any(wanted)) else {
+        // Both only grow within a run.
+        let piece = index.partition_point(|entries| !entries.iter().any(wanted));
+        if piece == index.len() {
             return Ok((Vec::new(), placed.run.end_offset));
-        };
+        }
         let mut asked_to = 0;
         if let HistoryFrom::Offset(offset) = fetch.from()
             && let Some(before) = self.went_on(fetch.partition(), offset)
@@ -194,16 +196,7 @@ impl Reader {
     async fn read_index(&self, placed: &Placed) -> Result<Cached, String> {
         let object = self.0.catalog.look().objects.get(&placed.file).copied();
         let Some(object) = object else { return Err(format!("object {} is no longer there", placed.file)) };
-        let entry_bytes = ENTRY_BYTES as u64;
-        let start = object.meta.footer_position + u64::from(placed.run.first_entry) * entry_bytes;
-        let range = start..start + u64::from(placed.run.entry_count) * entry_bytes;
-        let bytes =
-            self.0.store.get_range(&object_name(placed.file), range).await.map_err(|e| e.to_string())?;
-        // A reader would take what is missing for offsets without records.
-        if bytes.len() != placed.run.entry_count as usize * ENTRY_BYTES {
-            return Err(format!("the index of a run in {} has {} B", object_name(placed.file), bytes.len()));
-        }
-        let entries = bytes.chunks_exact(ENTRY_BYTES).map(IndexEntry::read).collect::<Result<Vec<_>, _>>();
+        let entries = ranges::index(&*self.0.store, &object.meta, &placed.run).await;
         Ok(Cached::Index(in_pieces(entries.map_err(|error| error.to_string())?)))
     }
 
@@ -227,20 +220,8 @@ impl Reader {
     }
 
     async fn read_piece(&self, placed: &Placed, entries: &[IndexEntry]) -> Result<Cached, String> {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
-            return Err("the run has no such piece".to_owned());
-        };
-        let range = first.position..last.position + u64::from(last.bytes);
-        let name = object_name(placed.file);
-        let bytes = self.0.store.get_range(&name, range).await.map_err(|error| error.to_string())?;
-        let mut batches = Vec::new();
-        for entry in entries {
-            let at = (entry.position - first.position) as usize;
-            let of_entry = bytes.get(at..at + entry.bytes as usize).ok_or("the index is out of order")?;
-            let read = read_entry(entry, placed.run.partition, of_entry);
-            batches.extend(read.map_err(|error| format!("{}/{name}: {error}", self.0.store.url()))?);
-        }
-        Ok(Cached::Piece(batches.into()))
+        let batches = ranges::batches(&*self.0.store, placed.file, placed.run.partition, entries).await;
+        Ok(Cached::Piece(batches.map_err(|error| error.to_string())?.into()))
     }
 
     /// If a fetch goes on where another one ended: up to which piece that one has asked ahead.

@@ -11,6 +11,7 @@ use super::catalog::{Catalog, Conflict};
 use super::copy::{CatalogCopy, forget_steps};
 use super::edit::{Change, Edit, edit_name};
 use super::error::TierError;
+use super::lease::{UploadLease, head};
 use crate::store::{Claim, Failure, ObjectStore, StoreError, claim};
 
 /// Steps that are read one by one before the next one says everything anew.
@@ -68,6 +69,8 @@ pub(super) struct Lineage {
     snapshot_bytes: usize,
     /// The last step taken, and its bytes.
     last: (u64, Bytes),
+    /// Asked before each step, and told of it.
+    pub(super) lease: Option<UploadLease>,
 }
 
 impl Lineage {
@@ -94,6 +97,7 @@ impl Lineage {
             step_bytes: usize::MAX,
             snapshot_bytes: 0,
             last: (0, Bytes::new()),
+            lease: None,
         };
         match load(&*lineage.store).await {
             Err(TierError::Store(error)) if error.is_passing() && !takes_over => {
@@ -209,7 +213,24 @@ impl Lineage {
         self.step(epoch, changes).await
     }
 
+    /// Makes sure of the lease, if one is needed.
+    ///
+    /// # Errors
+    /// As [`UploadLease::hold`].
+    pub(super) async fn hold(&mut self) -> Result<(), TierError> {
+        let Some(lease) = &mut self.lease else { return Ok(()) };
+        lease.hold().await
+    }
+
+    /// Says in the store of metadata how far the catalog has come, if there is one.
+    async fn publish(&mut self) -> Result<(), TierError> {
+        let Some(lease) = &mut self.lease else { return Ok(()) };
+        let head = head(&self.catalog.look());
+        lease.publish(head).await
+    }
+
     async fn step(&mut self, epoch: u32, changes: Vec<Change>) -> Result<(), TierError> {
+        self.hold().await?;
         self.settle().await?;
         // What the copy lacks a log would not find that opens without the store: one step at most.
         if self.last.0 > 0 || !self.stale {
@@ -222,6 +243,9 @@ impl Lineage {
         if let Err(error) = self.keep_copy().await {
             // The step is taken. On a full disk it is what makes room.
             tracing::warn!(%error, "the copy of the catalog lacks a step");
+        }
+        if let Err(error) = self.publish().await {
+            tracing::warn!(%error, "the store of metadata was not told of a step");
         }
         Ok(())
     }

@@ -10,10 +10,15 @@ use thalweg::{FileNumber, Log, PartitionId, ShardId};
 use super::catalog::Kept;
 use super::edit::{Change, ObjectMeta, TieredRun};
 use super::error::TierError;
+use super::inspect::Check;
 use super::plan::{Part, Plan};
 use super::status::Shared;
 use super::upload::{Gathered, gather, send, verify};
 use super::worker::Worker;
+use crate::store::StoreError;
+
+/// Bytes that are read again at a time: uploads wait meanwhile. A usual object has fewer.
+const TURN_BYTES: u64 = 64 << 20;
 
 /// Where reading the log's own disk again goes on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,7 +58,7 @@ impl Worker {
         self.scrubbing = Some(tokio::spawn(scrub_segment(self.log.clone(), self.shared.clone(), place)));
     }
 
-    /// Reads the object behind `last` again. Returns which it was.
+    /// Reads the object behind `last` again, or more of it. Returns the last one that is done.
     pub(super) async fn scrub(&mut self, last: FileNumber) -> Result<FileNumber, TierError> {
         let next = {
             let catalog = self.lineage.catalog().look();
@@ -61,13 +66,37 @@ impl Worker {
             behind.or_else(|| catalog.objects.first_key_value()).map(|(_, object)| object.meta)
         };
         let Some(object) = next else { return Ok(last) };
-        self.read_again(&object).await?;
+        if object.bytes <= TURN_BYTES {
+            self.read_again(&object).await?;
+        } else {
+            match self.read_on(object).await {
+                Ok(false) => return Ok(last),
+                read => self.judge(&object, read.map(drop)).await?,
+            }
+        }
         Ok(object.file)
+    }
+
+    /// Reads more of a large object. Returns whether that was all.
+    async fn read_on(&mut self, object: ObjectMeta) -> Result<bool, StoreError> {
+        let mut check = match self.checking.take().filter(|check| check.object == object) {
+            Some(check) => check,
+            None => Check::begin(&*self.store, object, &[]).await?,
+        };
+        let read = check.go_on(&*self.store, TURN_BYTES).await;
+        let is_over = read.as_ref().map_or_else(StoreError::is_loss, |is_all| *is_all);
+        self.checking = (!is_over).then_some(check);
+        read
     }
 
     /// Reads an object again, and makes it anew if it is not what was written.
     pub(super) async fn read_again(&mut self, object: &ObjectMeta) -> Result<(), TierError> {
-        match verify(&*self.store, object).await {
+        let read = verify(&*self.store, object).await;
+        self.judge(object, read).await
+    }
+
+    async fn judge(&mut self, object: &ObjectMeta, read: Result<(), StoreError>) -> Result<(), TierError> {
+        match read {
             Ok(()) => {
                 self.damaged.remove(&object.file);
                 self.shared.scrubbed(true);
@@ -125,16 +154,38 @@ impl Worker {
                 return Ok(());
             }
         }
-        let Gathered { image, unfinished } = gather(&self.log, &plan, self.config.object_bytes_max).await;
-        let Some(image) = image.filter(|_| unfinished.is_empty()) else { return Ok(()) };
-        let maker = self.maker(ShardId(0), SegmentKind::Merged);
-        let made = send(&*self.store.clone(), image, maker).await?;
-        let run = |run: &thalweg::segment::Run| {
-            Some(TieredRun { partition: *numbers.get(&run.partition)?, run: *run })
-        };
-        let runs = made.runs.iter().filter_map(run).collect();
-        let added = Change::Added { object: made.object, runs, replaces: vec![file] };
-        self.lineage.commit(vec![added, Change::Removed(file)]).await?;
+        self.send_instead(file, plan, &numbers).await
+    }
+
+    /// Has what is planned take the place of an object: a large one becomes several. `numbers` are those that
+    /// partitions have in the catalog.
+    async fn send_instead(
+        &mut self,
+        file: FileNumber,
+        mut plan: Plan,
+        numbers: &BTreeMap<PartitionId, u32>,
+    ) -> Result<(), TierError> {
+        let mut changes = Vec::new();
+        while changes.is_empty() || !plan.is_empty() {
+            let Gathered { image, unfinished } = gather(&self.log, &plan, self.config.object_bytes_max).await;
+            let Some(image) = image.filter(|_| unfinished.iter().all(|(_, error)| error.is_none())) else {
+                return Ok(());
+            };
+            let maker = self.maker(ShardId(0), SegmentKind::Merged);
+            let made = send(&*self.store.clone(), image, maker).await?;
+            plan.retain_mut(|part| {
+                let sent = made.runs.iter().find(|run| run.partition == part.partition);
+                part.from = sent.map_or(part.from, |run| run.end_offset);
+                unfinished.iter().any(|(partition, _)| *partition == part.partition)
+            });
+            let run = |run: &thalweg::segment::Run| {
+                Some(TieredRun { partition: *numbers.get(&run.partition)?, run: *run })
+            };
+            let runs = made.runs.iter().filter_map(run).collect();
+            changes.push(Change::Added { object: made.object, runs, replaces: vec![file] });
+        }
+        changes.push(Change::Removed(file));
+        self.lineage.commit(changes).await?;
         self.damaged.remove(&file);
         Ok(())
     }

@@ -35,6 +35,8 @@ pub struct TierStatus {
     pub uploaded_bytes: u64,
     /// Objects that were merged into others since then.
     pub merged_objects: u64,
+    /// Bytes of batches that were copied to give partitions a single object.
+    pub copied_bytes: u64,
     /// Bytes of objects deleted since then that nothing referred to any more.
     pub collected_bytes: u64,
     /// Objects read again since then to see whether they are whole.
@@ -136,6 +138,10 @@ impl Shared {
 
     pub(super) fn merged(&self, objects: usize) {
         self.lock().status.merged_objects += objects as u64;
+    }
+
+    pub(super) fn copied(&self, bytes: u64) {
+        self.lock().status.copied_bytes += bytes;
     }
 
     pub(super) fn collected(&self, bytes: u64) {

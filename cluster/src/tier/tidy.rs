@@ -8,9 +8,10 @@ use thalweg::{FileNumber, Offset, PartitionId, ShardId};
 use tokio::time::Instant;
 
 use super::catalog::Placed;
-use super::edit::{Change, TieredRun, object_name};
+use super::edit::{Change, TieredRun, object_file, object_name};
 use super::error::TierError;
 use super::keep::{pick_merge, retained_start};
+use super::session::close_all;
 use super::upload::{damaged, empty_image, send};
 use super::worker::{Worker, now_ms};
 
@@ -83,7 +84,7 @@ impl Worker {
     }
 
     /// Takes objects out of the catalog that no partition refers to.
-    async fn drop_unused(&mut self) -> Result<(), TierError> {
+    pub(super) async fn drop_unused(&mut self) -> Result<(), TierError> {
         let unused: Vec<_> = {
             let catalog = self.lineage.catalog().look();
             let unused = catalog.objects.values().filter(|object| object.live_runs == 0);
@@ -175,10 +176,11 @@ impl Worker {
     /// Deletes objects that nothing has referred to for a while: replaced ones, and those whose upload ended
     /// in the middle. Nothing is on its way while this runs.
     async fn collect(&mut self) -> Result<(), TierError> {
+        let epoch = self.lineage.catalog().look().epoch;
+        close_all(&self.store, epoch).await?;
         // What another owner has uploaded is in no catalog of ours.
         self.lineage.check_owner().await?;
         let linger = Duration::from_millis(self.config.linger_ms);
-        let epoch = u64::from(self.lineage.catalog().look().epoch);
         let mut after = String::new();
         let mut unwanted = std::collections::BTreeMap::new();
         loop {
@@ -186,11 +188,11 @@ impl Worker {
             let ends = some.len() < LIST_MAX;
             for info in some {
                 after.clone_from(&info.name);
-                let file = info.name.strip_prefix("segment/").and_then(|name| name.strip_suffix(".log"));
-                let file = file.and_then(|digits| u64::from_str_radix(digits, 16).ok()).map(FileNumber);
-                let Some(file) = file else { continue };
+                let Some(file) = object_file(&info.name) else { continue };
                 // Who took over since has a higher epoch, and is asked no more: we may have slept for long.
-                if file.0 >> 32 > epoch || self.lineage.catalog().look().objects.contains_key(&file) {
+                if file.0 >> 32 > u64::from(epoch)
+                    || self.lineage.catalog().look().objects.contains_key(&file)
+                {
                     continue;
                 }
                 let since = self.unwanted.get(&info.name).copied().unwrap_or_else(Instant::now);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use thalweg::{FileNumber, Log};
 
 use super::catalog::Catalog;
-use super::edit::{Change, object_name};
+use super::edit::{Change, object_file, object_name};
 use super::error::TierError;
 use super::lineage::Lineage;
+use super::session::{close_all, unfinished};
 use crate::store::ObjectStore;
 
 /// Objects listed at a time.
@@ -18,7 +19,7 @@ const LIST_MAX: usize = 1000;
 pub struct UnusedObject {
     /// Names it.
     pub file: FileNumber,
-    /// Its length.
+    /// Its length; 0 if there are only parts of it, or notes of its upload.
     pub bytes: u64,
 }
 
@@ -32,8 +33,7 @@ pub async fn find_unused(store: &dyn ObjectStore, catalog: &Catalog) -> Result<V
         let some = store.list("segment/", &after, LIST_MAX).await?;
         let ends = some.len() < LIST_MAX;
         for info in some {
-            let file = info.name.strip_prefix("segment/").and_then(|name| name.strip_suffix(".log"));
-            let file = file.and_then(|digits| u64::from_str_radix(digits, 16).ok()).map(FileNumber);
+            let file = object_file(&info.name);
             let is_unused = |file: &FileNumber| {
                 let is_old = file.0 >> 32 <= u64::from(catalog.epoch);
                 is_old && catalog.objects.get(file).is_none_or(|object| object.live_runs == 0)
@@ -42,9 +42,13 @@ pub async fn find_unused(store: &dyn ObjectStore, catalog: &Catalog) -> Result<V
             after = info.name;
         }
         if ends {
-            return Ok(unused);
+            break;
         }
     }
+    let mut begun = unfinished(store, catalog.epoch).await?;
+    begun.retain(|file| unused.iter().all(|each| each.file != *file));
+    unused.extend(begun.into_iter().map(|file| UnusedObject { file, bytes: 0 }));
+    Ok(unused)
 }
 
 /// Deletes objects that [`find_unused`] found, for the owner of the history. No [`Tier`](super::Tier) may be
@@ -62,6 +66,9 @@ pub async fn delete_unused(
     let mut lineage = Lineage::open(store.clone(), copy, log.identity(), false).await?;
     // A step that the last life has sent may still arrive, and may refer to one of them: not behind ours.
     lineage.own(|_| Vec::new()).await?;
+    let epoch = lineage.catalog().look().epoch;
+    close_all(&store, epoch).await?;
+    lineage.check_owner().await?;
     let known: Vec<_> = {
         let catalog = lineage.catalog().look();
         let is_empty =

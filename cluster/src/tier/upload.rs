@@ -32,6 +32,12 @@ pub(super) struct Maker {
     pub created_ms: i64,
 }
 
+impl From<Maker> for SegmentIdentity {
+    fn from(Maker { file, directory, shard, kind, created_ms }: Maker) -> SegmentIdentity {
+        SegmentIdentity { file, directory, shard, kind, created_ms, sequence_end: 0 }
+    }
+}
+
 /// What was planned, as far as it could be had.
 pub(super) struct Gathered {
     /// None if nothing of it is left.
@@ -127,9 +133,8 @@ pub(super) async fn send(
     image: SegmentImage,
     maker: Maker,
 ) -> Result<Uploaded, StoreError> {
-    let Maker { file, directory, shard, kind, created_ms } = maker;
-    let identity = SegmentIdentity { file, directory, shard, kind, created_ms, sequence_end: 0 };
-    let (bytes, footer, trailer) = image.finish(identity);
+    let Maker { file, created_ms, .. } = maker;
+    let (bytes, footer, trailer) = image.finish(maker.into());
     let bytes = memory::share(bytes);
     let crc = stretches::checksum(&bytes);
     let name = object_name(file);
@@ -157,16 +162,13 @@ pub(super) async fn verify(store: &dyn ObjectStore, object: &ObjectMeta) -> Resu
     let mut reason = String::new();
     // Once more if it differs: it may have been damaged on its way to us.
     for _ in 0..READS {
-        let found = store.get(&name).await?;
-        let crc = stretches::checksum(&found);
-        if (found.len() as u64, crc) == (object.bytes, object.crc) {
+        let (bytes, crc) = store.read_back(&name).await?;
+        if (bytes, crc) == (object.bytes, object.crc) {
             return Ok(());
         }
         reason = format!(
-            "has {} B with checksum {crc:08x}, written were {} B with {:08x}",
-            found.len(),
-            object.bytes,
-            object.crc
+            "has {bytes} B with checksum {crc:08x}, written were {} B with {:08x}",
+            object.bytes, object.crc
         );
     }
     Err(damaged(store, &name, &reason))

@@ -17,6 +17,7 @@ use super::config::TierConfig;
 use super::edit::{Change, TieredPartition};
 use super::error::TierError;
 use super::history::Reader;
+use super::inspect::Check;
 use super::lineage::Lineage;
 use super::round::Round;
 use super::scrub::Place;
@@ -36,6 +37,8 @@ pub(super) enum Wanted {
     Tidy,
     /// Small objects become as few as may be.
     Pack,
+    /// Each partition gets one object.
+    Singles,
 }
 
 /// It is answered when it is done and durable.
@@ -69,6 +72,8 @@ pub(super) struct Worker {
     pub(super) unwanted: BTreeMap<String, Instant>,
     /// The object that was last read again.
     pub(super) scrubbed: FileNumber,
+    /// The one behind it, if it is too large to be read at once.
+    pub(super) checking: Option<Check>,
     /// The segment on disk that is being read again, or was last.
     pub(super) scrubbing: Option<JoinHandle<Place>>,
     /// Partitions that could not be read to their end in the last round.
@@ -111,6 +116,7 @@ impl Worker {
             merging: false,
             unwanted: BTreeMap::new(),
             scrubbed: FileNumber(0),
+            checking: None,
             scrubbing: None,
             unread: BTreeSet::new(),
             left: BTreeSet::new(),
@@ -197,9 +203,10 @@ impl Worker {
             }
             if let Some(lost) = lost {
                 tracing::error!(error = %lost, "this log uploads nothing any more");
-                if matches!(lost, TierError::Fenced { .. }) {
+                if matches!(lost, TierError::Fenced { .. } | TierError::LeaseLost(_)) {
                     self.shared.fenced();
                 }
+                self.lineage.lease = None; // whoever comes next waits for it to end
                 return self.refuse_all(&lost).await;
             }
         }
@@ -216,6 +223,7 @@ impl Worker {
     /// While the store is away that is one small request, and no object is gathered in vain.
     async fn catch_up(&mut self) -> Result<(), TierError> {
         if self.in_doubt && self.owns {
+            self.lineage.hold().await?;
             self.lineage.settle().await?;
             self.lineage.check_owner().await?;
             self.tell_all().await?;
@@ -231,6 +239,7 @@ impl Worker {
             Wanted::Flush => self.flush().await,
             Wanted::Tidy => self.tidy().await,
             Wanted::Pack => self.pack().await,
+            Wanted::Singles => self.make_singles().await,
         }
     }
 

@@ -8,6 +8,7 @@ mod embedded;
 mod etcd;
 mod owners;
 mod races;
+mod uploads;
 
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ macro_rules! contract {
                 owners::an_owner_keeps_others_out_until_it_lets_go
                 owners::who_lost_its_lease_is_fenced_whether_somebody_came_or_not
                 owners::a_session_gets_anew_what_it_had
+                uploads::a_history_goes_on_only_under_its_lease
             );
         }
     };

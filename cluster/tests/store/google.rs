@@ -50,6 +50,7 @@ impl Proxy {
         if query.split('&').any(|parameter| parameter == IF_NEW) {
             held = Some(self.making.lock().await);
             let name = query.split('&').find_map(|parameter| parameter.strip_prefix("name="));
+            let name = name.or_else(|| parts.uri.path().strip_suffix("/compose")?.rsplit('/').next());
             let object = format!("{}/storage/v1/b/bucket/o/{}", self.emulator, name.unwrap_or_default());
             let looked = Request::builder().method(Method::GET).uri(object).body(Full::default());
             if self.ask(looked.map_err(io::Error::other)?).await?.status() == StatusCode::OK {
@@ -63,8 +64,16 @@ impl Proxy {
     }
 
     async fn ask(&self, request: Request<Full<Bytes>>) -> io::Result<Response<Body>> {
-        let (parts, body) = self.client.request(request).await.map_err(io::Error::other)?.into_parts();
-        let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+        let composes = request.uri().path().ends_with("/compose");
+        let (mut parts, body) = self.client.request(request).await.map_err(io::Error::other)?.into_parts();
+        let mut body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+        if composes && parts.status.is_success() {
+            // Google says a size as text, and so does the emulator everywhere else.
+            let mut object: serde_json::Value = serde_json::from_slice(&body)?;
+            object["size"] = object["size"].to_string().into();
+            parts.headers.remove("content-length");
+            body = object.to_string().into();
+        }
         Ok(Response::from_parts(parts, Body::from(body)))
     }
 }

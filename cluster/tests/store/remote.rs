@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use thalweg_cluster::store::{
-    Claim, Failure, ObjectStore, Operation, Patient, PatientConfig, StoreOptions, claim, open, race,
+    Claim, Failure, Multipart, ObjectStore, Operation, Patient, PatientConfig, StoreOptions, claim, open,
+    race,
 };
 
 use super::elsewhere::{self, with_keys};
@@ -78,7 +79,14 @@ async fn nobody_there_is_unreachable() {
 async fn minio_is_an_object_store() {
     let Some((_minio, store)) = elsewhere::minio() else { return };
     // It hangs up on some whose create comes second.
-    suite::all(&(patient(store) as Arc<dyn ObjectStore>)).await;
+    suite::all(&(patient(store.clone()) as Arc<dyn ObjectStore>)).await;
+    // An upload whose id was lost is found, and one for a longer name is left alone.
+    let lost = store.multipart("lost/id", Multipart::Begin).await.unwrap();
+    let other = store.multipart("lost/id2", Multipart::Begin).await.unwrap();
+    store.multipart("lost/id", Multipart::Close { id: None }).await.unwrap();
+    let part = |name, id| store.multipart(name, Multipart::Part { id, number: 1, bytes: "x".into() });
+    assert_eq!(part("lost/id", &lost).await.unwrap_err().failure, Failure::NotFound);
+    part("lost/id2", &other).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,6 +105,14 @@ async fn azurite_is_an_object_store() {
 async fn google_is_an_object_store() {
     let Some((_emulator, store)) = google::start().await else { return };
     suite::all(&store).await;
+    // More parts than it puts together at once.
+    let (id, mut receipts) = (&store.multipart("many", Multipart::Begin).await.unwrap(), Vec::new());
+    for number in 1..=33 {
+        let part = Multipart::Part { id, number, bytes: vec![b'A' + number as u8].into() };
+        receipts.push(store.multipart("many", part).await.unwrap());
+    }
+    store.multipart("many", Multipart::Complete { id, receipts: &receipts }).await.unwrap();
+    assert_eq!(store.get("many").await.unwrap(), Vec::from_iter(b'B'..=b'b'));
 }
 
 #[test]

@@ -147,6 +147,7 @@ impl Server {
         if method == Method::HEAD && self.root.path().join(&path[1..]).is_dir() {
             return Ok(respond(StatusCode::NOT_FOUND, ""));
         }
+        let is_of_upload = request.uri().query().is_some_and(|query| query.contains("uploadId="));
         let lock = self.locks.lock().unwrap().entry(path.clone()).or_default().clone();
         let held = lock.lock().await;
         let answer = self
@@ -155,6 +156,10 @@ impl Server {
             .await
             .map_err(|error| io::Error::other(format!("{error:?}")))?;
         drop(held);
+        // So s3s-fs answers for an upload that it does not know.
+        if is_of_upload && answer.status() == StatusCode::FORBIDDEN {
+            return Ok(respond(StatusCode::NOT_FOUND, "<Error><Code>NoSuchUpload</Code></Error>"));
+        }
         if method == Method::PUT && answer.status().is_success() {
             self.fresh.lock().unwrap().insert(path);
         }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thalweg_cluster::store::{Claim, Created, Failure, ObjectStore, claim, race};
+use thalweg_cluster::store::{
+    Claim, Created, Failure, Multipart, ObjectStore, PART_BYTES, UPLOADS, claim, race,
+};
 
 type Store = Arc<dyn ObjectStore>;
 
@@ -40,6 +42,8 @@ cases! {
     a_name_that_could_lead_elsewhere_is_refused
     a_claim_knows_whose_it_is
     a_large_object_is_whole
+    parts_in_any_order_become_one_object
+    a_closed_upload_leaves_nothing
 }
 
 async fn create(store: &Store, name: &str, bytes: &'static str) {
@@ -170,4 +174,32 @@ async fn a_large_object_is_whole(store: &Store) {
     assert_eq!(store.create("large", bytes.clone()).await.unwrap(), Created::Yes);
     assert!(store.get("large").await.unwrap() == bytes);
     assert!(store.get_range("large", 1_000_000..2_000_001).await.unwrap() == bytes[1_000_000..2_000_001]);
+    assert_eq!(store.read_back("large").await.unwrap(), (3_000_000, crc32c::crc32c(&bytes)));
+}
+
+async fn parts_in_any_order_become_one_object(store: &Store) {
+    let step = async |step| store.multipart("in=parts/a", step).await.unwrap();
+    let (id, full) = (&step(Multipart::Begin).await, Bytes::from(vec![7; PART_BYTES]));
+    step(Multipart::Part { id, number: 2, bytes: "sent again".into() }).await;
+    let last = step(Multipart::Part { id, number: 2, bytes: "the end".into() }).await;
+    let receipts = &[step(Multipart::Part { id, number: 1, bytes: full.clone() }).await, last];
+    assert_eq!(store.info("in=parts/a").await.unwrap(), None);
+    step(Multipart::Complete { id, receipts }).await;
+    step(Multipart::Close { id: Some(id) }).await;
+    // It has no checksum by which the store could tell what was damaged on its way to us.
+    let is_whole = async || store.get("in=parts/a").await.unwrap() == [&full[..], b"the end"].concat();
+    assert!(is_whole().await || is_whole().await || is_whole().await);
+    assert_eq!(store.list(UPLOADS, "", 10).await.unwrap(), []);
+}
+
+async fn a_closed_upload_leaves_nothing(store: &Store) {
+    let step = |step| store.multipart("given-up", step);
+    let id = &step(Multipart::Begin).await.unwrap();
+    let receipts = &[step(Multipart::Part { id, number: 1, bytes: "x".into() }).await.unwrap()];
+    for _ in 0..2 {
+        step(Multipart::Close { id: Some(id) }).await.unwrap();
+    }
+    step(Multipart::Complete { id, receipts }).await.unwrap_err();
+    assert_eq!(store.info("given-up").await.unwrap(), None);
+    assert_eq!(store.list(UPLOADS, "", 10).await.unwrap(), []);
 }

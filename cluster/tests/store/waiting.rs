@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thalweg_cluster::store::{
-    Answer, Created, Failure, Memory, ObjectInfo, ObjectStore, Operation, StoreError,
+    Answer, Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError,
 };
 use thalweg_cluster::store::{Patient, PatientConfig};
 use tokio::time::{Instant, sleep};
@@ -83,6 +83,10 @@ impl ObjectStore for Moody {
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
         self.ask(Operation::List, prefix, self.store.list(prefix, after, max))
     }
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        self.ask(Operation::Multipart, name, self.store.multipart(name, step))
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
         self.ask(Operation::Delete, name, self.store.delete(name))
     }

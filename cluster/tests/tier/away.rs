@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use thalweg_cluster::store::{
-    Answer, Created, Failure, Memory, ObjectInfo, ObjectStore, Operation, StoreError,
+    Answer, Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError,
 };
 
 pub(crate) struct Away {
@@ -67,6 +67,10 @@ impl ObjectStore for Away {
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
         self.if_there(prefix, self.store.list(prefix, after, max))
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        self.if_there(name, self.store.multipart(name, step))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {

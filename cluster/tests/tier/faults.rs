@@ -216,7 +216,7 @@ fn an_index_that_comes_short_is_an_error_and_no_gap() {
     world.fill("a", 0, 1000);
     world.flush();
     a.trim(Offset(1000)).wait().unwrap(); // from disk only
-    faulty.plan(&[(Operation::GetRange, "segment/", Fate::Short)]);
+    faulty.plan(&[(Operation::GetRange, "segment/", Fate::Short); 3]); // as often as it is asked for
     let first = a.read(ReadFrom::Offset(Offset(0))).to_end().records().next().unwrap();
     assert!(first.is_err(), "{first:?}");
     world.check("a", 0, 1000);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use thalweg_cluster::store::{
-    Answer, Created, Failure, Memory, ObjectInfo, ObjectStore, Operation, StoreError,
+    Answer, Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError,
 };
 
 /// How long a new object may be invisible.
@@ -201,6 +201,13 @@ impl ObjectStore for Faulty {
         Box::pin(async move {
             let work = self.truth.list(prefix, after, max);
             self.meet(self.fate(Operation::List, prefix), Operation::List, prefix, work).await
+        })
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        Box::pin(async move {
+            let fate = self.fate(Operation::Multipart, name);
+            self.meet(fate, Operation::Multipart, name, self.truth.multipart(name, step)).await
         })
     }
 

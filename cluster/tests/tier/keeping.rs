@@ -94,7 +94,7 @@ fn trimmed_records_are_gone_from_the_store_too() {
 }
 
 /// Damages one of the objects.
-fn damage(world: &World, at: usize) {
+pub(crate) fn damage(world: &World, at: usize) {
     wait(async {
         let objects = world.store.list("segment/", "", 10).await.unwrap();
         let whole = world.store.get(&objects[at].name).await.unwrap();

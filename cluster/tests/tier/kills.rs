@@ -13,10 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::{Signal, getpid, kill_process};
 use thalweg::Retention;
-use thalweg_cluster::store::{Answer, Created, Folder, ObjectInfo, ObjectStore};
+use thalweg_cluster::store::{Answer, Created, Folder, Multipart, ObjectInfo, ObjectStore};
 
+use crate::single;
 use crate::truth::rounds;
-use crate::world::{World, new_folder};
+use crate::world::{World, new_folder, wait};
 
 /// Kills of the everyday run.
 const KILLS: u64 = 24;
@@ -80,6 +81,15 @@ impl ObjectStore for Deadly {
         self.store.list(prefix, after, max)
     }
 
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        Box::pin(async move {
+            self.live_on();
+            let answer = self.store.multipart(name, step).await;
+            self.live_on();
+            answer
+        })
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
         Box::pin(async move {
             self.live_on();
@@ -90,13 +100,47 @@ impl ObjectStore for Deadly {
     }
 }
 
+/// The closed log of a process that [`start`] started.
+fn doomed(folder: &Path) -> World {
+    let half_requests = std::env::var(REQUESTS).unwrap().parse::<u64>().unwrap().into();
+    let store = Deadly { store: Folder::open(&folder.join("store")).unwrap(), half_requests };
+    World::closed(folder, Arc::new(store))
+}
+
+#[test]
+fn an_owner_who_is_killed_among_parts() {
+    let Some(folder) = folder() else { return };
+    let mut world = doomed(&folder);
+    world.open();
+    wait(world.tier().make_single_objects()).unwrap();
+}
+
+#[test]
+fn single_objects_come_about_however_often_their_owner_is_killed() {
+    for _ in 0..rounds() {
+        let dir = new_folder();
+        let store = Arc::new(Folder::open(&dir.path().join("store")).unwrap());
+        let mut world = single::filled(World::closed(dir.path(), store.clone()));
+        world.close();
+        // Each lives a little longer than the one before.
+        let ends = (1..100).find(|life| {
+            let mut owner =
+                start("kills::an_owner_who_is_killed_among_parts", dir.path(), life + fastrand::u64(..3));
+            let status = owner.wait().unwrap();
+            assert!(status.code().is_none_or(|code| code == 0), "{status}");
+            status.success()
+        });
+        assert!(ends > Some(5), "{ends:?}");
+        world.open();
+        single::check(&world, &*store);
+    }
+}
+
 /// Appends until it is killed, and says what was acknowledged.
 #[test]
 fn an_owner_who_is_killed() {
     let Some(folder) = folder() else { return };
-    let half_requests = std::env::var(REQUESTS).unwrap().parse::<u64>().unwrap().into();
-    let store = Deadly { store: Folder::open(&folder.join("store")).unwrap(), half_requests };
-    let mut world = World::closed(&folder, Arc::new(store));
+    let mut world = doomed(&folder);
     world.config.check_interval_ms = 30;
     world.config.upload_age_max_ms = 20;
     world.open();

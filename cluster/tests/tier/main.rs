@@ -26,6 +26,7 @@ mod remote;
 #[cfg(feature = "remote")]
 #[path = "../store/server.rs"]
 mod server;
+mod single;
 mod sizes;
 mod truth;
 mod unreadable;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use thalweg::{Config, Offset, Partition, ReadFrom, Record};
-use thalweg_cluster::store::{Answer, Created, Memory, ObjectInfo, ObjectStore};
+use thalweg_cluster::store::{Answer, Created, Memory, Multipart, ObjectInfo, ObjectStore};
 use thalweg_cluster::tier::TierConfig;
 
-use crate::world::{World, asked, new_folder};
+use crate::world::{World, asked, new_folder, wait};
 
 #[test]
 fn a_reader_from_the_start_sees_everything_while_the_disk_forgets() {
@@ -85,6 +85,10 @@ impl ObjectStore for Counting {
         self.store.list(prefix, after, max)
     }
 
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        self.store.multipart(name, step)
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
         self.store.delete(name)
     }
@@ -126,12 +130,43 @@ fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config), forget: 
     assert!(status.objects == 1 && status.object_bytes > 50 << 20, "as large as they get: {status:?}");
     forget(&a);
     world.until("the disk forgets", |world| world.info("a").local_start > Offset(40_000));
+    check_one_cold_record(&store, &a);
+}
+
+#[test]
+fn one_cold_record_costs_no_more_in_an_object_of_512_mib() {
+    let store = Arc::new(Counting { store: Memory::default(), reads: 0.into(), bytes: 0.into() });
+    let mut world = World::on(store.clone());
+    world.config = TierConfig { object_bytes_max: 16 << 20, check_interval_ms: u64::MAX, ..asked() };
+    world.reopen();
+    // Batches of 32 KiB make the largest index.
+    let (a, batch) = (world.create("a", 1 << 20), vec![Record::new(vec![7; 1024]); 32]);
+    for _ in 0..32 {
+        let tickets: Vec<_> = (0..512).map(|_| a.append(batch.clone())).collect();
+        tickets.into_iter().for_each(|ticket| assert!(ticket.wait().is_ok()));
+        world.flush();
+    }
+    wait(world.tier().make_single_objects()).unwrap();
+    let status = world.tier().status();
+    assert!(status.objects == 1 && status.object_bytes > 512 << 20, "{status:?}");
+    world.until("the disk forgets", |world| world.info("a").local_start > Offset(40_000));
+    check_one_cold_record(&store, &a);
+    // It is read again in turns, between which uploads go on.
+    let turns = (1..20).find(|_| {
+        world.tidy();
+        world.tier().status().scrubbed_objects > 0
+    });
+    assert!(turns >= Some(8) && world.tier().status().damaged_objects == 0, "{turns:?}");
+}
+
+fn check_one_cold_record(store: &Counting, a: &Partition) {
     let (reads, bytes) = (store.reads.load(Ordering::Relaxed), store.bytes.load(Ordering::Relaxed));
     let batch = a.fetch(Offset(32_100), thalweg::FetchOptions::default()).wait().unwrap();
     assert!(batch.batches[0].base_offset() <= Offset(32_100));
     let (reads, bytes) =
         (store.reads.load(Ordering::Relaxed) - reads, store.bytes.load(Ordering::Relaxed) - bytes);
-    assert!((1..=2).contains(&reads) && bytes <= 1 << 20, "{reads} requests for {bytes} B");
+    println!("{reads} requests for {bytes} B");
+    assert!((1..=2).contains(&reads) && bytes <= 1 << 20);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::faults::put_through_everything;
 use crate::google;
 use crate::proxy::{self, Lasts};
 use crate::server::{self, FAULTS, Fault, KEY, SECRET};
+use crate::single;
 use crate::truth::rounds;
 
 /// Seeds of the everyday run.
@@ -86,4 +87,23 @@ fn a_history_on_google_is_whole() {
     let runtime = Runtime::new().unwrap();
     let Some((_emulator, store)) = runtime.block_on(google::start()) else { return };
     put_through_everything(0, store.clone(), &store, || {});
+}
+
+#[test]
+fn single_objects_are_whole_whatever_happens_on_the_way() {
+    let runtime = Runtime::new().unwrap();
+    for seed in 0..rounds() {
+        let (server, truth) = runtime.block_on(server::start(&[]));
+        let bad = server::url(&runtime.block_on(server.listen(&FAULTS, 30, seed)));
+        let config = PatientConfig { answer_ms: 1000, pause_ms: 5, ..PatientConfig::default() };
+        let way = Patient::new(with_keys(&bad, (KEY, SECRET)), config).unwrap();
+        single::by_way_of(Arc::new(way), with_keys(&truth, (KEY, SECRET)));
+    }
+}
+
+#[test]
+fn single_objects_on_minio_and_azurite_are_whole() {
+    for (_server, store) in [elsewhere::minio, elsewhere::azurite].iter().filter_map(|start| start()) {
+        single::by_way_of(store.clone(), store);
+    }
 }

@@ -79,6 +79,7 @@ impl World {
             world.tidy();
             names(store, "segment/") == wanted(world)
         });
+        assert_eq!(names(store, "upload/"), BTreeSet::new(), "of an upload in parts");
         let catalog = load(store);
         assert!(catalog == self.tier().catalog(), "the log believes what is in the store");
         assert!(catalog == load(&*self.copy()), "and has a copy of it");

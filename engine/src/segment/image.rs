@@ -16,6 +16,8 @@ use crate::segment::read::ReadError;
 #[derive(Debug, Default)]
 pub struct SegmentImage {
     bytes: Vec<u8>,
+    /// Bytes before those, which were taken away.
+    taken: u64,
     index: IndexBuilder,
 }
 
@@ -24,7 +26,7 @@ impl SegmentImage {
     #[must_use]
     pub fn within(mut bytes: Vec<u8>) -> SegmentImage {
         bytes.clear();
-        SegmentImage { bytes, index: IndexBuilder::default() }
+        SegmentImage { bytes, taken: 0, index: IndexBuilder::default() }
     }
 
     /// Starts the run of a partition at `base_offset`; partitions come in ascending order.
@@ -34,7 +36,7 @@ impl SegmentImage {
 
     /// Adds the next batch of the run.
     pub fn add(&mut self, batch: &BatchView) {
-        self.index.add(batch.header(), self.bytes.len() as u64);
+        self.index.add(batch.header(), self.taken + self.bytes.len() as u64);
         stretches(batch.bytes()).for_each(|stretch| self.bytes.extend_from_slice(stretch));
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
     }
@@ -47,17 +49,35 @@ impl SegmentImage {
     /// Bytes of batches so far.
     #[must_use]
     pub fn batch_bytes(&self) -> usize {
+        self.taken as usize + self.bytes.len()
+    }
+
+    /// Those of them that are still here.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The whole segment, with what its footer and trailer say. `identity` is what the trailer is to say of
-    /// where it comes from.
+    /// Takes the first `len` bytes that are here away, for a segment larger than memory: whole blocks,
+    /// and no more than there are. The rest goes on in `memory`.
+    #[must_use]
+    pub fn take_front(&mut self, len: usize, mut memory: Vec<u8>) -> Vec<u8> {
+        let len = len.min(self.bytes.len()) / BLOCK * BLOCK;
+        memory.clear();
+        memory.extend_from_slice(&self.bytes[len..]);
+        self.bytes.truncate(len);
+        self.taken += len as u64;
+        std::mem::replace(&mut self.bytes, memory)
+    }
+
+    /// The segment but for what was taken, with what its footer and trailer say. `identity` is what the
+    /// trailer is to say of where it comes from.
     #[must_use]
     pub fn finish(mut self, identity: SegmentIdentity) -> (Vec<u8>, Footer, Trailer) {
-        let batch_bytes = self.bytes.len() as u64;
+        let batch_bytes = self.taken + self.bytes.len() as u64;
         self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK), 0);
         let footer = self.index.into_footer();
-        let mut trailer = identity.trailer(self.bytes.len() as u64, batch_bytes);
+        let mut trailer = identity.trailer(self.taken + self.bytes.len() as u64, batch_bytes);
         self.bytes.extend_from_slice(&encode_footer(&footer, &mut trailer));
         (self.bytes, footer, trailer)
     }

@@ -18,12 +18,12 @@ const DIRECT_BYTES_MIN: usize = 256 << 10;
 /// Bytes of a request.
 const REQUEST_BYTES: usize = 1 << 20;
 
-/// Writes `bytes` into an empty file.
-pub(super) fn write(file: &File, bytes: &[u8]) -> io::Result<()> {
+/// Writes `bytes` into a file that ends at `position`.
+pub(super) fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
     let mut done = 0;
     if bytes.len() >= DIRECT_BYTES_MIN && set_direct(file, true).is_ok() {
         for piece in bytes.chunks(REQUEST_BYTES) {
-            match file.write_all_at(&AlignedBuf::padded(piece), done as u64) {
+            match file.write_all_at(&AlignedBuf::padded(piece), position + done as u64) {
                 Ok(()) => done += piece.len(),
                 // Some file systems have the flag, and not what it means.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => break,
@@ -32,19 +32,16 @@ pub(super) fn write(file: &File, bytes: &[u8]) -> io::Result<()> {
         }
         set_direct(file, false)?;
         // The last block was padded.
-        file.set_len(done as u64)?;
+        file.set_len(position + done as u64)?;
     }
-    file.write_all_at(&bytes[done..], done as u64)
+    file.write_all_at(&bytes[done..], position + done as u64)
 }
 
 /// Reads a range of a file, which has to have all of it.
 pub(super) fn read(file: &File, range: Range<u64>) -> io::Result<Bytes> {
     let length = range.end.saturating_sub(range.start) as usize;
     let mut bytes = memory::take(length);
-    if length >= DIRECT_BYTES_MIN && set_direct(file, true).is_ok() {
-        read_direct(file, &range, &mut bytes)?;
-        set_direct(file, false)?;
-    }
+    read_direct(file, &range, |piece| stretches::append(&mut bytes, piece))?;
     // What is missing comes the usual way, or the error that says why it does not.
     let done = bytes.len();
     bytes.resize(length, 0);
@@ -52,8 +49,18 @@ pub(super) fn read(file: &File, range: Range<u64>) -> io::Result<Bytes> {
     Ok(memory::share(bytes))
 }
 
-/// Reads whole blocks for as long as all of them come.
-fn read_direct(file: &File, range: &Range<u64>, bytes: &mut Vec<u8>) -> io::Result<()> {
+/// The CRC-32C of a file of this length. To put it together in memory would take longer than to read it.
+pub(super) fn checksum(file: &File, length: u64) -> io::Result<u32> {
+    let mut crc = 0;
+    let done = read_direct(file, &(0..length), |piece| crc = stretches::checksum_on(crc, piece))?;
+    Ok(stretches::checksum_on(crc, &read(file, done..length)?))
+}
+
+/// Reads whole blocks of a large range for as long as all of them come. Returns how far it got.
+fn read_direct(file: &File, range: &Range<u64>, mut take: impl FnMut(&[u8])) -> io::Result<u64> {
+    if range.end.saturating_sub(range.start) < DIRECT_BYTES_MIN as u64 || set_direct(file, true).is_err() {
+        return Ok(range.start);
+    }
     let mut buf = AlignedBuf::to_fill(REQUEST_BYTES);
     let mut at = range.start;
     while at < range.end {
@@ -68,13 +75,14 @@ fn read_direct(file: &File, range: &Range<u64>, bytes: &mut Vec<u8>) -> io::Resu
         if end <= at {
             break;
         }
-        stretches::append(bytes, &buf[(at - start) as usize..(end - start) as usize]);
+        take(&buf[(at - start) as usize..(end - start) as usize]);
         at = end;
         if read < wanted {
             break;
         }
     }
-    Ok(())
+    set_direct(file, false)?;
+    Ok(at)
 }
 
 /// Whether requests go past the page cache.
@@ -96,7 +104,7 @@ mod tests {
         {
             let bytes: Vec<u8> = (0..length).map(|at| (at / 251 + at) as u8).collect();
             let path = dir.path().join(length.to_string());
-            write(&File::create(&path).unwrap(), &bytes).unwrap();
+            write(&File::create(&path).unwrap(), 0, &bytes).unwrap();
             let read = |range| read(&File::open(&path).unwrap(), range);
             for from in [0, 1, length / 3, length].into_iter().filter(|from| *from <= length) {
                 for to in [from, length - length / 9, length].into_iter().filter(|to| *to >= from) {

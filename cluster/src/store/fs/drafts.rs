@@ -11,7 +11,6 @@ use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, RenameFlags};
 use rustix::fs::{flock, fstat, linkat, openat, renameat_with, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 
-use super::direct;
 use super::folders::Way;
 
 /// The folder's name: it begins with a dot, as no object's does.
@@ -28,8 +27,8 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// Writes and flushes one.
-    pub(super) fn write(drafts: &'a OwnedFd, bytes: &[u8]) -> io::Result<Self> {
+    /// Has `fill` write one, and flushes it.
+    pub(super) fn write(drafts: &'a OwnedFd, fill: impl Fn(&File) -> io::Result<()>) -> io::Result<Self> {
         loop {
             let name = format!("{:016x}", fastrand::u64(..));
             let flags = DRAFT | OFlags::CREATE | OFlags::EXCL;
@@ -43,7 +42,7 @@ impl<'a> Draft<'a> {
                 continue;
             }
             let draft = Self { drafts, name, _file: file };
-            direct::write(&draft._file, bytes)?;
+            fill(&draft._file)?;
             draft._file.sync_all()?;
             return Ok(draft);
         }

@@ -38,10 +38,29 @@ impl Place {
     }
 
     pub(super) fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created> {
+        self.create_by(name, |file| direct::write(file, 0, bytes))
+    }
+
+    /// Makes an object of others, one at a time in memory.
+    pub(super) fn compose(&self, name: &str, parts: &[String]) -> io::Result<()> {
+        // Below, whatever is not found is taken for a folder that has vanished.
+        for part in parts {
+            self.info(part)?.ok_or(ErrorKind::NotFound)?;
+        }
+        let append = |file: &File, position, part: &str| {
+            let bytes = self.read(part, None)?;
+            direct::write(file, position, &bytes).map(|()| position + bytes.len() as u64)
+        };
+        let fill =
+            |file: &File| parts.iter().try_fold(0, |position, part| append(file, position, part)).map(drop);
+        self.create_by(name, fill).map(drop)
+    }
+
+    fn create_by(&self, name: &str, fill: impl Fn(&File) -> io::Result<()>) -> io::Result<Created> {
         let (parts, last) = split(name);
         let mut draft = None;
         for _ in 0..VANISHED_MAX {
-            match self.try_create(&parts, last, bytes, &mut draft) {
+            match self.try_create(&parts, last, &fill, &mut draft) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 done => return done,
             }
@@ -53,7 +72,7 @@ impl Place {
         &'a self,
         parts: &[&str],
         last: &str,
-        bytes: &[u8],
+        fill: impl Fn(&File) -> io::Result<()>,
         draft: &mut Option<Draft<'a>>,
     ) -> io::Result<Created> {
         let way = Way::make(&self.root, parts)?;
@@ -61,7 +80,7 @@ impl Place {
         let mut free = find(&way, last)?.is_none();
         if free {
             if draft.is_none() {
-                *draft = Some(Draft::write(&self.drafts, bytes)?);
+                *draft = Some(Draft::write(&self.drafts, fill)?);
             }
             free = draft.as_ref().expect("written above").publish(&way, last)?;
         }
@@ -84,8 +103,8 @@ impl Place {
         }
     }
 
-    /// All of an object, or a range of it.
-    pub(super) fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+    /// An object, and its length.
+    fn file(&self, name: &str) -> io::Result<(File, u64)> {
         let (parts, last) = split(name);
         let way = self.way(&parts)?.ok_or(ErrorKind::NotFound)?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -94,7 +113,18 @@ impl Place {
         if !metadata.is_file() {
             return Err(ErrorKind::NotFound.into());
         }
-        let length = metadata.len();
+        Ok((file, metadata.len()))
+    }
+
+    /// Length and checksum of an object.
+    pub(super) fn read_back(&self, name: &str) -> io::Result<(u64, u32)> {
+        let (file, length) = self.file(name)?;
+        Ok((length, direct::checksum(&file, length)?))
+    }
+
+    /// All of an object, or a range of it.
+    pub(super) fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let (file, length) = self.file(name)?;
         let range = range.unwrap_or(0..length);
         if range.end > length {
             let reason = format!("{length} B, asked for {}..{}", range.start, range.end);

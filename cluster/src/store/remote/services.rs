@@ -5,6 +5,7 @@ use opendal::services::{Azblob, Gcs, S3};
 use super::super::url::{Keys, OpenError};
 use super::Remote;
 use super::address::{Parts, take_apart};
+use super::parts::{AzureBlocks, Dialect, S3Uploads};
 
 /// The region of a store that has none: every such store takes it.
 const REGION: &str = "us-east-1";
@@ -26,26 +27,26 @@ pub(in super::super) fn open(
     }
     let opened = match scheme {
         "s3" => s3(&parts, get, keys).and_then(|service| Remote::new(url, service)),
-        "gs" => gcs(&parts, get, keys).and_then(|service| Remote::new(url, service)),
+        "gs" => gcs(&parts, get, keys).and_then(|service| Remote::new(url, (service, Dialect::Google))),
         _ => azblob(&parts, get, keys).and_then(|service| Remote::new(url, service)),
     };
     opened.map_err(|reason| OpenError::Place { scheme, reason })
 }
 
-fn s3<'a>(parts: &Parts, get: impl Fn(&str) -> Option<&'a str>, keys: Option<&Keys>) -> Result<S3, String> {
+fn s3<'a>(
+    parts: &Parts,
+    get: impl Fn(&str) -> Option<&'a str>,
+    keys: Option<&Keys>,
+) -> Result<(S3, Dialect), String> {
     // The service checks what it was sent before it keeps it.
     let mut service = S3::default().bucket(&parts.bucket).root(&parts.prefix).checksum_algorithm("crc32c");
     if let Some(endpoint) = get("endpoint") {
         service = service.endpoint(endpoint);
     }
-    let from_environment =
-        ["AWS_REGION", "AWS_DEFAULT_REGION"].iter().any(|name| std::env::var_os(name).is_some());
-    match get("region") {
-        Some(region) => service = service.region(region),
-        None if from_environment => {}
-        None if get("endpoint").is_some() => service = service.region(REGION),
-        None => return Err("the region is missing: add ?region=NAME, or set AWS_REGION".to_owned()),
-    }
+    let region = get("region").map(str::to_owned).or_else(|| found(["AWS_REGION", "AWS_DEFAULT_REGION"]));
+    let region = region.or_else(|| get("endpoint").map(|_| REGION.to_owned()));
+    let region = region.ok_or("the region is missing: add ?region=NAME, or set AWS_REGION")?;
+    service = service.region(&region);
     match get("style") {
         None | Some("path") => {}
         Some("virtual") => service = service.enable_virtual_host_style(),
@@ -55,7 +56,7 @@ fn s3<'a>(parts: &Parts, get: impl Fn(&str) -> Option<&'a str>, keys: Option<&Ke
         service = service.access_key_id(&keys.id).secret_access_key(&keys.secret);
         service = service.disable_config_load().disable_ec2_metadata();
     }
-    Ok(service)
+    Ok((service, Dialect::S3(S3Uploads::new(&region, keys))))
 }
 
 fn gcs<'a>(parts: &Parts, get: impl Fn(&str) -> Option<&'a str>, keys: Option<&Keys>) -> Result<Gcs, String> {
@@ -75,8 +76,7 @@ fn azblob<'a>(
     parts: &Parts,
     get: impl Fn(&str) -> Option<&'a str>,
     keys: Option<&Keys>,
-) -> Result<Azblob, String> {
-    let found = |names: [&str; 2]| names.iter().find_map(|name| std::env::var(name).ok());
+) -> Result<(Azblob, Dialect), String> {
     let account = get("account").map(str::to_owned);
     let account = account.or_else(|| found(["AZBLOB_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_NAME"]));
     let endpoint = match (get("endpoint"), &account) {
@@ -88,18 +88,25 @@ fn azblob<'a>(
             );
         }
     };
-    let service = Azblob::default().container(&parts.bucket).root(&parts.prefix).endpoint(&endpoint);
-    if let Some(keys) = keys {
-        return Ok(service.account_name(&keys.id).account_key(&keys.secret));
+    let mut keys = keys.cloned();
+    if keys.is_none() && endpoint.starts_with("http://") {
+        // With the key a request is signed. A token is sent as it is, for whoever listens on the way.
+        let key = found(["AZBLOB_ACCOUNT_KEY", "AZURE_STORAGE_ACCOUNT_KEY"]);
+        let (id, secret) = account.zip(key).ok_or(
+            "an endpoint without TLS is sent no token: set AZURE_STORAGE_ACCOUNT_NAME and \
+             AZURE_STORAGE_ACCOUNT_KEY",
+        )?;
+        keys = Some(Keys { id, secret });
     }
-    if !endpoint.starts_with("http://") {
-        return Ok(service);
+    let mut service = Azblob::default().container(&parts.bucket).root(&parts.prefix).endpoint(&endpoint);
+    if let Some(keys) = &keys {
+        service = service.account_name(&keys.id).account_key(&keys.secret);
     }
-    // With the key a request is signed. A token is sent as it is, for whoever listens on the way.
-    let key = found(["AZBLOB_ACCOUNT_KEY", "AZURE_STORAGE_ACCOUNT_KEY"]);
-    let (id, key) = account.zip(key).ok_or(
-        "an endpoint without TLS is sent no token: set AZURE_STORAGE_ACCOUNT_NAME and \
-         AZURE_STORAGE_ACCOUNT_KEY",
-    )?;
-    Ok(service.account_name(&id).account_key(&key))
+    let container_url = format!("{}/{}", endpoint.trim_end_matches('/'), parts.bucket);
+    Ok((service, Dialect::Azure(AzureBlocks::new(container_url, keys.as_ref()))))
+}
+
+/// The first of these variables that the environment has.
+fn found(names: [&str; 2]) -> Option<String> {
+    names.iter().find_map(|name| std::env::var(name).ok())
 }

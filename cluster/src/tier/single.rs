@@ -1,0 +1,181 @@
+//! All of a partition as one object, because somebody asked for it. It goes from the store through memory
+//! and back in parts, and an upload that was cut off goes on where it was.
+
+use std::collections::BTreeSet;
+
+use thalweg::ShardId;
+use thalweg::manifest::SegmentKind;
+
+use super::catalog::{Catalog, Placed};
+use super::edit::{Change, ObjectMeta, TieredRun, object_name};
+use super::error::TierError;
+use super::session::{self, Intent, Session};
+use super::upload::{Maker, Uploaded, empty_image, send};
+use super::worker::Worker;
+use super::{inspect, ranges};
+use crate::store::{PART_BYTES, StoreError};
+use crate::{memory, stretches};
+
+/// Bytes of batches from which on a partition gets another object. A reader needs the index of all of them,
+/// 12 MiB, and that has to stay in his cache.
+const SINGLE_BYTES_MAX: u64 = 16 << 30;
+
+/// What becomes one object: runs of a partition that follow each other, one at least.
+struct Single {
+    partition: u32,
+    runs: Vec<(ObjectMeta, Placed)>,
+    bytes: u64,
+}
+
+/// All that is not in an object of its own yet.
+fn pick(catalog: &Catalog, bytes_max: u64) -> Vec<Single> {
+    let mut singles: Vec<Single> = Vec::new();
+    for (partition, kept) in &catalog.partitions {
+        for placed in &kept.runs {
+            let (run, bytes) = ((catalog.objects[&placed.file].meta, *placed), placed.run.bytes);
+            // After a recovery the batches of a partition have another id, and a run has one.
+            let takes_it = |last: &&mut Single| {
+                (last.partition, last.runs[0].1.run.partition) == (*partition, placed.run.partition)
+                    && last.bytes + bytes <= bytes_max
+            };
+            match singles.last_mut().filter(takes_it) {
+                Some(last) => {
+                    last.runs.push(run);
+                    last.bytes += bytes;
+                }
+                None => singles.push(Single { partition: *partition, runs: vec![run], bytes }),
+            }
+        }
+    }
+    singles.retain(|single| single.runs.len() > 1 || catalog.objects[&single.runs[0].0.file].live_runs > 1);
+    singles
+}
+
+/// What was missing or damaged, if that is why there is no object.
+fn loss(made: &Result<Uploaded, TierError>) -> Option<&StoreError> {
+    match made {
+        Err(TierError::Store(error)) if error.is_loss() => Some(error),
+        _ => None,
+    }
+}
+
+impl Worker {
+    /// Gives each partition one object.
+    pub(super) async fn make_singles(&mut self) -> Result<(), TierError> {
+        self.own().await?;
+        let singles = pick(&self.lineage.catalog().look(), SINGLE_BYTES_MAX);
+        let (mut merged, mut outcome) = (BTreeSet::new(), Ok(()));
+        for single in singles {
+            let is_source =
+                |name: &str| single.runs.iter().any(|(object, _)| object_name(object.file) == name);
+            let mut made = self.make_single(&single).await;
+            // The store has forgotten the upload, or has made something else of it: another object.
+            if loss(&made).is_some_and(|error| !is_source(&error.name)) {
+                made = self.make_single(&single).await;
+            }
+            if loss(&made).is_some() {
+                // The other partitions get theirs all the same.
+                outcome = made.map(drop);
+                continue;
+            }
+            let Uploaded { object, runs } = made?;
+            let runs = runs.into_iter().map(|run| TieredRun { partition: single.partition, run }).collect();
+            let replaces: Vec<_> = single.runs.iter().map(|(object, _)| object.file).collect();
+            let more = replaces.iter().filter(|file| merged.insert(**file)).count();
+            self.lineage.commit(vec![Change::Added { object, runs, replaces }]).await?;
+            self.shared.merged(more);
+        }
+        self.drop_unused().await?;
+        let epoch = self.lineage.catalog().look().epoch;
+        session::close_all(&self.store, epoch).await?;
+        outcome
+    }
+
+    async fn make_single(&mut self, single: &Single) -> Result<Uploaded, TierError> {
+        let first = single.runs[0].0;
+        let maker = Maker { created_ms: first.created_ms, ..self.maker(ShardId(0), SegmentKind::Merged) };
+        if single.bytes <= PART_BYTES as u64 {
+            return self.copy(single, maker, None).await;
+        }
+        let intent = Intent::new(maker.directory, single.partition, first.file);
+        let mut session = Session::open(&self.store, &intent, maker.file).await?;
+        let made = self.copy(single, Maker { file: session.file, ..maker }, Some(&mut session)).await;
+        session.settle().await;
+        if made.is_ok() || loss(&made).is_some() {
+            session.end().await?;
+        }
+        made
+    }
+
+    /// Copies the batches into a new object, in one request if there is no `session`, and reads it back.
+    async fn copy(
+        &self,
+        single: &Single,
+        maker: Maker,
+        mut session: Option<&mut Session>,
+    ) -> Result<Uploaded, TierError> {
+        let (store, at_once) = (&*self.store, self.config.uploads_max as usize);
+        let (mut image, mut bytes, mut crc) = (empty_image(PART_BYTES.min(single.bytes as usize)), 0, 0);
+        let mut counted = |part: Vec<u8>| {
+            (bytes, crc) = (bytes + part.len() as u64, stretches::checksum_on(crc, &part));
+            memory::share(part)
+        };
+        let first = single.runs[0].1.run;
+        image.begin_run(first.partition, first.base_offset);
+        for (object, Placed { run, .. }) in &single.runs {
+            for entries in ranges::index(store, object, run).await?.chunk_by(ranges::are_near) {
+                for batch in ranges::batches(store, object.file, run.partition, entries).await? {
+                    image.add(&batch);
+                    while let Some(session) = session.as_mut().filter(|_| image.held_bytes() >= PART_BYTES) {
+                        let part = image.take_front(PART_BYTES, memory::take(PART_BYTES + PART_BYTES / 8));
+                        session.send(counted(part), at_once).await?;
+                    }
+                }
+                self.shared.copied(entries.iter().map(|entry| u64::from(entry.bytes)).sum());
+            }
+            image.end_run(run.end_offset);
+        }
+        let Some(session) = session else { return Ok(send(store, image, maker).await?) };
+        let (rest, footer, trailer) = image.finish(maker.into());
+        let mut rest = counted(rest);
+        while !rest.is_empty() {
+            session.send(rest.split_to(PART_BYTES.min(rest.len())), at_once).await?;
+        }
+        session.complete().await?;
+        let Maker { file, created_ms, .. } = maker;
+        let object = ObjectMeta { file, bytes, footer_position: trailer.footer_position, crc, created_ms };
+        inspect::check(store, &object, &footer.runs).await?;
+        Ok(Uploaded { object, runs: footer.runs })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thalweg::PartitionId;
+
+    use super::*;
+    use crate::tier::edit::Edit;
+    use crate::tier::edit::tests::{object, partition, run};
+
+    /// The objects that each new one is made of.
+    fn picked(objects: Vec<Vec<TieredRun>>, bytes_max: u64) -> Vec<Vec<u64>> {
+        let added = |(file, runs)| Change::Added { object: object(file), runs, replaces: Vec::new() };
+        let partitions = (0..2).map(partition).map(Change::Partition);
+        let changes = partitions.chain((0..).zip(objects).map(added)).collect();
+        let edit = Edit { number: 1, snapshot: 1, previous: 0, epoch: 1, owner: 1, attempt: 1, changes };
+        let mut catalog = Catalog::default();
+        catalog.apply(&edit, 0).unwrap();
+        let files = |single: &Single| single.runs.iter().map(|(object, _)| object.file.0).collect();
+        pick(&catalog, bytes_max).iter().map(files).collect()
+    }
+
+    #[test]
+    fn a_partition_gets_one_object_unless_it_is_too_large_or_had_another_id() {
+        let shared = vec![vec![run(0, 0, 10), run(1, 0, 10)], vec![run(0, 10, 20)]];
+        assert_eq!(picked(shared, 1000), [vec![0, 1], vec![0]]);
+        let mut five: Vec<_> = (0..5).map(|at| vec![run(0, at * 10, at * 10 + 10)]).collect();
+        assert_eq!(picked(five.clone(), 200), [[0, 1], [2, 3]], "the last one has its own already");
+        five[0][0].run.partition = PartitionId(77);
+        assert_eq!(picked(five, 1000), [[1, 2, 3, 4]]);
+    }
+}

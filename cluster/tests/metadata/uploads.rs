@@ -1,0 +1,65 @@
+//! A history under a lease.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::{Config, Engine, Offset, PartitionConfig, Record};
+use thalweg_cluster::metadata::keys::{self, Thing};
+use thalweg_cluster::metadata::owner::{ClaimError, Session};
+use thalweg_cluster::store::Memory;
+use thalweg_cluster::tier::{LeaseTerms, Tier, TierConfig, TierError, read_catalog};
+
+use crate::Shared;
+
+const TTL: Duration = Duration::from_secs(600);
+
+/// Somebody else, who has the first shard.
+async fn another(metadata: &Shared) -> Result<Session, ClaimError> {
+    let session = Session::begin(metadata.clone(), "another", TTL).await?;
+    session.claim(Thing::Shard { directory: "memory:".to_owned(), shard: 0 }).await?;
+    Ok(session)
+}
+
+/// As if all writers had slept for longer than their leases last.
+async fn end_leases(metadata: &Shared) {
+    for writer in metadata.list(&keys::writer("")).await.unwrap().entries {
+        metadata.revoke(writer.lease.unwrap()).await.unwrap();
+    }
+}
+
+pub(crate) async fn a_history_goes_on_only_under_its_lease(metadata: &Shared) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::new(dir.path());
+    (config.shards, config.wal.file_bytes, config.cache.bytes) = (Some(2), 4 << 20, 16 << 20);
+    let engine = Engine::open(config).unwrap();
+    let a = engine.start_create("a", PartitionConfig { tiered: true, ..Default::default() }).await.unwrap();
+    let (store, copy) = (Arc::new(Memory::default()), Arc::new(Memory::default()));
+    let config =
+        TierConfig { upload_age_max_ms: u64::MAX, check_interval_ms: u64::MAX, ..Default::default() };
+    let terms = LeaseTerms { metadata: metadata.clone(), ttl: TTL };
+    let tier = Tier::start_leased(engine.log(), store.clone(), copy, config, terms).unwrap();
+    let one_more = async || {
+        a.append(Record::new("x")).await.unwrap();
+        tier.flush().await
+    };
+    let steps = async || read_catalog(&*store).await.unwrap().number;
+
+    let before = another(metadata).await.unwrap();
+    assert!(matches!(one_more().await, Err(TierError::Lease(ClaimError::Held { .. }))));
+    assert_eq!(steps().await, 0);
+    before.end().await.unwrap();
+    one_more().await.unwrap();
+    assert!(matches!(another(metadata).await, Err(ClaimError::Held { .. })));
+
+    end_leases(metadata).await;
+    one_more().await.expect("nobody has come");
+    let (taken, head) = (steps().await, metadata.get(&keys::manifest("memory:")).await.unwrap().unwrap());
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&head.value).unwrap()["step"], taken);
+
+    end_leases(metadata).await;
+    another(metadata).await.unwrap().end().await.unwrap();
+    for _ in 0..2 {
+        assert!(matches!(one_more().await, Err(TierError::LeaseLost(_))));
+    }
+    assert_eq!((steps().await, tier.kept(a.id())), (taken, Some(Offset(0)..Offset(3))));
+}
