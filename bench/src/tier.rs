@@ -325,17 +325,23 @@ impl Bed {
         Ok(bytes as f64 / took)
     }
 
-    /// Appends so many records with nothing beside them.
-    fn append_alone(&self, per_s: u32, records: u64) -> Result<Loaded> {
+    /// Lets all come to rest, and then appends for a tenth of a second: what is measured are producers that
+    /// are at work. An upload that began before their first commit would take the device for its own.
+    fn lead_in(&self, per_s: u32) -> Result<()> {
         settle(&self.engine)?;
         thread::sleep(self.rest);
+        self.append(per_s, |sent, _| sent < u64::from(per_s / 10)).map(drop)
+    }
+
+    /// Appends so many records with nothing beside them.
+    fn append_alone(&self, per_s: u32, records: u64) -> Result<Loaded> {
+        self.lead_in(per_s)?;
         self.append(per_s, |sent, _| sent < records)
     }
 
     /// Appends for as long as `other` takes, on a thread of its own; with what it says.
     fn append_beside(&self, per_s: u32, other: impl FnOnce() -> Result<f64> + Send) -> Result<(Loaded, f64)> {
-        settle(&self.engine)?;
-        thread::sleep(self.rest);
+        self.lead_in(per_s)?;
         let ended = OnceLock::new();
         thread::scope(|scope| {
             let beside = scope.spawn(|| {
