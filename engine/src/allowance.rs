@@ -5,12 +5,15 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use thalweg_io::{BLOCK, Backend, Nanos, Reactor};
 
-/// Bytes that are saved up while nobody reads: some fetches.
+/// Bytes that are saved up between two requests: some fetches.
 const SAVED_BYTES_MAX: i64 = 1 << 20;
 /// Bytes that are held against those who read more while they were free to.
 const OWED_BYTES_MAX: i64 = 4 << 20;
 /// Where more bytes than these are left the device is too slow for small requests.
 const LEFT_BYTES_MAX: usize = 64 << 10;
+/// After so long without a request what was saved says nothing about the device, and is forgotten, ns: each
+/// upload would begin with large requests in front of commits.
+const RESTED_NS: u64 = 100_000_000;
 /// Longest sleep before it is looked whether more came in, µs.
 const LOOK_AGAIN_US: u64 = 1000;
 
@@ -21,6 +24,8 @@ pub(crate) struct Allowance {
     bytes: AtomicI64,
     /// When a request may start without any, ns.
     next: AtomicU64,
+    /// When one was last wanted, or has ended, ns.
+    last_busy: AtomicU64,
 }
 
 impl Allowance {
@@ -35,6 +40,11 @@ impl Allowance {
     pub(crate) fn used(&self, bytes: u64) {
         let less = |left: i64| Some(left.saturating_sub_unsigned(bytes).max(-OWED_BYTES_MAX));
         let _ = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+    }
+
+    /// A request has ended.
+    pub(crate) fn ended(&self, now: Nanos) {
+        self.last_busy.store(now.0, Ordering::Relaxed);
     }
 
     /// Whether more has come in than small requests take.
@@ -55,7 +65,11 @@ impl Allowance {
         (want, small): (usize, usize),
         rate: impl Fn() -> f64,
     ) -> usize {
-        let small = small.min(want);
+        let (small, now) = (small.min(want), reactor.now());
+        let rested_ns = now.since(Nanos(self.last_busy.swap(now.0, Ordering::Relaxed)));
+        if rested_ns > RESTED_NS {
+            self.bytes.fetch_min(0, Ordering::Relaxed);
+        }
         loop {
             let left = usize::try_from(self.bytes.load(Ordering::Relaxed)).unwrap_or(0);
             if left > 0 {
@@ -119,6 +133,25 @@ mod tests {
         };
         reactor.block_on(zip(appends, reads));
         read.get() as f64 / APPENDED as f64
+    }
+
+    #[test]
+    fn an_upload_begins_with_small_requests_and_makes_larger_ones_if_it_falls_behind() {
+        let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+        let governor = Governor::new(reactor.clone(), Pace::new(), u64::MAX);
+        let append_for_a_second = async || {
+            reactor.sleep_us(1_000_000).await;
+            governor.committed(reactor.now(), reactor.now(), 1 << 20);
+            governor.allowance().appended(1 << 20);
+        };
+        reactor.block_on(async {
+            append_for_a_second().await;
+            let first = governor.permit(Work::History, 256 << 10).await;
+            assert_eq!(first.bytes(), 64 << 10);
+            append_for_a_second().await;
+            drop(first);
+            assert_eq!(governor.permit(Work::History, 256 << 10).await.bytes(), 256 << 10);
+        });
     }
 
     #[test]

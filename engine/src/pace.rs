@@ -241,6 +241,9 @@ impl Pace {
     }
 
     pub(crate) fn leave(&self, work: Work, now: Nanos) {
+        if work == Work::History {
+            self.allowance.ended(now);
+        }
         let lane = self.lane(work);
         lane.last_ended.store(now.0, Ordering::Relaxed);
         lane.in_flight.fetch_sub(1, Ordering::Relaxed);
