@@ -47,25 +47,41 @@ impl UploadLease {
         UploadLease { terms, history: history.to_owned(), owner, shards, session: None, held: Vec::new() }
     }
 
-    /// Has the store of metadata say that the shards are ours. A lease that has ended with nobody coming is
-    /// taken anew.
+    /// Asks the store of metadata whether the shards are ours. Not if the lease has ended with nobody
+    /// coming: it may be [taken](Self::take) anew.
+    ///
+    /// # Errors
+    /// [`TierError::Lease`] if that is not known, [`TierError::LeaseLost`].
+    pub(super) async fn is_held(&mut self) -> Result<bool, TierError> {
+        if self.held.len() < self.shards {
+            return Ok(false);
+        }
+        self.confirm().await
+    }
+
+    /// Takes the lease.
     ///
     /// # Errors
     /// [`TierError::Lease`] while it can't be had, [`TierError::LeaseLost`].
-    pub(super) async fn hold(&mut self) -> Result<(), TierError> {
+    pub(super) async fn take(&mut self) -> Result<(), TierError> {
+        if self.confirm().await? { Ok(()) } else { self.as_owner(None).await }
+    }
+
+    /// False if the session is over: it is forgotten.
+    async fn confirm(&mut self) -> Result<bool, TierError> {
         match self.as_owner(None).await {
             Err(TierError::Lease(ClaimError::SessionOver { .. })) => {
                 (self.session, self.held) = (None, Vec::new());
-                self.as_owner(None).await
+                Ok(false)
             }
-            done => done,
+            done => done.map(|()| true),
         }
     }
 
     /// Publishes the [`head`] of the catalog.
     ///
     /// # Errors
-    /// As [`hold`](Self::hold).
+    /// As [`take`](Self::take).
     pub(super) async fn publish(&mut self, head: String) -> Result<(), TierError> {
         self.as_owner(Some(Put::new(keys::manifest(&self.history), head))).await
     }

@@ -216,10 +216,21 @@ impl Lineage {
     /// Makes sure of the lease, if one is needed.
     ///
     /// # Errors
-    /// As [`UploadLease::hold`].
+    /// As [`UploadLease::take`], and [`TierError::Fenced`].
     pub(super) async fn hold(&mut self) -> Result<(), TierError> {
         let Some(lease) = &mut self.lease else { return Ok(()) };
-        lease.hold().await
+        if lease.is_held().await? {
+            return Ok(());
+        }
+        // One who was replaced must not take it: the owner would stop for good.
+        let known = self.catalog.look().number;
+        if last_number(&*self.store).await? > Some(known) {
+            let newer = load(&*self.store).await?;
+            if newer.owner != self.owner {
+                return Err(fenced(&*self.store, &newer));
+            }
+        }
+        lease.take().await
     }
 
     /// Says in the store of metadata how far the catalog has come, if there is one.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{Config, Engine, Offset, PartitionConfig, Record};
+use tempfile::TempDir;
+use thalweg::{Config, Engine, Offset, Partition, PartitionConfig, Record};
 use thalweg_cluster::metadata::keys::{self, Thing};
 use thalweg_cluster::metadata::owner::{ClaimError, Session};
 use thalweg_cluster::store::Memory;
@@ -27,17 +28,40 @@ async fn end_leases(metadata: &Shared) {
     }
 }
 
-pub(crate) async fn a_history_goes_on_only_under_its_lease(metadata: &Shared) {
+/// A log with a partition for the history.
+async fn log() -> (TempDir, Engine, Partition) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     (config.shards, config.wal.file_bytes, config.cache.bytes) = (Some(2), 4 << 20, 16 << 20);
     let engine = Engine::open(config).unwrap();
     let a = engine.start_create("a", PartitionConfig { tiered: true, ..Default::default() }).await.unwrap();
-    let (store, copy) = (Arc::new(Memory::default()), Arc::new(Memory::default()));
+    (dir, engine, a)
+}
+
+/// Its history, which goes on when it is told to.
+fn leased(engine: &Engine, store: &Arc<Memory>, metadata: &Shared) -> Tier {
     let config =
         TierConfig { upload_age_max_ms: u64::MAX, check_interval_ms: u64::MAX, ..Default::default() };
     let terms = LeaseTerms { metadata: metadata.clone(), ttl: TTL };
-    let tier = Tier::start_leased(engine.log(), store.clone(), copy, config, terms).unwrap();
+    Tier::start_leased(engine.log(), store.clone(), Arc::new(Memory::default()), config, terms).unwrap()
+}
+
+pub(crate) async fn who_has_lost_a_history_does_not_take_its_lease(metadata: &Shared) {
+    let store = Arc::new(Memory::default());
+    let ((_dir, engine, a), (_other_dir, other, b)) = (log().await, log().await);
+    let (owner, loser) = (leased(&engine, &store, metadata), leased(&other, &store, metadata));
+    a.append(Record::new("x")).await.unwrap();
+    owner.flush().await.unwrap();
+    end_leases(metadata).await;
+    b.append(Record::new("x")).await.unwrap();
+    assert!(matches!(loser.flush().await, Err(TierError::Fenced { .. })));
+    a.append(Record::new("y")).await.unwrap();
+    owner.flush().await.unwrap();
+}
+
+pub(crate) async fn a_history_goes_on_only_under_its_lease(metadata: &Shared) {
+    let ((_dir, engine, a), store) = (log().await, Arc::new(Memory::default()));
+    let tier = leased(&engine, &store, metadata);
     let one_more = async || {
         a.append(Record::new("x")).await.unwrap();
         tier.flush().await
