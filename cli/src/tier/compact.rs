@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use serde::Serialize;
-use thalweg_cluster::tier::{Tier, TierConfig, TierStatus, delete_unused, find_unused};
+use thalweg_cluster::tier::{Tier, TierConfig, TierError, TierStatus, delete_unused, find_unused};
 
 use super::owner;
 use super::store::{FromArgs, catalog, explain, runtime};
@@ -54,7 +54,11 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
     let before = tier.catalog();
     let merging =
         async { if args.single_object { tier.make_single_objects().await } else { tier.pack().await } };
-    runtime.block_on(watched(&tier, merging, &mut look)).map_err(explain)?;
+    let merged = match runtime.block_on(watched(&tier, merging, &mut look)) {
+        // The rest was merged, and the next run would not know what that has replaced.
+        Err(TierError::Store(error)) if error.is_loss() => Err(TierError::Store(error)),
+        merged => Ok(merged.map_err(explain)?),
+    };
     let (after, status) = (tier.catalog(), tier.status());
     drop(tier);
     progress.finish(|| format!("{} objects merged", status.merged_objects));
@@ -66,6 +70,7 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
         runtime.block_on(deleting).map_err(explain)?;
     }
     engine.close()?;
+    merged.map_err(explain)?;
     report(global, &status)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -117,6 +117,19 @@ fn small_objects_become_one_and_what_nobody_needs_goes() {
 }
 
 #[test]
+fn what_was_merged_is_deleted_also_if_another_partition_is_damaged() {
+    let home = with_history();
+    let first = objects(&home).remove(0);
+    let mut bytes = fs::read(&first).unwrap();
+    let of_b = memchr::memmem::find(&bytes, b"b-0-0").unwrap();
+    bytes[of_b] ^= 1;
+    fs::write(&first, bytes).unwrap();
+    let name = first.file_name().unwrap().to_str().unwrap();
+    home.run(&format!("tier compact {} --single-object", url(&home))).fails(1, &[name]);
+    assert_eq!(objects(&home).len(), 1 + 3, "that of `a`, and those that `b` is in");
+}
+
+#[test]
 fn a_lost_log_comes_back_and_the_old_one_has_no_history_any_more() {
     let home = with_history();
     let from = url(&home);

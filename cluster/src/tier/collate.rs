@@ -10,13 +10,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use thalweg::manifest::SegmentKind;
-use thalweg::segment::{ENTRY_BYTES, IndexEntry, SegmentImage, read_entry};
+use thalweg::segment::{IndexEntry, SegmentImage};
 use thalweg::{FileNumber, ShardId};
 use tokio::task::JoinSet;
 
 use super::catalog::{Catalog, Kept, Object, Placed};
 use super::edit::{Change, ObjectMeta, TieredRun, object_name};
 use super::error::TierError;
+use super::ranges::{cut, cut_index, index_range};
 use super::upload::{damaged, empty_image, send};
 use super::worker::Worker;
 use crate::store::{ObjectStore, StoreError};
@@ -183,9 +184,10 @@ impl Worker {
             image.begin_run(first.partition, first.base_offset);
             for placed in runs {
                 let part = parts.iter_mut().find(|part| part.meta.file == placed.file);
-                let copied =
-                    part.ok_or("it was not read").and_then(|part| part.copy_next(placed, &mut image));
-                copied.map_err(|reason| damaged(&*self.store, &object_name(placed.file), reason))?;
+                let copied = part
+                    .ok_or_else(|| "it was not read".to_owned())
+                    .and_then(|part| part.copy_next(placed, &mut image));
+                copied.map_err(|reason| damaged(&*self.store, &object_name(placed.file), &reason))?;
             }
             image.end_run(last.end_offset);
         }
@@ -237,19 +239,13 @@ impl ObjectPart {
         runs: &[Placed],
     ) -> Result<ObjectPart, StoreError> {
         let name = object_name(meta.file);
-        let entry_bytes = ENTRY_BYTES as u64;
-        let first = runs.first().map_or(0, |placed| u64::from(placed.run.first_entry));
-        let last = runs.last().map_or(0, |placed| u64::from(placed.run.first_entry + placed.run.entry_count));
-        let range = meta.footer_position + first * entry_bytes..meta.footer_position + last * entry_bytes;
-        let index = store.get_range(&name, range).await?;
+        let start = runs.first().map_or(0, |placed| index_range(&meta, &placed.run).start);
+        let end = runs.last().map_or(0, |placed| index_range(&meta, &placed.run).end);
+        let index = store.get_range(&name, start..end).await?;
         let mut entries = Vec::new();
         for placed in runs {
-            let at = (u64::from(placed.run.first_entry) - first) as usize * ENTRY_BYTES;
-            let of_run = index.get(at..at + placed.run.entry_count as usize * ENTRY_BYTES);
-            for entry in of_run.unwrap_or_default().chunks_exact(ENTRY_BYTES) {
-                let entry = IndexEntry::read(entry);
-                entries.push(entry.map_err(|error| damaged(store, &name, &error.to_string()))?);
-            }
+            let of_run = cut_index(&index, start, &meta, &placed.run);
+            entries.extend(of_run.map_err(|reason| damaged(store, &name, &reason))?);
         }
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for entry in &entries {
@@ -267,17 +263,13 @@ impl ObjectPart {
     }
 
     /// Copies the next run, each batch checked.
-    fn copy_next(&mut self, placed: &Placed, image: &mut SegmentImage) -> Result<(), &'static str> {
+    fn copy_next(&mut self, placed: &Placed, image: &mut SegmentImage) -> Result<(), String> {
         for _ in 0..placed.run.entry_count {
             let entry = self.entries.next().ok_or("its index comes short")?;
             let at = self.pieces.partition_point(|(start, _)| *start <= entry.position);
             let (start, piece) =
                 at.checked_sub(1).and_then(|at| self.pieces.get(at)).ok_or("a piece is missing")?;
-            let at = (entry.position - start) as usize;
-            let bytes = piece.get(at..at + entry.bytes as usize).ok_or("a piece comes short")?;
-            let batches =
-                read_entry(&entry, placed.run.partition, bytes).map_err(|_| "a batch is damaged")?;
-            batches.iter().for_each(|batch| image.add(batch));
+            cut(piece, *start, placed.run.partition, &entry)?.iter().for_each(|batch| image.add(batch));
         }
         Ok(())
     }

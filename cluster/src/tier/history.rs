@@ -1,7 +1,8 @@
 //! Reading it back: what a shard no longer has on disk, in pieces that are kept for a while.
 //!
 //! A fetch costs two requests at most: the index of the run, and a piece of it. Both are cached, and asked
-//! for once by however many readers wait for them.
+//! for once by however many readers wait for them. Only a run with a very long index costs more: it is halved
+//! first, by one entry each time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
-use thalweg::segment::{ENTRY_BYTES, IndexEntry};
+use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run};
 use thalweg::{BatchView, FileNumber, History, HistoryFetch, HistoryFrom, Offset, PartitionId};
 use tokio::runtime::Handle;
 
@@ -21,6 +22,10 @@ use crate::store::ObjectStore;
 /// Bytes that are read as one piece, unless a single entry of the index has more: four entries of small
 /// batches, each a little over 64 KiB.
 const PIECE_BYTES_MAX: u64 = 320 << 10;
+/// Bytes of an index that are read and cached as one: with a piece, less than 1 MiB. They tell of 768 MiB.
+const INDEX_BYTES_MAX: u64 = 576 << 10;
+/// Nor are they more than one part in so many of the cache: what does not stay is read for each fetch.
+const INDEX_ONE_IN: u64 = 8;
 /// Pieces that are asked for ahead of a reader that goes on where it was: 2 MiB of small batches.
 const AHEAD_PIECES: usize = 8;
 /// The part of the cache that is for what was used again. What is read ahead waits for its reader in the
@@ -31,10 +36,10 @@ const AHEAD_ONE_IN: u64 = 4;
 /// Readers whose place is remembered, to see whether they go on.
 const PLACES_MAX: usize = 4096;
 
-/// What is cached, by object and first entry of the run; pieces by their place in it.
+/// What is cached, by object and first entry of the run; an index also by its entries, a piece by its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Key {
-    Index(FileNumber, u32),
+    Index(FileNumber, u32, u32),
     Piece(FileNumber, u32, usize),
 }
 
@@ -79,6 +84,14 @@ fn unwanted() -> String {
 
 fn bytes_of(entries: &[IndexEntry]) -> u64 {
     entries.iter().map(|entry| u64::from(entry.bytes)).sum()
+}
+
+/// Whether a fetch begins in this entry or before it. Offsets and times only grow within a run.
+fn reaches(entry: &IndexEntry, from: HistoryFrom) -> bool {
+    match from {
+        HistoryFrom::Offset(offset) => entry.end_offset > offset,
+        HistoryFrom::Timestamp(ms) => entry.max_timestamp_ms >= ms,
+    }
 }
 
 fn in_pieces(entries: Vec<IndexEntry>) -> Index {
@@ -145,13 +158,8 @@ impl Reader {
 
     /// The batches from the fetch's start on that lie in one piece, and where to go on.
     async fn read(&self, placed: &Placed, fetch: &HistoryFetch) -> Result<(Vec<BatchView>, Offset), String> {
-        let index = self.index(placed, || fetch.is_wanted()).await?;
-        let wanted = |entry: &IndexEntry| match fetch.from() {
-            HistoryFrom::Offset(offset) => entry.end_offset > offset,
-            HistoryFrom::Timestamp(ms) => entry.max_timestamp_ms >= ms,
-        };
-        // Both only grow within a run.
-        let piece = index.partition_point(|entries| !entries.iter().any(wanted));
+        let (ref placed, index) = self.index_around(*placed, fetch.from(), || fetch.is_wanted()).await?;
+        let piece = index.partition_point(|entries| !entries.iter().any(|each| reaches(each, fetch.from())));
         if piece == index.len() {
             return Ok((Vec::new(), placed.run.end_offset));
         }
@@ -185,9 +193,37 @@ impl Reader {
         Ok((batches, next))
     }
 
+    /// The part of a run in which a fetch begins, and its index. All fetches find the same parts.
+    async fn index_around(
+        &self,
+        Placed { file, mut run }: Placed,
+        from: HistoryFrom,
+        wanted: impl Fn() -> bool + Copy,
+    ) -> Result<(Placed, Index), String> {
+        let bytes_max = INDEX_BYTES_MAX.min(self.0.cache.capacity() / INDEX_ONE_IN);
+        while u64::from(run.entry_count) * ENTRY_BYTES as u64 > bytes_max {
+            let half = run.entry_count / 2;
+            let first_entry = run.first_entry.saturating_add(half);
+            let middle = Run { first_entry: first_entry - 1, entry_count: 1, ..run };
+            let middle = self.index(&Placed { file, run: middle }, wanted).await?[0][0];
+            run = if reaches(&middle, from) {
+                Run { entry_count: half, end_offset: middle.end_offset, ..run }
+            } else {
+                Run {
+                    first_entry,
+                    entry_count: run.entry_count - half,
+                    base_offset: middle.end_offset,
+                    ..run
+                }
+            };
+        }
+        let part = Placed { file, run };
+        Ok((part, self.index(&part, wanted).await?))
+    }
+
     /// The index of a run. Who waits for another's answer may be `wanted` no more when his turn comes.
     async fn index(&self, placed: &Placed, wanted: impl Fn() -> bool) -> Result<Index, String> {
-        let key = Key::Index(placed.file, placed.run.first_entry);
+        let key = Key::Index(placed.file, placed.run.first_entry, placed.run.entry_count);
         let read = async { if wanted() { self.read_index(placed).await } else { Err(unwanted()) } };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
         if let Cached::Index(index) = cached { Ok(index) } else { Err("another thing was cached".to_owned()) }
@@ -265,7 +301,7 @@ impl Reader {
             let next = self.0.catalog.look().locate(id, end);
             if let Some(next) = next {
                 let reader = self.clone();
-                self.0.runtime.spawn(async move { drop(reader.index(&next, || true).await) });
+                self.0.runtime.spawn(async move { drop(reader.index_around(next, end, || true).await) });
             }
         }
     }

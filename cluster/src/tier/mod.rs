@@ -7,6 +7,7 @@
 mod backlog;
 pub mod catalog;
 mod caught;
+mod check;
 mod collate;
 mod config;
 mod copy;

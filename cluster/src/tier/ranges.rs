@@ -49,13 +49,29 @@ pub(super) async fn index(
     object: &ObjectMeta,
     run: &Run,
 ) -> Result<Vec<IndexEntry>, StoreError> {
+    let range = index_range(object, run);
+    read(store, object.file, range.clone(), |bytes| cut_index(&bytes, range.start, object, run)).await
+}
+
+/// Where the entries of a run are in its object.
+pub(super) fn index_range(object: &ObjectMeta, run: &Run) -> Range<u64> {
     let start = object.footer_position + u64::from(run.first_entry) * ENTRY_BYTES as u64;
-    let range = start..start + u64::from(run.entry_count) * ENTRY_BYTES as u64;
-    let entries = |bytes: Bytes| {
-        let entries = bytes.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
-        entries.collect::<Result<_, _>>().map_err(|error| error.to_string())
-    };
-    read(store, object.file, range, entries).await
+    start..start + u64::from(run.entry_count) * ENTRY_BYTES as u64
+}
+
+/// The entries of a run, out of the bytes of its object from `start` on.
+///
+/// # Errors
+/// What is wrong with them.
+pub(super) fn cut_index(
+    bytes: &[u8],
+    start: u64,
+    object: &ObjectMeta,
+    run: &Run,
+) -> Result<Vec<IndexEntry>, String> {
+    let index = within(bytes, start, index_range(object, run)).ok_or("its index comes short")?;
+    let entries = index.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
+    entries.collect::<Result<_, _>>().map_err(|error| error.to_string())
 }
 
 /// Whether two entries, one behind the other, are read together.
@@ -94,7 +110,12 @@ pub(super) fn cut(
     partition: PartitionId,
     entry: &IndexEntry,
 ) -> Result<Vec<BatchView>, String> {
-    let from = entry.position.checked_sub(start).and_then(|at| bytes.get(at as usize..));
-    let piece = from.and_then(|from| from.get(..entry.bytes as usize)).ok_or("its index is out of order")?;
+    let range = entry.position..entry.position.saturating_add(entry.bytes.into());
+    let piece = within(bytes, start, range).ok_or("its index names bytes that did not come")?;
     read_entry(entry, partition, piece).map_err(|error| error.to_string())
+}
+
+/// A range of an object, if it is among its bytes from `start` on.
+fn within(bytes: &[u8], start: u64, range: Range<u64>) -> Option<&[u8]> {
+    bytes.get(range.start.checked_sub(start)? as usize..range.end.checked_sub(start)? as usize)
 }

@@ -8,9 +8,9 @@ use thalweg::manifest::SegmentKind;
 use thalweg::{FileNumber, Log, PartitionId, ShardId};
 
 use super::catalog::Kept;
+use super::check::Check;
 use super::edit::{Change, ObjectMeta, TieredRun};
 use super::error::TierError;
-use super::inspect::Check;
 use super::plan::{Part, Plan};
 use super::status::Shared;
 use super::upload::{Gathered, gather, send, verify};
@@ -183,6 +183,10 @@ impl Worker {
             };
             let runs = made.runs.iter().filter_map(run).collect();
             changes.push(Change::Added { object: made.object, runs, replaces: vec![file] });
+            if !plan.is_empty() {
+                // It may take minutes: new records do not wait for that.
+                self.upload(None).await?;
+            }
         }
         changes.push(Change::Removed(file));
         self.lineage.commit(changes).await?;

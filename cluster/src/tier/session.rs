@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::edit::{object_file, object_name};
 use super::error::TierError;
-use crate::store::{Failure, Multipart, ObjectStore, StoreError, UPLOADS, parts_of};
+use crate::store::{Failure, Multipart, ObjectStore, PART_BYTES, StoreError, UPLOADS, parts_of};
 use crate::stretches;
 
 const VERSION: u32 = 1;
@@ -160,14 +160,18 @@ impl Session {
         Ok(session(new, notes, id))
     }
 
-    /// Sends the next part, and waits until fewer than `at_once` are on their way.
+    /// Sends the next parts, and after each waits until fewer than `at_once` are on their way.
     ///
     /// # Errors
     /// [`TierError`], of any of them.
-    pub(super) async fn send(&mut self, bytes: Bytes, at_once: usize) -> Result<(), TierError> {
-        self.receipts.push(String::new());
-        self.sending.spawn(self.notes.clone().send(self.id.clone(), self.receipts.len() as u32, bytes));
-        self.wait_for_fewer(at_once).await
+    pub(super) async fn send(&mut self, mut bytes: Bytes, at_once: usize) -> Result<(), TierError> {
+        while !bytes.is_empty() {
+            let part = bytes.split_to(PART_BYTES.min(bytes.len()));
+            self.receipts.push(String::new());
+            self.sending.spawn(self.notes.clone().send(self.id.clone(), self.receipts.len() as u32, part));
+            self.wait_for_fewer(at_once).await?;
+        }
+        Ok(())
     }
 
     async fn wait_for_fewer(&mut self, than: usize) -> Result<(), TierError> {
@@ -193,7 +197,7 @@ impl Session {
         Ok(())
     }
 
-    /// Nobody goes on with it after this. What it has left goes with [`close_all`].
+    /// Nobody goes on with it after this. What it has left goes with [`close`].
     ///
     /// # Errors
     /// [`StoreError`].
@@ -221,6 +225,14 @@ pub(super) async fn unfinished(
     Ok(files.filter(|file| file.0 >> 32 <= u64::from(epoch)).collect())
 }
 
+/// Ends the upload for an object, complete or not, and deletes what it has left.
+///
+/// # Errors
+/// [`StoreError`].
+pub(super) async fn close(store: &Arc<dyn ObjectStore>, file: FileNumber) -> Result<(), StoreError> {
+    Notes::of(store, file).close().await
+}
+
 /// Ends all uploads of owners up to this epoch. Who is the owner still after this may delete what nothing
 /// refers to: nobody can go on with it.
 ///
@@ -228,7 +240,7 @@ pub(super) async fn unfinished(
 /// [`StoreError`].
 pub(super) async fn close_all(store: &Arc<dyn ObjectStore>, epoch: u32) -> Result<(), StoreError> {
     for file in unfinished(&**store, epoch).await? {
-        Notes::of(store, file).close().await?;
+        close(store, file).await?;
     }
     Ok(())
 }

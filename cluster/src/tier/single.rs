@@ -2,22 +2,24 @@
 //! and back in parts, and an upload that was cut off goes on where it was.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
-use thalweg::ShardId;
 use thalweg::manifest::SegmentKind;
+use thalweg::{Offset, ShardId};
 
 use super::catalog::{Catalog, Placed};
+use super::check::check;
 use super::edit::{Change, ObjectMeta, TieredRun, object_name};
 use super::error::TierError;
+use super::ranges;
 use super::session::{self, Intent, Session};
 use super::upload::{Maker, Uploaded, empty_image, send};
 use super::worker::Worker;
-use super::{inspect, ranges};
 use crate::store::{PART_BYTES, StoreError};
 use crate::{memory, stretches};
 
-/// Bytes of batches from which on a partition gets another object. A reader needs the index of all of them,
-/// 12 MiB, and that has to stay in his cache.
+/// Bytes of batches from which on a partition gets another object. Whoever makes or checks it has the index
+/// of all of them in memory, 12 MiB.
 const SINGLE_BYTES_MAX: u64 = 16 << 30;
 
 /// What becomes one object: runs of a partition that follow each other, one at least.
@@ -25,6 +27,12 @@ struct Single {
     partition: u32,
     runs: Vec<(ObjectMeta, Placed)>,
     bytes: u64,
+}
+
+impl Single {
+    fn has_parts(&self) -> bool {
+        self.bytes > PART_BYTES as u64
+    }
 }
 
 /// All that is not in an object of its own yet.
@@ -49,6 +57,16 @@ fn pick(catalog: &Catalog, bytes_max: u64) -> Vec<Single> {
     }
     singles.retain(|single| single.runs.len() > 1 || catalog.objects[&single.runs[0].0.file].live_runs > 1);
     singles
+}
+
+/// The offsets of the new object: also gaps that compaction has left beside it, which only old ones may have.
+fn covered(catalog: &Catalog, single: &Single) -> Range<Offset> {
+    let (kept, first) = (&catalog.partitions[&single.partition], single.runs[0].1.run);
+    let (before, rest) =
+        kept.runs.split_at(kept.runs.partition_point(|each| each.run.end_offset < first.end_offset));
+    let start = before.last().map_or(kept.meta.start, |placed| placed.run.end_offset);
+    let end = rest.get(single.runs.len()).map_or(kept.end(), |placed| placed.run.base_offset);
+    start.min(first.base_offset)..end
 }
 
 /// What was missing or damaged, if that is why there is no object.
@@ -84,6 +102,10 @@ impl Worker {
             let more = replaces.iter().filter(|file| merged.insert(**file)).count();
             self.lineage.commit(vec![Change::Added { object, runs, replaces }]).await?;
             self.shared.merged(more);
+            if single.has_parts() {
+                // Now: what all partitions leave would be too much to list, and some stores keep the parts.
+                session::close(&self.store, object.file).await?;
+            }
         }
         self.drop_unused().await?;
         let epoch = self.lineage.catalog().look().epoch;
@@ -94,7 +116,7 @@ impl Worker {
     async fn make_single(&mut self, single: &Single) -> Result<Uploaded, TierError> {
         let first = single.runs[0].0;
         let maker = Maker { created_ms: first.created_ms, ..self.maker(ShardId(0), SegmentKind::Merged) };
-        if single.bytes <= PART_BYTES as u64 {
+        if !single.has_parts() {
             return self.copy(single, maker, None).await;
         }
         let intent = Intent::new(maker.directory, single.partition, first.file);
@@ -120,31 +142,29 @@ impl Worker {
             (bytes, crc) = (bytes + part.len() as u64, stretches::checksum_on(crc, &part));
             memory::share(part)
         };
-        let first = single.runs[0].1.run;
-        image.begin_run(first.partition, first.base_offset);
+        let offsets = covered(&self.lineage.catalog().look(), single);
+        image.begin_run(single.runs[0].1.run.partition, offsets.start);
         for (object, Placed { run, .. }) in &single.runs {
             for entries in ranges::index(store, object, run).await?.chunk_by(ranges::are_near) {
                 for batch in ranges::batches(store, object.file, run.partition, entries).await? {
                     image.add(&batch);
-                    while let Some(session) = session.as_mut().filter(|_| image.held_bytes() >= PART_BYTES) {
-                        let part = image.take_front(PART_BYTES, memory::take(PART_BYTES + PART_BYTES / 8));
-                        session.send(counted(part), at_once).await?;
+                    let whole_parts = image.held_bytes() / PART_BYTES * PART_BYTES;
+                    if let Some(session) = session.as_mut().filter(|_| whole_parts > 0) {
+                        let front = image.take_front(whole_parts, memory::take(PART_BYTES + PART_BYTES / 8));
+                        session.send(counted(front), at_once).await?;
                     }
                 }
                 self.shared.copied(entries.iter().map(|entry| u64::from(entry.bytes)).sum());
             }
-            image.end_run(run.end_offset);
         }
+        image.end_run(offsets.end);
         let Some(session) = session else { return Ok(send(store, image, maker).await?) };
         let (rest, footer, trailer) = image.finish(maker.into());
-        let mut rest = counted(rest);
-        while !rest.is_empty() {
-            session.send(rest.split_to(PART_BYTES.min(rest.len())), at_once).await?;
-        }
+        session.send(counted(rest), at_once).await?;
         session.complete().await?;
         let Maker { file, created_ms, .. } = maker;
         let object = ObjectMeta { file, bytes, footer_position: trailer.footer_position, crc, created_ms };
-        inspect::check(store, &object, &footer.runs).await?;
+        check(store, &object, &footer.runs).await?;
         Ok(Uploaded { object, runs: footer.runs })
     }
 }
@@ -157,16 +177,20 @@ mod tests {
     use crate::tier::edit::Edit;
     use crate::tier::edit::tests::{object, partition, run};
 
-    /// The objects that each new one is made of.
-    fn picked(objects: Vec<Vec<TieredRun>>, bytes_max: u64) -> Vec<Vec<u64>> {
+    fn catalog(objects: Vec<Vec<TieredRun>>) -> Catalog {
         let added = |(file, runs)| Change::Added { object: object(file), runs, replaces: Vec::new() };
         let partitions = (0..2).map(partition).map(Change::Partition);
         let changes = partitions.chain((0..).zip(objects).map(added)).collect();
         let edit = Edit { number: 1, snapshot: 1, previous: 0, epoch: 1, owner: 1, attempt: 1, changes };
         let mut catalog = Catalog::default();
         catalog.apply(&edit, 0).unwrap();
+        catalog
+    }
+
+    /// The objects that each new one is made of.
+    fn picked(objects: Vec<Vec<TieredRun>>, bytes_max: u64) -> Vec<Vec<u64>> {
         let files = |single: &Single| single.runs.iter().map(|(object, _)| object.file.0).collect();
-        pick(&catalog, bytes_max).iter().map(files).collect()
+        pick(&catalog(objects), bytes_max).iter().map(files).collect()
     }
 
     #[test]
@@ -177,5 +201,14 @@ mod tests {
         assert_eq!(picked(five.clone(), 200), [[0, 1], [2, 3]], "the last one has its own already");
         five[0][0].run.partition = PartitionId(77);
         assert_eq!(picked(five, 1000), [[1, 2, 3, 4]]);
+    }
+
+    #[test]
+    fn an_object_covers_the_gaps_beside_it() {
+        let mut catalog = catalog((0..4).map(|at| vec![run(0, at * 10, at * 10 + 10)]).collect());
+        // As of a partition that was compacted once.
+        catalog.partitions.get_mut(&0).unwrap().runs.iter_mut().for_each(|each| each.run.base_offset.0 += 5);
+        let all: Vec<_> = pick(&catalog, 200).iter().map(|single| covered(&catalog, single)).collect();
+        assert_eq!(all, [Offset(0)..Offset(25), Offset(20)..Offset(40)]);
     }
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use thalweg::manifest::SegmentKind;
-use thalweg::segment::{SegmentImage, read_entry};
+use thalweg::segment::SegmentImage;
 use thalweg::{FileNumber, Offset, PartitionId, ShardId};
 use tokio::time::Instant;
 
@@ -11,6 +12,7 @@ use super::catalog::Placed;
 use super::edit::{Change, TieredRun, object_file, object_name};
 use super::error::TierError;
 use super::keep::{pick_merge, retained_start};
+use super::ranges;
 use super::session::close_all;
 use super::upload::{damaged, empty_image, send};
 use super::worker::{Worker, now_ms};
@@ -147,11 +149,8 @@ impl Worker {
             image.begin_run(*id, first.run.base_offset);
             let mut end = Offset(0);
             for placed in runs {
-                let object = objects.iter().find(|(file, _)| *file == placed.file);
-                let copied = object.ok_or("it was not read").and_then(|(_, bytes)| {
-                    self.copy_run(placed, bytes, &mut image).ok_or("its index or a batch is damaged")
-                });
-                copied.map_err(|reason| damaged(&*self.store, &object_name(placed.file), reason))?;
+                let copied = self.copy_run(placed, &objects, &mut image);
+                copied.map_err(|reason| damaged(&*self.store, &object_name(placed.file), &reason))?;
                 end = placed.run.end_offset;
             }
             image.end_run(end);
@@ -159,18 +158,18 @@ impl Worker {
         Ok(image)
     }
 
-    fn copy_run(&self, placed: &Placed, object: &[u8], image: &mut SegmentImage) -> Option<()> {
-        use thalweg::segment::{ENTRY_BYTES, IndexEntry};
-        let footer = self.lineage.catalog().look().objects.get(&placed.file)?.meta.footer_position as usize;
-        let first = footer + placed.run.first_entry as usize * ENTRY_BYTES;
-        let index = object.get(first..first + placed.run.entry_count as usize * ENTRY_BYTES)?;
-        for entry in index.chunks_exact(ENTRY_BYTES) {
-            let entry = IndexEntry::read(entry).ok()?;
-            let at = entry.position as usize;
-            let bytes = object.get(at..at + entry.bytes as usize)?;
-            read_entry(&entry, placed.run.partition, bytes).ok()?.iter().for_each(|batch| image.add(batch));
+    fn copy_run(
+        &self,
+        Placed { file, run }: &Placed,
+        objects: &[(FileNumber, Bytes)],
+        image: &mut SegmentImage,
+    ) -> Result<(), String> {
+        let (_, bytes) = objects.iter().find(|(read, _)| read == file).ok_or("it was not read")?;
+        let object = self.lineage.catalog().look().objects.get(file).ok_or("it is not in the catalog")?.meta;
+        for entry in ranges::cut_index(bytes, 0, &object, run)? {
+            ranges::cut(bytes, 0, run.partition, &entry)?.iter().for_each(|batch| image.add(batch));
         }
-        Some(())
+        Ok(())
     }
 
     /// Deletes objects that nothing has referred to for a while: replaced ones, and those whose upload ended

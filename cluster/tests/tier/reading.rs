@@ -140,9 +140,10 @@ fn one_cold_record_costs_no_more_in_an_object_of_512_mib() {
     world.config = TierConfig { object_bytes_max: 16 << 20, check_interval_ms: u64::MAX, ..asked() };
     world.reopen();
     // Batches of 32 KiB make the largest index.
-    let (a, batch) = (world.create("a", 1 << 20), vec![Record::new(vec![7; 1024]); 32]);
-    for _ in 0..32 {
-        let tickets: Vec<_> = (0..512).map(|_| a.append(batch.clone())).collect();
+    let (a, record) = (world.create("a", 1 << 20), Record::new(vec![7; 1024]));
+    for round in 0..32_i64 {
+        let batch = |nth: i64| vec![record.clone().at_ms(1000 + round * 512 + nth); 32];
+        let tickets: Vec<_> = (0..512).map(|nth| a.append(batch(nth))).collect();
         tickets.into_iter().for_each(|ticket| assert!(ticket.wait().is_ok()));
         world.flush();
     }
@@ -157,6 +158,26 @@ fn one_cold_record_costs_no_more_in_an_object_of_512_mib() {
         world.tier().status().scrubbed_objects > 0
     });
     assert!(turns >= Some(8) && world.tier().status().damaged_objects == 0, "{turns:?}");
+
+    a.trim(Offset(512 << 10)).wait().unwrap();
+    world.config.cache_bytes = 1 << 20;
+    world.reopen();
+    check_an_index_that_is_too_long_for_the_cache(&store, &world.partition("a"));
+}
+
+/// It has 384 KiB, and is read in quarters between which nothing is lost.
+fn check_an_index_that_is_too_long_for_the_cache(store: &Counting, a: &Partition) {
+    let first = |from| a.read(from).to_end().next().unwrap().unwrap().base_offset();
+    let before = store.bytes.load(Ordering::Relaxed);
+    a.fetch(Offset(300_000), thalweg::FetchOptions::default()).wait().unwrap();
+    let moved = store.bytes.load(Ordering::Relaxed) - before;
+    assert!((1..=(128 + 320) << 10).contains(&moved), "{moved} B");
+    for batch in [4096, 8192, 12_288].into_iter().flat_map(|seam| seam - 4..seam + 4) {
+        assert_eq!(first(ReadFrom::Offset(Offset(batch * 32))), Offset(batch * 32));
+        assert_eq!(first(ReadFrom::Timestamp(1000 + batch as i64)), Offset(batch * 32));
+    }
+    let all = a.read(ReadFrom::Earliest).to_end().map(|batch| batch.unwrap().base_offset().0);
+    assert!(all.eq((0..512 << 10).step_by(32)));
 }
 
 fn check_one_cold_record(store: &Counting, a: &Partition) {

@@ -129,6 +129,16 @@ fn an_upload_that_nobody_goes_on_with_is_cleared_up() {
 }
 
 #[test]
+fn an_upload_is_cleared_up_before_the_next_partition_has_its_turn() {
+    let store = Faulty::new(0);
+    let world = filled(World::on(store.clone()));
+    store.plan(&[(Operation::Create, "segment/", Fate::Panics)]);
+    wait(world.tier().make_single_objects()).unwrap_err();
+    assert_eq!(world.tier().catalog().of_id(world.partition("a").id()).unwrap().runs.len(), 1);
+    assert_eq!(names(&*store, "upload/").first(), None);
+}
+
+#[test]
 fn damage_to_one_partition_keeps_no_other_from_its_object() {
     let world = filled(World::new());
     let runs = || world.tier().catalog().partitions.into_values().filter(|kept| kept.runs.len() == 1).count();
@@ -148,9 +158,15 @@ fn a_damaged_object_that_is_larger_than_a_request_is_made_anew_from_the_disk() {
     wait(world.tier().make_single_objects()).unwrap();
     world.check_store(&*world.store);
     damage(&world, 0);
+    world.config.upload_bytes_min = 1;
+    world.reopen();
+    let b = world.create("b", 1 << 30);
+    world.fill("b", 0, 10);
     (0..2).for_each(|_| world.tidy());
-    let status = world.tier().status();
-    assert_eq!((status.damaged_objects, status.objects), (1, 2), "{status:?}");
-    a.trim(Offset(70_000)).wait().unwrap();
+    let (status, catalog) = (world.tier().status(), world.tier().catalog());
+    assert_eq!((status.damaged_objects, status.objects), (1, 2 + 1), "{status:?}");
+    let last_object = |id| catalog.of_id(id).unwrap().runs.last().unwrap().file;
+    assert!(last_object(b.id()) < last_object(a.id()), "new records have waited for all of it");
+    world.partition("a").trim(Offset(70_000)).wait().unwrap();
     world.check("a", 0, 70_000);
 }

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Request;
 use hyper::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
-use opendal::ErrorKind::{ConditionNotMatch, NotFound, PermissionDenied, Unsupported};
+use hyper::{Request, Response};
+use opendal::ErrorKind::{ConditionNotMatch, NotFound, RateLimited, Unsupported};
 use opendal::raw::format_content_md5_iter;
 use opendal::{Operator, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -112,11 +112,18 @@ impl S3Uploads {
         let bucket = url.rsplitn(key.split('/').count() + 1, '/').last().unwrap_or_default();
         let request =
             Request::get(format!("{bucket}/?uploads&prefix={}", utf8_percent_encode(&key, RESERVED)));
-        let answer = send(operator, &self.0, request, Bytes::new()).await;
-        let Some(answer) = unless(&[PermissionDenied, Unsupported], answer)? else { return Ok(Vec::new()) };
-        let all = parse::<Uploads>(&answer)?.all.into_iter();
-        Ok(all.filter(|upload| upload.key == key).map(|upload| upload.upload_id).collect())
+        uploads_of(&key, send(operator, &self.0, request, Bytes::new()).await)
     }
+}
+
+/// The ids of uploads for `key` in a list of them. Services that have none say so in many ways.
+fn uploads_of(key: &str, answer: Result<Response<Bytes>>) -> Result<Vec<String>> {
+    let answer = match unless(&[Unsupported], answer) {
+        Err(error) if error.is_temporary() || error.kind() == RateLimited => return Err(error),
+        answer => answer.ok().flatten(),
+    };
+    let all = answer.and_then(|answer| parse::<Uploads>(&answer).ok()).into_iter().flat_map(|list| list.all);
+    Ok(all.filter(|upload| upload.key == key).map(|upload| upload.upload_id).collect())
 }
 
 /// Azure's blocks, which belong to a name until something is written there.
@@ -182,4 +189,23 @@ pub(super) async fn compose(operator: &Operator, name: &str, mut parts: Vec<Stri
         }
     }
     unless(&[ConditionNotMatch], operator.compose_with(parts, name).if_not_exists(true).await).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use opendal::{Error, ErrorKind};
+
+    use super::*;
+
+    #[test]
+    fn a_service_that_lists_no_uploads_has_none_unless_it_may_do_so_later() {
+        let error = |kind| Error::new(kind, "");
+        for never in [error(NotFound), error(ErrorKind::Unexpected), error(Unsupported).set_temporary()] {
+            assert!(uploads_of("a", Err(never)).unwrap().is_empty());
+        }
+        assert!(uploads_of("a", Ok(Response::new("<no list".into()))).unwrap().is_empty());
+        for later in [error(RateLimited), error(ErrorKind::Unexpected).set_temporary()] {
+            uploads_of("a", Err(later)).unwrap_err();
+        }
+    }
 }
