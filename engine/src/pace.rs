@@ -206,7 +206,11 @@ impl Pace {
     pub(crate) fn is_quiet(&self, now: Nanos) -> bool {
         let (last, interval) =
             (self.last_commit.load(Ordering::Relaxed), self.interval.load(Ordering::Relaxed));
-        let (least, most) = QUIET_AFTER_NS;
+        let ((least, most), begun) = (QUIET_AFTER_NS, self.last_begun.load(Ordering::Relaxed));
+        // One that stalls is under way: large requests would be in front of all that wait behind it.
+        if begun > last && now.since(Nanos(begun)) <= most {
+            return false;
+        }
         last == 0 || now.since(Nanos(last)) > (interval * QUIET_AFTER_INTERVALS).clamp(least, most)
     }
 
@@ -296,6 +300,16 @@ mod tests {
         // It does not wait for itself.
         let _two = [Waiting::begin(&pace, &own), Waiting::begin(&pace, &own)];
         assert!(enter(2, own.get()));
+    }
+
+    #[test]
+    fn a_device_is_not_quiet_while_a_commit_stalls() {
+        let (pace, ms) = (Pace::new(), |ms: u64| Nanos(ms * 1_000_000));
+        pace.committed(ms(1), ms(2), 4096);
+        assert!(pace.is_quiet(ms(30)));
+        pace.committing(ms(30));
+        assert!(!pace.is_quiet(ms(60)));
+        assert!(pace.is_quiet(ms(2000)), "it may never end");
     }
 
     /// So many commits of `bytes` that took `took` ns each; returns the rate of reads after them.
