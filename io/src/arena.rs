@@ -15,8 +15,9 @@ const PAGE_BYTES: usize = 2 << 20;
 const LEAF_BYTES: usize = PAGE_BYTES / u64::BITS as usize;
 /// Huge pages at most: 128 MiB, 25 readers far behind.
 const PAGES: usize = 64;
-/// Pages that are kept when nobody uses them: to get one back takes the kernel 0.1 ms.
-const PAGES_KEPT: usize = 8;
+/// Pages that are kept when nobody uses them, however many others are in use: to get one back takes the
+/// kernel 0.1 ms, and 4 ms where it has returned it to a hypervisor.
+const PAGES_KEPT: u32 = 8;
 
 /// Huge pages, of which parts are lent.
 pub(crate) struct Arena {
@@ -25,6 +26,8 @@ pub(crate) struct Arena {
     start: NonNull<u8>,
     /// The parts of each page that are taken, a bit for each leaf.
     taken: [AtomicU64; PAGES],
+    /// Pages that are kept for nobody, a bit for each. It may be a moment old: `taken` decides.
+    idle: AtomicU64,
 }
 
 // SAFETY: the memory at `start` is reached only through parts, and no two of them overlap.
@@ -48,7 +51,7 @@ impl Arena {
         let lead = map.as_mut_ptr().align_offset(PAGE_BYTES);
         // SAFETY: there is one page more than is used, so the first address that is aligned lies within.
         let start = NonNull::new(unsafe { map.as_mut_ptr().add(lead) })?;
-        Some(Arena { _map: map, start, taken: [const { AtomicU64::new(0) }; PAGES] })
+        Some(Arena { _map: map, start, taken: [const { AtomicU64::new(0) }; PAGES], idle: AtomicU64::new(0) })
     }
 
     /// Takes `len` bytes that are nobody else's until they are [given back](Self::give_back). They hold
@@ -62,6 +65,9 @@ impl Arena {
                 // Acquire: whoever had it before is done with it.
                 match taken.compare_exchange_weak(now, now | mask, Ordering::Acquire, Ordering::Relaxed) {
                     Ok(_) => {
+                        if now == 0 {
+                            self.idle.fetch_and(!(1 << page), Ordering::Relaxed);
+                        }
                         let at = page * PAGE_BYTES + first as usize * LEAF_BYTES;
                         // SAFETY: `first` and the leaves behind it are bits of a word, so the part ends
                         // within the page.
@@ -83,8 +89,21 @@ impl Arena {
         let (page, first) = (at / PAGE_BYTES, (at % PAGE_BYTES / LEAF_BYTES) as u32);
         let mask = mask(first, len.div_ceil(LEAF_BYTES) as u32);
         let before = self.taken[page].fetch_and(!mask, Ordering::Release);
-        if before == mask && page >= PAGES_KEPT {
-            self.release(page);
+        if before == mask {
+            self.keep(page);
+        }
+    }
+
+    /// Keeps a page that has become empty. Of too many the one goes that would be taken last.
+    fn keep(&self, page: usize) {
+        let mut goes = None;
+        let _ = self.idle.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |idle| {
+            let idle = idle | 1 << page;
+            goes = (idle.count_ones() > PAGES_KEPT).then(|| idle.ilog2());
+            Some(goes.map_or(idle, |last| idle & !(1 << last)))
+        });
+        if let Some(last) = goes {
+            self.release(last as usize);
         }
     }
 
@@ -165,6 +184,20 @@ mod tests {
             let again: Vec<_> = (0..PAGES).map(|_| arena.take(page).unwrap()).collect();
             assert_eq!(again, all);
             assert_eq!((again[0].read(), again[PAGES - 1].read()), (7, 0));
+        }
+    }
+
+    #[test]
+    fn pages_that_come_and_go_are_kept_however_many_others_are_in_use() {
+        let arena = Arena::new().unwrap();
+        let take = |count| -> Vec<_> { (0..count).map(|_| arena.take(PAGE_BYTES).unwrap()).collect() };
+        let (_in_use, passing) = (take(20), take(10));
+        // SAFETY: all parts are ours, and each is given back once, with its length.
+        unsafe {
+            passing.iter().for_each(|part| part.write(7));
+            passing.iter().rev().for_each(|part| arena.give_back(*part, PAGE_BYTES));
+            let found: Vec<_> = take(10).iter().map(|part| part.read()).collect();
+            assert_eq!(found, [7, 7, 7, 7, 7, 7, 7, 7, 0, 0]);
         }
     }
 

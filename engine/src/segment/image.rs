@@ -96,7 +96,7 @@ pub fn read_entry(
         let reason = format!("{} B, the index says {}", bytes.len(), entry.bytes);
         return Err(ReadError::new(entry.position, reason));
     }
-    let bytes = View::of(AlignedBuf::padded(bytes), bytes.len());
+    let bytes = View::of(AlignedBuf::to_keep(bytes), bytes.len());
     let piece = Piece { bytes, position: entry.position };
     let expected =
         Expected { base: entry.base_offset, end: entry.end_offset, batches: entry.batches as usize };
