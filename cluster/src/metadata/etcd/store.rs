@@ -4,25 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use etcd_client::{
-    Client, ConnectOptions, DeleteOptions, GetOptions, KeyValue, KvClient, LeaseClient, PutOptions, TxnOp,
-    WatchClient,
-};
+use etcd_client::{DeleteOptions, GetOptions, KeyValue, PutOptions, TxnOp};
 
-use super::asking::{Failure, ask};
+use super::asking::{Failure, Members};
 use super::attempt::{Decided, MARK_TTL, Mark, MarkLease, Marks};
 use super::watch::Following;
 use crate::metadata::{
     Answer, Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, Put, Revision, Watch,
 };
 
-/// Pings on connections with requests or watches under way. etcd hangs up on who sends more than one in 5 s.
-const PING_EVERY: Duration = Duration::from_secs(6);
-/// How long a member may take to answer one.
-const PING_WITHIN: Duration = Duration::from_secs(3);
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// Most bytes of an answer: a listing comes in one.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// How often a write begins anew that lost to somebody whom it can't name any more.
 const ROUNDS_MAX: usize = 8;
 
@@ -33,9 +23,7 @@ pub struct Etcd {
 }
 
 pub(super) struct Shared {
-    kv: KvClient,
-    lease: LeaseClient,
-    pub(super) watch: WatchClient,
+    pub(super) members: Members,
     /// The endpoints, for messages.
     pub(super) name: String,
     marks: Marks,
@@ -49,22 +37,8 @@ impl Etcd {
     /// [`MetadataError::Refused`] if an endpoint is none.
     pub async fn connect(endpoints: &[String]) -> Result<Etcd, MetadataError> {
         let name = format!("etcd at {}", endpoints.join(", "));
-        let options = ConnectOptions::new()
-            .with_keep_alive(PING_EVERY, PING_WITHIN)
-            .with_keep_alive_while_idle(false)
-            .with_connect_timeout(CONNECT_WITHIN)
-            // A member without a leader ends its watches, and they go on at another one.
-            .with_require_leader(true);
-        let client = Client::connect(endpoints, Some(options)).await;
-        let client = client.map_err(|error| Failure::of(&error).at(&name, None))?;
-        let shared = Shared {
-            kv: client.kv_client().max_decoding_message_size(ANSWER_BYTES_MAX),
-            watch: client.watch_client().max_decoding_message_size(ANSWER_BYTES_MAX),
-            lease: client.lease_client(),
-            name,
-            marks: Marks::default(),
-        };
-        Ok(Etcd { shared: Arc::new(shared) })
+        let members = Members::at(endpoints).await.map_err(|failure| failure.at(&name, None))?;
+        Ok(Etcd { shared: Arc::new(Shared { members, name, marks: Marks::default() }) })
     }
 }
 
@@ -72,8 +46,8 @@ impl Shared {
     /// Everything below `prefix`.
     pub(super) async fn list(&self, prefix: &str) -> Result<Listing, MetadataError> {
         let options = GetOptions::new().with_prefix();
-        let found = ask(|| {
-            let (mut kv, options) = (self.kv.clone(), options.clone());
+        let found = self.members.ask(|member| {
+            let (mut kv, options) = (member.kv.clone(), options.clone());
             async move { kv.get(prefix, Some(options)).await }
         });
         let found = found.await.map_err(|failure| failure.at(&self.name, None))?;
@@ -92,9 +66,9 @@ impl Shared {
             let mut mark = self.mark().await?;
             let txn = mark.once(conditions, write.clone());
             let asked = AtomicU64::new(0);
-            let answer = ask(|| {
+            let answer = self.members.ask(|member| {
                 asked.fetch_add(1, Ordering::Relaxed);
-                let (mut kv, txn) = (self.kv.clone(), txn.clone());
+                let (mut kv, txn) = (member.kv.clone(), txn.clone());
                 async move { kv.txn(txn).await }
             });
             let (decided, refused) = match answer.await {
@@ -146,8 +120,8 @@ impl Shared {
     /// A lost answer leaves a lease that ends by itself.
     async fn grant(&self, ttl: Duration) -> Result<Lease, MetadataError> {
         let seconds = ttl.as_millis().div_ceil(1000).max(1) as i64;
-        let granted = ask(|| {
-            let mut lease = self.lease.clone();
+        let granted = self.members.ask(|member| {
+            let mut lease = member.lease.clone();
             async move { lease.grant(seconds, None).await }
         });
         let granted = granted.await.map_err(|failure| failure.at(&self.name, None))?;
@@ -155,8 +129,8 @@ impl Shared {
     }
 
     async fn check_lease(&self, id: LeaseId) -> Result<(), MetadataError> {
-        let left = ask(|| {
-            let mut lease = self.lease.clone();
+        let left = self.members.ask(|member| {
+            let mut lease = member.lease.clone();
             async move { lease.time_to_live(id.0 as i64, None).await }
         });
         let left = left.await.map_err(|failure| failure.at(&self.name, Some(id)))?;
@@ -167,8 +141,8 @@ impl Shared {
 impl Metadata for Etcd {
     fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Entry>> {
         Box::pin(async move {
-            let found = ask(|| {
-                let mut kv = self.shared.kv.clone();
+            let found = self.shared.members.ask(|member| {
+                let mut kv = member.kv.clone();
                 async move { kv.get(key, None).await }
             });
             let found = found.await.map_err(|failure| failure.at(&self.shared.name, None))?;
@@ -203,8 +177,8 @@ impl Metadata for Etcd {
 
     fn keep_alive(&self, id: LeaseId) -> Answer<'_, ()> {
         Box::pin(async move {
-            let kept = ask(|| {
-                let mut lease = self.shared.lease.clone();
+            let kept = self.shared.members.ask(|member| {
+                let mut lease = member.lease.clone();
                 // The stream is for this one answer: nothing of it has to survive a change of leaders.
                 async move { lease.keep_alive(id.0 as i64).await.map(drop) }
             });
@@ -214,8 +188,8 @@ impl Metadata for Etcd {
 
     fn revoke(&self, id: LeaseId) -> Answer<'_, ()> {
         Box::pin(async move {
-            let revoked = ask(|| {
-                let mut lease = self.shared.lease.clone();
+            let revoked = self.shared.members.ask(|member| {
+                let mut lease = member.lease.clone();
                 async move { lease.revoke(id.0 as i64).await }
             });
             match revoked.await {

@@ -45,24 +45,28 @@ impl Following {
         let Some(stream) = &mut self.stream else {
             // No progress notifications: before 3.4.25 they may overtake changes, which would be left out.
             let options = WatchOptions::new().with_prefix().with_start_revision(after.0 as i64 + 1);
-            let opened = self.shared.watch.clone().watch(self.prefix.as_str(), Some(options)).await;
-            return match opened {
+            let prefix = self.prefix.as_str();
+            let opened = self.shared.members.ask(|member| {
+                let (mut watch, options) = (member.watch.clone(), options.clone());
+                async move { watch.watch(prefix, Some(options)).await }
+            });
+            return match opened.await {
                 Ok(stream) => {
                     self.stream = Some(stream);
                     Ok(Told::Nothing)
                 }
-                Err(error) => self.ended(&error),
+                Err(failure) => self.ended(failure),
             };
         };
         match stream.message().await {
             Ok(Some(answer)) => Ok(read(&answer)),
             Ok(None) => Ok(Told::Ended("the stream has ended".to_owned())),
-            Err(error) => self.ended(&error),
+            Err(error) => self.ended(Failure::of(&error)),
         }
     }
 
-    fn ended(&self, error: &etcd_client::Error) -> Result<Told, MetadataError> {
-        match Failure::of(error) {
+    fn ended(&self, failure: Failure) -> Result<Told, MetadataError> {
+        match failure {
             Failure::Silent(reason) => Ok(Told::Ended(reason)),
             other => Err(other.at(&self.shared.name, None)),
         }

@@ -1,11 +1,12 @@
 //! What happens to servers, and what nobody must notice of it.
 
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_client::Client;
-use thalweg_cluster::metadata::{Change, Condition, Etcd, Metadata, News, Put};
+use thalweg_cluster::metadata::{Change, Condition, Etcd, Metadata, News, Put, Watch};
 
 use super::Servers;
 use super::proxy::{self, Lasts};
@@ -84,6 +85,27 @@ async fn a_watch_over_a_compaction_begins_anew_only_if_it_has_missed_something()
     }
 }
 
+/// A member that starts takes connections long before it answers, and so does one that stands still.
+#[tokio::test]
+async fn members_that_listen_and_say_nothing_cost_no_lease_and_no_watch() {
+    let Some(servers) = Servers::start(1).await else { return };
+    let silent = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut endpoints =
+        silent.each_ref().map(|port| format!("http://{}", port.local_addr().unwrap())).to_vec();
+    endpoints.extend(servers.endpoints());
+    // Each time a client that does not know yet who answers.
+    let stranger = async || Etcd::connect(&endpoints).await.unwrap();
+    let store = servers.client().await;
+    let lease = store.grant(Duration::from_secs(3)).await.unwrap();
+    let from = store.put_if(Put::new("/u/alive", "").with_lease(lease.id), &[]).await.unwrap();
+    for _ in 0..8 {
+        stranger().await.keep_alive(lease.id).await.expect("one member is enough");
+    }
+    assert!(store.get("/u/alive").await.unwrap().is_some());
+    stranger().await.put_if(Put::new("/t/a", "1"), &[Condition::absent("/t/a")]).await.unwrap();
+    assert_eq!(told(&mut *stranger().await.watch("/t/", Some(from)), 1).await, ["/t/a=1"]);
+}
+
 /// Any member ends without a warning and comes back, the leader twice, while three tasks count, one keeps a
 /// lease and one watches: no write is lost or happens twice, the lease lives, and the watch has all of it.
 #[tokio::test]
@@ -93,7 +115,13 @@ async fn three_members_of_which_one_at_a_time_is_killed_lose_nothing() {
     let lease = store.grant(Duration::from_secs(3)).await.unwrap();
     store.put_if(Put::new("/u/alive", "").with_lease(lease.id), &[]).await.unwrap();
     let from = store.put_if(Put::new("/t/count", "0"), &[]).await.unwrap();
-    let mut watch = store.watch("/t/", Some(from));
+    let (seeing, mut seen) = tokio::sync::watch::channel(0);
+    tokio::spawn(follow_count(store.watch("/t/", Some(from)), seeing));
+    let mut reaches = async |count: u64| {
+        let reached =
+            tokio::time::timeout(Duration::from_secs(60), seen.wait_for(|seen| *seen >= count)).await;
+        *reached.expect("the count goes on").expect("the watch goes on")
+    };
     let on = Arc::new(AtomicBool::new(true));
     let counting = [(); 3].map(|()| {
         let (store, on) = (store.clone(), on.clone());
@@ -115,32 +143,36 @@ async fn three_members_of_which_one_at_a_time_is_killed_lose_nothing() {
             }
         }
     });
-    let leader = servers.leader().await;
-    for index in [leader, (leader + 1) % 3] {
+    for (behind_leader, comes_back) in [(0, true), (1, true), (0, false)] {
+        let index = (servers.leader().await + behind_leader) % 3;
         servers.kill(index);
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        servers.restart(index);
-        servers.leader().await;
+        // However long the election takes: the other two get on without it.
+        let count = store.get("/t/count").await.unwrap().unwrap().value;
+        reaches(std::str::from_utf8(&count).unwrap().parse::<u64>().unwrap() + 20).await;
+        if comes_back {
+            servers.restart(index);
+        }
     }
-    let leader = servers.leader().await;
-    servers.kill(leader);
-    tokio::time::sleep(Duration::from_secs(1)).await;
     on.store(false, Ordering::Relaxed);
     let mut total = 0;
     for task in counting {
         total += task.await.unwrap();
     }
     keeping.await.unwrap();
-    assert!(total > 10, "{total} in all");
     assert_eq!(store.get("/t/count").await.unwrap().unwrap().value, total.to_string());
     assert!(store.get("/u/alive").await.unwrap().is_some());
-    let mut seen = 0;
-    while seen < total {
+    assert_eq!(reaches(total).await, total);
+}
+
+/// Tells `seen` how far a count has come that goes up by one each time.
+async fn follow_count(mut watch: Box<dyn Watch>, seen: tokio::sync::watch::Sender<u64>) {
+    loop {
         let News::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };
         for change in changes {
             let Change::Put(entry) = change else { panic!("deleted") };
-            seen += 1;
-            assert_eq!(entry.value, seen.to_string(), "the watch has a gap, or something twice");
+            let next = *seen.borrow() + 1;
+            assert_eq!(entry.value, next.to_string(), "the watch has a gap, or something twice");
+            seen.send_replace(next);
         }
     }
 }
