@@ -9,6 +9,7 @@ use std::task::{Poll, ready};
 use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use thalweg_io::AlignedBuf;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -57,9 +58,46 @@ pub(crate) enum Arrived {
     End,
 }
 
+/// A large request whose rest is still to come. Its memory is the kind that is kept from one use to the next:
+/// an allocator returns such pieces to the kernel, and to get them anew takes longer than to fill them.
+struct Large {
+    buffer: AlignedBuf,
+    filled: usize,
+    whole: usize,
+}
+
+impl Large {
+    /// Room for `whole` bytes, of which `begun` are the first.
+    fn new(begun: &[u8], whole: usize) -> Large {
+        let mut buffer = AlignedBuf::to_fill(whole);
+        buffer[..begun.len()].copy_from_slice(begun);
+        Large { buffer, filled: begun.len(), whole }
+    }
+
+    /// Reads up to its end. May be dropped, and called again.
+    async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<(), FrameError> {
+        while self.filled < self.whole {
+            match stream.read(&mut self.buffer[self.filled..self.whole]).await? {
+                0 => return Err(FrameError::Truncated),
+                read => self.filled += read,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl AsRef<[u8]> for Large {
+    /// Only what has arrived: behind it is what others left there.
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer[..self.filled]
+    }
+}
+
 /// Puts requests together. [`next`](Self::next) may be dropped at any await: what has arrived stays.
 pub(crate) struct FrameReader {
     buffer: BytesMut,
+    /// While there is one, `buffer` is empty.
+    large: Option<Large>,
     leave: Option<OwnedSemaphorePermit>,
     memory: Arc<Semaphore>,
     /// Whether a request waits for leave.
@@ -70,7 +108,7 @@ pub(crate) struct FrameReader {
 impl FrameReader {
     /// Takes leave for requests from `memory`, one permit a byte.
     pub(crate) fn new(memory: Arc<Semaphore>) -> FrameReader {
-        FrameReader { buffer: BytesMut::new(), leave: None, memory, in_line: false, begun: None }
+        FrameReader { buffer: BytesMut::new(), large: None, leave: None, memory, in_line: false, begun: None }
     }
 
     /// Since when a part of a request is here, and the rest is not, though it would be read.
@@ -80,7 +118,8 @@ impl FrameReader {
 
     /// Nothing was read for a while, for reasons of ours: the client's time begins anew.
     pub(crate) fn go_on(&mut self) {
-        self.begun = (!self.buffer.is_empty() && !self.in_line).then(Instant::now);
+        let has_part = !self.buffer.is_empty() || self.large.is_some();
+        self.begun = (has_part && !self.in_line).then(Instant::now);
     }
 
     /// What comes next; a request has at most `limit` bytes.
@@ -91,6 +130,12 @@ impl FrameReader {
         turn: Turn,
     ) -> Result<Arrived, FrameError> {
         loop {
+            if let Some(large) = &mut self.large {
+                large.fill(stream).await?;
+            }
+            if let Some(large) = self.large.take() {
+                return Ok(Arrived::Whole(self.frame(Bytes::from_owner(large))));
+            }
             let mut missing = 0;
             if let Some(len) = self.buffer.first_chunk::<4>() {
                 let len = i32::from_be_bytes(*len);
@@ -103,7 +148,8 @@ impl FrameReader {
                     return Ok(Arrived::Part);
                 }
                 if self.buffer.len() >= whole {
-                    return Ok(Arrived::Whole(self.take(whole)));
+                    let bytes = self.buffer.split_to(whole).freeze();
+                    return Ok(Arrived::Whole(self.frame(bytes)));
                 }
                 missing = whole - self.buffer.len();
             }
@@ -112,6 +158,11 @@ impl FrameReader {
                 return Ok(Arrived::Part);
             }
             let read = match self.leave {
+                Some(_) if self.buffer.len() + missing <= SMALL_BYTES + AHEAD_BYTES => {
+                    let begun = std::mem::take(&mut self.buffer);
+                    self.large = Some(Large::new(&begun, begun.len() + missing));
+                    continue;
+                }
                 Some(_) => {
                     self.buffer.reserve(missing.min(AHEAD_BYTES));
                     // Not more: the leave is for this request.
@@ -169,8 +220,8 @@ impl FrameReader {
         self.go_on();
     }
 
-    fn take(&mut self, whole: usize) -> Frame {
-        let mut bytes = self.buffer.split_to(whole).freeze();
+    /// A request is whole: `bytes` is all of it, with its length.
+    fn frame(&mut self, mut bytes: Bytes) -> Frame {
         bytes.advance(4);
         self.in_line = false;
         if self.buffer.is_empty() {
@@ -197,7 +248,7 @@ mod tests {
     use super::*;
 
     fn reader() -> FrameReader {
-        FrameReader::new(Arc::new(Semaphore::new(1 << 20)))
+        FrameReader::new(Arc::new(Semaphore::new(2 << 20)))
     }
 
     /// The next request, in however many parts it comes.
@@ -221,7 +272,9 @@ mod tests {
 
     #[tokio::test]
     async fn requests_come_out_whole_however_they_arrive() {
-        let sent = [frame(b"one"), frame(&[7; 100_000]), frame(b"three")].concat();
+        let body = |len: usize| (0..len).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
+        let bodies = [3, 100_000, SMALL_BYTES - 3, SMALL_BYTES + AHEAD_BYTES, 5].map(body);
+        let sent = bodies.each_ref().map(|body| frame(body)).concat();
         for piece in [1, 3, 4096, sent.len()] {
             let (mut client, mut stream) = tokio::io::duplex(1 << 16);
             let sent = sent.clone();
@@ -231,11 +284,26 @@ mod tests {
                 }
             });
             let mut reader = reader();
-            for want in [&b"one"[..], &[7; 100_000], b"three"] {
-                assert_eq!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().unwrap(), want);
+            for want in &bodies {
+                assert_eq!(whole(&mut reader, &mut stream, 2 << 20).await.unwrap().unwrap(), want);
             }
             assert!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().is_none());
         }
+    }
+
+    #[tokio::test]
+    async fn a_large_request_stays_owed_until_it_is_whole_and_is_nothing_if_it_is_cut() {
+        let (mut client, mut stream) = tokio::io::duplex(1 << 20);
+        let (mut reader, sent) = (reader(), frame(&[7; 100_000]));
+        client.write_all(&sent[..80_000]).await.unwrap();
+        assert!(whole(&mut reader, &mut stream, 1 << 20).now_or_never().is_none());
+        reader.go_on();
+        assert!(reader.begun().is_some(), "its client could stall for ever");
+        client.write_all(&[&sent[80_000..], &sent[..80_000]].concat()).await.unwrap();
+        assert_eq!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().unwrap(), sent[4..]);
+        assert!(reader.begun().is_none());
+        drop(client);
+        assert!(matches!(whole(&mut reader, &mut stream, 1 << 20).await, Err(FrameError::Truncated)));
     }
 
     #[tokio::test]
