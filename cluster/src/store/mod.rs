@@ -94,6 +94,15 @@ pub trait ObjectStore: Send + Sync + 'static {
         Box::pin(async { self.get(name).await.map(|bytes| (bytes.len() as u64, checksum(&bytes))) })
     }
 
+    /// Length and CRC-32C of an object as the store found them when it took it, without reading it. None if
+    /// the store keeps no such thing, or is not known to check it: [`read_back`](Self::read_back) tells then.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), from a store that is asked.
+    fn attest<'a>(&'a self, _name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Exactly these bytes of an object.
     ///
     /// # Errors

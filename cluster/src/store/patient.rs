@@ -193,6 +193,12 @@ impl ObjectStore for Patient {
         }))
     }
 
+    fn attest<'a>(&'a self, name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
+        Box::pin(self.persist(Request { operation: Operation::Info, name, bytes: Some(0) }, move |_| {
+            Box::pin(async move { self.store.attest(name).await.map_err(|error| self.doubt(error)) })
+        }))
+    }
+
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
         let bytes = Some(range.end.saturating_sub(range.start));
         Box::pin(self.persist(Request { operation: Operation::GetRange, name, bytes }, move |_| {

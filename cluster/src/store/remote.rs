@@ -5,6 +5,7 @@
 //! an object that was written in parts.
 
 mod address;
+mod attest;
 mod parts;
 mod services;
 mod signed;
@@ -18,6 +19,7 @@ use futures_util::{TryFutureExt, TryStreamExt};
 use opendal::options::{ListOptions, WriteOptions};
 use opendal::{Builder, ErrorKind, HttpTransporter, Metadata, OperationContext, Operator};
 
+use self::attest::Checksums;
 use self::parts::{Dialect, compose};
 pub(super) use self::services::open;
 use self::transport::{CHECKSUM, NoAnswer, Transport};
@@ -33,6 +35,7 @@ pub(super) struct Remote {
     url: String,
     operator: Operator,
     dialect: Dialect,
+    checksums: Checksums,
 }
 
 impl Remote {
@@ -46,7 +49,7 @@ impl Remote {
         })?;
         let context = OperationContext::new().with_http_transport(HttpTransporter::new(transport));
         let operator = Operator::new(service).map_err(|error| error.message().to_owned())?;
-        Ok(Self { url, operator: operator.with_context(context), dialect })
+        Ok(Self { url, operator: operator.with_context(context), dialect, checksums: Checksums::default() })
     }
 
     fn error(&self, operation: Operation, name: &str, error: &opendal::Error) -> StoreError {
@@ -182,6 +185,15 @@ impl ObjectStore for Remote {
             name::check(&self.url, Operation::Get, name, 0)?;
             let read = self.operator.read(name).await;
             read.map(|bytes| bytes.to_bytes()).map_err(|error| self.error(Operation::Get, name, &error))
+        })
+    }
+
+    fn attest<'a>(&'a self, name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
+        Box::pin(async move {
+            name::check(&self.url, Operation::Info, name, 0)?;
+            let Dialect::S3(s3) = &self.dialect else { return Ok(None) };
+            let attested = self.checksums.of(s3, &self.operator, name).await;
+            attested.map_err(|error| self.error(Operation::Info, name, &error))
         })
     }
 

@@ -1,4 +1,4 @@
-//! One object: gathered from the log, sent, and read back before anybody relies on it.
+//! One object: gathered from the log, sent, and verified before anybody relies on it.
 
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::{Run, SegmentIdentity, SegmentImage};
@@ -124,7 +124,7 @@ async fn gather_part(
     outcome
 }
 
-/// Sends a segment as an object, and reads it back.
+/// Sends a segment as an object. It is read back unless the store has found the same checksum.
 ///
 /// # Errors
 /// [`StoreError`]. The object may be there: nobody will refer to it.
@@ -148,7 +148,9 @@ pub(super) async fn send(
     if let Claim::Theirs(_) = claim(store, &name, bytes).await? {
         return Err(damaged(store, &name, "there is another object of this name"));
     }
-    verify(store, &object).await?;
+    if store.attest(&name).await? != Some((object.bytes, object.crc)) {
+        verify(store, &object).await?;
+    }
     Ok(Uploaded { object, runs: footer.runs })
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hyper::{Method, StatusCode};
 use thalweg_cluster::store::{
     Claim, Failure, Multipart, ObjectStore, Operation, Patient, PatientConfig, StoreOptions, claim, open,
     race,
@@ -80,6 +81,9 @@ async fn minio_is_an_object_store() {
     let Some((_minio, store)) = elsewhere::minio() else { return };
     // It hangs up on some whose create comes second.
     suite::all(&(patient(store.clone()) as Arc<dyn ObjectStore>)).await;
+    store.create("checked", "123456789".into()).await.unwrap();
+    assert_eq!(store.attest("checked").await.unwrap(), Some((9, 0xe306_9283)));
+    assert_eq!(store.attest("unchecked").await.unwrap_err().failure, Failure::NotFound);
     // An upload whose id was lost is found, and one for a longer name is left alone.
     let lost = store.multipart("lost/id", Multipart::Begin).await.unwrap();
     let other = store.multipart("lost/id2", Multipart::Begin).await.unwrap();
@@ -87,6 +91,28 @@ async fn minio_is_an_object_store() {
     let part = |name, id| store.multipart(name, Multipart::Part { id, number: 1, bytes: "x".into() });
     assert_eq!(part("lost/id", &lost).await.unwrap_err().failure, Failure::NotFound);
     part("lost/id2", &other).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_checksum_is_believed_only_of_a_service_that_refuses_a_wrong_one() {
+    for (status, body, believed) in [
+        (StatusCode::BAD_REQUEST, "<Error><Code>BadDigest</Code></Error>", true),
+        (StatusCode::BAD_REQUEST, "<Error><Code>InvalidArgument</Code></Error>", false),
+        (StatusCode::FORBIDDEN, "", false),
+        (StatusCode::OK, "", false),
+    ] {
+        let address = server::serve(move |request| async move {
+            let mut answer = match *request.method() {
+                Method::PUT => return Ok(server::respond(status, body)),
+                Method::DELETE => return Ok(server::respond(StatusCode::NO_CONTENT, "")),
+                _ => server::respond(StatusCode::OK, "123456789"),
+            };
+            answer.headers_mut().insert("x-amz-checksum-crc32c", "4waSgw==".parse().unwrap());
+            Ok(answer)
+        });
+        let attested = with_keys(&server::url(&address.await), (KEY, SECRET)).attest("a").await.unwrap();
+        assert_eq!(attested, believed.then_some((9, 0xe306_9283)), "{status} {body}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

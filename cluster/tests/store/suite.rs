@@ -175,6 +175,9 @@ async fn a_large_object_is_whole(store: &Store) {
     assert!(store.get("large").await.unwrap() == bytes);
     assert!(store.get_range("large", 1_000_000..2_000_001).await.unwrap() == bytes[1_000_000..2_000_001]);
     assert_eq!(store.read_back("large").await.unwrap(), (3_000_000, crc32c::crc32c(&bytes)));
+    let attested = store.attest("large").await.unwrap();
+    assert!(attested.is_none_or(|found| found == (3_000_000, crc32c::crc32c(&bytes))), "{attested:?}");
+    assert_eq!(store.list("trial/", "", 10).await.unwrap(), [], "nothing stays behind");
 }
 
 async fn parts_in_any_order_become_one_object(store: &Store) {

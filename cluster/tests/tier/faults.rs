@@ -148,6 +148,7 @@ pub(crate) fn put_through_everything(
 
 fn with_a_bad_store(seed: u64) {
     let faulty = Faulty::new(seed);
+    faulty.attests.store(seed % 4 >= 2, Ordering::Relaxed);
     faulty.fail(1 + (seed * 7 % 30) as u32);
     let truth: Arc<dyn ObjectStore> = Arc::new(faulty.truth.clone());
     let way = hasty(faulty.clone(), [12, 40][seed as usize % 2]);
@@ -191,6 +192,27 @@ fn a_step_that_was_taken_unnoticed_is_found_before_the_next_is_planned() {
     world.check_store(&faulty.truth);
     world.reopen();
     world.check("a", 0, 300);
+}
+
+#[test]
+fn an_object_is_read_back_unless_the_store_has_found_its_checksum() {
+    let faulty = Faulty::new(0);
+    faulty.attests.store(true, Ordering::Relaxed);
+    let world = obedient(&faulty);
+    world.create("a", 1 << 30);
+    let is_read_back = |from, attested| {
+        faulty.plan(&[(Operation::Info, "segment/", attested)]);
+        if faulty.still_planned() == 1 {
+            faulty.plan(&[(Operation::Get, "segment/", Fate::Well)]);
+        }
+        world.fill("a", from, from + 100);
+        world.flush();
+        faulty.still_planned() == 0
+    };
+    assert!(!is_read_back(0, Fate::Well));
+    assert!(is_read_back(100, Fate::Damaged));
+    assert!(is_read_back(200, Fate::Short));
+    world.check_store(&faulty.truth);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -54,6 +54,8 @@ const FATES: [Fate; 9] = [
 /// Objects in memory behind a bad connection.
 pub(crate) struct Faulty {
     pub(crate) truth: Memory,
+    /// Whether it knows the checksums of its objects, as S3 does.
+    pub(crate) attests: AtomicBool,
     percent: AtomicU32,
     random: Mutex<fastrand::Rng>,
     /// What becomes of the next requests of a kind for names that begin so: before any chance.
@@ -65,6 +67,7 @@ impl Faulty {
     pub(crate) fn new(seed: u64) -> Arc<Faulty> {
         Arc::new(Faulty {
             truth: Memory::default(),
+            attests: false.into(),
             percent: 0.into(),
             random: Mutex::new(fastrand::Rng::with_seed(seed)),
             planned: Mutex::default(),
@@ -79,6 +82,11 @@ impl Faulty {
 
     pub(crate) fn plan(&self, fates: &[(Operation, &'static str, Fate)]) {
         self.planned.lock().unwrap().extend(fates);
+    }
+
+    /// How many of the planned fates have met no request yet.
+    pub(crate) fn still_planned(&self) -> usize {
+        self.planned.lock().unwrap().len()
     }
 
     fn fate(&self, operation: Operation, name: &str) -> Fate {
@@ -175,6 +183,17 @@ impl ObjectStore for Faulty {
             let fate = self.fate(Operation::Get, name);
             let got = self.meet(fate, Operation::Get, name, self.truth.get(name)).await?;
             Ok(self.spoil(fate, got))
+        })
+    }
+
+    fn attest<'a>(&'a self, name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
+        Box::pin(async move {
+            if !self.attests.load(Ordering::Relaxed) {
+                return Ok(None);
+            }
+            let fate = self.fate(Operation::Info, name);
+            let found = self.spoil(fate, self.meet(fate, Operation::Info, name, self.truth.get(name)).await?);
+            Ok(Some((found.len() as u64, crc32c::crc32c(&found))))
         })
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use hyper::http::request::Builder;
 use hyper::{Request, Response};
 use opendal::ErrorKind::{ConditionNotMatch, NotFound, RateLimited, Unsupported};
 use opendal::raw::format_content_md5_iter;
@@ -66,12 +67,26 @@ impl S3Uploads {
         })
     }
 
-    pub(super) async fn step(&self, operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
-        // opendal knows where an object is, by endpoint, region and style.
+    /// Where an object is: opendal knows that, by endpoint, region and style.
+    pub(super) async fn url(operator: &Operator, name: &str) -> Result<String> {
         let signed = operator.presign_stat(name, Duration::from_secs(1)).await?.uri().to_string();
-        let url = signed.split('?').next().unwrap_or_default();
+        Ok(signed.split('?').next().unwrap_or_default().to_owned())
+    }
+
+    /// Signs a request, and [sends](send) it.
+    pub(super) async fn send(
+        &self,
+        operator: &Operator,
+        request: Builder,
+        body: Bytes,
+    ) -> Result<Response<Bytes>> {
+        send(operator, &self.0, request, body).await
+    }
+
+    pub(super) async fn step(&self, operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
+        let url = &S3Uploads::url(operator, name).await?;
         let upload = |id: &str| format!("{url}?uploadId={}", utf8_percent_encode(id, RESERVED));
-        let ask = |request, body| send(operator, &self.0, request, body);
+        let ask = |request, body| self.send(operator, request, body);
         match step {
             Multipart::Begin => {
                 let answer = ask(Request::post(format!("{url}?uploads")), Bytes::new()).await?;
