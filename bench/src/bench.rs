@@ -20,6 +20,8 @@ pub struct Bench<'a> {
     pub effort: Effort,
     /// The caller's settings; `data_dir` is not among them.
     pub config: Config,
+    /// The URL of an empty object store to upload to; if none, a folder in `dir`.
+    pub store: Option<&'a str>,
     /// The results so far.
     pub report: RefCell<Report>,
     /// Distributions of the report's curves, over all rounds.

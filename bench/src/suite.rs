@@ -153,14 +153,15 @@ pub struct Ran {
     pub ended: Result<()>,
 }
 
-/// Runs `benchmarks` in `folder`, with the settings of `config`. `progress` is told what is being
-/// measured.
+/// Runs `benchmarks` in `folder`, with the settings of `config`. `store` is as [`Bench::store`]. `progress`
+/// is told what is being measured.
 ///
 /// # Errors
 /// The engine's or the host's, before anything is measured. Later ones are in [`Ran::ended`].
 pub fn run(
     folder: &Folder,
     config: &Config,
+    store: Option<&str>,
     effort: Effort,
     benchmarks: &[Benchmark],
     progress: &dyn Fn(&str),
@@ -176,6 +177,7 @@ pub fn run(
         dir: folder.path().to_owned(),
         effort,
         config: config.clone(),
+        store,
         report: RefCell::new(Report::new(machine, effort)),
         recorded: RefCell::default(),
         progress,

@@ -1,8 +1,9 @@
 //! The history of a log in an object store: uploads, against a plain copy of the same bytes to the same
 //! store, alternating in one run; reading back; and what both do to appends beside them.
 //!
-//! The store is a folder on the log's own disk, so nothing of a network is in the figures. Only where appends
-//! go on beside it is it in memory: on one disk they would show what any other writer does to them.
+//! Unless one is named, the store is a folder on the log's own disk, so nothing of a network is in the
+//! figures. Only where appends go on beside it is it in memory: on one disk they would show what any other
+//! writer does to them.
 
 use std::fs;
 use std::io::Read;
@@ -15,9 +16,9 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use rustix::fs::{Advice, fadvise};
 use thalweg::{Engine, FetchOptions, Offset, Partition, PartitionConfig, ReadFrom};
-use thalweg_cluster::store::{self, Created, ObjectStore};
+use thalweg_cluster::store::{self, Created, Memory, ObjectStore};
 use thalweg_cluster::tier::{Tier, TierConfig};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 
 use crate::append::{kept, us, warm_up};
@@ -55,7 +56,7 @@ struct Bed {
     hot: Partition,
     store: Arc<dyn ObjectStore>,
     tier: Tier,
-    runtime: Runtime,
+    runtime: Handle,
     files: Vec<PathBuf>,
     /// What the plain copies go through: an upload has its memory from the one before too.
     memory: Mutex<Vec<Vec<u8>>>,
@@ -102,8 +103,29 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("filling what is uploaded");
     let folder = format!("file://{}", bench.dir.join("tier-store").display());
     let bytes = if bench.effort.quick { BYTES_QUICK } else { BYTES };
-    let bed = Bed::open(bench, "tier", &folder, bytes)?;
-    let away = Bed::open(bench, "tier-away", "memory:", bytes / TURNS)?;
+    let open = || store::open(bench.store.unwrap_or(&folder), &Default::default());
+    let store = open()?;
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    if let Some(found) = runtime.block_on(store.list("", "", 1))?.first() {
+        return Err(format!("{} has {} in it: name a prefix that is empty", store.url(), found.name).into());
+    }
+    let measured = measure(bench, &runtime, store, bytes);
+    // Opened anew: some of its connections have ended with the threads that uploaded.
+    let emptied = runtime.block_on(empty(&*open()?));
+    measured.and(emptied)
+}
+
+/// Deletes all that is in a store.
+async fn empty(store: &dyn ObjectStore) -> Result<()> {
+    for object in store.list("", "", usize::MAX).await? {
+        store.delete(&object.name).await?;
+    }
+    Ok(())
+}
+
+fn measure(bench: &Bench<'_>, runtime: &Runtime, store: Arc<dyn ObjectStore>, bytes: u64) -> Result<()> {
+    let bed = Bed::open(bench, runtime, "tier", store, bytes)?;
+    let away = Bed::open(bench, runtime, "tier-away", Arc::new(Memory::default()), bytes / TURNS)?;
     let mut fetches = Fetches { cold: load::histogram(), warm: load::histogram() };
     let (mut rounds, mut appends) = (Vec::new(), APPENDS.map(|(per_s, _)| Appends::new(per_s)));
     for nth in bench.rounds("a history in an object store") {
@@ -118,7 +140,6 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     away.close()?;
     bench.clear("tier")?;
     bench.clear("tier-away")?;
-    bench.clear("tier-store")?;
     bench.clear("tier-files")?;
     bench.clear("tier-away-files")?;
     tell(bench, &rounds, fetches);
@@ -172,11 +193,16 @@ impl Appends {
 
 impl Bed {
     /// Opens a log, and uploads as much as a round does: the plain copies are of these objects.
-    fn open(bench: &Bench<'_>, name: &str, store: &str, bytes: u64) -> Result<Bed> {
+    fn open(
+        bench: &Bench<'_>,
+        runtime: &Runtime,
+        name: &str,
+        store: Arc<dyn ObjectStore>,
+        bytes: u64,
+    ) -> Result<Bed> {
         let little = bench.config_with_little_cache(name, CACHE_BYTES);
         let engine = bench.engine(name, |config| *config = little)?;
         let hot = engine.create("hot", kept())?;
-        let store = store::open(store, &Default::default())?;
         let copy = format!("file://{}", bench.dir.join(name).join("tier").display());
         let copy = store::open(&copy, &Default::default())?;
         // Only when it is told to.
@@ -189,7 +215,7 @@ impl Bed {
             ..TierConfig::default()
         };
         let tier = Tier::start(engine.log(), store.clone(), copy, config, false)?;
-        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+        let runtime = runtime.handle().clone();
         let rest = if bench.effort.quick { Duration::ZERO } else { REST };
         let mut bed = Bed {
             engine,

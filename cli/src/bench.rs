@@ -42,6 +42,9 @@ pub(crate) struct BenchArgs {
     /// Measure on the device of this directory; what is written there is removed afterwards
     #[arg(long, value_name = "DIR", default_value = ".")]
     on: PathBuf,
+    /// For `tier`: an empty object store to upload to, which is emptied again [default: a folder]
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
     /// Alternating rounds, whose medians are the results
     #[arg(long, value_name = "N")]
     rounds: Option<usize>,
@@ -99,7 +102,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         bar.set_message(what.to_owned());
         bar.tick();
     };
-    let found = suite::run(&folder, &config, effort, &benchmarks, &progress);
+    let found = suite::run(&folder, &config, args.store.as_deref(), effort, &benchmarks, &progress);
     bar.finish_and_clear();
     interrupt.end_if_set();
     let ran = found.map_err(|error| anyhow!(error)).context("nothing could be measured")?;
@@ -148,6 +151,9 @@ fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Benchmark>> {
     }
     if let Some(file) = args.report.as_ref().filter(|path| path.exists() && !path.is_dir()) {
         bail!("--report={}: a report needs a folder, and this is a file", file.display());
+    }
+    if args.store.is_some() && !args.all && !args.what.contains(&Benchmark::Tier) {
+        bail!("--store: only `tier` uploads anything");
     }
     if args.all {
         return Ok(Benchmark::ALL.to_vec());

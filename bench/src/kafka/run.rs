@@ -9,6 +9,7 @@ use thalweg::{Batch, Partition};
 use crate::Result;
 use crate::append::{LONE_GROUP_BYTES, kept, us, warm_up};
 use crate::bench::{Bench, Place, quiet, run_at, settle};
+use crate::clock;
 use crate::floor::{Floor, FloorKind};
 use crate::kafka::bare;
 use crate::kafka::client::{Client, Load};
@@ -54,7 +55,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
         batched(bench, &served, &engine, client.as_mut())?;
     }
     drop(clients);
-    delivered(bench, &served)?;
+    delivered(bench, &served, &engine)?;
     drop(engine);
     served.close()?;
     bench.clear(NAME)
@@ -194,13 +195,18 @@ fn batched(bench: &Bench<'_>, served: &Served, engine: &Partition, client: &mut 
     Ok(())
 }
 
-/// Latency from a producer by the clock to a waiting consumer.
-fn delivered(bench: &Bench<'_>, served: &Served) -> Result<()> {
+/// Latency from a producer by the clock to a waiting consumer, beside the engine's appends by the same clock:
+/// a host that stalls shows in both.
+fn delivered(bench: &Bench<'_>, served: &Served, engine: &Partition) -> Result<()> {
     let topic = served.topic("delivered", 1)?;
-    let (mut all, mut p99) = (load::histogram(), Vec::new());
+    let (mut all, mut p99, mut alone) = (load::histogram(), Vec::new(), Vec::new());
     let what = format!("{DELIVERED_PER_S} records/s by the clock, from producer to consumer");
     for _ in bench.rounds(&what) {
         quiet(served.log())?;
+        run_at(Place::Caller);
+        let appended =
+            clock::open(std::slice::from_ref(engine), DELIVERED_PER_S.into(), bench.time() * LONGER)?;
+        alone.push(us(&appended.latency, 0.99));
         run_at(Place::Anywhere);
         let latency = deliver(served.address, &topic, DELIVERED_PER_S, bench.time() * LONGER)?;
         p99.push(us(&latency, 0.99));
@@ -209,5 +215,7 @@ fn delivered(bench: &Bench<'_>, served: &Served) -> Result<()> {
     bench.curve("kafka.delivered", &what, "from producer to consumer", Loop::Open, all);
     let mut report = bench.report.borrow_mut();
     report.row("kafka.delivered.p99", &format!("{what}, p99"), Unit::Us, Target::AtMost(2000.0), &p99);
+    let what = format!("the engine itself, {DELIVERED_PER_S} appends/s by the clock, p99");
+    report.figure("kafka.delivered.engine.p99", &what, Unit::Us, &alone);
     Ok(())
 }

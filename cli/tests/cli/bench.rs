@@ -30,6 +30,13 @@ fn what_can_not_be_measured_is_refused() {
     home.run("bench append --rounds 0").fails(2, &["--rounds=0", "at least one round"]);
     home.run("bench").fails(2, &["Usage"]);
     home.run("bench everything").fails(2, &["everything", "possible values: append, read, tail"]);
+    home.run("bench tail --store memory:").fails(2, &["--store", "only `tier`"]);
+    std::fs::create_dir(home.path("bucket")).unwrap();
+    home.write("bucket/precious", "");
+    let store = format!("file://{}", home.path("bucket").display());
+    home.run(&format!("bench tier --quick --store {store}"))
+        .fails(2, &["precious", "a prefix that is empty"]);
+    assert!(home.path("bucket/precious").exists());
     home.write("taken", "");
     home.run("bench tail --report taken").fails(2, &["--report=taken", "needs a folder"]);
     home.write("report.json", "{\"version\": 99}");
