@@ -22,7 +22,7 @@ use super::lineage::Lineage;
 use super::round::Round;
 use super::scrub::Place;
 use super::status::Shared;
-use crate::store::ObjectStore;
+use crate::store::{Failure, ObjectStore};
 
 /// The wait after a failure, until it is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -193,6 +193,7 @@ impl Worker {
                     (done.map(drop), None)
                 }
             };
+            let done = self.explain(done).await;
             if let Err(error) = &done {
                 self.in_doubt = true;
                 self.shared.failed(error);
@@ -210,6 +211,20 @@ impl Worker {
                 return self.refuse_all(&lost).await;
             }
         }
+    }
+
+    /// An object that is missing may have been cleared away by the next owner: then that is what went wrong.
+    async fn explain(&self, done: Result<(), TierError>) -> Result<(), TierError> {
+        let is_missing = matches!(&done, Err(TierError::Store(error)) if error.failure == Failure::NotFound);
+        if is_missing
+            && self.owns
+            && let Err(lost @ TierError::Fenced { owner, .. }) = caught(self.lineage.check_owner()).await
+            // Else it is a step of ours whose answer was lost.
+            && owner != self.log.identity()
+        {
+            return Err(lost);
+        }
+        done
     }
 
     /// Tells everybody what has ended it.

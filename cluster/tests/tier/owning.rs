@@ -11,6 +11,7 @@ use thalweg_cluster::tier::{RecoverError, StartError, Tier, TierConfig, TierErro
 
 use crate::away::Away;
 use crate::faulty::{Fate, Faulty};
+use crate::mistakes::obedient;
 use crate::world::{World, asked, new_folder, wait};
 
 #[test]
@@ -37,6 +38,24 @@ fn another_directory_is_refused_and_the_old_owner_stops_once_it_is_taken_over() 
     first.until("it says so", |world| world.tier().status().fenced);
     first.check("a", 0, 200);
     second.check("b", 0, 10);
+}
+
+#[test]
+fn who_finds_his_new_object_cleared_away_by_the_next_owner_is_told_of_that_owner() {
+    let faulty = Faulty::new(0);
+    let first = obedient(&faulty);
+    first.create("a", 1 << 30);
+    first.fill("a", 0, 100);
+    first.flush();
+    let dir = new_folder();
+    let mut second = World::closed(dir.path(), Arc::new(faulty.truth.clone()));
+    second.open_log();
+    second.start(true).unwrap();
+    // As if he had slept between sending it and reading it back.
+    faulty.plan(&[(Operation::Get, "segment/", Fate::Refused(Failure::NotFound))]);
+    first.fill("a", 100, 200);
+    let lost = wait(first.tier().flush()).unwrap_err();
+    assert!(matches!(lost, TierError::Fenced { .. }), "{lost}");
 }
 
 #[test]
