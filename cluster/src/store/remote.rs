@@ -20,7 +20,7 @@ use opendal::options::{ListOptions, WriteOptions};
 use opendal::{Builder, ErrorKind, HttpTransporter, Metadata, OperationContext, Operator};
 
 use self::attest::Checksums;
-use self::parts::{Dialect, compose};
+use self::parts::{Dialect, S3Uploads, compose};
 pub(super) use self::services::open;
 use self::transport::{CHECKSUM, NoAnswer, Transport};
 use super::multipart::staged;
@@ -191,7 +191,7 @@ impl ObjectStore for Remote {
     fn attest<'a>(&'a self, name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
         Box::pin(async move {
             name::check(&self.url, Operation::Info, name, 0)?;
-            let Dialect::S3(s3) = &self.dialect else { return Ok(None) };
+            let Dialect::S3(S3Uploads(s3)) = &self.dialect else { return Ok(None) };
             let attested = self.checksums.of(s3, &self.operator, name).await;
             attested.map_err(|error| self.error(Operation::Info, name, &error))
         })

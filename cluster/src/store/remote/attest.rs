@@ -12,7 +12,7 @@ use hyper::header::{CONTENT_LENGTH, HeaderMap};
 use opendal::{Error, ErrorKind, Operator, Result};
 use tokio::sync::OnceCell;
 
-use super::parts::S3Uploads;
+use super::signed::S3Signer;
 
 const CHECKSUM: &str = "x-amz-checksum-crc32c";
 /// What a service is tried with. One name for all tries: a crash leaves one byte at most.
@@ -30,14 +30,14 @@ impl Checksums {
     /// See [`ObjectStore::attest`](crate::store::ObjectStore::attest).
     pub(super) async fn of(
         &self,
-        s3: &S3Uploads,
+        s3: &S3Signer,
         operator: &Operator,
         name: &str,
     ) -> Result<Option<(u64, u32)>> {
         if self.are_checked.get() == Some(&false) {
             return Ok(None);
         }
-        let request = Request::head(S3Uploads::url(operator, name).await?);
+        let request = Request::head(S3Signer::url(operator, name).await?);
         let found =
             match s3.send(operator, request.header("x-amz-checksum-mode", "ENABLED"), Bytes::new()).await {
                 Ok(answer) => stated(answer.headers()),
@@ -62,10 +62,10 @@ fn stated(headers: &HeaderMap) -> Option<(u64, u32)> {
     Some((bytes, u32::from_be_bytes(crc.try_into().ok()?)))
 }
 
-async fn refuses_a_wrong_one(s3: &S3Uploads, operator: &Operator) -> Result<bool> {
+async fn refuses_a_wrong_one(s3: &S3Signer, operator: &Operator) -> Result<bool> {
     let body = Bytes::from_static(b"?");
     let wrong = BASE64_STANDARD.encode((!crc32c::crc32c(&body)).to_be_bytes());
-    let request = Request::put(S3Uploads::url(operator, TRIAL).await?).header(CHECKSUM, wrong);
+    let request = Request::put(S3Signer::url(operator, TRIAL).await?).header(CHECKSUM, wrong);
     let refuses = match s3.send(operator, request, body).await {
         Err(error) if MISMATCHES.iter().any(|code| error.message().contains(code)) => true,
         Err(error) if !is_for_good(&error) => return Err(error),

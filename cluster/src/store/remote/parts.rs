@@ -3,23 +3,20 @@
 //! Sources: Amazon S3 API reference, `CreateMultipartUpload` and what it refers to; Azure Blob Storage REST
 //! API, "Put Block" and "Put Block List"; Google Cloud Storage, "Composite objects".
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
-use hyper::http::request::Builder;
 use hyper::{Request, Response};
 use opendal::ErrorKind::{ConditionNotMatch, NotFound, RateLimited, Unsupported};
 use opendal::raw::format_content_md5_iter;
 use opendal::{Operator, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quick_xml::escape::escape;
+use reqsign_azure_storage as azure;
 use reqsign_core::{Context, Signer};
 use serde::Deserialize;
 use thalweg_io::priority::stretches;
-use {reqsign_aws_v4 as aws, reqsign_azure_storage as azure};
 
-use super::signed::{parse, send, unexpected, unless};
+use super::signed::{S3Signer, parse, send, unexpected, unless};
 use crate::store::Keys;
 use crate::store::multipart::{Multipart, new_id, new_part};
 
@@ -39,7 +36,7 @@ pub(super) enum Dialect {
 }
 
 /// S3's multipart uploads.
-pub(super) struct S3Uploads(Signer<aws::Credential>);
+pub(super) struct S3Uploads(pub S3Signer);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -56,37 +53,10 @@ struct Uploads {
 }
 
 impl S3Uploads {
-    /// With these keys, or with those that this host has.
-    pub(super) fn new(region: &str, keys: Option<&Keys>) -> S3Uploads {
-        let (context, signer) = (Context::new(), aws::RequestSigner::new("s3", region));
-        S3Uploads(match keys {
-            Some(Keys { id, secret }) => {
-                Signer::new(context, aws::StaticCredentialProvider::new(id, secret), signer)
-            }
-            None => Signer::new(context, aws::DefaultCredentialProvider::new(), signer),
-        })
-    }
-
-    /// Where an object is: opendal knows that, by endpoint, region and style.
-    pub(super) async fn url(operator: &Operator, name: &str) -> Result<String> {
-        let signed = operator.presign_stat(name, Duration::from_secs(1)).await?.uri().to_string();
-        Ok(signed.split('?').next().unwrap_or_default().to_owned())
-    }
-
-    /// Signs a request, and [sends](send) it.
-    pub(super) async fn send(
-        &self,
-        operator: &Operator,
-        request: Builder,
-        body: Bytes,
-    ) -> Result<Response<Bytes>> {
-        send(operator, &self.0, request, body).await
-    }
-
     pub(super) async fn step(&self, operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
-        let url = &S3Uploads::url(operator, name).await?;
+        let url = &S3Signer::url(operator, name).await?;
         let upload = |id: &str| format!("{url}?uploadId={}", utf8_percent_encode(id, RESERVED));
-        let ask = |request, body| self.send(operator, request, body);
+        let ask = |request, body| self.0.send(operator, request, body);
         match step {
             Multipart::Begin => {
                 let answer = ask(Request::post(format!("{url}?uploads")), Bytes::new()).await?;
@@ -127,7 +97,7 @@ impl S3Uploads {
         let bucket = url.rsplitn(key.split('/').count() + 1, '/').last().unwrap_or_default();
         let request =
             Request::get(format!("{bucket}/?uploads&prefix={}", utf8_percent_encode(&key, RESERVED)));
-        uploads_of(&key, send(operator, &self.0, request, Bytes::new()).await)
+        uploads_of(&key, self.0.send(operator, request, Bytes::new()).await)
     }
 }
 

@@ -6,6 +6,7 @@ use super::super::url::{Keys, OpenError};
 use super::Remote;
 use super::address::{Parts, take_apart};
 use super::parts::{AzureBlocks, Dialect, S3Uploads};
+use super::signed::S3Signer;
 
 /// The region of a store that has none: every such store takes it.
 const REGION: &str = "us-east-1";
@@ -56,7 +57,7 @@ fn s3<'a>(
         service = service.access_key_id(&keys.id).secret_access_key(&keys.secret);
         service = service.disable_config_load().disable_ec2_metadata();
     }
-    Ok((service, Dialect::S3(S3Uploads::new(&region, keys))))
+    Ok((service, Dialect::S3(S3Uploads(S3Signer::new(&region, keys)))))
 }
 
 fn gcs<'a>(parts: &Parts, get: impl Fn(&str) -> Option<&'a str>, keys: Option<&Keys>) -> Result<Gcs, String> {

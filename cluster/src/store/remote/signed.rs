@@ -3,15 +3,20 @@
 //! It writes in parts too, but keeps the id of an upload to itself: after a crash nobody could go on with it,
 //! or give its parts back.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use hyper::header::CONTENT_LENGTH;
 use hyper::http::request::Builder;
 use hyper::{Request, Response};
 use opendal::{Error, ErrorKind, Operator, Result};
+use reqsign_aws_v4 as aws;
 use reqsign_core::{Context, OsEnv, Signer, SigningCredential};
 use reqsign_file_read_tokio::TokioFileRead;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+
+use crate::store::Keys;
 
 /// What S3 and Azure say instead of an answer.
 #[derive(Default, Deserialize)]
@@ -19,6 +24,38 @@ use serde::de::DeserializeOwned;
 struct Refusal {
     code: String,
     message: String,
+}
+
+/// Who makes such requests of S3.
+pub(super) struct S3Signer(Signer<aws::Credential>);
+
+impl S3Signer {
+    /// With these keys, or with those that this host has.
+    pub(super) fn new(region: &str, keys: Option<&Keys>) -> S3Signer {
+        let (context, signer) = (Context::new(), aws::RequestSigner::new("s3", region));
+        S3Signer(match keys {
+            Some(Keys { id, secret }) => {
+                Signer::new(context, aws::StaticCredentialProvider::new(id, secret), signer)
+            }
+            None => Signer::new(context, aws::DefaultCredentialProvider::new(), signer),
+        })
+    }
+
+    /// Where an object is: opendal knows that, by endpoint, region and style.
+    pub(super) async fn url(operator: &Operator, name: &str) -> Result<String> {
+        let signed = operator.presign_stat(name, Duration::from_secs(1)).await?.uri().to_string();
+        Ok(signed.split('?').next().unwrap_or_default().to_owned())
+    }
+
+    /// Signs a request, and [sends](send) it.
+    pub(super) async fn send(
+        &self,
+        operator: &Operator,
+        request: Builder,
+        body: Bytes,
+    ) -> Result<Response<Bytes>> {
+        send(operator, &self.0, request, body).await
+    }
 }
 
 /// Sends a request.
