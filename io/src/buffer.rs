@@ -38,17 +38,6 @@ impl AlignedBuf {
         if let Some(ptr) = arena.and_then(|arena| arena.take(capacity)) {
             return AlignedBuf { ptr, len: capacity, capacity, arena };
         }
-        AlignedBuf::on_heap(capacity)
-    }
-
-    /// As [`padded`](Self::padded), for bytes that no device gets: they leave the huge pages to others.
-    #[must_use]
-    pub fn to_keep(bytes: &[u8]) -> AlignedBuf {
-        AlignedBuf::on_heap(bytes.len()).filled(bytes)
-    }
-
-    fn on_heap(len: usize) -> AlignedBuf {
-        let capacity = len.max(1).next_multiple_of(BLOCK);
         let layout = AlignedBuf::layout(capacity);
         // SAFETY: the layout's size is at least one block, so not zero.
         let ptr = unsafe { alloc_zeroed(layout) };
@@ -69,14 +58,11 @@ impl AlignedBuf {
     /// A buffer holding `bytes`, zero-padded to a multiple of [`BLOCK`].
     #[must_use]
     pub fn padded(bytes: &[u8]) -> AlignedBuf {
-        AlignedBuf::to_fill(bytes.len()).filled(bytes)
-    }
-
-    fn filled(mut self, bytes: &[u8]) -> AlignedBuf {
-        let (taken, rest) = self.split_at_mut(bytes.len());
+        let mut buf = AlignedBuf::to_fill(bytes.len());
+        let (taken, rest) = buf.split_at_mut(bytes.len());
         taken.chunks_mut(STRETCH_BYTES).zip(stretches(bytes)).for_each(|(to, from)| to.copy_from_slice(from));
         rest.fill(0);
-        self
+        buf
     }
 
     /// Makes it `len` bytes long, the first of those it was made with.

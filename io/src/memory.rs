@@ -21,6 +21,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use crate::backend::BLOCK;
 pub use crate::buffer::AlignedBuf;
 use crate::planted::{Planted, planted};
+use crate::priority::stretches;
 
 /// The tail cache's memory: `chunks` pieces of `chunk_bytes`, handed out and taken back.
 pub struct Region {
@@ -253,10 +254,19 @@ impl fmt::Debug for ChunkView {
 pub enum View {
     /// In the tail cache; keeps its chunk from being reused.
     Cache(ChunkView),
-    /// Read from a file, or copied.
+    /// Read from a file.
     Buffer {
         /// The whole buffer.
         buf: Arc<AlignedBuf>,
+        /// First byte of the view in it.
+        start: usize,
+        /// The byte after the last.
+        end: usize,
+    },
+    /// Copied from elsewhere, and for no device.
+    Copy {
+        /// All that was copied.
+        bytes: Arc<Vec<u8>>,
         /// First byte of the view in it.
         start: usize,
         /// The byte after the last.
@@ -275,6 +285,15 @@ impl View {
         View::Buffer { buf: Arc::new(buf), start: 0, end: len }
     }
 
+    /// A view of a copy of `bytes`, in plain memory. Large aligned pieces glibc maps anew each time, and to
+    /// unmap one interrupts the shards' cores.
+    #[must_use]
+    pub fn copy_of(bytes: &[u8]) -> View {
+        let mut copy = Vec::with_capacity(bytes.len());
+        stretches(bytes).for_each(|stretch| copy.extend_from_slice(stretch));
+        View::Copy { bytes: Arc::new(copy), start: 0, end: bytes.len() }
+    }
+
     /// A part of this view.
     ///
     /// # Panics
@@ -287,6 +306,9 @@ impl View {
             View::Buffer { buf, start, .. } => {
                 View::Buffer { buf: buf.clone(), start: start + range.start, end: start + range.end }
             }
+            View::Copy { bytes, start, .. } => {
+                View::Copy { bytes: bytes.clone(), start: start + range.start, end: start + range.end }
+            }
         }
     }
 }
@@ -298,6 +320,7 @@ impl Deref for View {
         match self {
             View::Cache(view) => view,
             View::Buffer { buf, start, end } => &buf[*start..*end],
+            View::Copy { bytes, start, end } => &bytes[*start..*end],
         }
     }
 }

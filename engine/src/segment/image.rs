@@ -2,7 +2,7 @@
 //! and read back piece by piece.
 
 use thalweg_io::priority::stretches;
-use thalweg_io::{AlignedBuf, BLOCK, View};
+use thalweg_io::{BLOCK, View};
 
 use crate::ids::{Offset, PartitionId};
 use crate::read::cut::{Bounds, Expected, Piece, cut_expected};
@@ -96,8 +96,7 @@ pub fn read_entry(
         let reason = format!("{} B, the index says {}", bytes.len(), entry.bytes);
         return Err(ReadError::new(entry.position, reason));
     }
-    let bytes = View::of(AlignedBuf::to_keep(bytes), bytes.len());
-    let piece = Piece { bytes, position: entry.position };
+    let piece = Piece { bytes: View::copy_of(bytes), position: entry.position };
     let expected =
         Expected { base: entry.base_offset, end: entry.end_offset, batches: entry.batches as usize };
     let bounds = Bounds { partition, from: Offset(0), end: Offset(u64::MAX) };
@@ -109,6 +108,8 @@ pub fn read_entry(
 
 #[cfg(test)]
 mod tests {
+    use thalweg_io::AlignedBuf;
+
     use super::*;
     use crate::ids::{FileNumber, LeaderEpoch, ShardId};
     use crate::manifest::SegmentKind;
