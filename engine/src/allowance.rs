@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use thalweg_io::{BLOCK, Backend, Nanos, Reactor};
 
+use crate::share::Share;
+
 /// Bytes that are saved up between two requests: some fetches.
 const SAVED_BYTES_MAX: i64 = 1 << 20;
 /// Bytes that are held against those who read more while they were free to.
@@ -26,6 +28,8 @@ pub(crate) struct Allowance {
     next: AtomicU64,
     /// When one was last wanted, or has ended, ns.
     last_busy: AtomicU64,
+    /// Of the device's time, for requests without any.
+    pub share: Share,
 }
 
 impl Allowance {
@@ -42,9 +46,10 @@ impl Allowance {
         let _ = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
-    /// A request has ended.
-    pub(crate) fn ended(&self, now: Nanos) {
-        self.last_busy.store(now.0, Ordering::Relaxed);
+    /// A request was in flight from `start` to `end`.
+    pub(crate) fn ended(&self, start: Nanos, end: Nanos) {
+        self.last_busy.store(end.0, Ordering::Relaxed);
+        self.share.used(start, end);
     }
 
     /// Whether more has come in than small requests take.
@@ -58,7 +63,8 @@ impl Allowance {
     }
 
     /// Waits until there may be a request, and returns its bytes: up to `want`, and no more than `small` if
-    /// the device is fast enough with those. With nothing left requests go at `rate`, bytes a second.
+    /// the device is fast enough with those. With nothing left requests go at `rate`, bytes a second, and
+    /// within their [`Share`].
     pub(crate) async fn wait<B: Backend>(
         &self,
         reactor: &Reactor<B>,
@@ -76,7 +82,8 @@ impl Allowance {
                 let large = left.saturating_sub(LEFT_BYTES_MAX) / BLOCK * BLOCK;
                 return small.max(large.min(want));
             }
-            let (now, next) = (reactor.now(), Nanos(self.next.load(Ordering::Relaxed)));
+            let (now, next) =
+                (reactor.now(), Nanos(self.next.load(Ordering::Relaxed)).max(self.share.next()));
             if next <= now {
                 let cost = (small as f64 / rate() * 1e9) as u64;
                 self.next.store(now.0 + cost, Ordering::Relaxed);
@@ -113,12 +120,12 @@ mod tests {
         let appends = async {
             while appended.get() < APPENDED {
                 let (start, reads) = (reactor.now(), disk.count(OpKind::Read));
-                governor.committing(start);
+                let behind_read = governor.committing(start);
                 reactor.sleep_us(100).await;
                 if disk.count(OpKind::Read) > reads {
                     reactor.sleep_us(400).await;
                 }
-                governor.committed(start, reactor.now(), BLOCK as u64);
+                governor.committed(start, reactor.now(), BLOCK as u64, behind_read);
                 governor.allowance().appended(BLOCK as u64);
                 appended.set(appended.get() + BLOCK as u64);
             }
@@ -141,7 +148,7 @@ mod tests {
         let governor = Governor::new(reactor.clone(), Pace::new(), u64::MAX);
         let append_for_a_second = async || {
             reactor.sleep_us(1_000_000).await;
-            governor.committed(reactor.now(), reactor.now(), 1 << 20);
+            governor.committed(reactor.now(), reactor.now(), 1 << 20, false);
             governor.allowance().appended(1 << 20);
         };
         reactor.block_on(async {
@@ -166,9 +173,9 @@ mod tests {
         let appends = async {
             while commits.replace(commits.get() + 1) < 10_000 {
                 let start = reactor.now();
-                governor.committing(start);
+                let behind_read = governor.committing(start);
                 reactor.sleep_us(if commits.get() % 100 == 0 { 5000 } else { 200 }).await;
-                governor.committed(start, reactor.now(), BLOCK as u64);
+                governor.committed(start, reactor.now(), BLOCK as u64, behind_read);
                 reactor.sleep_us(750).await;
             }
         };
@@ -181,6 +188,49 @@ mod tests {
         };
         reactor.block_on(zip(appends, reads));
         assert!(read.get() > 270 << 20, "{} of the 320 MiB that may be read", read.get() >> 20);
+    }
+
+    #[test]
+    fn an_upload_has_a_tenth_of_a_device_on_which_commits_wait_for_its_reads_and_most_of_another() {
+        const READ_US: u64 = 200;
+        let part_of_time = |behind_read_us: u64| {
+            let (latency_ns_min, latency_ns_max) = (READ_US * 1000, READ_US * 1000);
+            let disk = SimDisk::with_options(
+                1,
+                SimOptions { latency_ns_min, latency_ns_max, ..SimOptions::random() },
+            );
+            disk.put("segment", &AlignedBuf::zeroed(64 << 10));
+            let reactor = Reactor::new(disk.backend());
+            let governor = Governor::new(reactor.clone(), Pace::new(), u64::MAX);
+            let commits = Cell::new(0);
+            // One in fifty takes long by itself: no read makes a commit slower than 99 % are.
+            let appends = async {
+                while commits.replace(commits.get() + 1) < 40_000 {
+                    let start = reactor.now();
+                    let behind_read = governor.committing(start);
+                    let own_us = if commits.get() % 50 == 0 { 600 } else { 100 };
+                    reactor.sleep_us(own_us + if behind_read { behind_read_us } else { 0 }).await;
+                    governor.committed(start, reactor.now(), BLOCK as u64, behind_read);
+                    reactor.sleep_us(150).await;
+                }
+            };
+            let reads = async {
+                let (file, len) = reactor.open("segment", OpenMode::Read).await.unwrap();
+                while commits.get() < 40_000 {
+                    drop(
+                        governor
+                            .read(Work::History, file, 0, AlignedBuf::zeroed(len as usize))
+                            .await
+                            .unwrap(),
+                    );
+                }
+            };
+            let begin = reactor.now();
+            reactor.block_on(zip(appends, reads));
+            (disk.count(OpKind::Read) * READ_US * 1000) as f64 / reactor.now().since(begin) as f64
+        };
+        let (serial, parallel) = (part_of_time(50), part_of_time(0));
+        assert!((0.07..=0.11).contains(&serial) && parallel > 0.4, "{serial} and {parallel}");
     }
 
     #[test]

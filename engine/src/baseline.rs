@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes up to which commits count as of one size; all larger ones are one size more.
 const SIZES: [u64; 3] = [16 << 10, 64 << 10, 256 << 10];
+/// How many sizes that makes.
+pub(crate) const SIZE_CLASSES: usize = SIZES.len() + 1;
 /// A commit is slow if it takes so many times as long as 99 % do without company.
 const SLOW: f64 = 1.15;
 /// How fast the estimate of the part that is slow follows.
@@ -14,9 +16,14 @@ const FOLLOW_SLOW: f64 = 0.001;
 /// How fast the estimate of the slowest commits follows them.
 const FOLLOW: f64 = 0.02;
 
+/// Of which size a commit of so many bytes is, from 0 on.
+pub(crate) fn size_class(bytes: u64) -> usize {
+    SIZES.iter().filter(|size| bytes > **size).count()
+}
+
 /// What is known of commits of each size.
 #[derive(Debug, Default)]
-pub(crate) struct Baseline([OfSize; SIZES.len() + 1]);
+pub(crate) struct Baseline([OfSize; SIZE_CLASSES]);
 
 /// What is known of commits of one size. Both values may be a moment old.
 #[derive(Debug, Default)]
@@ -30,7 +37,7 @@ pub(crate) struct OfSize {
 impl Baseline {
     /// For a commit of so many bytes.
     pub(crate) fn of(&self, bytes: u64) -> &OfSize {
-        &self.0[SIZES.iter().filter(|size| bytes > **size).count()]
+        &self.0[size_class(bytes)]
     }
 }
 

@@ -60,6 +60,7 @@ pub(crate) struct Permit<'a, B: Backend> {
     governor: &'a Governor<B>,
     work: Work,
     bytes: usize,
+    given: Nanos,
 }
 
 impl<B: Backend> Permit<'_, B> {
@@ -71,7 +72,11 @@ impl<B: Backend> Permit<'_, B> {
 
 impl<B: Backend> Drop for Permit<'_, B> {
     fn drop(&mut self) {
-        self.governor.pace.leave(self.work, self.governor.reactor.now());
+        let now = self.governor.reactor.now();
+        if self.work == Work::History {
+            self.governor.pace.allowance.ended(self.given, now);
+        }
+        self.governor.pace.leave(self.work, now);
         self.governor.ended.notify(1);
     }
 }
@@ -103,15 +108,17 @@ impl<B: Backend> Governor<B> {
         Governor::new(reactor, Pace::new(), u64::MAX)
     }
 
-    /// A commit is in flight from `start` on.
-    pub(crate) fn committing(&self, start: Nanos) {
+    /// A commit is in flight from `start` on. Returns whether it is behind a read.
+    pub(crate) fn committing(&self, start: Nanos) -> bool {
         self.pace.committing(start);
         priority::ask_for_way();
+        self.pace.is_reading()
     }
 
     /// A commit of `bytes` was in flight from `start` to `end`.
-    pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
+    pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64, behind_read: bool) {
         self.pace.committed(start, end, bytes);
+        self.pace.allowance.share.committed(bytes, end.since(start), behind_read);
     }
 
     /// What may be read for [`Work::History`] whatever commits take.
@@ -184,7 +191,7 @@ impl<B: Backend> Governor<B> {
             }
         }
         self.bytes.set(self.bytes.get() + bytes as u64);
-        Permit { governor: self, work, bytes }
+        Permit { governor: self, work, bytes, given: self.reactor.now() }
     }
 
     /// Whether a request that is `ready` waits for the commit in flight. What is kept elsewhere has the time

@@ -89,6 +89,7 @@ pub mod record;
 mod reread;
 pub mod segment;
 mod shard;
+mod share;
 mod slot;
 #[cfg(feature = "stages")]
 #[doc(hidden)]
