@@ -34,6 +34,7 @@ pub struct HistoryFetch {
     from: HistoryFrom,
     start: Offset,
     end: Offset,
+    beside_commits: bool,
 }
 
 impl HistoryFetch {
@@ -53,6 +54,13 @@ impl HistoryFetch {
     #[must_use]
     pub fn bytes_max(&self) -> u32 {
         self.request.bytes_max
+    }
+
+    /// Whether commits were under way on the log's device when it came: what is done for it should leave
+    /// them their cores.
+    #[must_use]
+    pub fn is_beside_commits(&self) -> bool {
+        self.beside_commits
     }
 
     /// Whether anybody still waits for the answer.
@@ -109,10 +117,13 @@ impl Kept {
         mailbox: &Arc<Mailbox>,
         log_start: Offset,
         end: Offset,
+        beside_commits: bool,
     ) -> Result<HistoryFetch, FetchRequest> {
         let start = self.first(log_start);
         match request.in_history(start, log_start) {
-            Some(from) => Ok(HistoryFetch { request, mailbox: mailbox.clone(), from, start, end }),
+            Some(from) => {
+                Ok(HistoryFetch { request, mailbox: mailbox.clone(), from, start, end, beside_commits })
+            }
             None => Err(request),
         }
     }

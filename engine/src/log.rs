@@ -100,6 +100,15 @@ impl Log {
         }
     }
 
+    /// How many of the calling thread's cores are left when each shard has one; 1 if none is.
+    #[must_use]
+    pub fn spare_cores(&self) -> usize {
+        let pinned = self.inner.cores.get().map_or(&[][..], Vec::as_slice);
+        let allowed = pin::allowed_cores().unwrap_or_default();
+        let others = allowed.iter().filter(|core| !pinned.contains(core)).count();
+        others.saturating_sub(self.shards().saturating_sub(pinned.len())).max(1)
+    }
+
     fn check_may_wait(&self) -> Result<(), ControlError> {
         let here = self.inner.turned_by.get().is_some_and(|thread| *thread == this_thread());
         if here { Err(ControlError::WouldWaitForItself) } else { Ok(()) }

@@ -29,6 +29,10 @@ pub struct TierConfig {
     pub uploads_max: u32,
     /// Memory for what was read back, bytes. 64 MiB: some readers that are far behind, each a few MiB ahead.
     pub cache_bytes: u64,
+    /// Most that readers get from the store while records are appended, bytes/s for each core that is no
+    /// shard's. 128 MiB/s: about a tenth of that core. They may always have half as much again as is
+    /// uploaded, and without appends there is no bound.
+    pub read_bytes_per_core_s: u64,
     /// Most bytes that may wait for the store: from 95 % on producers are slowed. 64 GiB: an hour at 18 MB/s.
     pub backlog_bytes_max: u64,
     /// Longest that records may wait for it, ms; as above. A day.
@@ -50,6 +54,7 @@ impl Default for TierConfig {
             upload_age_max_ms: 10_000,
             uploads_max: 4,
             cache_bytes: 64 << 20,
+            read_bytes_per_core_s: 128 << 20,
             backlog_bytes_max: 64 << 30,
             backlog_age_max_ms: 86_400_000,
             linger_ms: 600_000,
@@ -70,6 +75,7 @@ impl TierConfig {
             ("upload_bytes_min", self.upload_bytes_min, 1..=u64::MAX, "1 or more"),
             ("uploads_max", u64::from(self.uploads_max), 1..=64, "between 1 and 64"),
             ("cache_bytes", self.cache_bytes, (1 << 20)..=u64::MAX, "1 MiB or more"),
+            ("read_bytes_per_core_s", self.read_bytes_per_core_s, (1 << 20)..=u64::MAX, "1 MiB or more"),
             ("backlog_bytes_max", self.backlog_bytes_max, 1..=u64::MAX, "1 or more"),
             ("backlog_age_max_ms", self.backlog_age_max_ms, 1..=u64::MAX, "1 or more"),
             ("check_interval_ms", self.check_interval_ms, 1..=u64::MAX, "1 or more"),

@@ -15,6 +15,7 @@ use super::error::TierError;
 use super::history::Reader;
 use super::lease::{LeaseTerms, UploadLease};
 use super::lineage::{Lineage, Shown};
+use super::quota::ReadQuota;
 use super::status::{Shared, TierStatus};
 use super::worker::{Command, Wanted, Worker};
 use crate::store::ObjectStore;
@@ -129,8 +130,11 @@ impl Tier {
         let mut lineage = Lineage::open(store.clone(), copy, log.identity(), takes_over).await?;
         lineage.lease = terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
         let catalog = lineage.catalog().clone();
-        let reader = Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes);
         let shared = Arc::new(Shared::default());
+        let read_bytes_per_s = config.read_bytes_per_core_s.saturating_mul(log.spare_cores() as u64);
+        let quota = ReadQuota::new(read_bytes_per_s, shared.clone());
+        let reader =
+            Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes, quota);
         let (commands, taken) = mpsc::channel(COMMANDS_MAX);
         let mut worker =
             Worker::new(log.clone(), store.clone(), lineage, reader, config.clone(), shared.clone(), taken);

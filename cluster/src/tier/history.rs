@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 
 use super::catalog::Placed;
 use super::lineage::Shown;
+use super::quota::ReadQuota;
 use super::ranges;
 use crate::store::ObjectStore;
 
@@ -74,6 +75,7 @@ struct Inner {
     store: Arc<dyn ObjectStore>,
     catalog: Shown,
     cache: Cache<Key, Cached, ByBytes>,
+    quota: ReadQuota,
     /// Where fetches would go on, and the first piece of that run which was not asked for ahead.
     places: Mutex<BTreeMap<(PartitionId, Offset), usize>>,
 }
@@ -107,6 +109,7 @@ fn in_pieces(entries: Vec<IndexEntry>) -> Index {
 
 impl History for Reader {
     fn fetch(&self, fetch: HistoryFetch) {
+        self.0.quota.set_beside_commits(fetch.is_beside_commits());
         let reader = self.clone();
         self.0.runtime.spawn(async move { reader.answer(fetch).await });
     }
@@ -118,6 +121,7 @@ impl Reader {
         store: Arc<dyn ObjectStore>,
         catalog: Shown,
         cache_bytes: u64,
+        quota: ReadQuota,
     ) -> Reader {
         let items = (cache_bytes / (64 << 10)).max(64) as usize;
         let mut options = OptionsBuilder::new();
@@ -130,7 +134,7 @@ impl Reader {
         let options = options.build().expect("both capacities are given");
         let cache =
             Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Reader(Arc::new(Inner { runtime, store, catalog, cache, places: Mutex::default() }))
+        Reader(Arc::new(Inner { runtime, store, catalog, cache, quota, places: Mutex::default() }))
     }
 
     async fn answer(&self, fetch: HistoryFetch) {
@@ -245,8 +249,10 @@ impl Reader {
         wanted: impl Fn() -> bool,
     ) -> Result<Arc<[BatchView]>, String> {
         let key = Key::Piece(placed.file, placed.run.first_entry, piece);
-        let read =
-            async { if wanted() { self.read_piece(placed, &index[piece]).await } else { Err(unwanted()) } };
+        let read = async {
+            let goes = self.0.quota.take(bytes_of(&index[piece]), wanted).await;
+            if goes { self.read_piece(placed, &index[piece]).await } else { Err(unwanted()) }
+        };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
         if let Cached::Piece(batches) = cached {
             Ok(batches)

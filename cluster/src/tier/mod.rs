@@ -21,6 +21,7 @@ mod lease;
 mod lineage;
 mod pack;
 mod plan;
+mod quota;
 mod ranges;
 mod rebase;
 mod recover;

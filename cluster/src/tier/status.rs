@@ -121,6 +121,11 @@ impl Shared {
         }
     }
 
+    /// Bytes of the objects that were uploaded since the log was opened.
+    pub(super) fn uploaded_bytes(&self) -> u64 {
+        self.lock().status.uploaded_bytes
+    }
+
     pub(super) fn uploaded(&self, uploaded: &[Uploaded]) {
         let status = &mut self.lock().status;
         status.uploaded_objects += uploaded.len() as u64;

@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
-use thalweg::{Config, Offset, Partition, ReadFrom, Record};
+use thalweg::{Config, FetchOptions, Offset, Partition, ReadFrom, Record};
 use thalweg_cluster::store::{Answer, Created, Memory, Multipart, ObjectInfo, ObjectStore};
 use thalweg_cluster::tier::TierConfig;
 
@@ -206,4 +207,26 @@ fn a_reader_of_more_than_the_cache_holds_gets_little_from_the_store_twice() {
     // The cache promises nothing: on a busy machine a piece that was read ahead is read again now and then.
     println!("{moved} B were read of {kept} B");
     assert!((32_000_000..=kept + kept / 4).contains(&moved));
+}
+
+#[test]
+fn a_reader_beside_appends_keeps_to_the_quota() {
+    const RECORDS: u64 = 4000;
+    let mut world = World::new();
+    world.close();
+    world.config.read_bytes_per_core_s = 1 << 20;
+    world.config.cache_bytes = 1 << 20;
+    world.open();
+    let (old, new) = (world.create("old", 1 << 30), world.create("new", 1 << 30));
+    world.fill("old", 0, RECORDS);
+    world.flush();
+    old.trim(Offset(RECORDS)).wait().unwrap();
+    let (begin, mut at) = (Instant::now(), Offset(0));
+    while at < Offset(RECORDS) {
+        new.append(Record::new("beside")).wait().unwrap();
+        at = old.fetch(at, FetchOptions::default()).wait().unwrap().next;
+    }
+    // A fetch that comes long after its append, on a busy machine, is not held back.
+    let least_s = (RECORDS * 1000) as f64 / (world.log().spare_cores() << 20) as f64 / 3.0;
+    assert!(begin.elapsed().as_secs_f64() > least_s, "{:?} for 4 MB", begin.elapsed());
 }

@@ -34,7 +34,7 @@ impl<B: Backend> Core<B> {
             return None;
         }
         let end = visible_end(partition, request.level);
-        match kept.take(request, &self.mailbox, log_start, end) {
+        match kept.take(request, &self.mailbox, log_start, end, !self.governor.is_quiet()) {
             Ok(fetch) => {
                 let by = kept.by.clone();
                 drop(state);
