@@ -113,6 +113,17 @@ fn has_journal(dir: &Path) -> Option<bool> {
     Some(journals.any(|entry| entry.file_name().to_string_lossy().starts_with(&start)))
 }
 
+/// The time that a host has given to others so far while this machine had work, as the average of its cores;
+/// seconds. 0 where the kernel does not tell.
+#[must_use]
+pub fn stolen_s() -> f64 {
+    // proc_stat(5): the eighth time of the line of all cores, in hundredths of a second.
+    let stat = line("/proc/stat");
+    let ticks: f64 = stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0);
+    let cores = stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
+    ticks / 100.0 / cores.max(1) as f64
+}
+
 fn line(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }

@@ -1,0 +1,88 @@
+//! An open log with a history that uploads only when it is told to.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use thalweg::{Engine, Offset, Partition, PartitionConfig};
+use thalweg_cluster::store::{self, ObjectStore};
+use thalweg_cluster::tier::{Tier, TierConfig};
+use tokio::runtime::{Handle, Runtime};
+
+use crate::bench::{Bench, quiet};
+use crate::{Result, load};
+
+/// Tail cache, bytes: a backlog lies on the disk.
+const CACHE_BYTES: u64 = 16 << 20;
+/// Records of an append that fills a partition.
+const FILL_RECORDS: usize = 64;
+
+/// The log, its history, and where that is kept.
+pub(super) struct Bed {
+    pub engine: Engine,
+    pub store: Arc<dyn ObjectStore>,
+    pub runtime: Handle,
+    tier: Tier,
+    folder: &'static str,
+}
+
+impl Bed {
+    /// Opens one in `folder`, whose history keeps `cache_bytes` of what it reads.
+    pub(super) fn open(
+        bench: &Bench<'_>,
+        runtime: &Runtime,
+        folder: &'static str,
+        store: Arc<dyn ObjectStore>,
+        cache_bytes: u64,
+    ) -> Result<Bed> {
+        let little = bench.config_with_little_cache(folder, CACHE_BYTES);
+        let engine = bench.engine(folder, |config| *config = little)?;
+        let copy = format!("file://{}", bench.dir.join(folder).join("tier").display());
+        let copy = store::open(&copy, &Default::default())?;
+        let config = TierConfig {
+            upload_bytes_min: u64::MAX,
+            upload_age_max_ms: u64::MAX,
+            check_interval_ms: u64::MAX,
+            linger_ms: 0,
+            cache_bytes,
+            ..TierConfig::default()
+        };
+        let tier = Tier::start(engine.log(), store.clone(), copy, config, false)?;
+        Ok(Bed { engine, store, runtime: runtime.handle().clone(), tier, folder })
+    }
+
+    /// Closes it, and removes its folder.
+    pub(super) fn close(self, bench: &Bench<'_>) -> Result<()> {
+        drop(self.tier);
+        self.engine.close()?;
+        bench.clear(self.folder)
+    }
+
+    /// A new partition with so many bytes in it.
+    pub(super) fn fill(&self, name: &str, bytes: u64, tiered: bool) -> Result<Partition> {
+        let partition = self.engine.create(name, PartitionConfig { tiered, ..Default::default() })?;
+        load::fill(&partition, bytes, load::RECORD_BYTES, FILL_RECORDS)?;
+        quiet(&self.engine)?;
+        Ok(partition)
+    }
+
+    /// Uploads what tiered partitions have; bytes a second.
+    pub(super) fn upload(&self) -> Result<f64> {
+        let (before, begin) = (self.tier.status().uploaded_bytes, Instant::now());
+        self.runtime.block_on(self.tier.flush())?;
+        let took = begin.elapsed().as_secs_f64();
+        Ok((self.tier.status().uploaded_bytes - before) as f64 / took)
+    }
+
+    /// Deletes partitions, here and in the store.
+    pub(super) fn remove(&self, names: &[impl AsRef<str>]) -> Result<()> {
+        names.iter().try_for_each(|name| self.engine.delete(name.as_ref()))?;
+        Ok(self.runtime.block_on(self.tier.tidy())?)
+    }
+}
+
+/// Lets the disk forget a partition: what is read of it comes from the store.
+pub(super) fn forget(partition: &Partition) -> Result<Offset> {
+    let end = partition.describe().wait().ok_or("the engine is closed")?.flushed;
+    partition.trim(end).wait()?;
+    Ok(end)
+}

@@ -1,0 +1,274 @@
+//! What uploads and readers of the history do to appends beside them.
+//!
+//! Appends come by the clock. In a turn they have each [`Company`] for some tenths of a second, in an order
+//! that changes: a shared host is another one a few seconds later. A p99 of so short a time says something
+//! only as the median of many turns, and appends alone are measured twice to show how much.
+//!
+//! The store is in memory, as if it were elsewhere: on the log's disk it would show what any other writer
+//! does to appends.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+use thalweg::{Offset, Partition, PartitionConfig, ReadFrom};
+use thalweg_cluster::store::Memory;
+use tokio::runtime::Runtime;
+
+use super::bed::{Bed, forget};
+use crate::append::{kept, us, warm_up};
+use crate::bench::{Bench, Place, run_at, settle};
+use crate::load::{self, Loaded};
+use crate::machine::stolen_s;
+use crate::result::{Loop, Target, Unit, over};
+use crate::{Result, clock};
+
+/// Appends a second.
+const RATES: [u32; 2] = [1_000, 5_000];
+/// Turns at each rate in a round, and in one of a quick run.
+const TURNS: usize = 16;
+const TURNS_QUICK: usize = 1;
+/// What is uploaded in a turn, bytes: as much as makes an upload due.
+const UPLOAD_BYTES: u64 = 8 << 20;
+/// What the reader goes through again and again, and what of it the history's cache holds, bytes.
+const READ_BYTES: u64 = 64 << 20;
+const CACHE_BYTES: u64 = 16 << 20;
+/// The rest before a round, on top of that until the log has settled. Two seconds after memory is freed a
+/// guest gives it back to its host, and the disk stands still for 10 ms or more.
+const REST: Duration = Duration::from_millis(1500);
+/// For how long appends come before they are measured, in parts of a second: work that began before their
+/// first commit would take the device for its own.
+const LEAD_IN_ONE_IN: u32 = 20;
+/// How long a company lasts before it is known how long an upload does.
+const TIME_FIRST: Duration = Duration::from_millis(200);
+
+/// What goes on beside the appends.
+#[derive(Clone, Copy)]
+enum Company {
+    Alone,
+    Upload,
+    Reader,
+    AloneAgain,
+}
+
+/// The order of each turn: every company has every place, and follows every other, equally often.
+const ORDERS: [[Company; 4]; 4] = {
+    use Company::{Alone, AloneAgain, Reader, Upload};
+    [
+        [Alone, Upload, AloneAgain, Reader],
+        [Upload, Reader, Alone, AloneAgain],
+        [Reader, AloneAgain, Upload, Alone],
+        [AloneAgain, Alone, Reader, Upload],
+    ]
+};
+
+/// Appends at one rate in one company, over all turns.
+struct Seen {
+    latency: Histogram<u64>,
+    /// By turn: their p99, µs, and how fast the company was, bytes/s.
+    p99: Vec<f64>,
+    speed: Vec<f64>,
+}
+
+/// Appends at one rate.
+struct Appends {
+    per_s: u32,
+    /// By [`Company`].
+    seen: [Seen; 4],
+    /// How long the last upload took: so long do the others.
+    time: Duration,
+    /// By round: the part of the time that the host gave to others, percent.
+    stolen: Vec<f64>,
+}
+
+/// A log that is appended to, uploaded and read.
+struct Stage {
+    bed: Bed,
+    hot: Partition,
+    /// In the store only, up to this offset.
+    old: (Partition, Offset),
+    /// The objects of that.
+    objects: BTreeSet<String>,
+    /// The offset at which its reader goes on.
+    read_to: AtomicU64,
+}
+
+/// The measurement, over all rounds.
+pub(super) struct Beside {
+    stage: Stage,
+    appends: [Appends; RATES.len()],
+    quick: bool,
+}
+
+impl Beside {
+    pub(super) fn open(bench: &Bench<'_>, runtime: &Runtime) -> Result<Beside> {
+        let bed = Bed::open(bench, runtime, "tier-beside", Arc::new(Memory::default()), CACHE_BYTES)?;
+        let hot = bed.engine.create("hot", kept())?;
+        warm_up(&hot)?;
+        let old = bed.fill("old", READ_BYTES, true)?;
+        bed.upload()?;
+        let (end, objects) = (forget(&old)?, objects(&bed)?);
+        let appends = RATES.map(|per_s| Appends {
+            per_s,
+            seen: std::array::from_fn(|_| Seen {
+                latency: load::histogram(),
+                p99: Vec::new(),
+                speed: Vec::new(),
+            }),
+            time: TIME_FIRST,
+            stolen: Vec::new(),
+        });
+        Ok(Beside {
+            stage: Stage { bed, hot, old: (old, end), objects, read_to: AtomicU64::new(0) },
+            appends,
+            quick: bench.effort.quick,
+        })
+    }
+
+    pub(super) fn round(&mut self) -> Result<()> {
+        let (bed, turns) = (&self.stage.bed, if self.quick { TURNS_QUICK } else { TURNS });
+        let names: Vec<_> = (0..turns * RATES.len()).map(|nth| format!("backlog-{nth}")).collect();
+        let backlog: Result<Vec<_>> = names.iter().map(|name| bed.fill(name, UPLOAD_BYTES, false)).collect();
+        if !self.quick {
+            settle(&bed.engine)?;
+            thread::sleep(REST);
+        }
+        for (appends, backlog) in self.appends.iter_mut().zip(backlog?.chunks(turns)) {
+            let (stolen, begin) = (stolen_s(), Instant::now());
+            backlog.iter().try_for_each(|partition| self.stage.turn(appends, partition))?;
+            appends.stolen.push(100.0 * (stolen_s() - stolen) / begin.elapsed().as_secs_f64());
+        }
+        bed.remove(&names)
+    }
+
+    /// Ends it, and adds what was found to the report.
+    pub(super) fn tell(self, bench: &Bench<'_>) -> Result<()> {
+        self.appends.into_iter().for_each(|appends| appends.tell(bench));
+        self.stage.bed.close(bench)
+    }
+}
+
+impl Stage {
+    /// Appends in each company; `backlog` is what is uploaded.
+    fn turn(&self, appends: &mut Appends, backlog: &Partition) -> Result<()> {
+        backlog.configure(PartitionConfig { tiered: true, ..Default::default() }).wait()?;
+        for company in ORDERS[appends.seen[0].p99.len() % ORDERS.len()] {
+            let time = appends.time;
+            let (loaded, speed) = self.append_beside(appends.per_s, || match company {
+                Company::Upload => self.bed.upload(),
+                Company::Reader => self.read_for(time),
+                Company::Alone | Company::AloneAgain => {
+                    thread::sleep(time);
+                    Ok(0.0)
+                }
+            })?;
+            if matches!(company, Company::Upload) {
+                appends.time = loaded.time;
+            }
+            let seen = &mut appends.seen[company as usize];
+            seen.p99.push(us(&loaded.latency, 0.99));
+            seen.speed.push(speed);
+            seen.latency.add(loaded.latency)?;
+        }
+        // Nobody reads it, and its memory goes to the next, as it does when a store elsewhere has the object.
+        for name in objects(&self.bed)?.difference(&self.objects) {
+            self.bed.runtime.block_on(self.bed.store.delete(name))?;
+        }
+        Ok(())
+    }
+
+    /// Appends for as long as `other` takes, on a thread of its own; with what it says.
+    fn append_beside(&self, per_s: u32, other: impl FnOnce() -> Result<f64> + Send) -> Result<(Loaded, f64)> {
+        self.append(per_s, |sent, _| sent < u64::from(per_s / LEAD_IN_ONE_IN))?;
+        let ended = OnceLock::new();
+        thread::scope(|scope| {
+            let beside = scope.spawn(|| {
+                let done = other();
+                ended.get_or_init(Instant::now);
+                done
+            });
+            let appended = self.append(per_s, |_, due| ended.get().is_none_or(|end| due < *end));
+            let said = beside.join().map_err(|_| "what goes on beside the appends panicked")??;
+            Ok((appended?, said))
+        })
+    }
+
+    /// Appends by the clock for as long as `go_on` says: see [`clock::open_while`].
+    fn append(&self, per_s: u32, go_on: impl Fn(u64, Instant) -> bool) -> Result<Loaded> {
+        run_at(Place::Caller);
+        let loaded = clock::open_while(std::slice::from_ref(&self.hot), per_s.into(), go_on);
+        run_at(Place::Anywhere);
+        loaded
+    }
+
+    /// Reads from the store for `time`, as fast as it is given; bytes a second. It goes on where it ended the
+    /// last time, so that nothing comes from the cache but what was read ahead.
+    fn read_for(&self, time: Duration) -> Result<f64> {
+        let (begin, mut bytes) = (Instant::now(), 0);
+        loop {
+            for batch in
+                self.old.0.read(ReadFrom::Offset(Offset(self.read_to.load(Ordering::Relaxed)))).to_end()
+            {
+                let batch = batch?;
+                bytes += batch.bytes().len();
+                self.read_to.store(batch.end_offset().0 % self.old.1.0, Ordering::Relaxed);
+                if begin.elapsed() >= time {
+                    return Ok(bytes as f64 / begin.elapsed().as_secs_f64());
+                }
+            }
+        }
+    }
+}
+
+/// The names of the objects that hold records.
+fn objects(bed: &Bed) -> Result<BTreeSet<String>> {
+    let found = bed.runtime.block_on(bed.store.list("segment/", "", usize::MAX))?;
+    Ok(found.into_iter().map(|object| object.name).collect())
+}
+
+impl Appends {
+    fn tell(self, bench: &Bench<'_>) {
+        let (id, appends) = (format!("tier.appends.{}", self.per_s), format!("{} appends/s", self.per_s));
+        let group = format!("{appends} by the clock");
+        let figure = |name: &str, what: String, unit, values: &[f64]| {
+            bench.report.borrow_mut().figure(&format!("{id}.{name}"), &what, unit, values);
+        };
+        let [alone, upload, reader, again] = self.seen;
+        figure("alone.p99", format!("{appends}: p99 alone"), Unit::Us, &alone.p99);
+        let what = format!("{appends}: p99 alone once more / alone, which would be 1 without noise");
+        figure("again.p99", what, Unit::Ratio, &over(&again.p99, &alone.p99));
+        figure(
+            "stolen",
+            format!("{appends}: stolen by the host, of each core"),
+            Unit::CorePercent,
+            &self.stolen,
+        );
+        bench.curve(&format!("{id}.alone"), "alone", &group, Loop::Open, alone.latency);
+        bench.curve(&format!("{id}.again"), "alone once more", &group, Loop::Open, again.latency);
+        for (name, other, seen) in
+            [("upload", "an upload", upload), ("reader", "a reader of the history", reader)]
+        {
+            bench.curve(
+                &format!("{id}.{name}"),
+                &format!("beside {other}"),
+                &group,
+                Loop::Open,
+                seen.latency,
+            );
+            let what = format!("{appends}: p99 beside {other}, as fast as it may be / alone");
+            let ratios = over(&seen.p99, &alone.p99);
+            bench.report.borrow_mut().row(
+                &format!("{id}.{name}.p99"),
+                &what,
+                Unit::Ratio,
+                Target::AtMost(1.1),
+                &ratios,
+            );
+            let what = format!("{other} beside {appends}, with a store in memory");
+            figure(&format!("{name}.speed"), what, Unit::BytesPerS, &seen.speed);
+        }
+    }
+}

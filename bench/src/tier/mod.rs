@@ -1,0 +1,250 @@
+//! The history of a log in an object store: uploads, against a plain copy of the same bytes to the same
+//! store, alternating in one run; reading back; and what both do to appends beside them.
+//!
+//! Unless one is named, the store is a folder on the log's own disk, so nothing of a network is in the
+//! figures.
+
+mod bed;
+mod beside;
+
+use std::fs;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use bytes::Bytes;
+use hdrhistogram::Histogram;
+use rustix::fs::{Advice, fadvise};
+use thalweg::{FetchOptions, Offset, Partition, ReadFrom};
+use thalweg_cluster::store::{self, Created, ObjectStore};
+use thalweg_cluster::tier::TierConfig;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
+
+use self::bed::{Bed, forget};
+use self::beside::Beside;
+use crate::bench::Bench;
+use crate::load;
+use crate::result::{Loop, Target, Unit, over};
+use crate::{Error, Result};
+
+/// Bytes that go to the store in one measurement, and in one of a quick run.
+const BYTES: u64 = 512 << 20;
+const BYTES_QUICK: u64 = 64 << 20;
+/// One part in so many of them fits into the cache of the history.
+const CACHED_ONE_IN: u64 = 8;
+/// Places that are fetched from, far from each other.
+const FETCHES: u64 = 32;
+/// The folder of the plain copies in the store.
+const COPIES: &str = "copy";
+/// The folder of the files that they are made of.
+const FILES: &str = "tier-files";
+
+/// A history, and the same objects as plain files.
+struct Race {
+    bed: Bed,
+    files: Vec<PathBuf>,
+    /// What the plain copies go through: an upload has its memory from the one before too.
+    memory: Mutex<Vec<Vec<u8>>>,
+    bytes: u64,
+}
+
+/// How fast everything was in one round, bytes/s.
+struct Round {
+    upload: f64,
+    copy: f64,
+    catch_up: f64,
+}
+
+/// Fetches of old records, over all rounds.
+struct Fetches {
+    cold: Histogram<u64>,
+    warm: Histogram<u64>,
+}
+
+/// Runs it all.
+///
+/// # Errors
+/// The engine's, the store's or the host's.
+pub fn run(bench: &Bench<'_>) -> Result<()> {
+    (bench.progress)("filling what is uploaded");
+    let folder = format!("file://{}", bench.dir.join("tier-store").display());
+    let bytes = if bench.effort.quick { BYTES_QUICK } else { BYTES };
+    let open = || store::open(bench.store.unwrap_or(&folder), &Default::default());
+    let store = open()?;
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    if let Some(found) = runtime.block_on(store.list("", "", 1))?.first() {
+        return Err(format!("{} has {} in it: name a prefix that is empty", store.url(), found.name).into());
+    }
+    let measured = measure(bench, &runtime, store, bytes);
+    // Opened anew: some of its connections have ended with the threads that uploaded.
+    let emptied = runtime.block_on(empty(&*open()?));
+    measured.and(emptied)
+}
+
+/// Deletes all that is in a store.
+async fn empty(store: &dyn ObjectStore) -> Result<()> {
+    for object in store.list("", "", usize::MAX).await? {
+        store.delete(&object.name).await?;
+    }
+    Ok(())
+}
+
+fn measure(bench: &Bench<'_>, runtime: &Runtime, store: Arc<dyn ObjectStore>, bytes: u64) -> Result<()> {
+    let race = Race::open(bench, runtime, store, bytes)?;
+    let mut beside = Beside::open(bench, runtime)?;
+    let mut fetches = Fetches { cold: load::histogram(), warm: load::histogram() };
+    let mut rounds = Vec::new();
+    for nth in bench.rounds("a history in an object store") {
+        rounds.push(race.round(nth, &mut fetches)?);
+        beside.round()?;
+    }
+    race.bed.close(bench)?;
+    bench.clear(FILES)?;
+    tell(bench, &rounds, fetches);
+    beside.tell(bench)
+}
+
+fn tell(bench: &Bench<'_>, rounds: &[Round], fetches: Fetches) {
+    let group = "one fetch of old records from an object store";
+    bench.curve("tier.fetch.cold", "never read before", group, Loop::Closed, fetches.cold);
+    bench.curve("tier.fetch.warm", "read before", group, Loop::Closed, fetches.warm);
+    let of = |value: fn(&Round) -> f64| rounds.iter().map(value).collect::<Vec<f64>>();
+    let (upload, copy) = (of(|round| round.upload), of(|round| round.copy));
+    let mut report = bench.report.borrow_mut();
+    let what = "upload to an object store / plain copy of the same objects to it";
+    report.row("tier.upload", what, Unit::RateRatio, Target::AtLeast(0.8), &over(&upload, &copy));
+    report.figure("tier.upload.speed", "upload to an object store", Unit::BytesPerS, &upload);
+    report.figure("tier.copy.speed", "plain copy to it", Unit::BytesPerS, &copy);
+    let what = "a reader from offset 0, all of it from the object store";
+    report.figure("tier.catch_up", what, Unit::BytesPerS, &of(|round| round.catch_up));
+}
+
+impl Race {
+    /// Opens a log, and uploads as much as a round does: the plain copies are of these objects.
+    fn open(bench: &Bench<'_>, runtime: &Runtime, store: Arc<dyn ObjectStore>, bytes: u64) -> Result<Race> {
+        let bed = Bed::open(bench, runtime, "tier", store, bytes / CACHED_ONE_IN)?;
+        let mut race = Race { bed, files: Vec::new(), memory: Mutex::default(), bytes };
+        race.bed.fill("first", bytes, true)?;
+        race.bed.upload()?;
+        race.files = race.save_objects(&bench.dir.join(FILES))?;
+        race.bed.remove(&["first"])?;
+        Ok(race)
+    }
+
+    fn round(&self, nth: usize, fetches: &mut Fetches) -> Result<Round> {
+        let (first, second) = (format!("a-{nth}"), format!("b-{nth}"));
+        let old = self.bed.fill(&first, self.bytes, true)?;
+        // Whoever is second finds a busier disk.
+        let before = if nth.is_multiple_of(2) { None } else { Some(self.copy()?) };
+        let upload = self.bed.upload()?;
+        let copy = before.map_or_else(|| self.copy(), Ok)?;
+        let older = self.bed.fill(&second, self.bytes, true)?;
+        self.bed.upload()?;
+        fetch_some(&old, &mut fetches.cold)?;
+        fetch_some(&old, &mut fetches.warm)?;
+        let (end, begin) = (forget(&older)?, Instant::now());
+        let catch_up = read_all(&older, end)? as f64 / begin.elapsed().as_secs_f64();
+        self.bed.remove(&[first, second])?;
+        Ok(Round { upload, copy, catch_up })
+    }
+
+    /// Writes the objects of the store into plain files.
+    fn save_objects(&self, folder: &Path) -> Result<Vec<PathBuf>> {
+        fs::create_dir(folder)?;
+        let mut files = Vec::new();
+        for object in self.bed.runtime.block_on(self.bed.store.list("segment/", "", 10_000))? {
+            let file = folder.join(files.len().to_string());
+            fs::write(&file, self.bed.runtime.block_on(self.bed.store.get(&object.name))?)?;
+            fs::File::open(&file)?.sync_all()?;
+            files.push(file);
+        }
+        Ok(files)
+    }
+
+    /// Copies the files to the store, as many at once as an upload has under way; bytes a second. They come
+    /// from the disk, as records do that are no longer in memory.
+    fn copy(&self) -> Result<f64> {
+        for file in &self.files {
+            fadvise(fs::File::open(file)?, 0, None, Advice::DontNeed)?;
+        }
+        let at_once = TierConfig::default().uploads_max as usize;
+        let kept = || self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = std::mem::take(&mut *kept());
+        let begin = Instant::now();
+        let bytes = self.bed.runtime.block_on(async {
+            let (mut copying, mut bytes, mut files) = (JoinSet::new(), 0, self.files.iter().enumerate());
+            loop {
+                while copying.len() < at_once
+                    && let Some((nth, file)) = files.next()
+                {
+                    let used = memory.pop().unwrap_or_default();
+                    copying.spawn(copy_one(
+                        self.bed.store.clone(),
+                        file.clone(),
+                        format!("{COPIES}/{nth}"),
+                        used,
+                    ));
+                }
+                let Some(done) = copying.join_next().await else { return Ok::<_, Error>(bytes) };
+                let (len, used) = done??;
+                bytes += len;
+                memory.push(used);
+            }
+        })?;
+        let took = begin.elapsed().as_secs_f64();
+        *kept() = memory;
+        for nth in 0..self.files.len() {
+            self.bed.runtime.block_on(self.bed.store.delete(&format!("{COPIES}/{nth}")))?;
+        }
+        Ok(bytes as f64 / took)
+    }
+}
+
+/// Copies a file through `memory`; returns its length, and the memory.
+async fn copy_one(
+    store: Arc<dyn ObjectStore>,
+    file: PathBuf,
+    name: String,
+    mut memory: Vec<u8>,
+) -> Result<(u64, Vec<u8>)> {
+    let read = move || {
+        memory.clear();
+        fs::File::open(file)?.read_to_end(&mut memory).map(|_| memory)
+    };
+    let bytes = Bytes::from(tokio::task::spawn_blocking(read).await??);
+    match store.create(&name, bytes.clone()).await? {
+        Created::Yes => Ok((bytes.len() as u64, bytes.try_into_mut().map(Vec::from).unwrap_or_default())),
+        Created::Exists => Err(format!("{name} was there already").into()),
+    }
+}
+
+/// Fetches a batch here and there.
+fn fetch_some(partition: &Partition, latency: &mut Histogram<u64>) -> Result<()> {
+    let end = forget(partition)?;
+    let options = FetchOptions { bytes_max: 1 << 10, ..FetchOptions::default() };
+    for nth in 0..FETCHES {
+        let begin = Instant::now();
+        let fetched = partition.fetch(Offset(end.0 / FETCHES * nth), options).wait()?;
+        load::note(latency, begin.elapsed());
+        if fetched.batches.is_empty() {
+            return Err("the history has lost records".into());
+        }
+    }
+    Ok(())
+}
+
+/// Reads a partition from its start to `wanted`; its bytes.
+fn read_all(partition: &Partition, wanted: Offset) -> Result<usize> {
+    let (mut bytes, mut end) = (0, Offset(0));
+    for batch in partition.read(ReadFrom::Earliest).to_end() {
+        let batch = batch?;
+        bytes += batch.bytes().len();
+        end = batch.end_offset();
+    }
+    if end != wanted {
+        return Err(format!("only {end} of {wanted} records were read").into());
+    }
+    Ok(bytes)
+}
