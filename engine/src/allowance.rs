@@ -35,6 +35,7 @@ pub(crate) struct Allowance {
 impl Allowance {
     /// So many bytes came in that will be kept elsewhere.
     pub(crate) fn appended(&self, bytes: u64) {
+        self.share.appended(bytes);
         if bytes > 0 && self.bytes.load(Ordering::Relaxed) < SAVED_BYTES_MAX {
             self.bytes.fetch_add((bytes + bytes / 2) as i64, Ordering::Relaxed);
         }
@@ -46,10 +47,9 @@ impl Allowance {
         let _ = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
-    /// A request was in flight from `start` to `end`.
-    pub(crate) fn ended(&self, start: Nanos, end: Nanos) {
-        self.last_busy.store(end.0, Ordering::Relaxed);
-        self.share.used(start, end);
+    /// A request has ended.
+    pub(crate) fn ended(&self, now: Nanos) {
+        self.last_busy.store(now.0, Ordering::Relaxed);
     }
 
     /// Whether more has come in than small requests take.
@@ -120,12 +120,12 @@ mod tests {
         let appends = async {
             while appended.get() < APPENDED {
                 let (start, reads) = (reactor.now(), disk.count(OpKind::Read));
-                let behind_read = governor.committing(start);
+                governor.committing(start);
                 reactor.sleep_us(100).await;
                 if disk.count(OpKind::Read) > reads {
                     reactor.sleep_us(400).await;
                 }
-                governor.committed(start, reactor.now(), BLOCK as u64, behind_read);
+                governor.committed(start, reactor.now(), BLOCK as u64);
                 governor.allowance().appended(BLOCK as u64);
                 appended.set(appended.get() + BLOCK as u64);
             }
@@ -148,7 +148,7 @@ mod tests {
         let governor = Governor::new(reactor.clone(), Pace::new(), u64::MAX);
         let append_for_a_second = async || {
             reactor.sleep_us(1_000_000).await;
-            governor.committed(reactor.now(), reactor.now(), 1 << 20, false);
+            governor.committed(reactor.now(), reactor.now(), 1 << 20);
             governor.allowance().appended(1 << 20);
         };
         reactor.block_on(async {
@@ -173,9 +173,9 @@ mod tests {
         let appends = async {
             while commits.replace(commits.get() + 1) < 10_000 {
                 let start = reactor.now();
-                let behind_read = governor.committing(start);
+                governor.committing(start);
                 reactor.sleep_us(if commits.get() % 100 == 0 { 5000 } else { 200 }).await;
-                governor.committed(start, reactor.now(), BLOCK as u64, behind_read);
+                governor.committed(start, reactor.now(), BLOCK as u64);
                 reactor.sleep_us(750).await;
             }
         };
@@ -191,9 +191,9 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_has_a_tenth_of_a_device_on_which_commits_wait_for_its_reads_and_most_of_another() {
+    fn an_upload_has_little_of_a_device_where_it_makes_commits_longer_and_most_of_another() {
         const READ_US: u64 = 200;
-        let part_of_time = |behind_read_us: u64| {
+        let part_of_time = |longer_us: u64| {
             let (latency_ns_min, latency_ns_max) = (READ_US * 1000, READ_US * 1000);
             let disk = SimDisk::with_options(
                 1,
@@ -202,27 +202,29 @@ mod tests {
             disk.put("segment", &AlignedBuf::zeroed(64 << 10));
             let reactor = Reactor::new(disk.backend());
             let governor = Governor::new(reactor.clone(), Pace::new(), u64::MAX);
-            let commits = Cell::new(0);
+            let (commits, last_read) = (Cell::new(0), Cell::new(Nanos(0)));
             // One in fifty takes long by itself: no read makes a commit slower than 99 % are.
             let appends = async {
-                while commits.replace(commits.get() + 1) < 40_000 {
+                while commits.replace(commits.get() + 1) < 80_000 {
                     let start = reactor.now();
-                    let behind_read = governor.committing(start);
+                    governor.committing(start);
+                    let is_beside = start.since(last_read.get()) < 2_000_000;
                     let own_us = if commits.get() % 50 == 0 { 600 } else { 100 };
-                    reactor.sleep_us(own_us + if behind_read { behind_read_us } else { 0 }).await;
-                    governor.committed(start, reactor.now(), BLOCK as u64, behind_read);
+                    reactor.sleep_us(own_us + if is_beside { longer_us } else { 0 }).await;
+                    governor.committed(start, reactor.now(), BLOCK as u64);
                     reactor.sleep_us(150).await;
                 }
             };
             let reads = async {
                 let (file, len) = reactor.open("segment", OpenMode::Read).await.unwrap();
-                while commits.get() < 40_000 {
+                while commits.get() < 80_000 {
                     drop(
                         governor
                             .read(Work::History, file, 0, AlignedBuf::zeroed(len as usize))
                             .await
                             .unwrap(),
                     );
+                    last_read.set(reactor.now());
                 }
             };
             let begin = reactor.now();
@@ -230,7 +232,7 @@ mod tests {
             (disk.count(OpKind::Read) * READ_US * 1000) as f64 / reactor.now().since(begin) as f64
         };
         let (serial, parallel) = (part_of_time(50), part_of_time(0));
-        assert!((0.07..=0.11).contains(&serial) && parallel > 0.4, "{serial} and {parallel}");
+        assert!((0.03..=0.06).contains(&serial) && parallel > 0.4, "{serial} and {parallel}");
     }
 
     #[test]

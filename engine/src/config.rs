@@ -12,6 +12,7 @@ use thalweg_io::BLOCK;
 use thalweg_io::boot::BackendChoice;
 
 use crate::record::OpaqueFormat;
+use crate::share;
 
 /// A setting that cannot work, named by its path in the tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -239,6 +240,10 @@ pub struct SegmentConfig {
     /// for the rest each. Without commits it takes the whole device, as does what appends wait for; what is
     /// read to be kept elsewhere may always be half as much again as comes in.
     pub background_bytes_per_s: u64,
+    /// Least part of the device's time in which a backlog is read to be kept elsewhere while commits are in
+    /// flight, percent, on top of four times what comes in. It is more for as long as commits get no slower.
+    /// 5: a backlog goes some day, and few commits meet a read.
+    pub upload_percent_min: u32,
 }
 
 impl Default for SegmentConfig {
@@ -253,6 +258,7 @@ impl Default for SegmentConfig {
             live_percent_min: 50,
             check_interval_ms: 1000,
             background_bytes_per_s: 200 << 20,
+            upload_percent_min: share::PERCENT_MIN,
         }
     }
 }
@@ -337,7 +343,7 @@ impl Config {
     }
 
     /// The numbers whose bounds depend on no other: path, value, least, most.
-    fn bounded(&self) -> [(&'static str, u64, u64, u64); 18] {
+    fn bounded(&self) -> [(&'static str, u64, u64, u64); 19] {
         let Config { threads, wal, commit, group, limits, segment, read, .. } = self;
         let any = u64::MAX;
         [
@@ -356,6 +362,7 @@ impl Config {
             ("segment.live_percent_min", segment.live_percent_min.into(), 0, 100),
             ("segment.check_interval_ms", segment.check_interval_ms, 1, 86_400_000),
             ("segment.background_bytes_per_s", segment.background_bytes_per_s, 1 << 20, any),
+            ("segment.upload_percent_min", segment.upload_percent_min.into(), share::PERCENT_MIN.into(), 100),
             ("read.fetch_bytes_max", read.fetch_bytes_max.into(), BLOCK as u64, 1 << 30),
             ("read.disk_fetches_max", read.disk_fetches_max.into(), 1, 1024),
             ("read.open_files_max", read.open_files_max.into(), 4, 900),

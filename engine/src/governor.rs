@@ -17,6 +17,7 @@ use thalweg_io::{BLOCK, Backend, Nanos, Reactor, priority};
 use crate::allowance::Allowance;
 use crate::pace::Waiting;
 pub(crate) use crate::pace::{Pace, Work};
+use crate::share;
 
 /// Largest request of background I/O, bytes: where devices stop gaining.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -43,6 +44,7 @@ pub(crate) struct Governor<B: Backend> {
     reactor: Reactor<B>,
     pace: Arc<Pace>,
     rate_max: f64,
+    upload_percent_min: u32,
     /// Told from other shards on the device by this.
     shard: u32,
     /// Requests of it that wait for their turn.
@@ -72,11 +74,12 @@ impl<B: Backend> Permit<'_, B> {
 
 impl<B: Backend> Drop for Permit<'_, B> {
     fn drop(&mut self) {
-        let now = self.governor.reactor.now();
+        let Governor { pace, reactor, upload_percent_min, .. } = self.governor;
+        let now = reactor.now();
         if self.work == Work::History {
-            self.governor.pace.allowance.ended(self.given, now);
+            pace.allowance.share.used(self.given, now, self.bytes as u64, *upload_percent_min);
         }
-        self.governor.pace.leave(self.work, now);
+        pace.leave(self.work, now);
         self.governor.ended.notify(1);
     }
 }
@@ -91,11 +94,17 @@ impl<B: Backend> Governor<B> {
             shard,
             waiting: Cell::new(0),
             rate_max: bytes_per_s as f64,
+            upload_percent_min: share::PERCENT_MIN,
             bytes: Cell::new(0),
             urgent: Cell::new(false),
             ended: Event::new(),
             naming: async_lock::Mutex::new(()),
         }
+    }
+
+    /// The same, whose uploads have so much of the device's time at least: see [`share`].
+    pub(crate) fn with_upload_percent_min(self, upload_percent_min: u32) -> Governor<B> {
+        Governor { upload_percent_min, ..self }
     }
 
     /// Held while a file of the shard comes to its name, see [`names`](crate::names).
@@ -108,17 +117,16 @@ impl<B: Backend> Governor<B> {
         Governor::new(reactor, Pace::new(), u64::MAX)
     }
 
-    /// A commit is in flight from `start` on. Returns whether it is behind a read.
-    pub(crate) fn committing(&self, start: Nanos) -> bool {
+    /// A commit is in flight from `start` on.
+    pub(crate) fn committing(&self, start: Nanos) {
         self.pace.committing(start);
         priority::ask_for_way();
-        self.pace.is_reading()
     }
 
     /// A commit of `bytes` was in flight from `start` to `end`.
-    pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64, behind_read: bool) {
+    pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
         self.pace.committed(start, end, bytes);
-        self.pace.allowance.share.committed(bytes, end.since(start), behind_read);
+        self.pace.allowance.share.committed(start, end, bytes);
     }
 
     /// What may be read for [`Work::History`] whatever commits take.

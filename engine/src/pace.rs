@@ -244,12 +244,10 @@ impl Pace {
         entered
     }
 
-    /// Whether somebody's read is in flight.
-    pub(crate) fn is_reading(&self) -> bool {
-        self.reads.in_flight.load(Ordering::Relaxed) > 0
-    }
-
     pub(crate) fn leave(&self, work: Work, now: Nanos) {
+        if work == Work::History {
+            self.allowance.ended(now);
+        }
         let lane = self.lane(work);
         lane.last_ended.store(now.0, Ordering::Relaxed);
         lane.in_flight.fetch_sub(1, Ordering::Relaxed);

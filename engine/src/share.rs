@@ -1,82 +1,114 @@
-//! How much of a device's time an upload has beside commits: all of it where its reads hold none up, a tenth
-//! where they wait behind each other.
+//! How much of a device's time an upload has beside commits: nearly all where it holds none up, little where
+//! it does.
 //!
-//! The [pace](crate::pace) counts commits that are slower than 99 % without company. It does not see reads
-//! that make every commit a little longer, and behind those the appends of a busy device queue up.
+//! The [pace](crate::pace) counts commits that are slower than 99 % without company. It does not see work
+//! that makes every commit a little longer, on the device or on the cores, and behind those the appends of a
+//! busy log queue up. So an upload pauses now and then, and commits beside it are compared with those in its
+//! pauses.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use thalweg_io::Nanos;
 
 use crate::baseline::{SIZE_CLASSES, size_class};
 
-/// By how much reads may make commits longer, on average over all of them.
+/// By how much an upload may make the usual commit longer.
 const LONGER_MAX: f64 = 0.02;
-/// The least share: a backlog has to go some day.
-const SHARE_MIN: f64 = 0.1;
-/// How fast the estimates follow: of what commits take, and of what a read adds. The second is a small
-/// difference between times that vary by half.
-const FOLLOW_USUAL: f64 = 1.0 / 64.0;
-const FOLLOW_LONGER: f64 = 1.0 / 512.0;
+/// The least share, percent: a backlog has to go some day.
+pub(crate) const PERCENT_MIN: u32 = 5;
+/// In about so long the estimate of the usual commit follows, ns: within a pause.
+const FOLLOW_USUAL_NS: f64 = 40e6;
+/// In so long the share changes by as much as commits are off, ns: from the least to all in eight seconds
+/// where they are no longer at all.
+const FOLLOW_PART_NS: f64 = 50e6;
+/// One commit stands for no more time than this, ns.
+const COMMIT_NS_MAX: u64 = 3_000_000;
+/// For how long after a request commits count as beside the upload, ns: its bytes are checked and copied.
+const BESIDE_NS: u64 = 5_000_000;
+/// How long an upload goes on, and how long it pauses then, ns.
+const WORK_NS: u64 = 450_000_000;
+const PAUSE_NS: u64 = 50_000_000;
 /// Longest rest after a request, ns: one that met a stall of the device was not its cause.
-const REST_NS_MAX: u64 = 50_000_000;
+const REST_NS_MAX: u64 = 10_000_000;
+/// So many times what comes in is read on top of the share. An upload does not read while it sends, and has
+/// to gain on the appends with a store that is not much faster than they are.
+const SPARED_TIMES: u64 = 4;
+/// Bytes of that which are saved up.
+const SPARED_BYTES_MAX: u64 = 1 << 20;
 
 /// The share on one device. Every value may be a moment old.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Share {
-    /// What commits of each size take that begin with no request in flight, ns; 0 before the first.
+    /// What commits of each size take without an upload, ns; 0 before the first.
     usual_ns: [AtomicU64; SIZE_CLASSES],
-    /// How much longer they take that begin behind one, in 1,000,000.
-    longer: AtomicI64,
+    /// The part of the time in which a request may be in flight, in 1,000,000; 0 is the least.
+    part: AtomicU64,
+    /// Bytes that may be read without a rest.
+    spared_bytes: AtomicU64,
+    /// When the last commit began, ns.
+    last_commit: AtomicU64,
+    /// Until when commits are beside an upload, and since when without a break, ns.
+    beside_until: AtomicU64,
+    beside_since: AtomicU64,
     /// When the next request may start, ns.
     next: AtomicU64,
 }
 
-impl Default for Share {
-    /// The least, until the device has shown that it bears more.
-    fn default() -> Share {
-        let longer = AtomicI64::new((LONGER_MAX / SHARE_MIN * 1e6) as i64);
-        Share { usual_ns: Default::default(), longer, next: AtomicU64::new(0) }
-    }
-}
-
 impl Share {
-    /// A commit of `bytes` took `took_ns`; `behind` if a request was in flight when it began. Those that
-    /// begin later do not count: the longer a commit takes for any reason, the likelier it is to meet one.
-    pub(crate) fn committed(&self, bytes: u64, took_ns: u64, behind: bool) {
+    /// A commit of `bytes` was in flight from `start` to `end`.
+    pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
         let known = &self.usual_ns[size_class(bytes)];
-        let (usual, took) = (known.load(Ordering::Relaxed) as f64, took_ns as f64);
-        if usual == 0.0 {
-            return known.store(if behind { 0 } else { took_ns }, Ordering::Relaxed);
-        }
+        let (usual, took) = (known.load(Relaxed) as f64, end.since(start).max(1) as f64);
         // About the logarithm of their ratio, and never more than 2: one stall decides nothing.
-        let more = 2.0 * (took - usual) / (took + usual);
-        if behind {
-            let longer = self.longer() + (more - self.longer()) * FOLLOW_LONGER;
-            self.longer.store((longer * 1e6).round() as i64, Ordering::Relaxed);
-        } else {
-            known.store((usual * (1.0 + more * FOLLOW_USUAL)).round() as u64, Ordering::Relaxed);
+        let longer = 2.0 * (took - usual) / (took + usual);
+        // Not up to its own end: a long one would count for more.
+        let counts_ns = start.since(Nanos(self.last_commit.swap(start.0, Relaxed))).min(COMMIT_NS_MAX) as f64;
+        if start.0 >= self.beside_until.load(Relaxed) {
+            let usual =
+                if usual == 0.0 { took } else { usual * (1.0 + longer * counts_ns / FOLLOW_USUAL_NS) };
+            known.store(usual.round() as u64, Relaxed);
+        } else if usual > 0.0 {
+            let part = self.part() * (1.0 + (LONGER_MAX - longer) * counts_ns / FOLLOW_PART_NS);
+            self.part.store((part.min(1.0) * 1e6).round() as u64, Relaxed);
         }
     }
 
-    fn longer(&self) -> f64 {
-        self.longer.load(Ordering::Relaxed) as f64 / 1e6
-    }
-
-    /// The part of the time in which a request may be in flight.
     fn part(&self) -> f64 {
-        (LONGER_MAX / self.longer().max(LONGER_MAX)).max(SHARE_MIN)
+        (self.part.load(Relaxed) as f64 / 1e6).max(f64::from(PERCENT_MIN) / 100.0)
     }
 
-    /// A request was in flight from `start` to `end`.
-    pub(crate) fn used(&self, start: Nanos, end: Nanos) {
-        let next = self.next().0.max(start.0) + (end.since(start) as f64 / self.part()) as u64;
-        self.next.store(next.min(end.0 + REST_NS_MAX), Ordering::Relaxed);
+    /// So many bytes came in that will be uploaded.
+    pub(crate) fn appended(&self, bytes: u64) {
+        if bytes > 0 && self.spared_bytes.load(Relaxed) < SPARED_BYTES_MAX {
+            self.spared_bytes.fetch_add(bytes * SPARED_TIMES, Relaxed);
+        }
+    }
+
+    /// A request of `bytes` was in flight from `start` to `end`, for a log whose uploads have `percent_min`
+    /// of the time whatever commits take.
+    pub(crate) fn used(&self, start: Nanos, end: Nanos, bytes: u64, percent_min: u32) {
+        if self.beside_until.swap(end.0 + BESIDE_NS, Relaxed) < start.0 {
+            self.beside_since.store(start.0, Relaxed);
+        }
+        let less = |left: u64| left.checked_sub(bytes);
+        if percent_min >= 100 || self.spared_bytes.fetch_update(Relaxed, Relaxed, less).is_ok() {
+            return;
+        }
+        let next = if end.since(Nanos(self.beside_since.load(Relaxed))) > WORK_NS {
+            // Also where the allowance does not let it pause.
+            self.beside_since.store(end.0, Relaxed);
+            end.0 + PAUSE_NS
+        } else {
+            let part = self.part().max(f64::from(percent_min) / 100.0);
+            let cost_ns = (end.since(start) as f64 / part) as u64;
+            (self.next().0.max(start.0) + cost_ns).min(end.0 + REST_NS_MAX)
+        };
+        self.next.fetch_max(next, Relaxed);
     }
 
     /// When the next request may start.
     pub(crate) fn next(&self) -> Nanos {
-        Nanos(self.next.load(Ordering::Relaxed))
+        Nanos(self.next.load(Relaxed))
     }
 }
 
@@ -84,37 +116,78 @@ impl Share {
 mod tests {
     use super::*;
 
-    /// Small and large commits whose times vary by half, one in a hundred stalled. Every third begins behind
-    /// a request, and takes so many `times` as long for it.
-    fn commits(share: &Share, times: f64) -> f64 {
-        for nth in 0..20_000_u64 {
-            let (bytes, usual) = if nth % 7 == 0 { (1 << 20, 900_000) } else { (4096, 100_000) };
-            let took = if nth % 101 == 0 { 20_000_000 } else { usual + usual * (nth * 37 % 50) / 100 };
-            let behind = nth % 3 == 0;
-            share.committed(bytes, (took as f64 * if behind { times } else { 1.0 }) as u64, behind);
+    const REQUEST_BYTES: u64 = 64 << 10;
+    const REQUEST_NS: u64 = 100_000;
+    const INTERVAL_NS: u64 = 500_000;
+    const SECOND_NS: u64 = 1_000_000_000;
+
+    /// An upload that reads whenever it may, beside 2,000 commits a second: small and large ones, whose times
+    /// vary by half, one in a hundred stalled.
+    #[derive(Default)]
+    struct Device {
+        share: Share,
+        percent_min: u32,
+        now_ns: u64,
+    }
+
+    impl Device {
+        /// The part of the time that the upload has in the last 10 s of 20, if having all of it would make
+        /// commits so many `times` as long, and each brings `bytes` to be uploaded.
+        fn part_of_time(&mut self, times: f64, bytes: u64) -> f64 {
+            let (begin, mut requests, mut busy) = (self.now_ns, 0, 0.0);
+            let mut free = Nanos(begin);
+            while self.now_ns < begin + 20 * SECOND_NS {
+                self.now_ns += INTERVAL_NS;
+                let (now, nth) = (Nanos(self.now_ns), self.now_ns / INTERVAL_NS);
+                busy *= 0.75;
+                while free.max(self.share.next()) < now {
+                    let start = free.max(self.share.next());
+                    free = Nanos(start.0 + REQUEST_NS);
+                    self.share.used(start, free, REQUEST_BYTES, self.percent_min);
+                    requests += u64::from(now.0 > begin + 10 * SECOND_NS);
+                    busy += 0.25 * REQUEST_NS as f64 / INTERVAL_NS as f64;
+                }
+                let (size, usual) = if nth % 7 == 0 { (1 << 20, 300_000) } else { (4096, 100_000) };
+                let took = if nth % 101 == 0 { 20_000_000 } else { usual + usual * (nth * 37 % 50) / 100 };
+                let took = (took as f64 * (1.0 + (times - 1.0) * busy)) as u64;
+                self.share.committed(now, Nanos(now.0 + took), size);
+                self.share.appended(bytes);
+            }
+            (requests * REQUEST_NS) as f64 / (10 * SECOND_NS) as f64
         }
-        share.part()
     }
 
     #[test]
-    fn the_share_follows_what_a_request_does_to_the_commit_behind_it() {
-        let share = Share::default();
-        assert!(share.part() < 0.11);
-        for (times, parts) in [(1.0, 1.0..=1.0), (1.5, 0.1..=0.1), (1.05, 0.3..=0.6), (0.9, 1.0..=1.0)] {
-            let part = commits(&share, times);
+    fn the_share_follows_what_an_upload_does_to_commits() {
+        let mut device = Device::default();
+        for (times, parts) in [(1.0, 0.7..=0.91), (2.0, 0.04..=0.06), (1.06, 0.2..=0.5), (0.9, 0.7..=0.91)] {
+            let part = device.part_of_time(times, 0);
             assert!(parts.contains(&part), "{part} of the time where commits take {times} times as long");
+        }
+    }
+
+    #[test]
+    fn four_times_what_comes_in_is_read_on_top_of_the_least_share() {
+        let part = Device::default().part_of_time(2.0, REQUEST_BYTES / 4);
+        assert!((0.21..=0.26).contains(&part), "{part}");
+    }
+
+    #[test]
+    fn an_upload_has_as_much_as_is_set_whatever_it_does_to_commits() {
+        for (percent_min, parts) in [(50, 0.44..=0.51), (100, 1.0..=1.0)] {
+            let part = Device { percent_min, ..Device::default() }.part_of_time(2.0, 0);
+            assert!(parts.contains(&part), "{part} of the time for {percent_min} %");
         }
     }
 
     #[test]
     fn a_request_is_followed_by_a_rest_that_a_stall_does_not_make_endless() {
         let (share, us) = (Share::default(), |us: u64| Nanos(us * 1000));
-        commits(&share, 2.0);
-        share.used(us(1000), us(1100));
+        share.used(us(1000), us(1100), REQUEST_BYTES, 10);
         // One that had its leave already.
-        share.used(us(1100), us(1200));
+        share.used(us(1100), us(1200), REQUEST_BYTES, 10);
         assert_eq!(share.next(), us(3000));
-        share.used(us(3000), us(1_000_000));
-        assert_eq!(share.next(), us(1_050_000));
+        share.used(us(3000), us(100_000), REQUEST_BYTES, 10);
+        assert_eq!(share.next(), us(110_000));
     }
 }

@@ -39,8 +39,6 @@ pub(crate) struct Formed {
     pub oldest: Option<Nanos>,
     pub started_at: Nanos,
     pub formed_at: Nanos,
-    /// Whether the device had a read in flight then.
-    pub behind_read: bool,
     pub records: u64,
     /// Bytes written, padding included.
     pub bytes: u64,
@@ -326,7 +324,7 @@ impl<B: Backend> Shard<B> {
     fn note_formed(&self, formed: &mut Formed, bytes: u64) {
         (formed.bytes, formed.formed_at) = (bytes, self.core.reactor.now());
         if !formed.marker {
-            formed.behind_read = self.core.governor.committing(formed.formed_at);
+            self.core.governor.committing(formed.formed_at);
         }
     }
 
@@ -425,12 +423,7 @@ impl<B: Backend> Shard<B> {
         self.last_durable = self.core.reactor.now();
         self.polling.borrow_mut().committed(self.last_durable.since(formed.formed_at));
         if !formed.marker {
-            self.core.governor.committed(
-                formed.formed_at,
-                self.last_durable,
-                formed.bytes,
-                formed.behind_read,
-            );
+            self.core.governor.committed(formed.formed_at, self.last_durable, formed.bytes);
         }
         if planted(Planted::PartAnnouncedEarly) {
             formed.announce();

@@ -364,7 +364,8 @@ impl<B: Backend> Recovering<B> {
         let files = (target_bytes / u128::from(place.superblock.wal_file_bytes)) as u64;
         let (least, most) = WAL_FILES_RANGE;
         let rate_max = config.segment.background_bytes_per_s;
-        let governor = Rc::new(Governor::new(reactor.clone(), pace, rate_max));
+        let governor = Governor::new(reactor.clone(), pace, rate_max);
+        let governor = Rc::new(governor.with_upload_percent_min(config.segment.upload_percent_min));
         file.govern(governor.clone());
         let files_max = config.read.open_files_max as usize;
         let revision = loaded.manifest.revision;
