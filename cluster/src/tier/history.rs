@@ -171,11 +171,11 @@ impl Reader {
         if let HistoryFrom::Offset(offset) = fetch.from()
             && let Some(before) = self.went_on(fetch.partition(), offset)
         {
-            asked_to = self.reach(&index, piece + 1);
+            asked_to = if self.0.quota.is_crowded() { before } else { self.reach(&index, piece + 1) };
             // Each once: where readers drive out what others have read ahead, asking again makes it worse.
             self.read_ahead(fetch.partition(), placed, &index, before.max(piece + 1)..asked_to);
         }
-        let found = self.piece(placed, &index, piece, || fetch.is_wanted()).await?;
+        let found = self.piece(placed, &index, piece, Some(fetch)).await?;
         let begins = |batch: &&BatchView| match fetch.from() {
             HistoryFrom::Offset(offset) => batch.end_offset() > offset,
             HistoryFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
@@ -240,18 +240,25 @@ impl Reader {
         Ok(Cached::Index(in_pieces(entries.map_err(|error| error.to_string())?)))
     }
 
-    /// A piece of a run: whole batches, checked.
+    /// A piece of a run: whole batches, checked. Without a `fetch` it is read ahead.
     async fn piece(
         &self,
         placed: &Placed,
         index: &Index,
         piece: usize,
-        wanted: impl Fn() -> bool,
+        fetch: Option<&HistoryFetch>,
     ) -> Result<Arc<[BatchView]>, String> {
         let key = Key::Piece(placed.file, placed.run.first_entry, piece);
         let read = async {
-            let goes = self.0.quota.take(bytes_of(&index[piece]), wanted).await;
-            if goes { self.read_piece(placed, &index[piece]).await } else { Err(unwanted()) }
+            if fetch.is_some_and(|fetch| !fetch.is_wanted()) {
+                return Err(unwanted());
+            }
+            // Who looks for a time asks once for each partition, one after the other. What has waited here is
+            // read whether it is still wanted or not: a fetch that has given up finds it the next time.
+            if !fetch.is_some_and(|fetch| matches!(fetch.from(), HistoryFrom::Timestamp(_))) {
+                self.0.quota.take(bytes_of(&index[piece])).await;
+            }
+            self.read_piece(placed, &index[piece]).await
         };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
         if let Cached::Piece(batches) = cached {
@@ -297,9 +304,7 @@ impl Reader {
             if self.0.cache.peek(&key).is_none() {
                 let (reader, placed, index) = (self.clone(), *placed, index.clone());
                 // Whoever needs it asks again if this fails.
-                self.0
-                    .runtime
-                    .spawn(async move { drop(reader.piece(&placed, &index, piece, || true).await) });
+                self.0.runtime.spawn(async move { drop(reader.piece(&placed, &index, piece, None).await) });
             }
         }
         if index.len() <= pieces.end {

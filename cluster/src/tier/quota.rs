@@ -3,21 +3,22 @@
 //! Each byte from the store is received, copied and checked on cores that producers need as well. A reader
 //! who is far behind would take all of one, and appends would wait for their turn on it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::status::Shared;
 
-/// Readers may always have so many times what is uploaded: else they could fall behind for good.
+/// Together they may always have so many times what is uploaded: else not even one could catch up.
 const TIMES_UPLOADED: f64 = 1.5;
 /// Over how long uploads are counted for that: several rounds, where it matters.
 const COUNTED_OVER: Duration = Duration::from_secs(2);
 /// How late a timer may ring without the readers losing by it.
 const LATE_MAX: Duration = Duration::from_millis(2);
+/// A line of this length is crowded: about as long as a store takes to answer.
+const CROWDED: Duration = Duration::from_millis(50);
 
 /// What all readers of a history share.
 pub(super) struct ReadQuota {
@@ -25,13 +26,12 @@ pub(super) struct ReadQuota {
     shared: Arc<Shared>,
     /// As the last fetch found it.
     beside_commits: AtomicBool,
-    /// Held by whoever is next; the others wait in the order in which they came.
-    turn: Mutex<Turn>,
+    line: Mutex<Line>,
 }
 
-struct Turn {
-    /// When it is.
-    at: Instant,
+struct Line {
+    /// When all who wait have had their time.
+    end: Instant,
     /// When uploads were last counted, and their bytes until then.
     counted: (Instant, u64),
     /// What they had before that, bytes/s.
@@ -42,8 +42,9 @@ impl ReadQuota {
     /// Of `bytes_per_s` beside commits, or more where `shared` tells of uploads that are faster.
     pub(super) fn new(bytes_per_s: u64, shared: Arc<Shared>) -> ReadQuota {
         let now = Instant::now();
-        let turn = Mutex::new(Turn { at: now, counted: (now, shared.uploaded_bytes()), uploaded_per_s: 0.0 });
-        ReadQuota { bytes_per_s: bytes_per_s as f64, shared, beside_commits: AtomicBool::new(false), turn }
+        let line =
+            Mutex::new(Line { end: now, counted: (now, shared.uploaded_bytes()), uploaded_per_s: 0.0 });
+        ReadQuota { bytes_per_s: bytes_per_s as f64, shared, beside_commits: AtomicBool::new(false), line }
     }
 
     /// Says whether commits are under way. Without them there is no bound.
@@ -51,28 +52,37 @@ impl ReadQuota {
         self.beside_commits.store(beside, Ordering::Relaxed);
     }
 
-    /// Waits until `bytes` may be read: not at all if nobody has read for a while. False if they are not
-    /// `wanted` by then, which costs the others nothing.
-    pub(super) async fn take(&self, bytes: u64, wanted: impl Fn() -> bool) -> bool {
-        let mut turn = self.turn.lock().await;
+    /// Waits until `bytes` may be read, behind all who asked before: not at all if nobody has for a while.
+    pub(super) async fn take(&self, bytes: u64) {
+        if let Some(at) = self.reserve(bytes).filter(|at| *at > Instant::now()) {
+            sleep_until(at).await;
+        }
+    }
+
+    /// Whether so much waits already that reading ahead would only be in front of what others need now.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.beside_commits.load(Ordering::Relaxed) && self.line().end > Instant::now() + CROWDED
+    }
+
+    /// Takes the place of `bytes` in the line. Returns when it begins; none if there is no line.
+    fn reserve(&self, bytes: u64) -> Option<Instant> {
         if !self.beside_commits.load(Ordering::Relaxed) {
-            return wanted();
+            return None;
         }
-        if turn.at > Instant::now() {
-            sleep_until(turn.at).await;
-        }
-        if !wanted() {
-            return false;
-        }
-        let (now, (since, before)) = (Instant::now(), turn.counted);
+        let mut line = self.line();
+        let (now, (since, before)) = (Instant::now(), line.counted);
         if now - since >= COUNTED_OVER {
-            turn.counted = (now, self.shared.uploaded_bytes());
-            turn.uploaded_per_s = (turn.counted.1 - before) as f64 / (now - since).as_secs_f64();
+            line.counted = (now, self.shared.uploaded_bytes());
+            line.uploaded_per_s = (line.counted.1 - before) as f64 / (now - since).as_secs_f64();
         }
-        let rate = self.bytes_per_s.max(turn.uploaded_per_s * TIMES_UPLOADED);
-        let from = if now - turn.at > LATE_MAX { now } else { turn.at };
-        turn.at = from + Duration::from_secs_f64(bytes as f64 / rate);
-        true
+        let rate = self.bytes_per_s.max(line.uploaded_per_s * TIMES_UPLOADED);
+        let at = if now - line.end > LATE_MAX { now } else { line.end };
+        line.end = at + Duration::from_secs_f64(bytes as f64 / rate);
+        Some(at)
+    }
+
+    fn line(&self) -> MutexGuard<'_, Line> {
+        self.line.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -93,10 +103,10 @@ mod tests {
     }
 
     /// Seconds that it takes to ask for so many MB, a tenth of one at a time.
-    async fn seconds_for(quota: &ReadQuota, megabytes: u64, wanted: bool) -> f64 {
+    async fn seconds_for(quota: &ReadQuota, megabytes: u64) -> f64 {
         let begin = Instant::now();
         for _ in 0..megabytes * 10 {
-            assert_eq!(quota.take(MB / 10, || wanted).await, wanted);
+            quota.take(MB / 10).await;
         }
         begin.elapsed().as_secs_f64()
     }
@@ -104,10 +114,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn readers_share_the_rate_beside_commits_and_have_no_bound_without() {
         let quota = beside_commits();
-        let (one, other) = tokio::join!(seconds_for(&quota, 150, true), seconds_for(&quota, 150, true));
+        let (one, other) = tokio::join!(seconds_for(&quota, 150), seconds_for(&quota, 150));
         assert!([one, other].iter().all(|took| (2.99..3.01).contains(took)), "{one} and {other} s");
         quota.set_beside_commits(false);
-        assert!(seconds_for(&quota, 1000, true).await < 0.001);
+        assert!(seconds_for(&quota, 1000).await < 0.001);
     }
 
     #[tokio::test(start_paused = true)]
@@ -115,14 +125,24 @@ mod tests {
         let quota = beside_commits();
         tokio::time::sleep(Duration::from_secs(60)).await;
         let begin = Instant::now();
-        assert!(quota.take(50 * MB, || true).await && begin.elapsed().is_zero());
-        let took = seconds_for(&quota, 50, true).await;
+        quota.take(50 * MB).await;
+        assert!(begin.elapsed().is_zero());
+        let took = seconds_for(&quota, 50).await;
         assert!((0.99..1.01).contains(&took), "{took} s");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_nobody_waits_for_any_more_holds_nobody_up() {
-        assert!(seconds_for(&beside_commits(), 1000, false).await < 0.001);
+    async fn a_line_is_crowded_until_it_is_short_again_or_commits_have_ended() {
+        let quota = beside_commits();
+        quota.take(4 * MB).await;
+        assert!(!quota.is_crowded());
+        quota.reserve(4 * MB);
+        assert!(quota.is_crowded());
+        tokio::time::sleep(Duration::from_millis(40)).await;
+        assert!(!quota.is_crowded());
+        quota.reserve(100 * MB);
+        quota.set_beside_commits(false);
+        assert!(!quota.is_crowded());
     }
 
     #[tokio::test(start_paused = true)]
@@ -136,8 +156,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
         };
-        let took =
-            tokio::select! { took = seconds_for(&quota, 12_000, true) => took, never = uploads => never };
+        let took = tokio::select! { took = seconds_for(&quota, 12_000) => took, never = uploads => never };
         assert!((19.0..24.0).contains(&took), "{took} s for what is uploaded in 30");
     }
 }
