@@ -29,12 +29,12 @@ use crate::{Result, clock};
 /// Appends a second.
 const RATES: [u32; 2] = [1_000, 5_000];
 /// Turns at each rate in a round, and in one of a quick run.
-const TURNS: usize = 16;
+const TURNS: usize = 15;
 const TURNS_QUICK: usize = 1;
-/// What is uploaded in a turn, bytes: as much as makes an upload due.
+/// The backlog of a turn, bytes: as much as makes an upload due.
 const UPLOAD_BYTES: u64 = 8 << 20;
 /// What the reader goes through again and again, and what of it the history's cache holds, bytes.
-const READ_BYTES: u64 = 64 << 20;
+const READ_BYTES: u64 = 128 << 20;
 const CACHE_BYTES: u64 = 16 << 20;
 /// The rest before a round, on top of that until the log has settled. Two seconds after memory is freed a
 /// guest gives it back to its host, and the disk stands still for 10 ms or more.
@@ -42,8 +42,11 @@ const REST: Duration = Duration::from_millis(1500);
 /// For how long appends come before they are measured, in parts of a second: work that began before their
 /// first commit would take the device for its own.
 const LEAD_IN_ONE_IN: u32 = 20;
-/// How long a company lasts before it is known how long an upload does.
-const TIME_FIRST: Duration = Duration::from_millis(200);
+/// The other companies last as long as the last upload did, but no longer than this: the next has to take all
+/// that was appended meanwhile.
+const TIME_MAX: Duration = Duration::from_millis(500);
+/// The partition that is appended to.
+const HOT: &str = "hot";
 
 /// What goes on beside the appends.
 #[derive(Clone, Copy)]
@@ -54,14 +57,13 @@ enum Company {
     AloneAgain,
 }
 
-/// The order of each turn: every company has every place, and follows every other, equally often.
-const ORDERS: [[Company; 4]; 4] = {
+/// The orders of three turns: one after the other, every company follows every other once.
+const ORDERS: [[Company; 4]; 3] = {
     use Company::{Alone, AloneAgain, Reader, Upload};
     [
-        [Alone, Upload, AloneAgain, Reader],
-        [Upload, Reader, Alone, AloneAgain],
-        [Reader, AloneAgain, Upload, Alone],
-        [AloneAgain, Alone, Reader, Upload],
+        [Alone, Upload, Reader, AloneAgain],
+        [Upload, Alone, AloneAgain, Reader],
+        [Alone, Reader, Upload, AloneAgain],
     ]
 };
 
@@ -78,7 +80,7 @@ struct Appends {
     per_s: u32,
     /// By [`Company`].
     seen: [Seen; 4],
-    /// How long the last upload took: so long do the others.
+    /// How long companies last that are no upload.
     time: Duration,
     /// By round: the part of the time that the host gave to others, percent.
     stolen: Vec<f64>,
@@ -87,12 +89,11 @@ struct Appends {
 /// A log that is appended to, uploaded and read.
 struct Stage {
     bed: Bed,
-    hot: Partition,
     /// In the store only, up to this offset.
     old: (Partition, Offset),
     /// The objects of that.
     objects: BTreeSet<String>,
-    /// The offset at which its reader goes on.
+    /// The offset at which its reader has stopped.
     read_to: AtomicU64,
 }
 
@@ -106,8 +107,7 @@ pub(super) struct Beside {
 impl Beside {
     pub(super) fn open(bench: &Bench<'_>, runtime: &Runtime) -> Result<Beside> {
         let bed = Bed::open(bench, runtime, "tier-beside", Arc::new(Memory::default()), CACHE_BYTES)?;
-        let hot = bed.engine.create("hot", kept())?;
-        warm_up(&hot)?;
+        warm_up(&bed.engine.create("first", kept())?)?;
         let old = bed.fill("old", READ_BYTES, true)?;
         bed.upload()?;
         let (end, objects) = (forget(&old)?, objects(&bed)?);
@@ -118,11 +118,11 @@ impl Beside {
                 p99: Vec::new(),
                 speed: Vec::new(),
             }),
-            time: TIME_FIRST,
+            time: TIME_MAX,
             stolen: Vec::new(),
         });
         Ok(Beside {
-            stage: Stage { bed, hot, old: (old, end), objects, read_to: AtomicU64::new(0) },
+            stage: Stage { bed, old: (old, end), objects, read_to: AtomicU64::new(0) },
             appends,
             quick: bench.effort.quick,
         })
@@ -130,18 +130,22 @@ impl Beside {
 
     pub(super) fn round(&mut self) -> Result<()> {
         let (bed, turns) = (&self.stage.bed, if self.quick { TURNS_QUICK } else { TURNS });
-        let names: Vec<_> = (0..turns * RATES.len()).map(|nth| format!("backlog-{nth}")).collect();
-        let backlog: Result<Vec<_>> = names.iter().map(|name| bed.fill(name, UPLOAD_BYTES, false)).collect();
-        if !self.quick {
-            settle(&bed.engine)?;
-            thread::sleep(REST);
-        }
-        for (appends, backlog) in self.appends.iter_mut().zip(backlog?.chunks(turns)) {
+        for appends in &mut self.appends {
+            let mut names: Vec<_> = (0..turns).map(|nth| format!("backlog-{nth}")).collect();
+            let backlog: Result<Vec<_>> =
+                names.iter().map(|name| bed.fill(name, UPLOAD_BYTES, false)).collect();
+            let hot = bed.engine.create(HOT, tiered())?;
+            if !self.quick {
+                settle(&bed.engine)?;
+                thread::sleep(REST);
+            }
             let (stolen, begin) = (stolen_s(), Instant::now());
-            backlog.iter().try_for_each(|partition| self.stage.turn(appends, partition))?;
+            backlog?.iter().try_for_each(|backlog| self.stage.turn(appends, &hot, backlog))?;
             appends.stolen.push(100.0 * (stolen_s() - stolen) / begin.elapsed().as_secs_f64());
+            names.push(HOT.to_owned());
+            bed.remove(&names)?;
         }
-        bed.remove(&names)
+        Ok(())
     }
 
     /// Ends it, and adds what was found to the report.
@@ -152,12 +156,12 @@ impl Beside {
 }
 
 impl Stage {
-    /// Appends in each company; `backlog` is what is uploaded.
-    fn turn(&self, appends: &mut Appends, backlog: &Partition) -> Result<()> {
-        backlog.configure(PartitionConfig { tiered: true, ..Default::default() }).wait()?;
+    /// Appends to `hot` in each company. The upload is of `backlog`, and of what `hot` got since the last.
+    fn turn(&self, appends: &mut Appends, hot: &Partition, backlog: &Partition) -> Result<()> {
+        backlog.configure(tiered()).wait()?;
         for company in ORDERS[appends.seen[0].p99.len() % ORDERS.len()] {
             let time = appends.time;
-            let (loaded, speed) = self.append_beside(appends.per_s, || match company {
+            let (loaded, speed) = append_beside(hot, appends.per_s, || match company {
                 Company::Upload => self.bed.upload(),
                 Company::Reader => self.read_for(time),
                 Company::Alone | Company::AloneAgain => {
@@ -166,7 +170,7 @@ impl Stage {
                 }
             })?;
             if matches!(company, Company::Upload) {
-                appends.time = loaded.time;
+                appends.time = loaded.time.min(TIME_MAX);
             }
             let seen = &mut appends.seen[company as usize];
             seen.p99.push(us(&loaded.latency, 0.99));
@@ -180,47 +184,56 @@ impl Stage {
         Ok(())
     }
 
-    /// Appends for as long as `other` takes, on a thread of its own; with what it says.
-    fn append_beside(&self, per_s: u32, other: impl FnOnce() -> Result<f64> + Send) -> Result<(Loaded, f64)> {
-        self.append(per_s, |sent, _| sent < u64::from(per_s / LEAD_IN_ONE_IN))?;
-        let ended = OnceLock::new();
-        thread::scope(|scope| {
-            let beside = scope.spawn(|| {
-                let done = other();
-                ended.get_or_init(Instant::now);
-                done
-            });
-            let appended = self.append(per_s, |_, due| ended.get().is_none_or(|end| due < *end));
-            let said = beside.join().map_err(|_| "what goes on beside the appends panicked")??;
-            Ok((appended?, said))
-        })
-    }
-
-    /// Appends by the clock for as long as `go_on` says: see [`clock::open_while`].
-    fn append(&self, per_s: u32, go_on: impl Fn(u64, Instant) -> bool) -> Result<Loaded> {
-        run_at(Place::Caller);
-        let loaded = clock::open_while(std::slice::from_ref(&self.hot), per_s.into(), go_on);
-        run_at(Place::Anywhere);
-        loaded
-    }
-
-    /// Reads from the store for `time`, as fast as it is given; bytes a second. It goes on where it ended the
-    /// last time, so that nothing comes from the cache but what was read ahead.
+    /// Reads from the store for `time`, as fast as it is given; bytes a second. It begins beyond what was
+    /// read ahead the last time, so that next to nothing comes from the cache.
     fn read_for(&self, time: Duration) -> Result<f64> {
+        let (old, end) = (&self.old.0, self.old.1.0);
+        let mut from =
+            Offset((self.read_to.load(Ordering::Relaxed) + end / (READ_BYTES / CACHE_BYTES)) % end);
         let (begin, mut bytes) = (Instant::now(), 0);
         loop {
-            for batch in
-                self.old.0.read(ReadFrom::Offset(Offset(self.read_to.load(Ordering::Relaxed)))).to_end()
-            {
+            for batch in old.read(ReadFrom::Offset(std::mem::take(&mut from))).to_end() {
                 let batch = batch?;
                 bytes += batch.bytes().len();
-                self.read_to.store(batch.end_offset().0 % self.old.1.0, Ordering::Relaxed);
                 if begin.elapsed() >= time {
+                    self.read_to.store(batch.end_offset().0, Ordering::Relaxed);
                     return Ok(bytes as f64 / begin.elapsed().as_secs_f64());
                 }
             }
         }
     }
+}
+
+/// Appends for as long as `other` takes, on a thread of its own; with what it says.
+fn append_beside(
+    hot: &Partition,
+    per_s: u32,
+    other: impl FnOnce() -> Result<f64> + Send,
+) -> Result<(Loaded, f64)> {
+    append(hot, per_s, |sent, _| sent < u64::from(per_s / LEAD_IN_ONE_IN))?;
+    let ended = OnceLock::new();
+    thread::scope(|scope| {
+        let beside = scope.spawn(|| {
+            let done = other();
+            ended.get_or_init(Instant::now);
+            done
+        });
+        let appended = append(hot, per_s, |_, due| ended.get().is_none_or(|end| due < *end));
+        let said = beside.join().map_err(|_| "what goes on beside the appends panicked")??;
+        Ok((appended?, said))
+    })
+}
+
+/// Appends by the clock for as long as `go_on` says: see [`clock::open_while`].
+fn append(hot: &Partition, per_s: u32, go_on: impl Fn(u64, Instant) -> bool) -> Result<Loaded> {
+    run_at(Place::Caller);
+    let loaded = clock::open_while(std::slice::from_ref(hot), per_s.into(), go_on);
+    run_at(Place::Anywhere);
+    loaded
+}
+
+fn tiered() -> PartitionConfig {
+    PartitionConfig { tiered: true, ..Default::default() }
 }
 
 /// The names of the objects that hold records.
@@ -246,6 +259,14 @@ impl Appends {
             Unit::CorePercent,
             &self.stolen,
         );
+        let alone_us = us(&alone.latency, 0.99);
+        let pooled = |name: &str, company: &str, seen: &Seen| {
+            let what = format!("{appends}: p99 of all turns together, {company} / alone");
+            figure(&format!("{name}.p99.pooled"), what, Unit::Ratio, &[us(&seen.latency, 0.99) / alone_us]);
+        };
+        pooled("again", "alone once more", &again);
+        pooled("upload", "beside an upload", &upload);
+        pooled("reader", "beside a reader", &reader);
         bench.curve(&format!("{id}.alone"), "alone", &group, Loop::Open, alone.latency);
         bench.curve(&format!("{id}.again"), "alone once more", &group, Loop::Open, again.latency);
         for (name, other, seen) in
@@ -258,7 +279,7 @@ impl Appends {
                 Loop::Open,
                 seen.latency,
             );
-            let what = format!("{appends}: p99 beside {other}, as fast as it may be / alone");
+            let what = format!("{appends}: p99 beside {other} / alone, with a store in memory");
             let ratios = over(&seen.p99, &alone.p99);
             bench.report.borrow_mut().row(
                 &format!("{id}.{name}.p99"),

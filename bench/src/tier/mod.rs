@@ -11,7 +11,8 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -34,6 +35,8 @@ const BYTES: u64 = 512 << 20;
 const BYTES_QUICK: u64 = 64 << 20;
 /// One part in so many of them fits into the cache of the history.
 const CACHED_ONE_IN: u64 = 8;
+/// So long after the last commit, a trim too, readers are no longer held back for the next.
+const QUIET_AFTER: Duration = Duration::from_millis(1100);
 /// Places that are fetched from, far from each other.
 const FETCHES: u64 = 32;
 /// The folder of the plain copies in the store.
@@ -142,10 +145,12 @@ impl Race {
         let copy = before.map_or_else(|| self.copy(), Ok)?;
         let older = self.bed.fill(&second, self.bytes, true)?;
         self.bed.upload()?;
-        fetch_some(&old, &mut fetches.cold)?;
-        fetch_some(&old, &mut fetches.warm)?;
-        let (end, begin) = (forget(&older)?, Instant::now());
-        let catch_up = read_all(&older, end)? as f64 / begin.elapsed().as_secs_f64();
+        let ends = (forget(&old)?, forget(&older)?);
+        thread::sleep(QUIET_AFTER);
+        fetch_some(&old, ends.0, &mut fetches.cold)?;
+        fetch_some(&old, ends.0, &mut fetches.warm)?;
+        let begin = Instant::now();
+        let catch_up = read_all(&older, ends.1)? as f64 / begin.elapsed().as_secs_f64();
         self.bed.remove(&[first, second])?;
         Ok(Round { upload, copy, catch_up })
     }
@@ -220,9 +225,8 @@ async fn copy_one(
     }
 }
 
-/// Fetches a batch here and there.
-fn fetch_some(partition: &Partition, latency: &mut Histogram<u64>) -> Result<()> {
-    let end = forget(partition)?;
+/// Fetches a batch here and there, before `end`.
+fn fetch_some(partition: &Partition, end: Offset, latency: &mut Histogram<u64>) -> Result<()> {
     let options = FetchOptions { bytes_max: 1 << 10, ..FetchOptions::default() };
     for nth in 0..FETCHES {
         let begin = Instant::now();
