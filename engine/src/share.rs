@@ -18,9 +18,9 @@ const LONGER_MAX: f64 = 0.02;
 pub(crate) const PERCENT_MIN: u32 = 5;
 /// In about so long the estimate of the usual commit follows, ns: within a pause.
 const FOLLOW_USUAL_NS: f64 = 40e6;
-/// In so long the share changes by as much as commits are off, ns: from the least to all in eight seconds
-/// where they are no longer at all.
-const FOLLOW_PART_NS: f64 = 50e6;
+/// In so long the share changes by as much as commits are off, ns: from the least to all in three minutes
+/// where they are no longer at all. At 50 ms it followed the moods of a shared host from end to end.
+const FOLLOW_PART_NS: f64 = 1e9;
 /// One commit stands for no more time than this, ns.
 const COMMIT_NS_MAX: u64 = 3_000_000;
 /// For how long after a request commits count as beside the upload, ns: its bytes are checked and copied.
@@ -41,7 +41,7 @@ const SPARED_BYTES_MAX: u64 = 1 << 20;
 pub(crate) struct Share {
     /// What commits of each size take without an upload, ns; 0 before the first.
     usual_ns: [AtomicU64; SIZE_CLASSES],
-    /// The part of the time in which a request may be in flight, in 1,000,000; 0 is the least.
+    /// The part of the time in which a request may be in flight, in 10⁹; 0 is the least.
     part: AtomicU64,
     /// Bytes that may be read without a rest.
     spared_bytes: AtomicU64,
@@ -69,12 +69,12 @@ impl Share {
             known.store(usual.round() as u64, Relaxed);
         } else if usual > 0.0 {
             let part = self.part() * (1.0 + (LONGER_MAX - longer) * counts_ns / FOLLOW_PART_NS);
-            self.part.store((part.min(1.0) * 1e6).round() as u64, Relaxed);
+            self.part.store((part.min(1.0) * 1e9).round() as u64, Relaxed);
         }
     }
 
     fn part(&self) -> f64 {
-        (self.part.load(Relaxed) as f64 / 1e6).max(f64::from(PERCENT_MIN) / 100.0)
+        (self.part.load(Relaxed) as f64 / 1e9).max(f64::from(PERCENT_MIN) / 100.0)
     }
 
     /// So many bytes came in that will be uploaded.
@@ -131,12 +131,12 @@ mod tests {
     }
 
     impl Device {
-        /// The part of the time that the upload has in the last 10 s of 20, if having all of it would make
+        /// The part of the time that the upload has in the last 100 s of 400, if having all of it would make
         /// commits so many `times` as long, and each brings `bytes` to be uploaded.
         fn part_of_time(&mut self, times: f64, bytes: u64) -> f64 {
             let (begin, mut requests, mut busy) = (self.now_ns, 0, 0.0);
             let mut free = Nanos(begin);
-            while self.now_ns < begin + 20 * SECOND_NS {
+            while self.now_ns < begin + 400 * SECOND_NS {
                 self.now_ns += INTERVAL_NS;
                 let (now, nth) = (Nanos(self.now_ns), self.now_ns / INTERVAL_NS);
                 busy *= 0.75;
@@ -144,7 +144,7 @@ mod tests {
                     let start = free.max(self.share.next());
                     free = Nanos(start.0 + REQUEST_NS);
                     self.share.used(start, free, REQUEST_BYTES, self.percent_min);
-                    requests += u64::from(now.0 > begin + 10 * SECOND_NS);
+                    requests += u64::from(now.0 > begin + 300 * SECOND_NS);
                     busy += 0.25 * REQUEST_NS as f64 / INTERVAL_NS as f64;
                 }
                 let (size, usual) = if nth % 7 == 0 { (1 << 20, 300_000) } else { (4096, 100_000) };
@@ -153,7 +153,7 @@ mod tests {
                 self.share.committed(now, Nanos(now.0 + took), size);
                 self.share.appended(bytes);
             }
-            (requests * REQUEST_NS) as f64 / (10 * SECOND_NS) as f64
+            (requests * REQUEST_NS) as f64 / (100 * SECOND_NS) as f64
         }
     }
 

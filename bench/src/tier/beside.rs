@@ -2,7 +2,8 @@
 //!
 //! Appends come by the clock. In a turn they have each [`Company`] for some tenths of a second, in an order
 //! that changes: a shared host is another one a few seconds later. A p99 of so short a time says something
-//! only as the median of many turns, and appends alone are measured twice to show how much.
+//! only over many turns: a round has their geometric mean. Appends alone are measured twice, which shows how
+//! much, and the others are compared with both.
 //!
 //! The store is in memory, as if it were elsewhere: on the log's disk it would show what any other writer
 //! does to appends.
@@ -29,7 +30,7 @@ use crate::{Result, clock};
 /// Appends a second.
 const RATES: [u32; 2] = [1_000, 5_000];
 /// Turns at each rate in a round, and in one of a quick run.
-const TURNS: usize = 15;
+const TURNS: usize = 12;
 const TURNS_QUICK: usize = 1;
 /// The backlog of a turn, bytes: as much as makes an upload due.
 const UPLOAD_BYTES: u64 = 8 << 20;
@@ -57,15 +58,13 @@ enum Company {
     AloneAgain,
 }
 
-/// The orders of three turns: one after the other, every company follows every other once.
-const ORDERS: [[Company; 4]; 3] = {
-    use Company::{Alone, AloneAgain, Reader, Upload};
-    [
-        [Alone, Upload, Reader, AloneAgain],
-        [Upload, Alone, AloneAgain, Reader],
-        [Alone, Reader, Upload, AloneAgain],
-    ]
-};
+/// The order of the `nth` turn. In three turns one after the other each company follows every other once, and
+/// in twelve each has every place equally often.
+fn order(nth: usize) -> [Company; 4] {
+    const ALL: [Company; 4] = [Company::Alone, Company::Upload, Company::Reader, Company::AloneAgain];
+    const ORDERS: [[usize; 4]; 3] = [[0, 1, 2, 3], [1, 0, 3, 2], [0, 2, 1, 3]];
+    ORDERS[nth % ORDERS.len()].map(|at| ALL[(at + nth / ORDERS.len()) % ALL.len()])
+}
 
 /// Appends at one rate in one company, over all turns.
 struct Seen {
@@ -159,7 +158,7 @@ impl Stage {
     /// Appends to `hot` in each company. The upload is of `backlog`, and of what `hot` got since the last.
     fn turn(&self, appends: &mut Appends, hot: &Partition, backlog: &Partition) -> Result<()> {
         backlog.configure(tiered()).wait()?;
-        for company in ORDERS[appends.seen[0].p99.len() % ORDERS.len()] {
+        for company in order(appends.seen[0].p99.len()) {
             let time = appends.time;
             let (loaded, speed) = append_beside(hot, appends.per_s, || match company {
                 Company::Upload => self.bed.upload(),
@@ -242,6 +241,10 @@ fn objects(bed: &Bed) -> Result<BTreeSet<String>> {
     Ok(found.into_iter().map(|object| object.name).collect())
 }
 
+fn geometric_mean(values: &[f64]) -> f64 {
+    (values.iter().map(|value| value.ln()).sum::<f64>() / values.len() as f64).exp()
+}
+
 impl Appends {
     fn tell(self, bench: &Bench<'_>) {
         let (id, appends) = (format!("tier.appends.{}", self.per_s), format!("{} appends/s", self.per_s));
@@ -250,9 +253,13 @@ impl Appends {
             bench.report.borrow_mut().figure(&format!("{id}.{name}"), &what, unit, values);
         };
         let [alone, upload, reader, again] = self.seen;
-        figure("alone.p99", format!("{appends}: p99 alone"), Unit::Us, &alone.p99);
+        let turns = alone.p99.len() / self.stolen.len().max(1);
+        let by_round = |seen: &Seen| seen.p99.chunks(turns.max(1)).map(geometric_mean).collect::<Vec<_>>();
+        let (once, twice) = (by_round(&alone), by_round(&again));
+        let both: Vec<_> = once.iter().zip(&twice).map(|(once, twice)| (once * twice).sqrt()).collect();
+        figure("alone.p99", format!("{appends}: p99 alone"), Unit::Us, &both);
         let what = format!("{appends}: p99 alone once more / alone, which would be 1 without noise");
-        figure("again.p99", what, Unit::Ratio, &over(&again.p99, &alone.p99));
+        figure("again.p99", what, Unit::Ratio, &over(&twice, &once));
         figure(
             "stolen",
             format!("{appends}: stolen by the host, of each core"),
@@ -272,6 +279,7 @@ impl Appends {
         for (name, other, seen) in
             [("upload", "an upload", upload), ("reader", "a reader of the history", reader)]
         {
+            let ratios = over(&by_round(&seen), &both);
             bench.curve(
                 &format!("{id}.{name}"),
                 &format!("beside {other}"),
@@ -280,7 +288,6 @@ impl Appends {
                 seen.latency,
             );
             let what = format!("{appends}: p99 beside {other} / alone, with a store in memory");
-            let ratios = over(&seen.p99, &alone.p99);
             bench.report.borrow_mut().row(
                 &format!("{id}.{name}.p99"),
                 &what,
