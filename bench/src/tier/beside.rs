@@ -58,8 +58,8 @@ enum Company {
     AloneAgain,
 }
 
-/// The order of the `nth` turn. In three turns one after the other each company follows every other once, and
-/// in twelve each has every place equally often.
+/// The order of the `nth` turn. In twelve each company has every place equally often, and follows every
+/// other about as often.
 fn order(nth: usize) -> [Company; 4] {
     const ALL: [Company; 4] = [Company::Alone, Company::Upload, Company::Reader, Company::AloneAgain];
     const ORDERS: [[usize; 4]; 3] = [[0, 1, 2, 3], [1, 0, 3, 2], [0, 2, 1, 3]];
