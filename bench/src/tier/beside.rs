@@ -43,11 +43,9 @@ const REST: Duration = Duration::from_millis(1500);
 /// For how long appends come before they are measured, in parts of a second: work that began before their
 /// first commit would take the device for its own.
 const LEAD_IN_ONE_IN: u32 = 20;
-/// The other companies last as long as the last upload did, but no longer than this: the next has to take all
-/// that was appended meanwhile.
-const TIME_MAX: Duration = Duration::from_millis(500);
-/// The partition that is appended to.
-const HOT: &str = "hot";
+/// How long companies last before there was an upload. Then they last as long as the last one did: the longer
+/// a turn is, the more likely it has one of the host's stalls for its p99.
+const TIME_FIRST: Duration = Duration::from_millis(250);
 
 /// What goes on beside the appends.
 #[derive(Clone, Copy)]
@@ -85,6 +83,14 @@ struct Appends {
     stolen: Vec<f64>,
 }
 
+/// What is appended to, on one shard.
+struct Hot {
+    /// Beside an upload, and the next one takes that: so it is in a log that uploads all the time.
+    tiered: Partition,
+    /// In other company. If uploads had to take that too, each would be longer than the last.
+    local: Partition,
+}
+
 /// A log that is appended to, uploaded and read.
 struct Stage {
     bed: Bed,
@@ -117,7 +123,7 @@ impl Beside {
                 p99: Vec::new(),
                 speed: Vec::new(),
             }),
-            time: TIME_MAX,
+            time: TIME_FIRST,
             stolen: Vec::new(),
         });
         Ok(Beside {
@@ -133,7 +139,7 @@ impl Beside {
             let mut names: Vec<_> = (0..turns).map(|nth| format!("backlog-{nth}")).collect();
             let backlog: Result<Vec<_>> =
                 names.iter().map(|name| bed.fill(name, UPLOAD_BYTES, false)).collect();
-            let hot = bed.engine.create(HOT, tiered())?;
+            let hot = Hot::create(bed, &mut names)?;
             if !self.quick {
                 settle(&bed.engine)?;
                 thread::sleep(REST);
@@ -141,7 +147,6 @@ impl Beside {
             let (stolen, begin) = (stolen_s(), Instant::now());
             backlog?.iter().try_for_each(|backlog| self.stage.turn(appends, &hot, backlog))?;
             appends.stolen.push(100.0 * (stolen_s() - stolen) / begin.elapsed().as_secs_f64());
-            names.push(HOT.to_owned());
             bed.remove(&names)?;
         }
         Ok(())
@@ -154,13 +159,34 @@ impl Beside {
     }
 }
 
+impl Hot {
+    /// Makes both, and adds what it has made to `names`.
+    fn create(bed: &Bed, names: &mut Vec<String>) -> Result<Hot> {
+        let mut create = |config| {
+            let name = format!("hot-{}", names.len());
+            names.push(name.clone());
+            bed.engine.create(&name, config)
+        };
+        let shard = |partition: &Partition| partition.id().0 as usize % bed.engine.log().shards();
+        let tiered = create(tiered())?;
+        // Each goes to a shard that has the fewest.
+        loop {
+            let local = create(PartitionConfig::default())?;
+            if shard(&local) == shard(&tiered) {
+                return Ok(Hot { tiered, local });
+            }
+        }
+    }
+}
+
 impl Stage {
-    /// Appends to `hot` in each company. The upload is of `backlog`, and of what `hot` got since the last.
-    fn turn(&self, appends: &mut Appends, hot: &Partition, backlog: &Partition) -> Result<()> {
+    /// Appends in each company. The upload is of `backlog`, and of what came in during the last.
+    fn turn(&self, appends: &mut Appends, hot: &Hot, backlog: &Partition) -> Result<()> {
         backlog.configure(tiered()).wait()?;
         for company in order(appends.seen[0].p99.len()) {
-            let time = appends.time;
-            let (loaded, speed) = append_beside(hot, appends.per_s, || match company {
+            let (time, is_upload) = (appends.time, matches!(company, Company::Upload));
+            let partition = if is_upload { &hot.tiered } else { &hot.local };
+            let (loaded, speed) = append_beside(partition, appends.per_s, || match company {
                 Company::Upload => self.bed.upload(),
                 Company::Reader => self.read_for(time),
                 Company::Alone | Company::AloneAgain => {
@@ -168,8 +194,8 @@ impl Stage {
                     Ok(0.0)
                 }
             })?;
-            if matches!(company, Company::Upload) {
-                appends.time = loaded.time.min(TIME_MAX);
+            if is_upload {
+                appends.time = loaded.time;
             }
             let seen = &mut appends.seen[company as usize];
             seen.p99.push(us(&loaded.latency, 0.99));

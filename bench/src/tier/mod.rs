@@ -6,29 +6,24 @@
 
 mod bed;
 mod beside;
+mod copy;
 
-use std::fs;
-use std::io::Read;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use hdrhistogram::Histogram;
-use rustix::fs::{Advice, fadvise};
 use thalweg::{FetchOptions, Offset, Partition, ReadFrom};
-use thalweg_cluster::store::{self, Created, ObjectStore};
-use thalweg_cluster::tier::TierConfig;
+use thalweg_cluster::store::{self, ObjectStore};
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::JoinSet;
 
 use self::bed::{Bed, forget};
 use self::beside::Beside;
+use self::copy::PlainCopy;
+use crate::Result;
 use crate::bench::Bench;
 use crate::load;
 use crate::result::{Loop, Target, Unit, over};
-use crate::{Error, Result};
 
 /// Bytes that go to the store in one measurement, and in one of a quick run.
 const BYTES: u64 = 512 << 20;
@@ -39,17 +34,13 @@ const CACHED_ONE_IN: u64 = 8;
 const QUIET_AFTER: Duration = Duration::from_millis(1100);
 /// Places that are fetched from, far from each other.
 const FETCHES: u64 = 32;
-/// The folder of the plain copies in the store.
-const COPIES: &str = "copy";
-/// The folder of the files that they are made of.
+/// The folder of the files that the plain copies are made of.
 const FILES: &str = "tier-files";
 
 /// A history, and the same objects as plain files.
 struct Race {
     bed: Bed,
-    files: Vec<PathBuf>,
-    /// What the plain copies go through: an upload has its memory from the one before too.
-    memory: Mutex<Vec<Vec<u8>>>,
+    copy: PlainCopy,
     bytes: u64,
 }
 
@@ -95,7 +86,7 @@ async fn empty(store: &dyn ObjectStore) -> Result<()> {
 }
 
 fn measure(bench: &Bench<'_>, runtime: &Runtime, store: Arc<dyn ObjectStore>, bytes: u64) -> Result<()> {
-    let race = Race::open(bench, runtime, store, bytes)?;
+    let mut race = Race::open(bench, runtime, store, bytes)?;
     let mut beside = Beside::open(bench, runtime)?;
     let mut fetches = Fetches { cold: load::histogram(), warm: load::histogram() };
     let mut rounds = Vec::new();
@@ -128,21 +119,20 @@ impl Race {
     /// Opens a log, and uploads as much as a round does: the plain copies are of these objects.
     fn open(bench: &Bench<'_>, runtime: &Runtime, store: Arc<dyn ObjectStore>, bytes: u64) -> Result<Race> {
         let bed = Bed::open(bench, runtime, "tier", store, bytes / CACHED_ONE_IN)?;
-        let mut race = Race { bed, files: Vec::new(), memory: Mutex::default(), bytes };
-        race.bed.fill("first", bytes, true)?;
-        race.bed.upload()?;
-        race.files = race.save_objects(&bench.dir.join(FILES))?;
-        race.bed.remove(&["first"])?;
-        Ok(race)
+        bed.fill("first", bytes, true)?;
+        bed.upload()?;
+        let copy = PlainCopy::of_objects(&bed, &bench.dir.join(FILES))?;
+        bed.remove(&["first"])?;
+        Ok(Race { bed, copy, bytes })
     }
 
-    fn round(&self, nth: usize, fetches: &mut Fetches) -> Result<Round> {
+    fn round(&mut self, nth: usize, fetches: &mut Fetches) -> Result<Round> {
         let (first, second) = (format!("a-{nth}"), format!("b-{nth}"));
         let old = self.bed.fill(&first, self.bytes, true)?;
         // Whoever is second finds a busier disk.
-        let before = if nth.is_multiple_of(2) { None } else { Some(self.copy()?) };
+        let before = if nth.is_multiple_of(2) { None } else { Some(self.copy.run(&self.bed)?) };
         let upload = self.bed.upload()?;
-        let copy = before.map_or_else(|| self.copy(), Ok)?;
+        let copy = before.map_or_else(|| self.copy.run(&self.bed), Ok)?;
         let older = self.bed.fill(&second, self.bytes, true)?;
         self.bed.upload()?;
         let ends = (forget(&old)?, forget(&older)?);
@@ -153,75 +143,6 @@ impl Race {
         let catch_up = read_all(&older, ends.1)? as f64 / begin.elapsed().as_secs_f64();
         self.bed.remove(&[first, second])?;
         Ok(Round { upload, copy, catch_up })
-    }
-
-    /// Writes the objects of the store into plain files.
-    fn save_objects(&self, folder: &Path) -> Result<Vec<PathBuf>> {
-        fs::create_dir(folder)?;
-        let mut files = Vec::new();
-        for object in self.bed.runtime.block_on(self.bed.store.list("segment/", "", 10_000))? {
-            let file = folder.join(files.len().to_string());
-            fs::write(&file, self.bed.runtime.block_on(self.bed.store.get(&object.name))?)?;
-            fs::File::open(&file)?.sync_all()?;
-            files.push(file);
-        }
-        Ok(files)
-    }
-
-    /// Copies the files to the store, as many at once as an upload has under way; bytes a second. They come
-    /// from the disk, as records do that are no longer in memory.
-    fn copy(&self) -> Result<f64> {
-        for file in &self.files {
-            fadvise(fs::File::open(file)?, 0, None, Advice::DontNeed)?;
-        }
-        let at_once = TierConfig::default().uploads_max as usize;
-        let kept = || self.memory.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut memory = std::mem::take(&mut *kept());
-        let begin = Instant::now();
-        let bytes = self.bed.runtime.block_on(async {
-            let (mut copying, mut bytes, mut files) = (JoinSet::new(), 0, self.files.iter().enumerate());
-            loop {
-                while copying.len() < at_once
-                    && let Some((nth, file)) = files.next()
-                {
-                    let used = memory.pop().unwrap_or_default();
-                    copying.spawn(copy_one(
-                        self.bed.store.clone(),
-                        file.clone(),
-                        format!("{COPIES}/{nth}"),
-                        used,
-                    ));
-                }
-                let Some(done) = copying.join_next().await else { return Ok::<_, Error>(bytes) };
-                let (len, used) = done??;
-                bytes += len;
-                memory.push(used);
-            }
-        })?;
-        let took = begin.elapsed().as_secs_f64();
-        *kept() = memory;
-        for nth in 0..self.files.len() {
-            self.bed.runtime.block_on(self.bed.store.delete(&format!("{COPIES}/{nth}")))?;
-        }
-        Ok(bytes as f64 / took)
-    }
-}
-
-/// Copies a file through `memory`; returns its length, and the memory.
-async fn copy_one(
-    store: Arc<dyn ObjectStore>,
-    file: PathBuf,
-    name: String,
-    mut memory: Vec<u8>,
-) -> Result<(u64, Vec<u8>)> {
-    let read = move || {
-        memory.clear();
-        fs::File::open(file)?.read_to_end(&mut memory).map(|_| memory)
-    };
-    let bytes = Bytes::from(tokio::task::spawn_blocking(read).await??);
-    match store.create(&name, bytes.clone()).await? {
-        Created::Yes => Ok((bytes.len() as u64, bytes.try_into_mut().map(Vec::from).unwrap_or_default())),
-        Created::Exists => Err(format!("{name} was there already").into()),
     }
 }
 
