@@ -57,13 +57,17 @@ pub(crate) struct Share {
 impl Share {
     /// A commit of `bytes` was in flight from `start` to `end`.
     pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
+        let beside_until = self.beside_until.load(Relaxed);
+        if beside_until == 0 {
+            return; // a log that never uploads writes nothing here, where all its shards would
+        }
         let known = &self.usual_ns[size_class(bytes)];
         let (usual, took) = (known.load(Relaxed) as f64, end.since(start).max(1) as f64);
         // About the logarithm of their ratio, and never more than 2: one stall decides nothing.
         let longer = 2.0 * (took - usual) / (took + usual);
         // Not up to its own end: a long one would count for more.
         let counts_ns = start.since(Nanos(self.last_commit.swap(start.0, Relaxed))).min(COMMIT_NS_MAX) as f64;
-        if start.0 >= self.beside_until.load(Relaxed) {
+        if start.0 >= beside_until {
             let usual =
                 if usual == 0.0 { took } else { usual * (1.0 + longer * counts_ns / FOLLOW_USUAL_NS) };
             known.store(usual.round() as u64, Relaxed);

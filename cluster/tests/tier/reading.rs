@@ -3,14 +3,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use thalweg::{Config, FetchOptions, Offset, Partition, ReadFrom, Record};
+use futures_util::future::join_all;
+use thalweg::{Config, FetchOptions, Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_cluster::store::{Answer, Created, Memory, Multipart, ObjectInfo, ObjectStore};
 use thalweg_cluster::tier::TierConfig;
+use tokio::time::timeout;
 
-use crate::world::{World, asked, new_folder, wait};
+use crate::world::{PATIENCE, World, asked, new_folder, wait};
 
 #[test]
 fn a_reader_from_the_start_sees_everything_while_the_disk_forgets() {
@@ -210,23 +212,40 @@ fn a_reader_of_more_than_the_cache_holds_gets_little_from_the_store_twice() {
 }
 
 #[test]
-fn a_reader_beside_appends_keeps_to_the_quota() {
-    const RECORDS: u64 = 4000;
+fn readers_beside_appends_share_the_quota_and_get_on_even_if_they_are_impatient() {
+    const READERS: u64 = 16;
+    const RECORDS: u64 = 500;
+    const QUOTA_BYTES_PER_S: u64 = 4 << 20;
     let mut world = World::new();
-    world.close();
-    world.config.read_bytes_per_core_s = 1 << 20;
-    world.config.cache_bytes = 1 << 20;
-    world.open();
-    let (old, new) = (world.create("old", 1 << 30), world.create("new", 1 << 30));
-    world.fill("old", 0, RECORDS);
-    world.flush();
-    old.trim(Offset(RECORDS)).wait().unwrap();
-    let (begin, mut at) = (Instant::now(), Offset(0));
-    while at < Offset(RECORDS) {
-        new.append(Record::new("beside")).wait().unwrap();
-        at = old.fetch(at, FetchOptions::default()).wait().unwrap().next;
+    let names: Vec<_> = (0..READERS).map(|nth| format!("old-{nth}")).collect();
+    for name in &names {
+        let old = world.create(name, 1 << 30);
+        world.fill(name, 0, RECORDS);
+        world.flush();
+        old.trim(Offset(RECORDS)).wait().unwrap();
     }
-    // A fetch that comes long after its append, on a busy machine, is not held back.
-    let least_s = (RECORDS * 1000) as f64 / (world.log().spare_cores() << 20) as f64 / 3.0;
-    assert!(begin.elapsed().as_secs_f64() > least_s, "{:?} for 4 MB", begin.elapsed());
+    let cores = world.log().spare_cores() as u64;
+    world.config.read_bytes_per_core_s = (QUOTA_BYTES_PER_S / cores).max(1 << 20);
+    world.reopen(); // and has uploaded nothing, which would add to the quota
+    let new = world.log().create("new", PartitionConfig::default()).unwrap();
+    // Each gives up long before it is its turn, as a consumer's fetch does, and asks again.
+    let read = async |name: &String| {
+        let (old, mut at) = (world.partition(name), Offset(0));
+        while at < Offset(RECORDS) {
+            new.append(Record::new("beside")).await.unwrap();
+            let fetch = old.fetch(at, FetchOptions::default());
+            if let Ok(fetched) = timeout(Duration::from_millis(20), fetch).await {
+                let fetched = fetched.unwrap();
+                assert_eq!(fetched.batches[0].base_offset(), at);
+                at = fetched.next;
+            }
+        }
+    };
+    let begin = Instant::now();
+    let all = wait(async { Ok(timeout(PATIENCE, join_all(names.iter().map(read))).await) });
+    all.unwrap().expect("all get to their end");
+    // A fetch that comes long after all appends, on a busy machine, is not held back.
+    let least_s =
+        (READERS * RECORDS * 1000) as f64 / (world.config.read_bytes_per_core_s * cores) as f64 / 3.0;
+    assert!(begin.elapsed().as_secs_f64() > least_s, "{:?} for 8 MB", begin.elapsed());
 }

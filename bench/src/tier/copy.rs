@@ -1,0 +1,89 @@
+//! What an upload is measured against: the same objects as plain files, copied to the same store.
+
+use std::fs;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use rustix::fs::{Advice, fadvise};
+use thalweg_cluster::store::{Created, ObjectStore};
+use thalweg_cluster::tier::TierConfig;
+use tokio::task::JoinSet;
+
+use super::bed::Bed;
+use crate::{Error, Result};
+
+/// The folder of the copies in the store.
+const COPIES: &str = "copy";
+
+/// Files that are copied again and again.
+pub(super) struct PlainCopy {
+    files: Vec<PathBuf>,
+    /// What they go through: an upload has its memory from the one before too.
+    memory: Vec<Vec<u8>>,
+}
+
+impl PlainCopy {
+    /// Writes the objects of the store into files in `folder`.
+    pub(super) fn of_objects(bed: &Bed, folder: &Path) -> Result<PlainCopy> {
+        fs::create_dir(folder)?;
+        let mut files = Vec::new();
+        for object in bed.runtime.block_on(bed.store.list("segment/", "", 10_000))? {
+            let file = folder.join(files.len().to_string());
+            fs::write(&file, bed.runtime.block_on(bed.store.get(&object.name))?)?;
+            fs::File::open(&file)?.sync_all()?;
+            files.push(file);
+        }
+        Ok(PlainCopy { files, memory: Vec::new() })
+    }
+
+    /// Copies the files to the store, as many at once as an upload has under way; bytes a second. They come
+    /// from the disk, as records do that are no longer in memory.
+    pub(super) fn run(&mut self, bed: &Bed) -> Result<f64> {
+        for file in &self.files {
+            fadvise(fs::File::open(file)?, 0, None, Advice::DontNeed)?;
+        }
+        let at_once = TierConfig::default().uploads_max as usize;
+        let begin = Instant::now();
+        let bytes = bed.runtime.block_on(async {
+            let (mut copying, mut bytes, mut files) = (JoinSet::new(), 0, self.files.iter().enumerate());
+            loop {
+                while copying.len() < at_once
+                    && let Some((nth, file)) = files.next()
+                {
+                    let (name, used) = (format!("{COPIES}/{nth}"), self.memory.pop().unwrap_or_default());
+                    copying.spawn(copy_one(bed.store.clone(), file.clone(), name, used));
+                }
+                let Some(done) = copying.join_next().await else { return Ok::<_, Error>(bytes) };
+                let (len, used) = done??;
+                bytes += len;
+                self.memory.push(used);
+            }
+        })?;
+        let took = begin.elapsed().as_secs_f64();
+        for nth in 0..self.files.len() {
+            bed.runtime.block_on(bed.store.delete(&format!("{COPIES}/{nth}")))?;
+        }
+        Ok(bytes as f64 / took)
+    }
+}
+
+/// Copies a file through `memory`; returns its length, and the memory.
+async fn copy_one(
+    store: Arc<dyn ObjectStore>,
+    file: PathBuf,
+    name: String,
+    mut memory: Vec<u8>,
+) -> Result<(u64, Vec<u8>)> {
+    let read = move || {
+        memory.clear();
+        fs::File::open(file)?.read_to_end(&mut memory).map(|_| memory)
+    };
+    let bytes = Bytes::from(tokio::task::spawn_blocking(read).await??);
+    match store.create(&name, bytes.clone()).await? {
+        Created::Yes => Ok((bytes.len() as u64, bytes.try_into_mut().map(Vec::from).unwrap_or_default())),
+        Created::Exists => Err(format!("{name} was there already").into()),
+    }
+}
