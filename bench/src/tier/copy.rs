@@ -18,6 +18,14 @@ use crate::{Error, Result};
 /// The folder of the copies in the store.
 const COPIES: &str = "copy";
 
+/// What follows the copy of a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    Nothing,
+    /// As after an upload: the store is asked for its checksum, and where it has none the copy is read back.
+    Checksum,
+}
+
 /// Files that are copied again and again.
 pub(super) struct PlainCopy {
     files: Vec<PathBuf>,
@@ -41,7 +49,7 @@ impl PlainCopy {
 
     /// Copies the files to the store, as many at once as an upload has under way; bytes a second. They come
     /// from the disk, as records do that are no longer in memory.
-    pub(super) fn run(&mut self, bed: &Bed) -> Result<f64> {
+    pub(super) fn run(&mut self, bed: &Bed, check: Check) -> Result<f64> {
         for file in &self.files {
             fadvise(fs::File::open(file)?, 0, None, Advice::DontNeed)?;
         }
@@ -54,7 +62,7 @@ impl PlainCopy {
                     && let Some((nth, file)) = files.next()
                 {
                     let (name, used) = (format!("{COPIES}/{nth}"), self.memory.pop().unwrap_or_default());
-                    copying.spawn(copy_one(bed.store.clone(), file.clone(), name, used));
+                    copying.spawn(copy_one(bed.store.clone(), file.clone(), name, check, used));
                 }
                 let Some(done) = copying.join_next().await else { return Ok::<_, Error>(bytes) };
                 let (len, used) = done??;
@@ -75,6 +83,7 @@ async fn copy_one(
     store: Arc<dyn ObjectStore>,
     file: PathBuf,
     name: String,
+    check: Check,
     mut memory: Vec<u8>,
 ) -> Result<(u64, Vec<u8>)> {
     let read = move || {
@@ -82,8 +91,11 @@ async fn copy_one(
         fs::File::open(file)?.read_to_end(&mut memory).map(|_| memory)
     };
     let bytes = Bytes::from(tokio::task::spawn_blocking(read).await??);
-    match store.create(&name, bytes.clone()).await? {
-        Created::Yes => Ok((bytes.len() as u64, bytes.try_into_mut().map(Vec::from).unwrap_or_default())),
-        Created::Exists => Err(format!("{name} was there already").into()),
+    if store.create(&name, bytes.clone()).await? == Created::Exists {
+        return Err(format!("{name} was there already").into());
     }
+    if check == Check::Checksum && store.attest(&name).await?.is_none() {
+        store.read_back(&name).await?;
+    }
+    Ok((bytes.len() as u64, bytes.try_into_mut().map(Vec::from).unwrap_or_default()))
 }

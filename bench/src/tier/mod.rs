@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::bed::{Bed, forget};
 use self::beside::Beside;
-use self::copy::PlainCopy;
+use self::copy::{Check, PlainCopy};
 use crate::Result;
 use crate::bench::Bench;
 use crate::load;
@@ -48,6 +48,7 @@ struct Race {
 struct Round {
     upload: f64,
     copy: f64,
+    checked_copy: f64,
     catch_up: f64,
 }
 
@@ -109,6 +110,13 @@ fn tell(bench: &Bench<'_>, rounds: &[Round], fetches: Fetches) {
     let mut report = bench.report.borrow_mut();
     let what = "upload to an object store / plain copy of the same objects to it";
     report.row("tier.upload", what, Unit::RateRatio, Target::AtLeast(0.8), &over(&upload, &copy));
+    let what = "upload / a copy that is verified too: read back, where the store has no checksum";
+    report.figure(
+        "tier.upload.checked",
+        what,
+        Unit::RateRatio,
+        &over(&upload, &of(|round| round.checked_copy)),
+    );
     report.figure("tier.upload.speed", "upload to an object store", Unit::BytesPerS, &upload);
     report.figure("tier.copy.speed", "plain copy to it", Unit::BytesPerS, &copy);
     let what = "a reader from offset 0, all of it from the object store";
@@ -129,10 +137,17 @@ impl Race {
     fn round(&mut self, nth: usize, fetches: &mut Fetches) -> Result<Round> {
         let (first, second) = (format!("a-{nth}"), format!("b-{nth}"));
         let old = self.bed.fill(&first, self.bytes, true)?;
-        // Whoever is second finds a busier disk.
-        let before = if nth.is_multiple_of(2) { None } else { Some(self.copy.run(&self.bed)?) };
-        let upload = self.bed.upload()?;
-        let copy = before.map_or_else(|| self.copy.run(&self.bed), Ok)?;
+        // Whoever is later finds a busier disk.
+        let (copy, upload, checked_copy);
+        if nth.is_multiple_of(2) {
+            checked_copy = self.copy.run(&self.bed, Check::Checksum)?;
+            upload = self.bed.upload()?;
+            copy = self.copy.run(&self.bed, Check::Nothing)?;
+        } else {
+            copy = self.copy.run(&self.bed, Check::Nothing)?;
+            upload = self.bed.upload()?;
+            checked_copy = self.copy.run(&self.bed, Check::Checksum)?;
+        }
         let older = self.bed.fill(&second, self.bytes, true)?;
         self.bed.upload()?;
         let ends = (forget(&old)?, forget(&older)?);
@@ -142,7 +157,7 @@ impl Race {
         let begin = Instant::now();
         let catch_up = read_all(&older, ends.1)? as f64 / begin.elapsed().as_secs_f64();
         self.bed.remove(&[first, second])?;
-        Ok(Round { upload, copy, catch_up })
+        Ok(Round { upload, copy, checked_copy, catch_up })
     }
 }
 
