@@ -16,10 +16,10 @@ use super::bed::Bed;
 use crate::{Error, Result};
 
 /// The folder of the copies in the store.
-const COPIES: &str = "copy";
+const COPIES: &str = "copy/";
 
 /// What follows the copy of a file.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     Nothing,
     /// As after an upload: the store is asked for its checksum, and where it has none the copy is read back.
@@ -61,7 +61,8 @@ impl PlainCopy {
                 while copying.len() < at_once
                     && let Some((nth, file)) = files.next()
                 {
-                    let (name, used) = (format!("{COPIES}/{nth}"), self.memory.pop().unwrap_or_default());
+                    let (name, used) =
+                        (format!("{COPIES}{check:?}/{nth}"), self.memory.pop().unwrap_or_default());
                     copying.spawn(copy_one(bed.store.clone(), file.clone(), name, check, used));
                 }
                 let Some(done) = copying.join_next().await else { return Ok::<_, Error>(bytes) };
@@ -70,12 +71,16 @@ impl PlainCopy {
                 self.memory.push(used);
             }
         })?;
-        let took = begin.elapsed().as_secs_f64();
-        for nth in 0..self.files.len() {
-            bed.runtime.block_on(bed.store.delete(&format!("{COPIES}/{nth}")))?;
-        }
-        Ok(bytes as f64 / took)
+        Ok(bytes as f64 / begin.elapsed().as_secs_f64())
     }
+}
+
+/// Deletes the copies. A store may go on with that after it has answered: nothing is measured right then.
+pub(super) fn remove_copies(bed: &Bed) -> Result<()> {
+    for copy in bed.runtime.block_on(bed.store.list(COPIES, "", usize::MAX))? {
+        bed.runtime.block_on(bed.store.delete(&copy.name))?;
+    }
+    Ok(())
 }
 
 /// Copies a file through `memory`; returns its length, and the memory.

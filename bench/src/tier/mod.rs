@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::bed::{Bed, forget};
 use self::beside::Beside;
-use self::copy::{Check, PlainCopy};
+use self::copy::{Check, PlainCopy, remove_copies};
 use crate::Result;
 use crate::bench::Bench;
 use crate::load;
@@ -157,6 +157,7 @@ impl Race {
         let begin = Instant::now();
         let catch_up = read_all(&older, ends.1)? as f64 / begin.elapsed().as_secs_f64();
         self.bed.remove(&[first, second])?;
+        remove_copies(&self.bed)?;
         Ok(Round { upload, copy, checked_copy, catch_up })
     }
 }
