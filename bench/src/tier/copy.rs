@@ -16,7 +16,7 @@ use super::bed::Bed;
 use crate::{Error, Result};
 
 /// The folder of the copies in the store.
-const COPIES: &str = "copy/";
+pub(super) const COPIES: &str = "copy/";
 
 /// What follows the copy of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,14 +73,6 @@ impl PlainCopy {
         })?;
         Ok(bytes as f64 / begin.elapsed().as_secs_f64())
     }
-}
-
-/// Deletes the copies. A store may go on with that after it has answered: nothing is measured right then.
-pub(super) fn remove_copies(bed: &Bed) -> Result<()> {
-    for copy in bed.runtime.block_on(bed.store.list(COPIES, "", usize::MAX))? {
-        bed.runtime.block_on(bed.store.delete(&copy.name))?;
-    }
-    Ok(())
 }
 
 /// Copies a file through `memory`; returns its length, and the memory.

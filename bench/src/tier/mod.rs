@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::bed::{Bed, forget};
 use self::beside::Beside;
-use self::copy::{Check, PlainCopy, remove_copies};
+use self::copy::{COPIES, Check, PlainCopy};
 use crate::Result;
 use crate::bench::Bench;
 use crate::load;
@@ -74,13 +74,13 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     }
     let measured = measure(bench, &runtime, store, bytes);
     // Opened anew: some of its connections have ended with the threads that uploaded.
-    let emptied = runtime.block_on(empty(&*open()?));
+    let emptied = runtime.block_on(empty(&*open()?, ""));
     measured.and(emptied)
 }
 
-/// Deletes all that is in a store.
-async fn empty(store: &dyn ObjectStore) -> Result<()> {
-    for object in store.list("", "", usize::MAX).await? {
+/// Deletes all that is in a store below `prefix`.
+async fn empty(store: &dyn ObjectStore, prefix: &str) -> Result<()> {
+    for object in store.list(prefix, "", usize::MAX).await? {
         store.delete(&object.name).await?;
     }
     Ok(())
@@ -157,7 +157,8 @@ impl Race {
         let begin = Instant::now();
         let catch_up = read_all(&older, ends.1)? as f64 / begin.elapsed().as_secs_f64();
         self.bed.remove(&[first, second])?;
-        remove_copies(&self.bed)?;
+        // Last: a store may go on deleting after it has answered.
+        self.bed.runtime.block_on(empty(&*self.bed.store, COPIES))?;
         Ok(Round { upload, copy, checked_copy, catch_up })
     }
 }

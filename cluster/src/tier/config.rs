@@ -30,8 +30,8 @@ pub struct TierConfig {
     /// Memory for what was read back, bytes. 64 MiB: some readers that are far behind, each a few MiB ahead.
     pub cache_bytes: u64,
     /// Most that readers get from the store while records are appended, bytes/s for each core that is no
-    /// shard's. 128 MiB/s: with that the appends' p99 stays as it is (`thalweg bench tier`). Together they
-    /// may always have half as much again as is uploaded, and without commits there is no bound.
+    /// shard's. 128 MiB/s: the appends' p99 was 1.0 to 1.2 times as long (`thalweg bench tier`). Together
+    /// they may always have half as much again as is uploaded, and without commits there is no bound.
     pub read_bytes_per_core_s: u64,
     /// Most bytes that may wait for the store: from 95 % on producers are slowed. 64 GiB: an hour at 18 MB/s.
     pub backlog_bytes_max: u64,
