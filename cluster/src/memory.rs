@@ -14,7 +14,7 @@ const BYTES_MIN: usize = 1 << 20;
 /// How long memory stays here that nobody uses: objects of a slow log are 10 s apart.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// Bytes that are kept at most: what uploads take at the default settings.
-const KEPT_BYTES_MAX: usize = 128 << 20;
+const KEPT_BYTES_MAX: usize = 160 << 20;
 
 /// What is kept.
 static KEPT: Mutex<Kept> = Mutex::new(Kept { free: Vec::new(), keepers: 0 });

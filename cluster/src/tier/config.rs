@@ -25,7 +25,8 @@ pub struct TierConfig {
     pub upload_bytes_min: u64,
     /// Or when the oldest of them has waited for so long, ms. 10 s: what a lost disk costs at most.
     pub upload_age_max_ms: u64,
-    /// Objects on their way at once. 4, each in memory as a whole: 64 MiB at the defaults.
+    /// Objects that are sent at once. 4, and two more are read meanwhile, each in memory as a whole: 96 MiB
+    /// at the defaults.
     pub uploads_max: u32,
     /// Memory for what was read back, bytes. 64 MiB: some readers that are far behind, each a few MiB ahead.
     pub cache_bytes: u64,
@@ -65,6 +66,13 @@ impl Default for TierConfig {
 }
 
 impl TierConfig {
+    /// Objects that are being sent, and those that are read from the disk meanwhile: half as many. The store
+    /// would wait for the disk otherwise.
+    #[must_use]
+    pub fn objects_in_memory(&self) -> usize {
+        (self.uploads_max + self.uploads_max / 2) as usize
+    }
+
     /// Checks every rule.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use thalweg::manifest::SegmentKind;
 use thalweg::{FetchError, Log, PartitionId, ShardId};
+use tokio::sync::Semaphore;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
@@ -43,8 +44,8 @@ pub(super) struct Sending {
     /// None of them is begun any more after this, if something went.
     until: Option<Instant>,
     went: bool,
-    /// The store has failed: no more of them are tried on it.
-    failed: bool,
+    /// One for each object that is being sent. Closed when the store has failed: no more are tried on it.
+    slots: Arc<Semaphore>,
     tasks: JoinSet<Result<Made, StoreError>>,
     /// Which plan a task is for.
     places: BTreeMap<Id, usize>,
@@ -63,8 +64,8 @@ pub(super) struct Sending {
 }
 
 impl Worker {
-    /// Uploads objects, `uploads_max` at a time; begins none after `within`, if that is given and something
-    /// went.
+    /// Uploads objects, `uploads_max` at a time, while the next are gathered; begins none after `within`, if
+    /// that is given and something went.
     pub(super) fn begin_sending(
         &mut self,
         plans: Vec<(ShardId, Plan)>,
@@ -78,7 +79,7 @@ impl Worker {
             waiting: plans.into_iter().map(|(shard, plan)| (self.maker(shard, kind), plan)).collect(),
             until: within.map(|within| Instant::now() + within),
             went: false,
-            failed: false,
+            slots: Arc::new(Semaphore::new(self.config.uploads_max as usize)),
             tasks: JoinSet::new(),
             places: BTreeMap::new(),
             taken: 0,
@@ -152,7 +153,9 @@ impl Sending {
             }
             None => return false,
         };
-        self.failed |= made.is_err();
+        if made.is_err() {
+            self.slots.close();
+        }
         let unfinished = made.iter().flat_map(|made| &made.unfinished);
         self.torn.extend(unfinished.map(|(partition, _)| *partition));
         if let Some(place) = self.places.remove(&id) {
@@ -167,9 +170,9 @@ impl Sending {
     }
 
     fn begin_some(&mut self) {
-        while self.tasks.len() < self.config.uploads_max as usize {
+        while self.tasks.len() < self.config.objects_in_memory() {
             let is_late = self.went && self.until.is_some_and(|until| Instant::now() > until);
-            let goes_on = !is_late && !self.failed;
+            let goes_on = !is_late && !self.slots.is_closed();
             let Some((maker, mut plan)) = self.waiting.pop_front_if(|_| goes_on) else { return };
             self.taken += 1;
             plan.retain(|part| !part.cut || !self.torn.contains(&part.partition));
@@ -178,12 +181,21 @@ impl Sending {
             }
             let (log, store, capacity) = (self.log.clone(), self.store.clone(), self.config.object_bytes_max);
             self.begun.push(plan.iter().map(|part| part.partition).collect());
+            // By plan, not as they are gathered: an object is of no use without those before it.
+            let (free, slots) = (self.slots.clone().try_acquire_owned(), self.slots.clone());
             let task = self.tasks.spawn(async move {
-                let Gathered { image, unfinished } = gather(&log, &plan, capacity).await;
-                let uploaded = match image {
-                    Some(image) => Some(send(&*store, image, maker).await?),
-                    None => None,
+                let slot = async {
+                    if let Ok(slot) = free { Ok(slot) } else { slots.clone().acquire_owned().await }
                 };
+                let (slot, Gathered { image, mut unfinished }) =
+                    tokio::join!(slot, gather(&log, &plan, capacity));
+                let mut uploaded = None;
+                if slot.is_err() {
+                    unfinished.extend(plan.iter().map(|part| (part.partition, None)));
+                } else if let Some(image) = image {
+                    // Closed before the next one gets this slot.
+                    uploaded = Some(send(&*store, image, maker).await.inspect_err(|_| slots.close())?);
+                }
                 Ok(Made { uploaded, unfinished })
             });
             self.places.insert(task.id(), self.begun.len() - 1);

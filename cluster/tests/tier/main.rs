@@ -23,6 +23,7 @@ mod races;
 mod reading;
 #[cfg(feature = "remote")]
 mod remote;
+mod sending;
 #[cfg(feature = "remote")]
 #[path = "../store/server.rs"]
 mod server;
