@@ -10,9 +10,10 @@ use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 use thalweg_cluster::store::{Created, ObjectStore};
 use thalweg_cluster::tier::TierConfig;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::bed::Bed;
 use crate::{Error, Result};
 
 /// The folder of the copies in the store.
@@ -28,42 +29,58 @@ pub(super) enum Check {
 
 /// Files that are copied again and again.
 pub(super) struct PlainCopy {
+    pub store: Arc<dyn ObjectStore>,
     files: Vec<PathBuf>,
+    /// Copies made so far: each has a name of its own.
+    copies: u64,
     /// What they go through: an upload has its memory from the one before too.
     memory: Vec<Vec<u8>>,
 }
 
 impl PlainCopy {
     /// Writes the objects of the store into files in `folder`.
-    pub(super) fn of_objects(bed: &Bed, folder: &Path) -> Result<PlainCopy> {
+    pub(super) fn of_objects(
+        runtime: &Handle,
+        store: Arc<dyn ObjectStore>,
+        folder: &Path,
+    ) -> Result<PlainCopy> {
         fs::create_dir(folder)?;
         let mut files = Vec::new();
-        for object in bed.runtime.block_on(bed.store.list("segment/", "", 10_000))? {
+        for object in runtime.block_on(store.list("segment/", "", 10_000))? {
             let file = folder.join(files.len().to_string());
-            fs::write(&file, bed.runtime.block_on(bed.store.get(&object.name))?)?;
+            fs::write(&file, runtime.block_on(store.get(&object.name))?)?;
             fs::File::open(&file)?.sync_all()?;
             files.push(file);
         }
-        Ok(PlainCopy { files, memory: Vec::new() })
+        Ok(PlainCopy { store, files, copies: 0, memory: Vec::new() })
     }
 
-    /// Copies the files to the store, as many at once as an upload has under way; bytes a second. They come
-    /// from the disk, as records do that are no longer in memory.
-    pub(super) fn run(&mut self, bed: &Bed, check: Check) -> Result<f64> {
+    /// Copies the files to the store, sending and reading ahead as many at once as an upload does; bytes a
+    /// second. They come from the disk, as records do that are no longer in memory.
+    pub(super) fn run(&mut self, runtime: &Handle, check: Check) -> Result<f64> {
         for file in &self.files {
             fadvise(fs::File::open(file)?, 0, None, Advice::DontNeed)?;
         }
-        let at_once = TierConfig::default().uploads_max as usize;
+        let config = TierConfig::default();
+        let slots = Arc::new(Semaphore::new(config.uploads_max as usize));
         let begin = Instant::now();
-        let bytes = bed.runtime.block_on(async {
-            let (mut copying, mut bytes, mut files) = (JoinSet::new(), 0, self.files.iter().enumerate());
+        let bytes = runtime.block_on(async {
+            let (mut copying, mut bytes, mut files) = (JoinSet::new(), 0, self.files.iter());
             loop {
-                while copying.len() < at_once
-                    && let Some((nth, file)) = files.next()
+                while copying.len() < config.objects_in_memory()
+                    && let Some(file) = files.next()
                 {
+                    self.copies += 1;
                     let (name, used) =
-                        (format!("{COPIES}{check:?}/{nth}"), self.memory.pop().unwrap_or_default());
-                    copying.spawn(copy_one(bed.store.clone(), file.clone(), name, check, used));
+                        (format!("{COPIES}{}", self.copies), self.memory.pop().unwrap_or_default());
+                    copying.spawn(copy_one(
+                        self.store.clone(),
+                        slots.clone(),
+                        file.clone(),
+                        name,
+                        check,
+                        used,
+                    ));
                 }
                 let Some(done) = copying.join_next().await else { return Ok::<_, Error>(bytes) };
                 let (len, used) = done??;
@@ -75,9 +92,10 @@ impl PlainCopy {
     }
 }
 
-/// Copies a file through `memory`; returns its length, and the memory.
+/// Copies a file through `memory`, once it has one of the `slots`; returns its length, and the memory.
 async fn copy_one(
     store: Arc<dyn ObjectStore>,
+    slots: Arc<Semaphore>,
     file: PathBuf,
     name: String,
     check: Check,
@@ -88,6 +106,7 @@ async fn copy_one(
         fs::File::open(file)?.read_to_end(&mut memory).map(|_| memory)
     };
     let bytes = Bytes::from(tokio::task::spawn_blocking(read).await??);
+    let _slot = slots.acquire().await?;
     if store.create(&name, bytes.clone()).await? == Created::Exists {
         return Err(format!("{name} was there already").into());
     }

@@ -44,6 +44,23 @@ struct Race {
     bytes: u64,
 }
 
+/// How bytes get into the store.
+#[derive(Clone, Copy)]
+enum Way {
+    Upload,
+    Copy,
+    CheckedCopy,
+}
+
+/// The two orders of the `nth` round, in which upload and copy change places: who is first may be a third
+/// faster, with a disk and a host that have rested.
+fn orders(nth: usize) -> [[Way; 3]; 2] {
+    let mut orders = [[Way::Upload, Way::Copy, Way::CheckedCopy], [Way::Copy, Way::Upload, Way::CheckedCopy]];
+    orders.iter_mut().for_each(|order| order.rotate_left(nth % 3));
+    orders.rotate_left(nth % 2);
+    orders
+}
+
 /// How fast everything was in one round, bytes/s.
 struct Round {
     upload: f64,
@@ -72,9 +89,10 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     if let Some(found) = runtime.block_on(store.list("", "", 1))?.first() {
         return Err(format!("{} has {} in it: name a prefix that is empty", store.url(), found.name).into());
     }
-    let measured = measure(bench, &runtime, store, bytes);
-    // Opened anew: some of its connections have ended with the threads that uploaded.
-    let emptied = runtime.block_on(empty(&*open()?, ""));
+    // Opened twice: a connection is served by the threads that made it, whoever uses it next.
+    let race = Race::open(bench, &runtime, open()?, store.clone(), bytes);
+    let measured = race.and_then(|race| measure(bench, &runtime, race));
+    let emptied = runtime.block_on(empty(&*store, ""));
     measured.and(emptied)
 }
 
@@ -86,8 +104,7 @@ async fn empty(store: &dyn ObjectStore, prefix: &str) -> Result<()> {
     Ok(())
 }
 
-fn measure(bench: &Bench<'_>, runtime: &Runtime, store: Arc<dyn ObjectStore>, bytes: u64) -> Result<()> {
-    let mut race = Race::open(bench, runtime, store, bytes)?;
+fn measure(bench: &Bench<'_>, runtime: &Runtime, mut race: Race) -> Result<()> {
     let mut beside = Beside::open(bench, runtime)?;
     let mut fetches = Fetches { cold: load::histogram(), warm: load::histogram() };
     let mut rounds = Vec::new();
@@ -125,31 +142,28 @@ fn tell(bench: &Bench<'_>, rounds: &[Round], fetches: Fetches) {
 
 impl Race {
     /// Opens a log, and uploads as much as a round does: the plain copies are of these objects.
-    fn open(bench: &Bench<'_>, runtime: &Runtime, store: Arc<dyn ObjectStore>, bytes: u64) -> Result<Race> {
-        let bed = Bed::open(bench, runtime, "tier", store, bytes / CACHED_ONE_IN)?;
+    fn open(
+        bench: &Bench<'_>,
+        runtime: &Runtime,
+        for_uploads: Arc<dyn ObjectStore>,
+        for_copies: Arc<dyn ObjectStore>,
+        bytes: u64,
+    ) -> Result<Race> {
+        let bed = Bed::open(bench, runtime, "tier", for_uploads, bytes / CACHED_ONE_IN)?;
         bed.fill("first", bytes, true)?;
         bed.upload()?;
-        let copy = PlainCopy::of_objects(&bed, &bench.dir.join(FILES))?;
+        let copy = PlainCopy::of_objects(&bed.runtime, for_copies, &bench.dir.join(FILES))?;
         bed.remove(&["first"])?;
         Ok(Race { bed, copy, bytes })
     }
 
     fn round(&mut self, nth: usize, fetches: &mut Fetches) -> Result<Round> {
         let (first, second) = (format!("a-{nth}"), format!("b-{nth}"));
-        let old = self.bed.fill(&first, self.bytes, true)?;
-        // Whoever is later finds a busier disk.
-        let (copy, upload, checked_copy);
-        if nth.is_multiple_of(2) {
-            checked_copy = self.copy.run(&self.bed, Check::Checksum)?;
-            upload = self.bed.upload()?;
-            copy = self.copy.run(&self.bed, Check::Nothing)?;
-        } else {
-            copy = self.copy.run(&self.bed, Check::Nothing)?;
-            upload = self.bed.upload()?;
-            checked_copy = self.copy.run(&self.bed, Check::Checksum)?;
-        }
-        let older = self.bed.fill(&second, self.bytes, true)?;
-        self.bed.upload()?;
+        let [one, other] = orders(nth);
+        let (old, once) = self.heat(&first, one)?;
+        let (older, twice) = self.heat(&second, other)?;
+        // As many bytes in both.
+        let [upload, copy, checked_copy] = [0, 1, 2].map(|at| 2.0 / (1.0 / once[at] + 1.0 / twice[at]));
         let ends = (forget(&old)?, forget(&older)?);
         thread::sleep(QUIET_AFTER);
         fetch_some(&old, ends.0, &mut fetches.cold)?;
@@ -158,8 +172,21 @@ impl Race {
         let catch_up = read_all(&older, ends.1)? as f64 / begin.elapsed().as_secs_f64();
         self.bed.remove(&[first, second])?;
         // Last: a store may go on deleting after it has answered.
-        self.bed.runtime.block_on(empty(&*self.bed.store, COPIES))?;
+        self.bed.runtime.block_on(empty(&*self.copy.store, COPIES))?;
         Ok(Round { upload, copy, checked_copy, catch_up })
+    }
+
+    /// Fills a partition, and sends as much in each way; bytes/s by [`Way`].
+    fn heat(&mut self, name: &str, order: [Way; 3]) -> Result<(Partition, [f64; 3])> {
+        let (partition, mut speeds) = (self.bed.fill(name, self.bytes, true)?, [0.0; 3]);
+        for way in order {
+            speeds[way as usize] = match way {
+                Way::Upload => self.bed.upload()?,
+                Way::Copy => self.copy.run(&self.bed.runtime, Check::Nothing)?,
+                Way::CheckedCopy => self.copy.run(&self.bed.runtime, Check::Checksum)?,
+            };
+        }
+        Ok((partition, speeds))
     }
 }
 
