@@ -21,6 +21,7 @@ pub mod backend;
 pub mod blocking;
 pub mod boot;
 mod buffer;
+mod copied;
 pub mod device;
 pub mod extents;
 #[cfg(feature = "glommio")]

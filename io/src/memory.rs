@@ -20,8 +20,8 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use crate::backend::BLOCK;
 pub use crate::buffer::AlignedBuf;
+pub use crate::copied::Copied;
 use crate::planted::{Planted, planted};
-use crate::priority::stretches;
 
 /// The tail cache's memory: `chunks` pieces of `chunk_bytes`, handed out and taken back.
 pub struct Region {
@@ -266,7 +266,7 @@ pub enum View {
     /// Copied from elsewhere, and for no device.
     Copy {
         /// All that was copied.
-        bytes: Arc<Vec<u8>>,
+        bytes: Arc<Copied>,
         /// First byte of the view in it.
         start: usize,
         /// The byte after the last.
@@ -289,9 +289,7 @@ impl View {
     /// unmap one interrupts the shards' cores.
     #[must_use]
     pub fn copy_of(bytes: &[u8]) -> View {
-        let mut copy = Vec::with_capacity(bytes.len());
-        stretches(bytes).for_each(|stretch| copy.extend_from_slice(stretch));
-        View::Copy { bytes: Arc::new(copy), start: 0, end: bytes.len() }
+        View::Copy { bytes: Arc::new(Copied::of(bytes)), start: 0, end: bytes.len() }
     }
 
     /// A part of this view.
