@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use super::bed::Bed;
 use crate::{Error, Result};
 
 /// The folder of the copies in the store.
@@ -38,17 +39,13 @@ pub(super) struct PlainCopy {
 }
 
 impl PlainCopy {
-    /// Writes the objects of the store into files in `folder`.
-    pub(super) fn of_objects(
-        runtime: &Handle,
-        store: Arc<dyn ObjectStore>,
-        folder: &Path,
-    ) -> Result<PlainCopy> {
+    /// Writes the objects of a history into files in `folder`, to be copied to `store`.
+    pub(super) fn of_objects(bed: &Bed, store: Arc<dyn ObjectStore>, folder: &Path) -> Result<PlainCopy> {
         fs::create_dir(folder)?;
         let mut files = Vec::new();
-        for object in runtime.block_on(store.list("segment/", "", 10_000))? {
+        for object in bed.runtime.block_on(bed.store.list("segment/", "", 10_000))? {
             let file = folder.join(files.len().to_string());
-            fs::write(&file, runtime.block_on(store.get(&object.name))?)?;
+            fs::write(&file, bed.runtime.block_on(bed.store.get(&object.name))?)?;
             fs::File::open(&file)?.sync_all()?;
             files.push(file);
         }

@@ -152,7 +152,7 @@ impl Race {
         let bed = Bed::open(bench, runtime, "tier", for_uploads, bytes / CACHED_ONE_IN)?;
         bed.fill("first", bytes, true)?;
         bed.upload()?;
-        let copy = PlainCopy::of_objects(&bed.runtime, for_copies, &bench.dir.join(FILES))?;
+        let copy = PlainCopy::of_objects(&bed, for_copies, &bench.dir.join(FILES))?;
         bed.remove(&["first"])?;
         Ok(Race { bed, copy, bytes })
     }

@@ -70,7 +70,7 @@ impl TierConfig {
     /// would wait for the disk otherwise.
     #[must_use]
     pub fn objects_in_memory(&self) -> usize {
-        (self.uploads_max + self.uploads_max / 2) as usize
+        self.uploads_max as usize * 3 / 2
     }
 
     /// Checks every rule.

@@ -154,7 +154,7 @@ impl Sending {
             None => return false,
         };
         if made.is_err() {
-            self.slots.close();
+            self.slots.close(); // one that has panicked has not done so
         }
         let unfinished = made.iter().flat_map(|made| &made.unfinished);
         self.torn.extend(unfinished.map(|(partition, _)| *partition));
