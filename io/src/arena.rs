@@ -5,7 +5,7 @@
 
 use std::ptr::NonNull;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
@@ -28,6 +28,8 @@ pub(crate) struct Arena {
     taken: [AtomicU64; PAGES],
     /// Pages that are kept for nobody, a bit for each. It may be a moment old: `taken` decides.
     idle: AtomicU64,
+    /// How many of those there may be: [`PAGES_KEPT`], and what is [`Reserved`].
+    idle_max: AtomicU32,
 }
 
 // SAFETY: the memory at `start` is reached only through parts, and no two of them overlap.
@@ -51,7 +53,8 @@ impl Arena {
         let lead = map.as_mut_ptr().align_offset(PAGE_BYTES);
         // SAFETY: there is one page more than is used, so the first address that is aligned lies within.
         let start = NonNull::new(unsafe { map.as_mut_ptr().add(lead) })?;
-        Some(Arena { _map: map, start, taken: [const { AtomicU64::new(0) }; PAGES], idle: AtomicU64::new(0) })
+        let (taken, idle) = ([const { AtomicU64::new(0) }; PAGES], AtomicU64::new(0));
+        Some(Arena { _map: map, start, taken, idle, idle_max: AtomicU32::new(PAGES_KEPT) })
     }
 
     /// Takes `len` bytes that are nobody else's until they are [given back](Self::give_back). They hold
@@ -90,20 +93,18 @@ impl Arena {
         let mask = mask(first, len.div_ceil(LEAF_BYTES) as u32);
         let before = self.taken[page].fetch_and(!mask, Ordering::Release);
         if before == mask {
-            self.keep(page);
+            self.idle.fetch_or(1 << page, Ordering::Relaxed);
+            self.release_surplus();
         }
     }
 
-    /// Keeps a page that has become empty. Of too many the one goes that would be taken last.
-    fn keep(&self, page: usize) {
-        let mut goes = None;
-        let _ = self.idle.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |idle| {
-            let idle = idle | 1 << page;
-            goes = (idle.count_ones() > PAGES_KEPT).then(|| idle.ilog2());
-            Some(goes.map_or(idle, |last| idle & !(1 << last)))
-        });
-        if let Some(last) = goes {
-            self.release(last as usize);
+    /// Of too many idle pages those go that would be taken last.
+    fn release_surplus(&self) {
+        let without_last = |idle: u64| {
+            (idle.count_ones() > self.idle_max.load(Ordering::Relaxed)).then(|| idle & !(1 << idle.ilog2()))
+        };
+        while let Ok(idle) = self.idle.fetch_update(Ordering::Relaxed, Ordering::Relaxed, without_last) {
+            self.release(idle.ilog2() as usize);
         }
     }
 
@@ -116,6 +117,39 @@ impl Arena {
             // that is read after this is zero.
             let _ = unsafe { self._map.unchecked_advise_range(UncheckedAdvice::DontNeed, at, PAGE_BYTES) };
             taken.store(0, Ordering::Release);
+        }
+    }
+}
+
+/// Memory of large buffers that stays with the process while nobody uses it, for work that will want it
+/// again. Anybody may use it meanwhile. Dropping this gives it back to the kernel.
+pub struct Reserved {
+    arena: Option<&'static Arena>,
+    pages: u32,
+}
+
+impl Reserved {
+    /// So many `bytes` more, rounded up to huge pages; 128 MiB stay at most, whoever asks. It makes none
+    /// resident that were not used.
+    #[must_use]
+    pub fn new(bytes: usize) -> Reserved {
+        Reserved::within(Arena::get(), bytes)
+    }
+
+    fn within(arena: Option<&'static Arena>, bytes: usize) -> Reserved {
+        let pages = bytes.div_ceil(PAGE_BYTES).min(PAGES) as u32;
+        if let Some(arena) = arena {
+            arena.idle_max.fetch_add(pages, Ordering::Relaxed);
+        }
+        Reserved { arena, pages }
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        if let Some(arena) = self.arena {
+            arena.idle_max.fetch_sub(self.pages, Ordering::Relaxed);
+            arena.release_surplus();
         }
     }
 }
@@ -199,6 +233,28 @@ mod tests {
             let found: Vec<_> = take(10).iter().map(|part| part.read()).collect();
             assert_eq!(found, [7, 7, 7, 7, 7, 7, 7, 7, 0, 0]);
         }
+    }
+
+    #[test]
+    fn reserved_pages_stay_until_the_reservation_is_dropped() {
+        let arena: &Arena = Box::leak(Box::new(Arena::new().unwrap()));
+        // Uses twenty pages, and says how many of them were still there.
+        let use_twenty = || {
+            let parts: Vec<_> = (0..20).map(|_| arena.take(PAGE_BYTES).unwrap()).collect();
+            // SAFETY: all parts are ours, and each is given back once, with its length.
+            unsafe {
+                let kept = parts.iter().filter(|part| part.replace(7) == 7).count();
+                parts.iter().for_each(|part| arena.give_back(*part, PAGE_BYTES));
+                kept
+            }
+        };
+        let [three, five] =
+            [2 * PAGE_BYTES + 1, 5 * PAGE_BYTES].map(|len| Reserved::within(Some(arena), len));
+        assert_eq!([use_twenty(), use_twenty()], [0, 8 + 3 + 5]);
+        drop(five);
+        assert_eq!(use_twenty(), 8 + 3);
+        drop(three);
+        assert_eq!(use_twenty(), 8);
     }
 
     #[test]

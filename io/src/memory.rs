@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU32, Ordering, fence};
 use crossbeam_queue::ArrayQueue;
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
+pub use crate::arena::Reserved;
 use crate::backend::BLOCK;
 pub use crate::buffer::AlignedBuf;
 pub use crate::copied::Copied;

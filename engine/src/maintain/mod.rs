@@ -16,6 +16,7 @@ mod retain;
 pub(crate) mod scrub;
 mod seal;
 mod setbacks;
+pub(crate) mod source;
 pub(crate) mod walk;
 
 use std::future::Future as _;
@@ -148,6 +149,7 @@ async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
     let mut failures = 0u32;
     while !core.ends() {
         core.ask_for_roll_by_age();
+        core.seal_memory.expire(core.reactor.now());
         // After a failure one by one: what is the matter with one file holds no other up.
         match core.seal_due(failures > 0).await {
             Ok(false) => core.rest(core.config.segment.check_interval_ms * 1000).await,

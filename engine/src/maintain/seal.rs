@@ -7,20 +7,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
-use thalweg_io::{Backend, FileId, Op, View};
+use thalweg_io::{Backend, FileId, Op};
 
-use crate::governor::Work;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
 use crate::maintain::MaintainError;
 use crate::maintain::due::{Outlook, due, files_max};
 use crate::maintain::pieces::piece_bytes;
+use crate::maintain::source::Source;
 use crate::maintain::walk::STEP_PARTITIONS;
 use crate::manifest::{Change, SegmentKind};
 use crate::partitions::TailEntry;
 use crate::planted::{Planted, planted};
-use crate::record::{BatchHeader, check_batch};
-use crate::segment::{Built, Pieces, ReadError, SegmentReader, SegmentWriter};
-use crate::segment::{IndexBuilder, SegmentIdentity, promote};
+use crate::segment::{Built, IndexBuilder, SegmentIdentity, SegmentWriter, promote};
 use crate::shard::Core;
 use crate::wal::ring::{SpareFile, WalFile};
 
@@ -28,11 +26,11 @@ use crate::wal::ring::{SpareFile, WalFile};
 const CLOSE_AGAIN_US: u64 = 1000;
 
 /// A WAL file to be sealed.
-struct JobFile {
+pub(super) struct JobFile {
     number: FileNumber,
-    id: FileId,
-    sequence: WalSequence,
-    end: u64,
+    pub id: FileId,
+    pub sequence: WalSequence,
+    pub end: u64,
     joint: u64,
     /// An earlier attempt to promote it cut its end off: it can't take another life.
     shortened: bool,
@@ -70,63 +68,6 @@ impl Job {
     /// Largest joint append with a part in it.
     fn joint(&self) -> u64 {
         self.files.iter().map(|file| file.joint).max().unwrap_or_default()
-    }
-}
-
-/// Gives the batches of a job: from the tail cache, else from their file, each read once.
-struct Source<'a, B: Backend> {
-    core: &'a Rc<Core<B>>,
-    job: &'a Job,
-    /// What was read of each file.
-    loaded: Vec<Option<Pieces>>,
-}
-
-impl<'a, B: Backend> Source<'a, B> {
-    fn new(core: &'a Rc<Core<B>>, job: &'a Job) -> Self {
-        Source { core, job, loaded: job.files.iter().map(|_| None).collect() }
-    }
-
-    async fn batch(
-        &mut self,
-        partition: PartitionId,
-        entry: &TailEntry,
-    ) -> Result<(BatchHeader, View), ReadError> {
-        let cached = self.core.state().cache.peek(entry.position, entry.len as usize);
-        if let Some(view) = cached {
-            let header = BatchHeader::read(&view).map_err(|error| ReadError::new(entry.position.0, error))?;
-            return Ok((header, View::Cache(view)));
-        }
-        let file_bytes = self.core.state().wal.file_bytes;
-        let (sequence, byte) = entry.position.split(file_bytes);
-        let bytes = self.whole(sequence).await?.slice(byte as usize, entry.len as usize);
-        let bytes =
-            bytes.ok_or_else(|| ReadError::new(byte, "a batch reaches beyond the end of the file"))?;
-        let header = check_batch(&bytes).map_err(|error| ReadError::new(byte, error))?;
-        let found = (header.partition, header.base_offset, header.end_offset(), header.len);
-        if found != (partition, entry.base_offset, entry.end_offset(), entry.len) {
-            return Err(ReadError::new(byte, "the WAL file holds another batch than was written there"));
-        }
-        Ok((header, bytes))
-    }
-
-    /// All of a file's groups.
-    async fn whole(&mut self, sequence: WalSequence) -> Result<&Pieces, ReadError> {
-        let found = self.job.files.iter().zip(&mut self.loaded).find(|(file, _)| file.sequence == sequence);
-        let Some((file, loaded)) = found else {
-            return Err(ReadError::new(0, format!("WAL file {} is not among those to seal", sequence.0)));
-        };
-        if let Some(whole) = loaded {
-            return Ok(whole);
-        }
-        let reader = SegmentReader::new(&self.core.governor, Work::Upkeep, file.id, file.end);
-        Ok(loaded.insert(Pieces::read(&reader, file.end as usize).await?))
-    }
-
-    /// Lets go of what was read.
-    async fn end(self) {
-        for loaded in self.loaded.into_iter().flatten() {
-            loaded.release(&self.core.reactor).await;
-        }
     }
 }
 
@@ -299,7 +240,7 @@ impl<B: Backend> Core<B> {
     async fn promote_file(self: &Rc<Self>, job: &Job) -> Result<Built, MaintainError> {
         let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
         let mut index = IndexBuilder::default();
-        let mut source = Source::new(self, job);
+        let mut source = Source::new(self, &job.files);
         let file_bytes = self.state().wal.file_bytes;
         for (partition, entries) in &job.partitions {
             index.begin_run(*partition, entries[0].base_offset);
@@ -339,9 +280,9 @@ impl<B: Backend> Core<B> {
         let shared = shared.map(|partitions| (partitions, SegmentKind::Shared));
         let own = own.into_iter().map(|each| (vec![each], SegmentKind::Own));
         let mut built = Vec::new();
-        let mut source = Source::new(self, job);
+        let mut source = Source::new(self, &job.files);
         for (partitions, kind) in shared.chain(own) {
-            match self.build_one(&mut source, &partitions, kind).await {
+            match self.build_one(job, &mut source, &partitions, kind).await {
                 Ok(one) => built.push(one),
                 Err(error) => {
                     self.remove_built(&built).await;
@@ -362,12 +303,13 @@ impl<B: Backend> Core<B> {
 
     async fn build_one(
         self: &Rc<Self>,
+        job: &Job,
         source: &mut Source<'_, B>,
         partitions: &[&(PartitionId, Vec<TailEntry>)],
         kind: SegmentKind,
     ) -> Result<Built, MaintainError> {
         let number = self.state_mut().take_file_number();
-        let identity = self.identity(number, kind, source.job);
+        let identity = self.identity(number, kind, job);
         let path = self.path(number);
         let mut writer = SegmentWriter::create(&self.governor, path, identity).await?;
         let filled = fill(&mut writer, source, partitions).await;

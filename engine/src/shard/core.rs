@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::governor::Governor;
 use crate::ids::{FileNumber, GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
+use crate::maintain::source::SealMemory;
 use crate::manifest::{Change, Manifest, ManifestError, ManifestFile};
 use crate::metrics::Metrics;
 use crate::segment::files::SegmentFiles;
@@ -50,6 +51,7 @@ pub(crate) struct Core<B: Backend> {
     /// Most files in the WAL ring.
     pub wal_files_max: usize,
     pub maintenance_tasks: Cell<u32>,
+    pub seal_memory: SealMemory,
 }
 
 impl<B: Backend> Core<B> {

@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::governor::{Governor, Pace, Work};
 use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
+use crate::maintain::source::SealMemory;
 use crate::manifest::{Loaded, Manifest, ManifestError, ManifestFile, is_full, load};
 use crate::metrics::Metrics;
 use crate::open::JointsOfShard;
@@ -385,6 +386,7 @@ impl<B: Backend> Recovering<B> {
             revision: Cell::new(revision),
             wal_files_max: files.clamp(least, most) as usize,
             maintenance_tasks: 0.into(),
+            seal_memory: SealMemory::default(),
             config,
             reactor,
         })

@@ -1,0 +1,116 @@
+//! Where sealing gets its batches: from the tail cache, else from their file, each read once.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use thalweg_io::memory::Reserved;
+use thalweg_io::{Backend, Nanos, View};
+
+use crate::governor::Work;
+use crate::ids::{PartitionId, WalSequence};
+use crate::maintain::seal::JobFile;
+use crate::partitions::TailEntry;
+use crate::record::{BatchHeader, check_batch};
+use crate::segment::{Pieces, ReadError, SegmentReader};
+use crate::shard::Core;
+
+/// How long the memory of files that were read stays for the next, ns. Where they are further apart, the
+/// shard stands still for new memory in less than 0.2 % of the time.
+const KEPT_FOR_NS: u64 = 30_000_000_000;
+
+/// Gives the batches of some WAL files.
+pub(super) struct Source<'a, B: Backend> {
+    core: &'a Rc<Core<B>>,
+    files: &'a [JobFile],
+    /// What was read of each file.
+    loaded: Vec<Option<Pieces>>,
+}
+
+impl<'a, B: Backend> Source<'a, B> {
+    pub(super) fn new(core: &'a Rc<Core<B>>, files: &'a [JobFile]) -> Self {
+        Source { core, files, loaded: files.iter().map(|_| None).collect() }
+    }
+
+    /// The batch of `partition` that `entry` names; checked, if it is from the file.
+    pub(super) async fn batch(
+        &mut self,
+        partition: PartitionId,
+        entry: &TailEntry,
+    ) -> Result<(BatchHeader, View), ReadError> {
+        let cached = self.core.state().cache.peek(entry.position, entry.len as usize);
+        if let Some(view) = cached {
+            let header = BatchHeader::read(&view).map_err(|error| ReadError::new(entry.position.0, error))?;
+            return Ok((header, View::Cache(view)));
+        }
+        let file_bytes = self.core.state().wal.file_bytes;
+        let (sequence, byte) = entry.position.split(file_bytes);
+        let bytes = self.whole(sequence).await?.slice(byte as usize, entry.len as usize);
+        let bytes =
+            bytes.ok_or_else(|| ReadError::new(byte, "a batch reaches beyond the end of the file"))?;
+        let header = check_batch(&bytes).map_err(|error| ReadError::new(byte, error))?;
+        let found = (header.partition, header.base_offset, header.end_offset(), header.len);
+        if found != (partition, entry.base_offset, entry.end_offset(), entry.len) {
+            return Err(ReadError::new(byte, "the WAL file holds another batch than was written there"));
+        }
+        Ok((header, bytes))
+    }
+
+    /// All of a file's groups.
+    async fn whole(&mut self, sequence: WalSequence) -> Result<&Pieces, ReadError> {
+        let found = self.files.iter().zip(&mut self.loaded).find(|(file, _)| file.sequence == sequence);
+        let Some((file, loaded)) = found else {
+            return Err(ReadError::new(0, format!("WAL file {} is not among those to seal", sequence.0)));
+        };
+        if let Some(whole) = loaded {
+            return Ok(whole);
+        }
+        let reader = SegmentReader::new(&self.core.governor, Work::Upkeep, file.id, file.end);
+        Ok(loaded.insert(Pieces::read(&reader, file.end as usize).await?))
+    }
+
+    /// Lets go of what was read.
+    pub(super) async fn end(self) {
+        let read = self.files.iter().zip(&self.loaded).filter(|(_, loaded)| loaded.is_some());
+        self.core.seal_memory.used(read.map(|(file, _)| file.end as usize).sum(), self.core.reactor.now());
+        for loaded in self.loaded.into_iter().flatten() {
+            loaded.release(&self.core.reactor).await;
+        }
+    }
+}
+
+/// The memory that files were last read into, and when. Each huge page that is taken anew stops the shard,
+/// and its commits: for 2.7 ms where the kernel had returned it to a hypervisor.
+#[derive(Default)]
+pub(crate) struct SealMemory(RefCell<Option<(Reserved, Nanos)>>);
+
+impl SealMemory {
+    fn used(&self, bytes: usize, now: Nanos) {
+        if bytes > 0 {
+            self.0.replace(Some((Reserved::new(bytes), now)));
+        }
+    }
+
+    /// Lets it go if no file was read for a while.
+    pub(super) fn expire(&self, now: Nanos) {
+        self.0.borrow_mut().take_if(|(_, used)| now.since(*used) > KEPT_FOR_NS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_stays_for_half_a_minute_after_the_last_file_that_was_read() {
+        let (memory, at_s) = (SealMemory::default(), |seconds: u64| Nanos(seconds * 1_000_000_000));
+        let stays_until = |seconds| {
+            memory.expire(at_s(seconds));
+            memory.0.borrow().is_some()
+        };
+        memory.used(1 << 20, at_s(0));
+        memory.used(1 << 20, at_s(20));
+        // These were all in the cache.
+        memory.used(0, at_s(40));
+        assert!(stays_until(50) && !stays_until(51));
+    }
+}
