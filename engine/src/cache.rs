@@ -111,15 +111,24 @@ impl TailCache {
         self.find(position, len)
     }
 
-    /// A view of `len` bytes at `position` for a reader, who may keep it; a copy when too many
-    /// chunks are held already.
-    pub(crate) fn lend(&self, position: WalPosition, len: usize) -> Option<View> {
-        let view = self.find(position, len)?;
-        // `view` itself counts where the chunk was held by the cache alone until now.
-        if self.pinned() <= self.pinned_max || planted(Planted::ViewsUnbounded) {
-            return Some(View::Cache(view));
-        }
-        Some(View::of(AlignedBuf::padded(&view), len))
+    /// Views of these positions and lengths, as far as they are cached, for a reader who may keep them;
+    /// copies when too many chunks are held already.
+    pub(crate) fn lend(
+        &self,
+        places: impl IntoIterator<Item = (WalPosition, usize)>,
+    ) -> impl Iterator<Item = View> {
+        let mut held: Option<ChunkView> = None;
+        places.into_iter().map_while(move |(position, len)| {
+            let view = self.find(position, len)?;
+            if held.as_ref().is_none_or(|held| !held.shares_chunk_with(&view)) {
+                // `view` itself counts where the chunk was held by the cache alone until now.
+                if self.pinned() > self.pinned_max && !planted(Planted::ViewsUnbounded) {
+                    return Some(View::of(AlignedBuf::padded(&view), len));
+                }
+                held = Some(view.clone());
+            }
+            Some(View::Cache(view))
+        })
     }
 
     fn pinned(&self) -> usize {
@@ -146,6 +155,10 @@ mod tests {
         cache.publish(BLOCK).unwrap();
     }
 
+    fn lend(cache: &TailCache, position: u64, len: usize) -> Option<View> {
+        cache.lend([(WalPosition(position), len)]).next()
+    }
+
     #[test]
     fn the_newest_bytes_are_found_and_the_oldest_let_go() {
         let mut cache = cache(4);
@@ -153,8 +166,8 @@ mod tests {
             write(&mut cache, block * BLOCK as u64, block as u8);
         }
         assert_eq!(cache.start(), Some(WalPosition(2 * BLOCK as u64)));
-        assert!(cache.lend(WalPosition(BLOCK as u64), 10).is_none());
-        let view = cache.lend(WalPosition(5 * BLOCK as u64 + 7), 10).unwrap();
+        assert!(lend(&cache, BLOCK as u64, 10).is_none());
+        let view = lend(&cache, 5 * BLOCK as u64 + 7, 10).unwrap();
         assert!(view.iter().all(|byte| *byte == 5));
     }
 
@@ -164,7 +177,7 @@ mod tests {
         let mut held = Vec::new();
         for block in 0..100u64 {
             write(&mut cache, block * BLOCK as u64, block as u8);
-            held.push((block as u8, cache.lend(WalPosition(block * BLOCK as u64), BLOCK).unwrap()));
+            held.push((block as u8, lend(&cache, block * BLOCK as u64, BLOCK).unwrap()));
         }
         for (byte, view) in held {
             assert!(view.iter().all(|found| *found == byte));
@@ -172,12 +185,25 @@ mod tests {
     }
 
     #[test]
+    fn of_many_views_those_in_chunks_beyond_half_of_all_are_copies() {
+        let mut cache = cache(8);
+        (0..8).for_each(|block| write(&mut cache, block * BLOCK as u64, block as u8));
+        // Two in each chunk, and one behind the last.
+        let places = (0..17).map(|half| (WalPosition(half * BLOCK as u64 / 2), 10));
+        let views: Vec<_> = cache.lend(places).collect();
+        assert!(views.iter().map(|view| view[0]).eq((0..16).map(|half| half / 2)));
+        let is_lent = |view| matches!(view, &View::Cache(_));
+        // The last chunk is the writer's anyway.
+        assert!(views.iter().map(is_lent).eq((0..16).map(|half| !(8..14).contains(&half))));
+    }
+
+    #[test]
     fn a_jump_in_position_starts_a_chunk() {
         let mut cache = cache(4);
         write(&mut cache, 0, 1);
         write(&mut cache, 1 << 30, 2);
-        assert_eq!(cache.lend(WalPosition(0), 1).unwrap()[0], 1);
-        assert_eq!(cache.lend(WalPosition(1 << 30), 1).unwrap()[0], 2);
-        assert!(cache.lend(WalPosition(BLOCK as u64), 1).is_none());
+        assert_eq!(lend(&cache, 0, 1).unwrap()[0], 1);
+        assert_eq!(lend(&cache, 1 << 30, 1).unwrap()[0], 2);
+        assert!(lend(&cache, BLOCK as u64, 1).is_none());
     }
 }

@@ -77,7 +77,7 @@ impl HistoryFetch {
 
     /// Answers with whole batches in offset order; `next` is where to go on, behind the last of them.
     pub fn answer(self, batches: Vec<BatchView>, next: Offset) {
-        let found = Found { batches, unchecked: Vec::new(), next, log_start: self.start, end: self.end };
+        let found = Found { batches, next, log_start: self.start, end: self.end, ..Found::default() };
         self.request.slot.fill(Ok(found));
     }
 

@@ -140,7 +140,7 @@ impl Tail {
 
     /// A reader's view of bytes at a position; none if they are cached no more.
     pub fn lend(&self, position: u64, len: usize) -> Option<View> {
-        self.0.lend(WalPosition(position), len)
+        self.0.lend([(WalPosition(position), len)]).next()
     }
 
     /// A reader's view of the batch of `len` bytes at a position, its header read.

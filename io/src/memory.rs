@@ -218,6 +218,12 @@ impl ChunkView {
         &self.chunk
     }
 
+    /// Whether both keep the same chunk alive.
+    #[must_use]
+    pub fn shares_chunk_with(&self, other: &ChunkView) -> bool {
+        self.chunk.base() == other.chunk.base()
+    }
+
     /// Lets go of the chunk, as dropping the view does.
     pub fn release(self) {
         if planted(Planted::ChunkRecycledWhileHeld) && self.holders() > 1 {

@@ -4,19 +4,22 @@ use std::rc::Rc;
 
 use thalweg_io::Backend;
 
+use crate::cache::TailCache;
 use crate::ids::Offset;
 use crate::partitions::{RunRef, TailEntry};
 use crate::planted::{Planted, planted};
 use crate::read::cut::Bounds;
 use crate::read::locate::{Located, Target, locate, visible_end};
 use crate::read::request::{FetchError, FetchRequest, Found, ReadFrom, Unchecked};
-use crate::record::{BatchHeader, BatchView};
+use crate::record::BatchView;
 use crate::shard::Core;
 
 /// Times a disk fetch looks again because the WAL moved on while it read.
 const RETRIES_MAX: u32 = 8;
 /// Batches of the tail in one answer: lending them holds the next commit up.
 const LENT_MAX: usize = 4096;
+/// The same for what is kept elsewhere, which asks again at once.
+const LENT_HISTORY_MAX: usize = 1024;
 
 /// What a disk fetch is to read: taken from the state, so that nothing is borrowed while it reads.
 enum Plan {
@@ -80,14 +83,8 @@ impl<B: Backend> Core<B> {
                 let as_stored =
                     request.for_history && partition.is_compacted() && partition.is_sealed(&first);
                 let entries = partition.tail.range(index..).take_while(|entry| entry.base_offset < end);
-                let batches = match as_stored {
-                    true => Vec::new(),
-                    false => self.lend(entries.clone(), request.bytes_max, &state.cache),
-                };
-                if let Some(last) = batches.last() {
-                    let (next, log_start) = (last.end_offset(), partition.log_start);
-                    let unchecked = Vec::new();
-                    return Look::Done(Ok(Found { batches, unchecked, next, log_start, end }));
+                if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
+                    return Look::Done(Ok(Found { log_start: partition.log_start, end, ..found }));
                 }
                 if as_stored || state.wal.locate(first.position).is_none() {
                     // Sealed and no longer cached: the segment has it.
@@ -106,27 +103,6 @@ impl<B: Backend> Core<B> {
                 Look::Disk(Plan::Wal(close_entries(entries, self.fetch_bytes(request), file_bytes)), bounds)
             }
         }
-    }
-
-    /// Views of as many entries as are cached, from the first on. They were checked when written.
-    fn lend<'a>(
-        &self,
-        entries: impl Iterator<Item = &'a TailEntry>,
-        bytes_max: u32,
-        cache: &crate::cache::TailCache,
-    ) -> Vec<BatchView> {
-        let mut batches: Vec<BatchView> = Vec::new();
-        let mut bytes = 0;
-        for entry in entries {
-            if batches.len() == LENT_MAX || (!batches.is_empty() && bytes + entry.len > bytes_max) {
-                break;
-            }
-            let Some(view) = cache.lend(entry.position, entry.len as usize) else { break };
-            let Ok(header) = BatchHeader::read(&view) else { break };
-            bytes += entry.len;
-            batches.push(BatchView::checked(header, view));
-        }
-        batches
     }
 
     fn fetch_from_disk(self: &Rc<Self>, request: FetchRequest, plan: Plan, bounds: Bounds) {
@@ -232,7 +208,7 @@ impl<B: Backend> Core<B> {
         let partition = state.partitions.get(request.partition)?;
         let next = next.min(bounds.end);
         let end = visible_end(partition, request.level);
-        Some(Found { batches, unchecked, next, log_start: partition.log_start, end })
+        Some(Found { batches, lent: Vec::new(), unchecked, next, log_start: partition.log_start, end })
     }
 }
 
@@ -244,6 +220,29 @@ impl Plan {
             _ => false,
         }
     }
+}
+
+/// As many entries as are cached, from the first on, and where to go on; none if it is not.
+fn lend<'a>(
+    cache: &TailCache,
+    mut entries: impl Iterator<Item = &'a TailEntry> + Clone,
+    request: &FetchRequest,
+) -> Option<Found> {
+    let mut bytes = 0;
+    let fitting = entries.clone().take_while(|entry| {
+        let is_first = bytes == 0;
+        bytes += u64::from(entry.len);
+        is_first || bytes <= u64::from(request.bytes_max)
+    });
+    let count_max = if request.for_history { LENT_HISTORY_MAX } else { LENT_MAX };
+    let lent = cache.lend(fitting.take(count_max).map(|entry| (entry.position, entry.len as usize)));
+    if request.for_history && !request.check {
+        let lent: Vec<_> = lent.collect();
+        let next = entries.nth(lent.len().checked_sub(1)?)?.end_offset();
+        return Some(Found { lent, next, ..Found::default() });
+    }
+    let batches: Vec<_> = lent.map_while(BatchView::of_cached).collect();
+    Some(Found { next: batches.last()?.end_offset(), batches, ..Found::default() })
 }
 
 /// Entries from the first on that one read can get: in one WAL file, not too far apart.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::partition::ShardLink;
-use crate::read::request::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
+use crate::read::request::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
 use crate::record::BatchView;
 use crate::slot::{Slot, block_on};
 use crate::ticket::Ticket;
@@ -139,9 +139,10 @@ struct Gathered {
 fn gather(found: Found, next: Offset, bytes_max: u32) -> Option<Gathered> {
     let mut taken: Vec<BatchView> = Vec::new();
     let mut left = u64::from(bytes_max);
-    let cut = found.unchecked.iter().map(Unchecked::cut);
-    for piece in std::iter::once(Ok(found.batches)).chain(cut) {
-        let Ok(piece) = piece else {
+    let lent = found.lent.into_iter().map(BatchView::of_cached).collect();
+    let cut = found.unchecked.iter().map(|piece| piece.cut().ok());
+    for piece in [Some(found.batches), lent].into_iter().chain(cut) {
+        let Some(piece) = piece else {
             let next = taken.last()?.end_offset();
             return Some(Gathered { batches: taken, next });
         };

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use thalweg_io::View;
+
 use crate::append::AppendError;
 use crate::governor::Work;
 use crate::history::HistoryFrom;
@@ -120,6 +122,9 @@ pub(crate) struct Unchecked {
 pub(crate) struct Found {
     /// Batches, in offset order. The first may begin before the offset asked for.
     pub batches: Vec<BatchView>,
+    /// In their place, for what is kept elsewhere: batches in the tail cache that nobody has looked at. They
+    /// were written seconds ago, and each header is a miss of the processor's caches: not for a shard.
+    pub lent: Vec<View>,
     /// In their place, for a fetch that left the checking to the reader: pieces of one batch and more.
     pub unchecked: Vec<Unchecked>,
     /// Where to go on.

@@ -27,6 +27,11 @@ impl BatchView {
         BatchView { header, bytes, start: Offset(0) }
     }
 
+    /// A batch in the tail cache, which was checked when it was written. None if its header is damaged.
+    pub(crate) fn of_cached(bytes: View) -> Option<BatchView> {
+        Some(BatchView::checked(BatchHeader::read(&bytes).ok()?, bytes))
+    }
+
     /// A batch that was kept somewhere else: header and body, copied and checked.
     ///
     /// # Errors

@@ -13,7 +13,7 @@ use crate::shard::recover::{Recovering, ShardPlace};
 use crate::shard::thread::finish_open;
 use crate::shard::turn::Shard;
 use crate::{
-    Ack, AppendOptions, FetchOptions, History, HistoryFetch, Log, Offset, PartitionConfig, ReadFrom,
+    Ack, AppendOptions, Batch, FetchOptions, History, HistoryFetch, Log, Offset, PartitionConfig, ReadFrom,
     ReadLevel,
 };
 
@@ -78,6 +78,29 @@ fn a_shard_stays_awake_for_readers_but_not_for_what_is_kept_elsewhere() {
         shard.turn();
         assert_eq!(shard.polling.borrow().is_idle(), for_history);
     }
+}
+
+#[test]
+fn an_upload_gets_the_cached_batches_that_a_reader_gets_but_fewer_at_a_time() {
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let (mut shard, log) = open(&disk);
+    let p = block_on(&mut shard, log.start_create("p", PartitionConfig::default())).unwrap();
+    let batch = |n| Batch::Opaque { bytes: format!("{n}").into(), count: 1, max_timestamp_ms: 0 };
+    let tickets: Vec<_> = (0..1500).map(|n| p.append(batch(n))).collect();
+    for ticket in tickets {
+        block_on(&mut shard, ticket).unwrap();
+    }
+    let mut fetch = |from, bytes_max, for_history| {
+        let options = FetchOptions { bytes_max, for_history, ..FetchOptions::default() };
+        let fetched = block_on(&mut shard, p.fetch(Offset(from), options)).unwrap();
+        assert_eq!(fetched.next.0, from + fetched.batches.len() as u64);
+        fetched.batches.iter().map(|batch| batch.bytes().to_vec()).collect::<Vec<_>>()
+    };
+    let all = fetch(0, 1 << 20, false);
+    assert_eq!(all.len(), 1500);
+    assert!(fetch(0, 1 << 20, true) == all[..1024] && fetch(1024, 1 << 20, true) == all[1024..]);
+    assert!(fetch(1000, 1, true) == all[1000..1001]);
+    assert!(fetch(1000, 3 * all[1000].len() as u32, true) == all[1000..1003]);
 }
 
 #[test]
