@@ -2,9 +2,10 @@
 //!
 //! Everything that is not a commit asks here before it reads or writes: [`Governor`] is a shard's
 //! way to ask, [`Pace`] what all shards on one device share. While commits are under way requests
-//! are small, few are in flight, and their rate follows what they do to the commits. Without commits the
-//! device is theirs, nor is sealing held back when the WAL has no spare file left: it is then what the
-//! appends wait for. What is read to be kept elsewhere can always keep up with them ([`Allowance`]).
+//! are small, few are in flight, and their rate follows what they do to the commits; those that no reader
+//! waits for go into the gaps between them. Without commits the device is theirs, nor is sealing held back
+//! when the WAL has no spare file left: it is then what the appends wait for. What is read to be kept
+//! elsewhere can always keep up with them ([`Allowance`]).
 
 use std::cell::Cell;
 use std::future::Future as _;
@@ -36,6 +37,10 @@ const BUSY_DEPTH_MAX: u32 = 1;
 const QUIET_DEPTH_MAX: u32 = 8;
 /// Longest wait for somebody else's request to end before looking again, µs.
 const LOOK_AGAIN_US: u64 = 100;
+/// How long a request waits for a gap between commits, ns: one of an upload that has the least share, and
+/// one of upkeep, which has 40 MB/s even if all wait in vain.
+const HISTORY_PATIENCE_NS: u64 = 2_000_000;
+const UPKEEP_PATIENCE_NS: u64 = 400_000;
 /// So many looks a shard leaves a free place to others that wait.
 const POLITE_LOOKS_MAX: u32 = 10;
 
@@ -51,7 +56,7 @@ pub(crate) struct Governor<B: Backend> {
     waiting: Cell<u32>,
     bytes: Cell<u64>,
     urgent: Cell<bool>,
-    /// Rings when a request of this shard has ended.
+    /// Rings when a request or a commit of this shard has ended.
     ended: Event,
     /// Held while a file comes to its name.
     naming: async_lock::Mutex<()>,
@@ -127,6 +132,9 @@ impl<B: Backend> Governor<B> {
     pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
         self.pace.committed(start, end, bytes);
         self.pace.allowance.share.committed(start, end, bytes);
+        if self.waiting.get() > 0 {
+            self.ended.notify(usize::MAX);
+        }
     }
 
     /// What may be read for [`Work::History`] whatever commits take.
@@ -187,8 +195,8 @@ impl<B: Backend> Governor<B> {
         // Looked at anew each time: commits may have stopped meanwhile, for want of this very request.
         let depth_max = || if awaited || self.is_free(work) { QUIET_DEPTH_MAX } else { BUSY_DEPTH_MAX };
         let ready = self.reactor.now();
-        let enter =
-            |own| !self.lets_commit_end(work, ready) && self.pace.enter(work, depth_max(), self.shard, own);
+        let has_place = || awaited || !self.waits_for_gap(work, ready);
+        let enter = |own| has_place() && self.pace.enter(work, depth_max(), self.shard, own);
         if !enter(self.waiting.get()) {
             let _waiting = Waiting::begin(&self.pace, &self.waiting);
             let mut looks = 0;
@@ -202,14 +210,27 @@ impl<B: Backend> Governor<B> {
         Permit { governor: self, work, bytes, given: self.reactor.now() }
     }
 
-    /// Whether a request that is `ready` waits for the commit in flight. What is kept elsewhere has the time
-    /// for one; and a request that began during every stall of the device would be blamed for all of them.
-    fn lets_commit_end(&self, work: Work, ready: Nanos) -> bool {
-        let has_time = work == Work::History && !self.pace.allowance.is_behind();
-        has_time && self.pace.is_committing(ready) && !self.is_quiet()
+    /// Whether a request that is `ready` waits for a gap between two commits. Else it gets in front of one,
+    /// or between its write and its flush.
+    fn waits_for_gap(&self, work: Work, ready: Nanos) -> bool {
+        let patience_ns = match work {
+            _ if self.is_free(work) => return false,
+            // Also where there are no gaps: the appends are behind then.
+            Work::History if !self.pace.allowance.is_behind() => {
+                HISTORY_PATIENCE_NS * u64::from(share::PERCENT_MIN) / u64::from(self.upload_percent_min)
+            }
+            Work::Upkeep if self.pace.has_gaps() => UPKEEP_PATIENCE_NS,
+            _ => return false,
+        };
+        let (now, until) = (self.reactor.now(), Nanos(ready.0 + patience_ns));
+        if now < until {
+            return self.pace.is_committing(now) || self.pace.is_commit_due(now);
+        }
+        // A request that began during every stall of the device would be blamed for all of them.
+        work == Work::History && self.pace.is_committing(until)
     }
 
-    /// Waits for a request to end: our own rings, another shard's is looked for.
+    /// Waits for a request or a commit to end: our own rings, another shard's is looked for.
     async fn wait_for_end(&self) {
         let mut ended = Box::pin(self.ended.listen());
         let mut sleep = Box::pin(self.reactor.sleep_us(LOOK_AGAIN_US));
@@ -230,5 +251,68 @@ impl<B: Backend> Governor<B> {
     /// Bytes permitted so far.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::zip;
+    use thalweg_io::sim::{SimDisk, SimOptions};
+
+    use super::*;
+
+    const COMMITS: u64 = 5000;
+
+    /// A second of commits, one every 200 µs, each of which takes `commit_us`. Beside them requests of 50 µs
+    /// are wanted at odd times. Returns how many were made, and how many of them met a commit.
+    fn requests_beside(commit_us: u64, work: Work, percent_min: u32) -> (u64, u64) {
+        let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+        let governor = Governor::new(reactor.clone(), Pace::new(), u64::MAX);
+        let governor = governor.with_upload_percent_min(percent_min);
+        let (begun, ended) = (Cell::new(0), Cell::new(0));
+        let commits = async {
+            for nth in 1..=COMMITS {
+                let start = reactor.now();
+                governor.committing(start);
+                begun.set(nth);
+                reactor.sleep_us(commit_us).await;
+                governor.committed(start, reactor.now(), BLOCK as u64);
+                ended.set(nth);
+                reactor.sleep_us(200 - commit_us).await;
+            }
+        };
+        let requests = async {
+            let (mut made, mut met) = (0, 0);
+            reactor.sleep_us(20_000).await;
+            while ended.get() < COMMITS {
+                let permit = governor.permit(work, BLOCK).await;
+                let before = ended.get();
+                reactor.sleep_us(50).await;
+                (made, met) = (made + 1, met + u64::from(begun.get() > before));
+                drop(permit);
+                reactor.sleep_us(made * 37 % 200).await;
+            }
+            (made, met)
+        };
+        reactor.block_on(zip(commits, requests)).1
+    }
+
+    #[test]
+    fn uploads_and_upkeep_go_into_the_gaps_between_commits_and_readers_do_not_wait_for_one() {
+        for work in [Work::History, Work::Upkeep] {
+            let (made, met) = requests_beside(110, work, share::PERCENT_MIN);
+            assert!(made > 500 && met < made / 100, "{work:?}: {met} of {made} met a commit");
+        }
+        let (made, met) = requests_beside(110, Work::Read, share::PERCENT_MIN);
+        assert!(met > made / 2, "{met} of {made}");
+    }
+
+    #[test]
+    fn without_gaps_upkeep_does_not_wait_and_an_upload_for_less_the_more_it_may_have() {
+        let made = |work, percent_min| requests_beside(190, work, percent_min).0;
+        let (reads, upkeep) = (made(Work::Read, 5), made(Work::Upkeep, 5));
+        assert!(upkeep >= reads * 9 / 10, "{upkeep} and {reads}");
+        let (least, most) = (made(Work::History, 5), made(Work::History, 100));
+        assert!((250..500).contains(&least) && most > 5 * least, "{least} and {most}");
     }
 }

@@ -17,6 +17,8 @@ use crate::baseline::Baseline;
 const QUIET_AFTER_INTERVALS: u64 = 4;
 /// Bounds on that time, ns.
 const QUIET_AFTER_NS: (u64, u64) = (10_000_000, 1_000_000_000);
+/// About as long as a small request takes, ns: so long before a commit is due one would be in its way.
+const REQUEST_NS: u64 = 60_000;
 /// Upkeep is never slower than this, bytes/s, or sealing would stop the appends it makes room for.
 const UPKEEP_RATE_MIN: f64 = 32.0 * 1024.0 * 1024.0;
 /// Nor is a reader, bytes/s: it has to get to the end some day.
@@ -51,8 +53,9 @@ pub(crate) struct Pace {
     last_commit: AtomicU64,
     /// When one last began, ns.
     last_begun: AtomicU64,
-    /// Usual distance of two commits, ns.
+    /// Usual distance of two commits, and time of one, ns.
     interval: AtomicU64,
+    duration: AtomicU64,
     /// Background requests in flight.
     in_flight: AtomicU32,
     /// Those that wait for one of them to end.
@@ -177,13 +180,28 @@ impl Pace {
         ended <= since.0 && ended < self.last_begun.load(Ordering::Relaxed)
     }
 
+    /// Whether the next commit begins about `now`, if they go on as they came.
+    pub(crate) fn is_commit_due(&self, now: Nanos) -> bool {
+        let next = self.last_begun.load(Ordering::Relaxed) + self.interval.load(Ordering::Relaxed);
+        now.0.abs_diff(next) < REQUEST_NS
+    }
+
+    /// Whether a small request usually fits between two commits.
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.interval.load(Ordering::Relaxed) > self.duration.load(Ordering::Relaxed) + REQUEST_NS
+    }
+
     /// A commit of `bytes` was in flight from `start` to `end`.
     pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
-        let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
-        let (last, interval) = (load(&self.last_commit), load(&self.interval));
+        let smooth = |usual: &AtomicU64, since: Nanos| {
+            let newest = end.since(since).min(QUIET_AFTER_NS.1 / QUIET_AFTER_INTERVALS);
+            let before = usual.load(Ordering::Relaxed);
+            usual.store(before - before / 8 + newest / 8, Ordering::Relaxed);
+        };
+        let last = self.last_commit.load(Ordering::Relaxed);
         if last > 0 {
-            let distance = end.since(Nanos(last)).min(QUIET_AFTER_NS.1 / QUIET_AFTER_INTERVALS);
-            self.interval.store(interval - interval / 8 + distance / 8, Ordering::Relaxed);
+            smooth(&self.interval, Nanos(last));
+            smooth(&self.duration, start);
         }
         self.last_commit.store(end.0, Ordering::Relaxed);
         let wanted = self.reads.had_next(start) || self.allowance.had_next(start);
