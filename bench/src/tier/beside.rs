@@ -2,8 +2,10 @@
 //!
 //! Appends come by the clock. In a turn they have each [`Company`] for some tenths of a second, in an order
 //! that changes: a shared host is another one a few seconds later. A p99 of so short a time says something
-//! only over many turns: a round has their geometric mean. Appends alone are measured twice, which shows how
-//! much, and the others are compared with both.
+//! only over many turns, and on a shared host one turn in four has a stall for its p99, in any company: so a
+//! round has the [`shift`] of its turns. What company does in a few turns only shows in their geometric mean
+//! and in the p99 of all appends together, which are told too. Appends alone are measured twice, which shows
+//! the noise of all three, and the others are compared with both.
 //!
 //! The store is in memory, as if it were elsewhere: on the log's disk it would show what any other writer
 //! does to appends.
@@ -24,11 +26,12 @@ use crate::append::{kept, us, warm_up};
 use crate::bench::{Bench, Place, run_at, settle};
 use crate::load::{self, Loaded};
 use crate::machine::stolen_s;
-use crate::result::{Loop, Target, Unit, over};
+use crate::result::{Loop, Target, Unit, median};
 use crate::{Result, clock};
 
-/// Appends a second.
-const RATES: [u32; 2] = [1_000, 5_000];
+/// Appends a second. At the highest no core is ever idle for long, and a host that counts its guests' time
+/// may stop the machine in each of its periods: then that is the p99, in any company.
+const RATES: [u32; 3] = [1_000, 2_000, 5_000];
 /// Turns at each rate in a round, and in one of a quick run.
 const TURNS: usize = 12;
 const TURNS_QUICK: usize = 1;
@@ -271,6 +274,13 @@ fn geometric_mean(values: &[f64]) -> f64 {
     (values.iter().map(|value| value.ln()).sum::<f64>() / values.len() as f64).exp()
 }
 
+/// How many times as large `these` are as `those`: the median of the ratios of each to each (Hodges and
+/// Lehmann, 1963).
+fn shift(these: &[f64], those: &[f64]) -> f64 {
+    let ratios = these.iter().flat_map(|this| those.iter().map(move |that| this / that));
+    median(&ratios.collect::<Vec<_>>())
+}
+
 impl Appends {
     fn tell(self, bench: &Bench<'_>) {
         let (id, appends) = (format!("tier.appends.{}", self.per_s), format!("{} appends/s", self.per_s));
@@ -280,20 +290,31 @@ impl Appends {
         };
         let [alone, upload, reader, again] = self.seen;
         let turns = alone.p99.len() / self.stolen.len().max(1);
-        let by_round = |seen: &Seen| seen.p99.chunks(turns.max(1)).map(geometric_mean).collect::<Vec<_>>();
-        let (once, twice) = (by_round(&alone), by_round(&again));
-        let both: Vec<_> = once.iter().zip(&twice).map(|(once, twice)| (once * twice).sqrt()).collect();
-        figure("alone.p99", format!("{appends}: p99 alone"), Unit::Us, &both);
+        let rounds = |seen: &Seen| seen.p99.chunks(turns.max(1)).map(<[f64]>::to_vec).collect::<Vec<_>>();
+        let shifts = |seen: &Seen, from: &[Vec<f64>]| -> Vec<f64> {
+            rounds(seen).iter().zip(from).map(|(these, those)| shift(these, those)).collect()
+        };
+        let (once, twice) = (rounds(&alone), rounds(&again));
+        let both: Vec<_> = once.iter().zip(&twice).map(|(once, twice)| [&once[..], twice].concat()).collect();
+        let usual: Vec<_> = both.iter().map(|turns| median(turns)).collect();
+        figure("alone.p99", format!("{appends}: p99 alone"), Unit::Us, &usual);
         let what = format!("{appends}: p99 alone once more / alone, which would be 1 without noise");
-        figure("again.p99", what, Unit::Ratio, &over(&twice, &once));
+        figure("again.p99", what, Unit::Ratio, &shifts(&again, &once));
         figure(
             "stolen",
             format!("{appends}: stolen by the host, of each core"),
             Unit::CorePercent,
             &self.stolen,
         );
-        let alone_us = us(&alone.latency, 0.99);
+        let (alone_us, alone_mean_us) = (us(&alone.latency, 0.99), geometric_mean(&alone.p99));
         let pooled = |name: &str, company: &str, seen: &Seen| {
+            let what = format!("{appends}: geometric mean of the turns' p99, {company} / alone");
+            figure(
+                &format!("{name}.p99.mean"),
+                what,
+                Unit::Ratio,
+                &[geometric_mean(&seen.p99) / alone_mean_us],
+            );
             let what = format!("{appends}: p99 of all turns together, {company} / alone");
             figure(&format!("{name}.p99.pooled"), what, Unit::Ratio, &[us(&seen.latency, 0.99) / alone_us]);
         };
@@ -305,7 +326,7 @@ impl Appends {
         for (name, other, seen) in
             [("upload", "an upload", upload), ("reader", "a reader of the history", reader)]
         {
-            let ratios = over(&by_round(&seen), &both);
+            let ratios = shifts(&seen, &both);
             bench.curve(
                 &format!("{id}.{name}"),
                 &format!("beside {other}"),
@@ -324,5 +345,24 @@ impl Appends {
             let what = format!("{other} beside {appends}, with a store in memory");
             figure(&format!("{name}.speed"), what, Unit::BytesPerS, &seen.speed);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shift_shows_through_stalls_that_come_in_any_company() {
+        let turns = |times: f64, stalls_us: [f64; 3]| -> Vec<f64> {
+            (0..9).map(|nth| times * f64::from(300 + 5 * nth)).chain(stalls_us).collect()
+        };
+        let alone = turns(1.0, [1000.0, 1500.0, 3000.0]);
+        for (times, stalls_us) in [(1.0, [900.0, 9000.0, 80_000.0]), (1.15, [800.0, 900.0, 1000.0])] {
+            let found = shift(&turns(times, stalls_us), &alone);
+            assert!((found / times - 1.0).abs() < 0.02, "{found} for {times}");
+        }
+        let mostly_stalled: Vec<_> = alone.iter().take(4).copied().chain([2000.0; 8]).collect();
+        assert!(shift(&mostly_stalled, &alone) > 2.0);
     }
 }
