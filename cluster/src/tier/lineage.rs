@@ -181,8 +181,15 @@ impl Lineage {
     async fn check_last(&self, number: u64) -> Result<(), TierError> {
         let behind = self.store.list(STEPS, &edit_name(number), 1).await?;
         let Some(step) = behind.first() else { return Ok(()) };
-        let theirs = self.store.get(&step.name).await?;
-        Err(self.lost_to(&step.name, &theirs))
+        match self.store.get(&step.name).await {
+            Ok(theirs) => Err(self.lost_to(&step.name, &theirs)),
+            // It was his oldest, and he has just cleared it away.
+            Err(error) if error.failure == Failure::NotFound => {
+                let newer = load(&*self.store).await?;
+                Err(if newer.number > number { fenced(&*self.store, &newer) } else { error.into() })
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// The error for having found somebody else's step, or that it can't be read.

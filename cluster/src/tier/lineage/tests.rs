@@ -1,7 +1,9 @@
 //! The line of steps, with owners who lose it.
 
+use std::ops::Range;
+
 use super::*;
-use crate::store::Memory;
+use crate::store::{Answer, Created, Memory, Multipart, ObjectInfo};
 use crate::tier::edit::tests::{object, partition, run};
 
 async fn open(store: &Arc<dyn ObjectStore>, copy: &Arc<dyn ObjectStore>, owner: u128) -> Lineage {
@@ -65,6 +67,61 @@ async fn a_number_that_is_free_again_is_not_won() {
         assert!(matches!(refused, Err(TierError::Fenced { owner: 2, .. })), "{refused:?}");
     }
     assert_eq!(load(&*store).await.unwrap(), *second.catalog().look());
+}
+
+/// A store in which the one step that is looked for goes as soon as it was listed.
+struct Clearing(Arc<dyn ObjectStore>);
+
+impl ObjectStore for Clearing {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+        Box::pin(async move {
+            let found = self.0.list(prefix, after, max).await?;
+            if let (1, Some(step)) = (max, found.first()) {
+                self.0.delete(&step.name).await?;
+            }
+            Ok(found)
+        })
+    }
+
+    fn url(&self) -> &str {
+        self.0.url()
+    }
+
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+        self.0.create(name, bytes)
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+        self.0.get(name)
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        self.0.get_range(name, range)
+    }
+
+    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+        self.0.info(name)
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        self.0.multipart(name, step)
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+        self.0.delete(name)
+    }
+}
+
+#[tokio::test]
+async fn who_lost_is_told_so_while_the_winner_clears_his_steps_away() {
+    let (store, copy) = stores();
+    let mut first = open(&(Arc::new(Clearing(store.clone())) as _), &copy, 1).await;
+    first.commit(vec![Change::Partition(partition(0))]).await.unwrap();
+    let mut second = open(&store, &stores().1, 2).await;
+    grow(&mut second, 0, 3 * STEPS_MAX).await.unwrap();
+    for refused in [first.check_owner().await, grow(&mut first, 0, 1).await] {
+        assert!(matches!(refused, Err(TierError::Fenced { owner: 2, .. })), "{refused:?}");
+    }
 }
 
 #[tokio::test]
