@@ -80,7 +80,7 @@ impl Places {
 /// [`HistoryError::Copy`].
 pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
     let path = data_dir.join(COPY);
-    let opened = Folder::open(&path);
+    let opened = Folder::open_journaled(&path);
     let opened = opened.map_err(|source| HistoryError::Copy { path: path.display().to_string(), source });
     Ok(Arc::new(opened?))
 }

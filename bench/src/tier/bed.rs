@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use thalweg::{Engine, Offset, Partition, PartitionConfig};
-use thalweg_cluster::store::{self, ObjectStore};
+use thalweg_cluster::store::{Folder, ObjectStore};
 use thalweg_cluster::tier::{Tier, TierConfig};
 use tokio::runtime::{Handle, Runtime};
 
@@ -36,8 +36,7 @@ impl Bed {
     ) -> Result<Bed> {
         let little = bench.config_with_little_cache(folder, CACHE_BYTES);
         let engine = bench.engine(folder, |config| *config = little)?;
-        let copy = format!("file://{}", bench.dir.join(folder).join("tier").display());
-        let copy = store::open(&copy, &Default::default())?;
+        let copy = Arc::new(Folder::open_journaled(&bench.dir.join(folder).join("tier"))?);
         let config = TierConfig {
             upload_bytes_min: u64::MAX,
             upload_age_max_ms: u64::MAX,

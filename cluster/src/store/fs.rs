@@ -1,12 +1,16 @@
 //! A store in a folder: durable, atomic among processes, and readable with `ls`.
 //!
 //! An object is written aside (`drafts.rs`), flushed, and then moved to its name, which fails if there is
-//! one. After that every folder above it is flushed too.
+//! one. After that every folder above it is flushed too. Where that is too much for the disk, small objects
+//! are records of one file (`journaled.rs`).
 
 mod direct;
 mod drafts;
 mod folders;
+mod journal;
+mod journaled;
 mod place;
+mod record;
 mod walk;
 
 use std::io;
@@ -16,6 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::journaled::Journaled;
 use self::place::Place;
 use super::multipart::staged;
 use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
@@ -23,7 +28,21 @@ use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operat
 /// Objects as files below one folder.
 pub struct Folder {
     url: String,
-    place: Arc<Place>,
+    place: Arc<dyn Objects>,
+}
+
+/// What a store does in its folder, one call after the other: as [`ObjectStore`] says, with good names.
+trait Objects: Send + Sync {
+    fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created>;
+    /// Makes an object of others, one at a time in memory.
+    fn compose(&self, name: &str, parts: &[String]) -> io::Result<()>;
+    /// Length and checksum of an object.
+    fn read_back(&self, name: &str) -> io::Result<(u64, u32)>;
+    /// All of an object, or a range of it.
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
+    fn info(&self, name: &str) -> io::Result<Option<ObjectInfo>>;
+    fn list(&self, prefix: &str, after: &str, max: usize) -> io::Result<Vec<ObjectInfo>>;
+    fn delete(&self, name: &str) -> io::Result<()>;
 }
 
 impl Folder {
@@ -33,8 +52,21 @@ impl Folder {
     /// # Errors
     /// What the file system says.
     pub fn open(root: &Path) -> io::Result<Self> {
-        let url = format!("file://{}", std::path::absolute(root)?.display());
-        Ok(Self { url, place: Arc::new(Place::open(root)?) })
+        Self::with(root, Arc::new(Place::open(root)?))
+    }
+
+    /// The same for a folder on a log's own disk, where each flush may hold a commit up: a small object takes
+    /// one, not three, and is no file of its own. What [`open`](Self::open) has left there is found; from
+    /// then on only this finds all.
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub fn open_journaled(root: &Path) -> io::Result<Self> {
+        Self::with(root, Arc::new(Journaled::open(root)?))
+    }
+
+    fn with(root: &Path, place: Arc<dyn Objects>) -> io::Result<Self> {
+        Ok(Self { url: format!("file://{}", std::path::absolute(root)?.display()), place })
     }
 
     /// Does `work` on a thread that may block: a flush takes as long as the disk likes, and the runtime's own
@@ -44,14 +76,14 @@ impl Folder {
         operation: Operation,
         name: &'a str,
         bytes: usize,
-        work: impl FnOnce(&Place, &str) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&dyn Objects, &str) -> io::Result<T> + Send + 'static,
     ) -> Answer<'a, T> {
         Box::pin(async move {
             if operation != Operation::List {
                 name::check(&self.url, operation, name, bytes)?;
             }
             let (place, owned) = (self.place.clone(), name.to_owned());
-            let done = tokio::task::spawn_blocking(move || work(&place, &owned)).await;
+            let done = tokio::task::spawn_blocking(move || work(&*place, &owned)).await;
             done.map_err(io::Error::other).flatten().map_err(|error| StoreError {
                 store: self.url.clone(),
                 operation,

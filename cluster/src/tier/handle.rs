@@ -57,8 +57,9 @@ pub struct Tier {
 
 impl Tier {
     /// Loads the catalog, tells the log what is kept, and starts to upload. `copy` takes a copy of the
-    /// catalog: a folder on the log's own disk, so that it opens when the store is out of reach.
-    /// `takes_over`: also if another data directory has kept its history there so far.
+    /// catalog: a [folder on the log's own disk](crate::store::Folder::open_journaled), so that it opens when
+    /// the store is out of reach. `takes_over`: also if another data directory has kept its history there so
+    /// far.
     ///
     /// # Errors
     /// [`StartError`].

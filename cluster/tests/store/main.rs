@@ -16,7 +16,7 @@ mod waiting;
 
 use std::sync::Arc;
 
-use thalweg_cluster::store::{Memory, ObjectStore, StoreOptions, open};
+use thalweg_cluster::store::{Folder, Memory, ObjectStore, StoreOptions, open};
 
 fn opened(url: &str) -> Arc<dyn ObjectStore> {
     open(url, &StoreOptions::default()).unwrap_or_else(|error| panic!("{error}"))
@@ -33,6 +33,13 @@ async fn memory_is_an_object_store() {
 async fn a_folder_is_an_object_store() {
     let folder = tempfile::tempdir().unwrap();
     suite::all(&opened(&format!("file://{}/new/store", folder.path().display()))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_folder_with_a_journal_is_an_object_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let store: Arc<dyn ObjectStore> = Arc::new(Folder::open_journaled(&folder.path().join("new")).unwrap());
+    suite::all(&store).await;
 }
 
 #[cfg(not(feature = "remote"))]

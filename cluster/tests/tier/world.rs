@@ -79,7 +79,7 @@ impl World {
     }
 
     pub(crate) fn copy(&self) -> Arc<dyn ObjectStore> {
-        Arc::new(Folder::open(&self.folder().join("tier")).unwrap())
+        Arc::new(Folder::open_journaled(&self.folder().join("tier")).unwrap())
     }
 
     pub(crate) fn folder(&self) -> PathBuf {

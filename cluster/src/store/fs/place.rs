@@ -1,4 +1,4 @@
-//! What a store does in its folder, one call after the other.
+//! A folder in which each object is a file.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -11,10 +11,10 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, statat, unlinkat
 use rustix::io::{Errno, retry_on_intr};
 
 use super::super::{Created, ObjectInfo};
-use super::direct;
 use super::drafts::{self, Draft};
 use super::folders::{self, Way};
 use super::walk::Walk;
+use super::{Objects, direct};
 
 /// How often a folder may vanish below a writer, because its last object was deleted, before he gives up.
 const VANISHED_MAX: u32 = 100;
@@ -37,18 +37,19 @@ impl Place {
         Ok(Self { root, drafts })
     }
 
-    pub(super) fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created> {
-        self.create_by(name, |file| direct::write(file, 0, bytes))
-    }
-
-    /// Makes an object of others, one at a time in memory.
-    pub(super) fn compose(&self, name: &str, parts: &[String]) -> io::Result<()> {
+    /// Makes an object of others, one at a time in memory. `elsewhere` has those that are no files.
+    pub(super) fn compose_with(
+        &self,
+        name: &str,
+        parts: &[String],
+        elsewhere: impl Fn(&str) -> Option<Bytes>,
+    ) -> io::Result<()> {
         // Below, whatever is not found is taken for a folder that has vanished.
-        for part in parts {
+        for part in parts.iter().filter(|part| elsewhere(part).is_none()) {
             self.info(part)?.ok_or(ErrorKind::NotFound)?;
         }
         let append = |file: &File, position, part: &str| {
-            let bytes = self.read(part, None)?;
+            let bytes = elsewhere(part).map_or_else(|| self.read(part, None), Ok)?;
             direct::write(file, position, &bytes).map(|()| position + bytes.len() as u64)
         };
         let fill =
@@ -115,37 +116,40 @@ impl Place {
         }
         Ok((file, metadata.len()))
     }
+}
 
-    /// Length and checksum of an object.
-    pub(super) fn read_back(&self, name: &str) -> io::Result<(u64, u32)> {
+impl Objects for Place {
+    fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created> {
+        self.create_by(name, |file| direct::write(file, 0, bytes))
+    }
+
+    fn compose(&self, name: &str, parts: &[String]) -> io::Result<()> {
+        self.compose_with(name, parts, |_| None)
+    }
+
+    fn read_back(&self, name: &str) -> io::Result<(u64, u32)> {
         let (file, length) = self.file(name)?;
         Ok((length, direct::checksum(&file, length)?))
     }
 
-    /// All of an object, or a range of it.
-    pub(super) fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let (file, length) = self.file(name)?;
-        let range = range.unwrap_or(0..length);
-        if range.end > length {
-            let reason = format!("{length} B, asked for {}..{}", range.start, range.end);
-            return Err(io::Error::new(ErrorKind::UnexpectedEof, reason));
-        }
-        direct::read(&file, range)
+        direct::read(&file, within(range, length)?)
     }
 
-    pub(super) fn info(&self, name: &str) -> io::Result<Option<ObjectInfo>> {
+    fn info(&self, name: &str) -> io::Result<Option<ObjectInfo>> {
         let (parts, last) = split(name);
         let Some(way) = self.way(&parts)? else { return Ok(None) };
         Ok(find(&way, last)?.filter(is_object).map(|stat| describe(name.to_owned(), &stat)))
     }
 
-    pub(super) fn list(&self, prefix: &str, after: &str, max: usize) -> io::Result<Vec<ObjectInfo>> {
+    fn list(&self, prefix: &str, after: &str, max: usize) -> io::Result<Vec<ObjectInfo>> {
         let mut walk = Walk::new(prefix, after, max);
         walk.visit(&self.root, "")?;
         Ok(walk.found)
     }
 
-    pub(super) fn delete(&self, name: &str) -> io::Result<()> {
+    fn delete(&self, name: &str) -> io::Result<()> {
         let (parts, last) = split(name);
         let Some(way) = self.way(&parts)? else { return Ok(()) };
         match unlinkat(way.last(), last, AtFlags::empty()) {
@@ -156,6 +160,16 @@ impl Place {
         way.prune(&parts);
         Ok(())
     }
+}
+
+/// A range of an object of this length; all of it if none is given.
+pub(super) fn within(range: Option<Range<u64>>, length: u64) -> io::Result<Range<u64>> {
+    let range = range.unwrap_or(0..length);
+    if range.end > length {
+        let reason = format!("{length} B, asked for {}..{}", range.start, range.end);
+        return Err(io::Error::new(ErrorKind::UnexpectedEof, reason));
+    }
+    Ok(range)
 }
 
 /// Makes a folder and those above it, each of them durable.

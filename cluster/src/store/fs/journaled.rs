@@ -1,0 +1,196 @@
+//! A folder whose small objects are in a [journal](super::journal), and the others files as ever.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use bytes::Bytes;
+
+use super::super::memory::now_ms;
+use super::super::{Created, ObjectInfo};
+use super::Objects;
+use super::journal::Journal;
+use super::place::{Place, within};
+use super::record::Object;
+use crate::stretches::checksum;
+
+/// Largest object in the journal, bytes: a step of a catalog with a thousand runs.
+const OBJECT_BYTES_MAX: usize = 64 << 10;
+/// Bytes of all objects in it, which are in memory too.
+const ALL_BYTES_MAX: usize = 2 << 20;
+
+/// An open store.
+pub(super) struct Journaled {
+    root: PathBuf,
+    files: Place,
+    journal: Mutex<Journal>,
+}
+
+impl Journaled {
+    pub(super) fn open(root: &Path) -> io::Result<Self> {
+        let (root, files) = (std::path::absolute(root)?, Place::open(root)?);
+        Ok(Self { journal: Mutex::new(Journal::new(&root)), root, files })
+    }
+
+    /// Does `work` with the journal as it is now, and keeps other threads and processes out meanwhile.
+    fn alone<T>(&self, work: impl FnOnce(&mut Journal) -> io::Result<T>) -> io::Result<T> {
+        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        let folder = File::open(&self.root)?;
+        folder.lock()?;
+        let done = journal.catch_up().and_then(|()| work(&mut journal));
+        // Closing it would not do: a child that is being started has it too.
+        folder.unlock()?;
+        done
+    }
+
+    fn small(&self, name: &str) -> io::Result<Option<Object>> {
+        self.alone(|journal| Ok(journal.objects().get(name).cloned()))
+    }
+
+    fn list_in(
+        &self,
+        journal: &Journal,
+        (prefix, after): (&str, &str),
+        max: usize,
+    ) -> io::Result<Vec<ObjectInfo>> {
+        let mut found = self.files.list(prefix, after, max)?;
+        let wanted =
+            journal.objects().iter().filter(|(name, _)| name.starts_with(prefix) && name[..] > *after);
+        found.extend(wanted.take(max).map(|(name, object)| describe(name, object)));
+        found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        found.truncate(max);
+        Ok(found)
+    }
+
+    /// Refuses a name that is the folder of another, or has one for its folder.
+    fn check_folders(&self, journal: &Journal, name: &str) -> io::Result<()> {
+        let mut clashes = !self.list_in(journal, (&format!("{name}/"), ""), 1)?.is_empty();
+        for above in name.match_indices('/').map(|(at, _)| &name[..at]) {
+            clashes |= journal.objects().contains_key(above) || self.files.info(above)?.is_some();
+        }
+        if clashes {
+            return Err(io::Error::new(
+                ErrorKind::NotADirectory,
+                "one object's name is the folder of another",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Objects for Journaled {
+    fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created> {
+        self.alone(|journal| {
+            journal.settle()?;
+            if journal.objects().contains_key(name) {
+                return Ok(Created::Exists);
+            }
+            self.check_folders(journal, name)?;
+            let all_bytes: usize = journal.objects().values().map(|object| object.bytes.len()).sum();
+            let fits = bytes.len() <= OBJECT_BYTES_MAX && all_bytes + bytes.len() <= ALL_BYTES_MAX;
+            if !fits || self.files.info(name)?.is_some() {
+                return self.files.create(name, bytes);
+            }
+            let object = Object { bytes: Bytes::copy_from_slice(bytes), modified_ms: now_ms() };
+            journal.append(name, Some(object)).map(|()| Created::Yes)
+        })
+    }
+
+    fn compose(&self, name: &str, parts: &[String]) -> io::Result<()> {
+        self.alone(|journal| {
+            journal.settle()?;
+            if journal.objects().contains_key(name) {
+                return Ok(());
+            }
+            self.check_folders(journal, name)?;
+            let small = |part: &str| journal.objects().get(part).map(|object| object.bytes.clone());
+            self.files.compose_with(name, parts, small)
+        })
+    }
+
+    fn read_back(&self, name: &str) -> io::Result<(u64, u32)> {
+        let Some(Object { bytes, .. }) = self.small(name)? else { return self.files.read_back(name) };
+        Ok((bytes.len() as u64, checksum(&bytes)))
+    }
+
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let Some(Object { bytes, .. }) = self.small(name)? else { return self.files.read(name, range) };
+        let range = within(range, bytes.len() as u64)?;
+        Ok(bytes.slice(range.start.min(range.end) as usize..range.end as usize))
+    }
+
+    fn info(&self, name: &str) -> io::Result<Option<ObjectInfo>> {
+        self.small(name)?.map_or_else(|| self.files.info(name), |object| Ok(Some(describe(name, &object))))
+    }
+
+    fn list(&self, prefix: &str, after: &str, max: usize) -> io::Result<Vec<ObjectInfo>> {
+        self.alone(|journal| self.list_in(journal, (prefix, after), max))
+    }
+
+    fn delete(&self, name: &str) -> io::Result<()> {
+        self.alone(|journal| {
+            journal.settle()?;
+            if journal.objects().contains_key(name) {
+                journal.append(name, None)
+            } else {
+                self.files.delete(name)
+            }
+        })
+    }
+}
+
+fn describe(name: &str, object: &Object) -> ObjectInfo {
+    ObjectInfo { name: name.to_owned(), bytes: object.bytes.len() as u64, modified_ms: object.modified_ms }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(objects: &dyn Objects, after: &str, max: usize) -> Vec<String> {
+        objects.list("", after, max).unwrap().into_iter().map(|object| object.name).collect()
+    }
+
+    #[test]
+    fn a_folder_that_had_no_journal_goes_on_with_one() {
+        let root = tempfile::tempdir().unwrap();
+        let files = Place::open(root.path()).unwrap();
+        assert!(["s/1", "s/3"].iter().all(|name| files.create(name, b"file").unwrap() == Created::Yes));
+        let both = Journaled::open(root.path()).unwrap();
+        assert_eq!(both.create("s/1", b"record").unwrap(), Created::Exists);
+        assert!(["s/2", "s/4"].iter().all(|name| both.create(name, b"record").unwrap() == Created::Yes));
+        assert_eq!(both.create("s/2", &vec![0; OBJECT_BYTES_MAX + 1]).unwrap(), Created::Exists);
+        assert_eq!(names(&files, "", 9), ["s/1", "s/3"]);
+        assert_eq!(names(&both, "s/1", 2), ["s/2", "s/3"]);
+        ["s/1", "s/2"].iter().for_each(|name| both.delete(name).unwrap());
+        let again = Journaled::open(root.path()).unwrap();
+        assert_eq!(names(&again, "", 9), ["s/3", "s/4"]);
+        assert_eq!(["s/3", "s/4"].map(|name| again.read(name, None).unwrap()), ["file", "record"]);
+    }
+
+    #[test]
+    fn what_would_take_too_much_memory_becomes_a_file() {
+        let root = tempfile::tempdir().unwrap();
+        let both = Journaled::open(root.path()).unwrap();
+        both.create("large", &vec![0; OBJECT_BYTES_MAX + 1]).unwrap();
+        for nth in 0..=ALL_BYTES_MAX / OBJECT_BYTES_MAX {
+            both.create(&nth.to_string(), &vec![0; OBJECT_BYTES_MAX]).unwrap();
+        }
+        assert_eq!(names(&both.files, "", 99), ["32", "large"]);
+    }
+
+    #[test]
+    fn of_those_who_have_it_open_one_gets_a_name() {
+        let root = tempfile::tempdir().unwrap();
+        let race = || {
+            let own = Journaled::open(root.path()).unwrap();
+            (0..200).filter(|nth| own.create(&nth.to_string(), b"").unwrap() == Created::Yes).count()
+        };
+        let won: usize = std::thread::scope(|scope| {
+            [(); 4].map(|()| scope.spawn(race)).into_iter().map(|racer| racer.join().unwrap()).sum()
+        });
+        assert_eq!((won, names(&Journaled::open(root.path()).unwrap(), "", 999).len()), (200, 200));
+    }
+}
