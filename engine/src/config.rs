@@ -241,9 +241,10 @@ pub struct SegmentConfig {
     /// read to be kept elsewhere may always be half as much again as comes in.
     pub background_bytes_per_s: u64,
     /// Least part of the device's time that an upload may take for its backlog while commits are in flight,
-    /// percent, on top of four times what comes in. It is more for as long as commits get no slower. Below
-    /// 100 an upload pauses for a tenth of the time; it always keeps to the pace of all background I/O.
-    /// 5: a backlog goes some day, and few commits meet a read.
+    /// percent, on top of four times what comes in. It is more where commits leave much of the time idle,
+    /// and for as long as they get no slower. Below 100 an upload pauses for a tenth of the time; it always
+    /// keeps to the pace of all background I/O.
+    /// 2: a backlog goes some day, and few commits meet a read.
     pub upload_percent_min: u32,
 }
 

@@ -82,7 +82,13 @@ impl<B: Backend> Drop for Permit<'_, B> {
         let Governor { pace, reactor, upload_percent_min, .. } = self.governor;
         let now = reactor.now();
         if self.work == Work::History {
-            pace.allowance.share.used(self.given, now, self.bytes as u64, *upload_percent_min);
+            pace.allowance.share.used(
+                self.given,
+                now,
+                self.bytes as u64,
+                *upload_percent_min,
+                pace.idle_part(),
+            );
         }
         pace.leave(self.work, now);
         self.governor.ended.notify(1);
@@ -131,7 +137,7 @@ impl<B: Backend> Governor<B> {
     /// A commit of `bytes` was in flight from `start` to `end`.
     pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
         self.pace.committed(start, end, bytes);
-        self.pace.allowance.share.committed(start, end, bytes);
+        self.pace.allowance.share.committed(start, end, bytes, self.pace.idle_part());
         if self.waiting.get() > 0 {
             self.ended.notify(usize::MAX);
         }
@@ -300,11 +306,18 @@ mod tests {
     #[test]
     fn uploads_and_upkeep_go_into_the_gaps_between_commits_and_readers_do_not_wait_for_one() {
         for work in [Work::History, Work::Upkeep] {
-            let (made, met) = requests_beside(110, work, share::PERCENT_MIN);
+            let (made, met) = requests_beside(110, work, 5);
             assert!(made > 500 && met < made / 100, "{work:?}: {met} of {made} met a commit");
         }
         let (made, met) = requests_beside(110, Work::Read, share::PERCENT_MIN);
         assert!(met > made / 2, "{met} of {made}");
+    }
+
+    #[test]
+    fn an_upload_has_less_of_a_device_that_commits_keep_busy() {
+        let made = |commit_us| requests_beside(commit_us, Work::History, share::PERCENT_MIN).0;
+        let (idle, busy) = (made(20), made(120));
+        assert!(busy > 300 && idle > 2 * busy, "{idle} and {busy}");
     }
 
     #[test]

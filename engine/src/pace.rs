@@ -191,6 +191,12 @@ impl Pace {
         self.interval.load(Ordering::Relaxed) > self.duration.load(Ordering::Relaxed) + REQUEST_NS
     }
 
+    /// The part of the time in which no commit is in flight, of late.
+    pub(crate) fn idle_part(&self) -> f64 {
+        let interval = self.interval.load(Ordering::Relaxed).max(1);
+        interval.saturating_sub(self.duration.load(Ordering::Relaxed)) as f64 / interval as f64
+    }
+
     /// A commit of `bytes` was in flight from `start` to `end`.
     pub(crate) fn committed(&self, start: Nanos, end: Nanos, bytes: u64) {
         let smooth = |usual: &AtomicU64, since: Nanos| {
