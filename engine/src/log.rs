@@ -214,7 +214,8 @@ impl Log {
     /// Appends to several partitions: all of it is stored, or nothing, also after a crash.
     ///
     /// Over several shards this costs each shard a group, and holds up what comes behind it there
-    /// until the slowest shard has it on disk.
+    /// until the slowest shard has it on disk. If one of them has stopped already, or has no room, it is
+    /// refused at once and takes no offset; the other shards go on.
     pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<JointResult> {
         if let Some(gone) = self.find_deleted(&batches) {
             return Ticket::ready(Err(AppendError::NoSuchPartition(gone)));

@@ -84,7 +84,8 @@ impl Partition {
     /// Appends a record or a batch. The ticket resolves when it is on the disk.
     ///
     /// Appends of one thread keep their order. One that finds the queue full stands in line until
-    /// there is room; see [`Ticket`].
+    /// there is room; see [`Ticket`]. One that is refused takes no offset, and those behind it may be stored
+    /// all the same: where they must not be, use [`append_if`](Partition::append_if).
     ///
     /// # Errors
     /// The ticket's: see [`AppendError`].

@@ -40,6 +40,27 @@ fn a_failed_write_stops_the_shard_and_nothing_is_acknowledged_after() {
 }
 
 #[test]
+fn an_append_over_shards_does_not_begin_where_one_has_stopped_and_takes_no_offset() {
+    on_disks(async |mut host| {
+        host.config().shards = Some(2);
+        host.open().await;
+        let (stopped, other) = (host.create("stopped").await, host.create("other").await);
+        host.pause(1000).await; // the next write is the append's
+        host.disk.fail_next(OpKind::Write, ".log", EIO);
+        let error = host.try_append(&stopped, "lost").await.unwrap_err();
+        let both = vec![(other.clone(), "both".into()), (stopped.clone(), "both".into())];
+        let refused = host.log().append_atomic(both);
+        let (conditional, behind) = (other.append_if(Offset(1), "conditional"), other.append("behind"));
+        assert_eq!(host.drive(refused).await, Err(error));
+        assert!(matches!(host.drive(conditional).await, Err(AppendError::UnexpectedOffset { .. })));
+        assert_eq!(host.drive(behind).await.unwrap().base_offset, Offset(0));
+        host.reopen().await;
+        let other = host.partition("other");
+        assert_eq!(host.values(&other).await.1, ["behind"]);
+    });
+}
+
+#[test]
 fn files_that_an_edit_replaced_stay_until_that_edit_is_stored() {
     let mut refused = 0;
     for (seed, skip) in (0..4).flat_map(|seed| (0..16).map(move |skip| (seed, skip))) {

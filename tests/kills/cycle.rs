@@ -79,15 +79,19 @@ impl<'a> Cycles<'a> {
 
     /// An owner in a new life, below `programs`.
     pub(crate) fn append_below(&mut self, programs: &[&str]) -> Owner {
+        self.live_below(Role::Append, programs)
+    }
+
+    fn live_below(&mut self, role: Role, programs: &[&str]) -> Owner {
         self.life += 1;
-        let owner = owner(Role::Append, &self.directory.path(), self.backend, self.life);
+        let owner = owner(role, &self.directory.path(), self.backend, self.life);
         Owner::start(within(programs, &owner))
     }
 
     /// A life below `programs`, that take something away from it. It is killed when it has said so often
     /// that something is acknowledged; then an owner that lacks nothing finds what is owed.
     pub(crate) fn starved(&mut self, programs: &[&str], acks: u64) -> Result<Outcome, String> {
-        let mut appending = self.append_below(programs);
+        let mut appending = self.live_below(Role::Starve, programs);
         let outcome = if appending.acknowledges(acks) {
             self.ledger.hear(&appending.kill().said())?;
             self.seen.kills += 1;

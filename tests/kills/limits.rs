@@ -13,6 +13,8 @@ const SIGXFSZ: i32 = 25;
 /// Times that an owner says that something is acknowledged, before it is killed: enough that its WAL
 /// files are sealed and others made.
 const ACKS: u64 = 150;
+/// The same for one that has to end by itself: far more than it has calls to the ring for.
+const ACKS_WITHOUT_A_RING_MAX: u64 = 100_000;
 
 /// Runs an owner for each limit, below the shell that sets it. `allowed` says whether an end is one.
 #[track_caller]
@@ -107,14 +109,17 @@ fn without_locked_memory_a_log_opens_all_the_same() {
 
 /// What is done to the ring's system calls, the backend asked for, and what becomes of the owner: what it
 /// must say if it may end, nothing if it must go on.
-const FORBIDDEN: [(&str, &str, Option<&str>); 6] = [
+const FORBIDDEN: [(&str, &str, Option<&str>); 8] = [
     ("io_uring_setup:error=EPERM", "auto", None),
     ("io_uring_setup:error=ENOSYS", "auto", None),
     ("io_uring_setup:error=ENOMEM", "auto", None),
     ("io_uring_setup:error=EPERM", "uring", Some("io_uring cannot be used")),
     // The kernel has no room for a moment.
     ("io_uring_enter:error=EAGAIN:when=40+7", "uring", None),
-    ("io_uring_enter:error=EPERM:when=60+", "uring", Some("no longer serves the ring")),
+    // While it opens, and while it appends: one shard stops before the other.
+    ("io_uring_enter:error=EPERM:when=40+", "uring", Some("no longer serves the ring")),
+    ("io_uring_enter:error=EPERM:when=150+", "uring", Some("no longer serves the ring")),
+    ("io_uring_enter:error=EPERM:when=700+", "uring", Some("no longer serves the ring")),
 ];
 
 #[test]
@@ -124,20 +129,22 @@ fn without_a_ring_nothing_is_lost() {
         println!("!! NOT RUN: owners without a ring (strace is missing, or may not trace)");
         return;
     }
-    let mut counts = [0, 0];
+    let (mut counts, mut records_of_the_ended) = ([0, 0], 0);
     for (inject, backend, allowed) in FORBIDDEN {
         let mut log = Cycles::new(backend, 11);
         let (call, inject) = (inject.split(':').next().expect("a call"), format!("inject={inject}"));
         let trace = format!("trace={call}");
         let below = ["strace", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", &trace, "-e", &inject];
         for _ in 0..2 {
-            let outcome = log.starved(&below, ACKS);
+            let outcome = log.starved(&below, if allowed.is_some() { ACKS_WITHOUT_A_RING_MAX } else { ACKS });
             match (outcome.unwrap_or_else(|why| panic!("{backend}, {inject}: {why}")), allowed) {
                 (Outcome::WentOn, None) => counts[0] += 1,
                 (Outcome::Ended(None, complaint), Some(words)) if complaint.contains(words) => counts[1] += 1,
                 (outcome, _) => panic!("{backend}, {inject}: {outcome:?}"),
             }
         }
+        records_of_the_ended += allowed.map_or(0, |_| log.seen.records);
     }
+    assert!(records_of_the_ended > 0, "no ring was taken away from an owner that had appended");
     note("io_uring refused", &[counts]);
 }

@@ -1,5 +1,5 @@
-//! The process that is killed: `kills-owner append|look DIR BACKEND LIFE`. Opens the data directory and
-//! says what it does, one line each, so that what it said before it died is known:
+//! The process that is killed: `kills-owner append|starve|look DIR BACKEND LIFE`. Opens the data directory
+//! and says what it does, one line each, so that what it said before it died is known:
 //!
 //! | line                       | means                                                             |
 //! |----------------------------|-------------------------------------------------------------------|
@@ -31,8 +31,8 @@ use record::{Place, Stamp};
 use thalweg::config::BackendSetting;
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
 use thalweg::{
-    AppendResult, Batch, Config, Engine, JointResult, Log, Offset, Partition, PartitionConfig, ReadFrom,
-    Record, Ticket,
+    AppendOptions, AppendResult, Batch, Config, Engine, JointResult, Log, Offset, Partition, PartitionConfig,
+    ReadFrom, Record, Ticket,
 };
 use thalweg_io::sim::SimRandom;
 
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
 fn run() -> Done<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [role, dir, backend, life] = &args[..] else {
-        return Err("usage: kills-owner append|look DIR BACKEND LIFE".into());
+        return Err("usage: kills-owner append|starve|look DIR BACKEND LIFE".into());
     };
     say(&format!("pid {}\n", std::process::id()))?;
     let mut config = thalweg_tests::small();
@@ -91,7 +91,7 @@ fn run() -> Done<()> {
         std::io::stdin().read_to_end(&mut Vec::new())?;
         return Ok(());
     }
-    Appending::start(&engine, life.parse()?)?.go_on()
+    Appending::start(&engine, life.parse()?, role == "starve")?.go_on()
 }
 
 /// In one write, which a pipe takes whole.
@@ -129,13 +129,9 @@ fn look(log: &Log) -> Done<()> {
                 if found.offset.0 < start {
                     continue;
                 }
-                let stamp = found.value().and_then(Stamp::read).filter(|stamp| stamp.place == (id, next));
-                let Some(stamp) = stamp.filter(|_| found.offset.0 == next) else {
-                    say(&format!(
-                        "wrong {} has no record of its own at {next}: {}\n",
-                        name(id),
-                        found.offset
-                    ))?;
+                let (read, at) = (found.value().and_then(Stamp::read), found.offset.0);
+                let Some(stamp) = read.filter(|stamp| stamp.place == (id, next) && at == next) else {
+                    say(&format!("wrong {} has not its own record at {next}: {read:?} at {at}\n", name(id)))?;
                     return Ok(());
                 };
                 twins.extend(stamp.twin);
@@ -179,6 +175,13 @@ impl Flying {
         }
     }
 
+    fn goes_to(&self, partition: u32) -> bool {
+        match self {
+            Flying::One(_, place) => place.0 == partition,
+            Flying::Both(_, places) => places.iter().any(|place| place.0 == partition),
+        }
+    }
+
     /// Waits for it; notes what it acknowledges.
     fn land(self, acked: &mut BTreeMap<u32, u64>) -> Done<()> {
         match self {
@@ -217,6 +220,9 @@ struct Growing {
 struct Appending<'a> {
     log: &'a Log,
     life: u32,
+    /// Whether appends may be refused. One behind a refused one would then be stored in its place, which is
+    /// not the place that its records name: so it is conditional, or not sent before the answer is known.
+    starved: bool,
     partitions: Vec<Growing>,
     dice: SimRandom,
     flying: VecDeque<Flying>,
@@ -224,7 +230,7 @@ struct Appending<'a> {
 
 impl<'a> Appending<'a> {
     /// Makes the partitions that are missing, and trims those that are long.
-    fn start(log: &'a Log, life: u32) -> Done<Appending<'a>> {
+    fn start(log: &'a Log, life: u32, starved: bool) -> Done<Appending<'a>> {
         let mut dice = SimRandom::new(u64::from(life), "what is appended");
         let mut partitions = Vec::new();
         for id in 0..PARTITIONS {
@@ -242,7 +248,7 @@ impl<'a> Appending<'a> {
             }
             partitions.push(Growing { handle, next, announced: next });
         }
-        Ok(Appending { log, life, partitions, dice, flying: VecDeque::new() })
+        Ok(Appending { log, life, starved, partitions, dice, flying: VecDeque::new() })
     }
 
     /// Appends for as long as it may.
@@ -254,7 +260,7 @@ impl<'a> Appending<'a> {
             let mut acked = BTreeMap::new();
             while let Some(first) = self.flying.pop_front() {
                 first.land(&mut acked)?;
-                if !self.flying.front().is_some_and(Flying::is_ready) {
+                if !self.starved && !self.flying.front().is_some_and(Flying::is_ready) {
                     break;
                 }
             }
@@ -265,15 +271,22 @@ impl<'a> Appending<'a> {
     /// One append more: some records of one partition, or a pair of two.
     fn send(&mut self) -> Done<()> {
         let one = self.dice.below(u64::from(PARTITIONS)) as u32;
-        if !self.dice.chance(0.1) {
+        let other = (one + 1 + self.dice.below(u64::from(PARTITIONS - 1)) as u32) % PARTITIONS;
+        let joint = match self.starved {
+            // A joint append has no condition.
+            true => !self.flying.iter().any(|flying| flying.goes_to(one) || flying.goes_to(other)),
+            false => self.dice.chance(0.1),
+        };
+        if !joint {
+            let expected_offset = self.starved.then_some(Offset(self.partitions[one as usize].next));
+            let options = AppendOptions { expected_offset, ..AppendOptions::default() };
             let count = 1 + self.dice.below(4);
             let records: Done<Vec<Record>> = (0..count).map(|_| self.record(one, None)).collect();
             let growing = &self.partitions[one as usize];
-            let ticket = growing.handle.append(records?);
+            let ticket = growing.handle.append_with(records?, options);
             self.flying.push_back(Flying::One(ticket, (one, growing.next)));
             return Ok(());
         }
-        let other = (one + 1 + self.dice.below(u64::from(PARTITIONS - 1)) as u32) % PARTITIONS;
         let next = |id: u32| (id, self.partitions[id as usize].next);
         let twins = [next(other), next(one)];
         let mut batches = Vec::new();

@@ -16,13 +16,19 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) enum Role {
     /// Appends until it is killed.
     Append,
+    /// The same where appends may be refused: it ends at the first that is.
+    Starve,
     /// Says what there is and waits to be killed.
     Look,
 }
 
 /// The command line of an owner of `dir`, in its life `life`. `backend` is a value of `threads.backend`.
 pub(crate) fn owner(role: Role, dir: &Path, backend: &str, life: u32) -> Vec<String> {
-    let role = if role == Role::Append { "append" } else { "look" };
+    let role = match role {
+        Role::Append => "append",
+        Role::Starve => "starve",
+        Role::Look => "look",
+    };
     let dir = dir.to_str().expect("a path that is text");
     [env!("CARGO_BIN_EXE_kills-owner"), role, dir, backend, &life.to_string()].map(str::to_owned).to_vec()
 }
