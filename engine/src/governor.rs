@@ -305,9 +305,15 @@ mod tests {
 
     #[test]
     fn uploads_and_upkeep_go_into_the_gaps_between_commits_and_readers_do_not_wait_for_one() {
-        for work in [Work::History, Work::Upkeep] {
-            let (made, met) = requests_beside(110, work, 5);
-            assert!(made > 500 && met < made / 100, "{work:?}: {met} of {made} met a commit");
+        // Of 980 ms, in requests of 50 µs and with a pause in ten, 2 % are 350 requests.
+        for (work, percent_min, made_min) in
+            [(Work::History, share::PERCENT_MIN, 300), (Work::History, 5, 500), (Work::Upkeep, 5, 500)]
+        {
+            let (made, met) = requests_beside(110, work, percent_min);
+            assert!(
+                made > made_min && met < made / 100,
+                "{work:?}, {percent_min} %: {met} of {made} met one"
+            );
         }
         let (made, met) = requests_beside(110, Work::Read, share::PERCENT_MIN);
         assert!(met > made / 2, "{met} of {made}");
