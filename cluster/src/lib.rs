@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod clock;
 mod memory;
 pub mod metadata;
 pub mod store;

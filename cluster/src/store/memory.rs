@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
 use super::multipart::staged;
 use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use crate::clock::now_ms;
 
 /// Objects in one map behind one lock, which makes a create atomic. Clones share it.
 #[derive(Clone)]
@@ -26,11 +26,6 @@ impl Default for Memory {
     fn default() -> Self {
         Self::new(now_ms)
     }
-}
-
-/// ms since the Unix epoch.
-pub(super) fn now_ms() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
 impl Memory {

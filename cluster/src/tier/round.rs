@@ -13,7 +13,8 @@ use super::edit::{Change, TieredPartition, TieredRun};
 use super::error::TierError;
 use super::plan::{Plan, is_due, last_turn, plan};
 use super::upload::{Maker, Uploaded};
-use super::worker::{Worker, now_ms};
+use super::worker::Worker;
+use crate::clock::now_ms;
 
 /// Objects of a round, in so many times those that are sent at once: between two rounds nothing is.
 const TIMES: usize = 4;

@@ -15,7 +15,8 @@ use super::keep::{pick_merge, retained_start};
 use super::ranges;
 use super::session::close_all;
 use super::upload::{damaged, empty_image, send};
-use super::worker::{Worker, now_ms};
+use super::worker::Worker;
+use crate::clock::now_ms;
 
 /// Objects listed at a time.
 const LIST_MAX: usize = 1000;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use thalweg::{FileNumber, Log, Offset, PartitionId};
 use tokio::sync::mpsc::error::TryRecvError;
@@ -82,10 +82,6 @@ pub(super) struct Worker {
     pub(super) left: BTreeSet<FileNumber>,
     /// Objects that were found damaged, and not replaced since: they are not merged.
     pub(super) damaged: BTreeSet<FileNumber>,
-}
-
-pub(super) fn now_ms() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
 impl Worker {

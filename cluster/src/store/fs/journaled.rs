@@ -8,12 +8,12 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::super::memory::now_ms;
 use super::super::{Created, ObjectInfo};
 use super::Objects;
 use super::journal::Journal;
 use super::place::{Place, within};
 use super::record::Object;
+use crate::clock::now_ms;
 use crate::stretches::checksum;
 
 /// Largest object in the journal, bytes: a step of a catalog with a thousand runs.
