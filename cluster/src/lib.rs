@@ -2,7 +2,6 @@
 
 #![forbid(unsafe_code)]
 
-mod clock;
 mod memory;
 pub mod metadata;
 pub mod store;

@@ -56,5 +56,6 @@ pub use device::{Device, WriteCache};
 pub use lock::DirLock;
 pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
 pub use reactor::{Bell, Pending, Reactor};
+pub use real_files::wall_ms;
 pub use uring::UringBackend;
 pub use wake::Wake;

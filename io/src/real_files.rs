@@ -329,7 +329,8 @@ pub(crate) fn sleep(wake: &Wake, nanos: Option<u64>) {
 }
 
 /// Milliseconds since the Unix epoch, negative before it.
-pub(crate) fn wall_ms() -> i64 {
+#[must_use]
+pub fn wall_ms() -> i64 {
     let millis = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
     match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => millis(since),

@@ -260,6 +260,7 @@ impl<'a> Appending<'a> {
             let mut acked = BTreeMap::new();
             while let Some(first) = self.flying.pop_front() {
                 first.land(&mut acked)?;
+                // Starved, it waits for all: its joint appends need partitions with nothing in flight.
                 if !self.starved && !self.flying.front().is_some_and(Flying::is_ready) {
                     break;
                 }

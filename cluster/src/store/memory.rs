@@ -5,10 +5,10 @@ use std::ops::{Bound, Range};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use thalweg_io::wall_ms;
 
 use super::multipart::staged;
 use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
-use crate::clock::now_ms;
 
 /// Objects in one map behind one lock, which makes a create atomic. Clones share it.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ struct Object {
 
 impl Default for Memory {
     fn default() -> Self {
-        Self::new(now_ms)
+        Self::new(wall_ms)
     }
 }
 

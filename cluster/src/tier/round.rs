@@ -6,6 +6,7 @@ use std::time::Duration;
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::Run;
 use thalweg::{FetchError, FileNumber, Offset, PartitionId, ShardId, Untiered};
+use thalweg_io::wall_ms;
 
 use super::backlog::measure;
 use super::catalog::Kept;
@@ -14,7 +15,6 @@ use super::error::TierError;
 use super::plan::{Plan, is_due, last_turn, plan};
 use super::upload::{Maker, Uploaded};
 use super::worker::Worker;
-use crate::clock::now_ms;
 
 /// Objects of a round, in so many times those that are sent at once: between two rounds nothing is.
 const TIMES: usize = 4;
@@ -107,7 +107,7 @@ impl Worker {
         self.objects += 1;
         let epoch = self.lineage.catalog().look().epoch;
         let file = FileNumber(u64::from(epoch) << 32 | u64::from(self.objects));
-        Maker { file, directory: self.log.identity(), shard, kind, created_ms: now_ms() }
+        Maker { file, directory: self.log.identity(), shard, kind, created_ms: wall_ms() }
     }
 
     /// What the catalog has to learn of new objects: of partitions it does not know, and of each run that

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::SegmentImage;
 use thalweg::{FileNumber, Offset, PartitionId, ShardId};
+use thalweg_io::wall_ms;
 use tokio::time::Instant;
 
 use super::catalog::Placed;
@@ -16,7 +17,6 @@ use super::ranges;
 use super::session::close_all;
 use super::upload::{damaged, empty_image, send};
 use super::worker::Worker;
-use crate::clock::now_ms;
 
 /// Objects listed at a time.
 const LIST_MAX: usize = 1000;
@@ -60,7 +60,7 @@ impl Worker {
     /// Moves the starts of partitions that have more than they are to keep, in the history and on disk.
     async fn enforce_retention(&mut self) -> Result<(), TierError> {
         let mut changes = Vec::new();
-        let now_ms = now_ms();
+        let now_ms = wall_ms();
         for kept in self.lineage.catalog().look().partitions.values() {
             let start = retained_start(kept, 0, now_ms);
             if start > kept.meta.start {

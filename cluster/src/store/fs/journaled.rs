@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use thalweg_io::wall_ms;
 
 use super::super::{Created, ObjectInfo};
 use super::Objects;
 use super::journal::Journal;
 use super::place::{Place, within};
 use super::record::Object;
-use crate::clock::now_ms;
 use crate::stretches::checksum;
 
 /// Largest object in the journal, bytes: a step of a catalog with a thousand runs.
@@ -93,7 +93,7 @@ impl Objects for Journaled {
             if !fits || self.files.info(name)?.is_some() {
                 return self.files.create(name, bytes);
             }
-            let object = Object { bytes: Bytes::copy_from_slice(bytes), modified_ms: now_ms() };
+            let object = Object { bytes: Bytes::copy_from_slice(bytes), modified_ms: wall_ms() };
             journal.append(name, Some(object)).map(|()| Created::Yes)
         })
     }
