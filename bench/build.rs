@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+use std::path::Path;
 use std::process::Command;
 
 fn main() {
@@ -15,17 +16,12 @@ fn main() {
     let changed = status.is_some_and(|list| !list.is_empty());
     println!("cargo::rustc-env=THALWEG_COMMIT={commit}{}", if changed { "+" } else { "" });
     // What is measured, too: a change of it that is not committed is what the "+" says.
-    let watched = [
-        ".git/HEAD",
-        ".git/index",
-        "Cargo.lock",
-        "io/src",
-        "engine/src",
-        "broker/src",
-        "bench/src",
-        "cli/src",
-    ];
-    for path in watched {
-        println!("cargo::rerun-if-changed=../{path}");
+    let sources = ["Cargo.lock", "io/src", "engine/src", "broker/src", "bench/src", "cli/src"];
+    let sources = sources.map(|path| format!("../{path}"));
+    // In a linked worktree `.git` is a file, and git keeps these elsewhere.
+    let state = ["HEAD", "index"].into_iter().filter_map(|name| git(&["rev-parse", "--git-path", name]));
+    // Cargo treats a missing path as changed, and would rebuild this crate and the CLI every time.
+    for path in state.chain(sources).filter(|path| Path::new(path).exists()) {
+        println!("cargo::rerun-if-changed={path}");
     }
 }
