@@ -35,6 +35,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use thalweg_io::allocations::OnDemand;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -138,9 +139,9 @@ enum Command {
     Man(shell::ManArgs),
 }
 
-/// The system's allocator, which `bench` counts the calls of.
+/// Plain `malloc`. Only `bench` swaps counting functions in, for the moments in which it measures.
 #[global_allocator]
-static ALLOCATOR: thalweg_io::allocations::Counted = thalweg_io::allocations::Counted;
+static ALLOCATOR: OnDemand = OnDemand::ALLOCATOR;
 
 fn main() -> ExitCode {
     let Cli { global, command } = Cli::parse();

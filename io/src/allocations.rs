@@ -1,11 +1,15 @@
 //! Counting heap allocations, to show that an append makes none.
 //!
 //! A program that wants the figure makes [`Counted`] its allocator. It is the system's, with one
-//! relaxed load a call while nobody counts.
+//! relaxed load a call while nobody counts. [`OnDemand`] does without that load.
+
+mod on_demand;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+pub use on_demand::OnDemand;
 
 static ON: AtomicBool = AtomicBool::new(false);
 static COUNT: AtomicU64 = AtomicU64::new(0);
@@ -59,11 +63,12 @@ unsafe impl GlobalAlloc for Counted {
 #[derive(Debug)]
 pub struct Counting(());
 
-/// Starts to count; one count at a time. `None` if this program's allocator is not [`Counted`].
+/// Starts to count; one count at a time. `None` unless the allocator is [`Counted`] or [`OnDemand`].
 #[must_use]
 pub fn start() -> Option<Counting> {
     COUNT.store(0, Ordering::Relaxed);
     ON.store(true, Ordering::Relaxed);
+    on_demand::count(true);
     let counting = Counting(());
     drop(black_box(Box::new(black_box(0u64))));
     let counted = COUNT.swap(0, Ordering::Relaxed) > 0;
@@ -80,6 +85,7 @@ impl Counting {
 
 impl Drop for Counting {
     fn drop(&mut self) {
+        on_demand::count(false);
         ON.store(false, Ordering::Relaxed);
     }
 }
