@@ -13,8 +13,8 @@ use thalweg_bench::suite::{self, Benchmark, Folder, Ran};
 use thalweg_bench::{recover, report};
 
 use crate::Global;
+use crate::config::engine::read_config;
 use crate::interrupt::Interrupt;
-use crate::open::read_config;
 use crate::output::Out;
 
 /// Takes a benchmark by its name.

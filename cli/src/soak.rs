@@ -11,8 +11,8 @@ use thalweg::Config;
 use thalweg_bench::soak::{self, Plan, SoakReport};
 
 use crate::Global;
+use crate::config::engine::read_config;
 use crate::interrupt::Interrupt;
-use crate::open::read_config;
 use crate::output::Out;
 use crate::progress::{Progress, ProgressKind, Unit};
 

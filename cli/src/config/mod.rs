@@ -1,6 +1,7 @@
 //! The broker's settings from all the places where they may stand: defaults, then a file, then the
 //! environment, then the command line. What comes later wins, and each value keeps where it is from.
 
+pub(crate) mod engine;
 mod env;
 mod file;
 mod keys;
@@ -11,7 +12,7 @@ mod show;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-pub(crate) use load::{ConfigArgs, Effective, engine_in, load};
+pub(crate) use load::{ConfigArgs, Effective, load};
 
 use crate::Global;
 

@@ -21,8 +21,8 @@ use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
 use thalweg_tuning::{Answers, CHECKS, Check, Examined, Host, Log, Verdict};
 
 use crate::Global;
+use crate::config::engine::read_config;
 use crate::errors::WithHint;
-use crate::open;
 use crate::output::Out;
 
 /// Exit code when something fails; 2 is for a host that could not be looked at.
@@ -148,7 +148,7 @@ fn look(global: &Global, args: &DoctorArgs) -> anyhow::Result<ExitCode> {
 /// The host, and what the log of this configuration needs of it.
 fn host(global: &Global, args: &RootArgs) -> anyhow::Result<Host> {
     let mut config = match &global.config {
-        Some(path) => open::read_config(path)?.0,
+        Some(path) => read_config(path)?.0,
         None => Config::default(),
     };
     if let Some(data_dir) = &global.data_dir {
