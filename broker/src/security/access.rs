@@ -74,6 +74,12 @@ impl Access {
         Access { principal, host: IpAddr::from([0; 4]), lists: None }
     }
 
+    /// A client that no ACL names.
+    #[cfg(test)]
+    pub(crate) fn nothing(principal: Principal) -> Access {
+        Access::listed(principal, IpAddr::from([127, 0, 0, 1]), Arc::default())
+    }
+
     /// What the lists say.
     pub(super) fn listed(principal: Principal, host: IpAddr, lists: Arc<Lists>) -> Access {
         // A client with IPv4 on a socket that takes both is in the lists by his IPv4 address.

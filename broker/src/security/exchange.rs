@@ -85,7 +85,7 @@ impl Exchange {
                 prove(text, &challenge, &header, &nonce, &signed)
                     .map(|proof| Step::Authenticated(Principal::user(&name), proof))
             }
-            (_, State::Over) => Err("this authentication is over: begin another"),
+            (_, State::Over) => Err("this SASL exchange has ended: send a new SaslHandshake"),
         };
         step.unwrap_or_else(Step::Refused)
     }
@@ -108,7 +108,9 @@ fn prove(
     signed: &str,
 ) -> Result<Vec<u8>, &'static str> {
     let last = ClientFinal::read(text)?;
-    if last.header != header.as_bytes() || last.nonce != nonce {
+    // librdkafka before 2.6.1 puts its own nonce in front once more, and Kafka accepts that. The proof still
+    // covers the whole message, and with it the server's nonce.
+    if last.header != header.as_bytes() || !last.nonce.ends_with(nonce) {
         return Err("the last SCRAM message belongs to another exchange");
     }
     let signed = format!("{signed}{}", last.unproven);
@@ -121,13 +123,13 @@ fn plain(text: &str, find: impl FnOnce(&str, Option<Hash>) -> Challenge) -> Resu
     let (Some(acts_as), Some(name), Some(password), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
-        return Err("a SASL/PLAIN message is a name and a password behind zero bytes");
+        return Err("the SASL/PLAIN message is malformed: it must have three fields separated by NUL");
     };
     if name.is_empty() || password.is_empty() {
         return Err("SASL/PLAIN needs a name and a password");
     }
     if !acts_as.is_empty() && acts_as != name {
-        return Err("a user can only act as himself");
+        return Err("the authorization id must be empty or equal to the user name");
     }
     let Challenge { hash, credential, real } = find(name, None);
     if credential.is_of(hash, password.as_bytes()) && real {

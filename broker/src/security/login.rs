@@ -91,6 +91,11 @@ impl Login {
         matches!(self.state().exchange, Some((_, true)))
     }
 
+    /// Whether a SaslHandshake has begun an exchange that is not over yet.
+    pub(super) fn is_exchanging(&self) -> bool {
+        self.state().exchange.is_some()
+    }
+
     /// Whether he was refused: the connection ends when he has been told.
     #[must_use]
     pub fn is_refused(&self) -> bool {
@@ -106,7 +111,11 @@ impl Login {
 
     pub(super) fn begin(&self, mechanism: &str, raw: bool) -> Result<(), NoExchange> {
         let mechanism = self.mechanisms().find(|known| known.name() == mechanism);
-        let mechanism = mechanism.ok_or(NoExchange::Mechanism)?;
+        let Some(mechanism) = mechanism else {
+            tracing::info!(peer = %self.peer.address, "login refused: unsupported SASL mechanism");
+            self.state().refused = true;
+            return Err(NoExchange::Mechanism);
+        };
         let nonce = random().map_err(|_| NoExchange::Random)?;
         self.state().exchange = Some((Exchange::new(mechanism, STANDARD.encode(nonce)), raw));
         Ok(())
@@ -125,13 +134,13 @@ impl Login {
                 let (exchange, step) = self.security.step(exchange, token).await;
                 (exchange.map(|exchange| (exchange, raw)), step)
             }
-            None => (None, Step::Refused("SaslHandshake comes before SaslAuthenticate")),
+            None => (None, Step::Refused("SaslAuthenticate must follow a SaslHandshake")),
         };
         let mut state = self.state();
         if let Step::Authenticated(principal, _) = &step
             && state.proven.as_ref().is_some_and(|before| before != principal)
         {
-            step = Step::Refused("a connection stays with its user: open another for another");
+            step = Step::Refused("the user cannot change during re-authentication");
         }
         match &step {
             Step::Continue(_) => state.exchange = exchange,

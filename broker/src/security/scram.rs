@@ -55,7 +55,7 @@ impl<'a> ClientFirst<'a> {
         let name = unescape(name).ok_or(MALFORMED)?;
         let other = acts_as.strip_prefix("a=").map(unescape);
         if !acts_as.is_empty() && other != Some(Some(name.clone())) {
-            return Err("a user can only act as himself");
+            return Err("the authorization id must be empty or equal to the user name");
         }
         Ok(ClientFirst { header: &text[..text.len() - bare.len()], bare, name, nonce })
     }

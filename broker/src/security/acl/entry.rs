@@ -23,6 +23,45 @@ pub(crate) enum ResourceKind {
     Cluster,
     /// Transactions, by the `transactional.id` of their producer.
     TransactionalId,
+    /// Delegation tokens. ACLs on them are stored, but no request here is checked against them.
+    DelegationToken,
+    /// Users as the owners of delegation tokens. Stored and not checked, too.
+    User,
+}
+
+/// The operation of an ACL. Both kinds are stored as one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Action {
+    /// One that requests are checked for.
+    Checked(Operation),
+    /// One that no request here needs. Tools that apply a Kafka cluster's ACLs create these too.
+    Unused(UnusedOperation),
+}
+
+/// Kafka's operations for replication and delegation tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum UnusedOperation {
+    ClusterAction,
+    CreateTokens,
+    DescribeTokens,
+}
+
+impl From<Operation> for Action {
+    fn from(operation: Operation) -> Action {
+        Action::Checked(operation)
+    }
+}
+
+impl Action {
+    /// Whether an ACL that allows this allows `other` too.
+    pub(crate) fn implies(self, other: Action) -> bool {
+        match (self, other) {
+            (Action::Checked(given), Action::Checked(wanted)) => given.implies(wanted),
+            _ => self == other,
+        }
+    }
 }
 
 /// How a line's name is meant.
@@ -60,7 +99,7 @@ pub(crate) struct Entry {
     /// The address he has to have; none: any.
     pub host: Option<IpAddr>,
     /// What he wants to do; none: anything.
-    pub operation: Option<Operation>,
+    pub operation: Option<Action>,
     /// Whether he may.
     pub permission: Permission,
 }
@@ -69,7 +108,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EntryError {
     /// A number that stands for nothing here.
-    #[error("{what} {code} is not one that this broker has")]
+    #[error("{what} {code} is not valid in an ACL")]
     NoSuchCode {
         /// What it should stand for.
         what: &'static str,
@@ -118,6 +157,8 @@ impl Coded for ResourceKind {
         (ResourceKind::Group, 3),
         (ResourceKind::Cluster, 4),
         (ResourceKind::TransactionalId, 5),
+        (ResourceKind::DelegationToken, 6),
+        (ResourceKind::User, 7),
     ];
 }
 
@@ -131,19 +172,22 @@ impl Coded for Permission {
     const CODES: &'static [(Permission, i8)] = &[(Permission::Deny, 2), (Permission::Allow, 3)];
 }
 
-impl Coded for Option<Operation> {
+impl Coded for Option<Action> {
     const WHAT: &'static str = "operation";
-    const CODES: &'static [(Option<Operation>, i8)] = &[
+    const CODES: &'static [(Option<Action>, i8)] = &[
         (None, 2),
-        (Some(Operation::Read), 3),
-        (Some(Operation::Write), 4),
-        (Some(Operation::Create), 5),
-        (Some(Operation::Delete), 6),
-        (Some(Operation::Alter), 7),
-        (Some(Operation::Describe), 8),
-        (Some(Operation::DescribeConfigs), 10),
-        (Some(Operation::AlterConfigs), 11),
-        (Some(Operation::IdempotentWrite), 12),
+        (Some(Action::Checked(Operation::Read)), 3),
+        (Some(Action::Checked(Operation::Write)), 4),
+        (Some(Action::Checked(Operation::Create)), 5),
+        (Some(Action::Checked(Operation::Delete)), 6),
+        (Some(Action::Checked(Operation::Alter)), 7),
+        (Some(Action::Checked(Operation::Describe)), 8),
+        (Some(Action::Unused(UnusedOperation::ClusterAction)), 9),
+        (Some(Action::Checked(Operation::DescribeConfigs)), 10),
+        (Some(Action::Checked(Operation::AlterConfigs)), 11),
+        (Some(Action::Checked(Operation::IdempotentWrite)), 12),
+        (Some(Action::Unused(UnusedOperation::CreateTokens)), 13),
+        (Some(Action::Unused(UnusedOperation::DescribeTokens)), 14),
     ];
 }
 

@@ -1,6 +1,6 @@
 //! Which lines of the access lists a request is about.
 
-use super::entry::{Coded, Entry, Matching};
+use super::entry::{Action, Coded, Entry, Matching, Permission, ResourceKind};
 
 /// Number for "whatever it is" in every part of a filter.
 const ANY: i8 = 1;
@@ -31,7 +31,10 @@ impl Filter {
     /// Whether every number in it can stand for something.
     #[must_use]
     pub(crate) fn is_known(&self) -> bool {
-        [self.kind, self.matching, self.operation, self.permission].iter().all(|code| *code >= ANY)
+        is_known::<ResourceKind>(self.kind)
+            && (self.matching == MATCH || is_known::<Matching>(self.matching))
+            && is_known::<Option<Action>>(self.operation)
+            && is_known::<Permission>(self.permission)
     }
 
     /// Whether it picks a line.
@@ -56,6 +59,10 @@ impl Filter {
             (code, matching) => is(code, matching) && entry.name == *name,
         }
     }
+}
+
+fn is_known<Word: Coded>(code: i8) -> bool {
+    code == ANY || Word::of_code(code).is_ok()
 }
 
 fn is(wanted: i8, word: impl Coded) -> bool {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::entry::{Entry, Matching, Permission, ResourceKind};
+use super::entry::{Action, Entry, Matching, Permission, ResourceKind};
 use crate::security::access::Operation;
 
 /// Most lines.
@@ -54,7 +54,7 @@ struct Patterns {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Rule {
     host: Option<IpAddr>,
-    operation: Option<Operation>,
+    operation: Option<Action>,
     is_allowed: bool,
 }
 
@@ -104,10 +104,11 @@ impl Acls {
         &self,
         principal: &str,
         host: IpAddr,
-        operation: Operation,
+        operation: impl Into<Action>,
         kind: ResourceKind,
         name: &str,
     ) -> bool {
+        let operation = operation.into();
         let mut allowed = false;
         for patterns in self.patterns(principal, kind) {
             for rule in patterns.about(name).filter(|rule| rule.host.is_none_or(|only| only == host)) {

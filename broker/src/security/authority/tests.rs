@@ -216,18 +216,62 @@ fn a_line_that_would_do_nothing_is_refused() {
         let good = || reads("alice", "orders");
         for line in [
             good().with_resource_type(1),
-            good().with_resource_type(6),
+            good().with_resource_type(8),
             good().with_resource_pattern_type(2),
             good().with_resource_name(text("")),
             good().with_resource_type(4),
             good().with_principal(text("alice")),
             good().with_host(text("example.com")),
-            good().with_operation(9),
+            good().with_operation(15),
             good().with_permission_type(1),
         ] {
             let code = create(security, "root", line.clone()).await;
             assert_eq!(code, ResponseError::InvalidRequest.code(), "{line:?}");
         }
+    });
+}
+
+#[test]
+fn acls_with_every_operation_and_resource_type_of_kafka_are_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let every: Vec<(i8, i8)> =
+        (2..=7).flat_map(|kind| (2..=14).map(move |operation| (kind, operation))).collect();
+    run(dir.path(), &with_lists(), async |security| {
+        let acl = |&(kind, operation): &(i8, i8)| {
+            reads("alice", "kafka-cluster").with_resource_type(kind).with_operation(operation)
+        };
+        let request = CreateAclsRequest::default().with_creations(every.iter().map(acl).collect());
+        let created = create_acls(security, &access(security, "root"), request).await;
+        assert!(created.results.iter().all(|result| result.error_code == 0), "{created:?}");
+        assert_eq!(create(security, "root", reads("bob", "orders").with_operation(9)).await, 0);
+        assert!(!access(security, "bob").allows(Operation::Describe, Resource::Topic("orders")));
+    });
+    run(dir.path(), &with_lists(), async |security| {
+        let filter = about("kafka-cluster").with_resource_type_filter(1);
+        let request = DeleteAclsRequest::default().with_filters(vec![filter]);
+        let deleted = delete_acls(security, &access(security, "root"), request).await;
+        let acls = deleted.filter_results[0].matching_acls.iter();
+        let mut found: Vec<_> = acls.map(|acl| (acl.resource_type, acl.operation)).collect();
+        found.sort_unstable();
+        assert_eq!(found, every);
+    });
+}
+
+#[test]
+fn a_filter_with_an_unknown_code_is_invalid() {
+    let dir = tempfile::tempdir().unwrap();
+    run(dir.path(), &with_lists(), async |security| {
+        let filters = vec![
+            about("orders").with_resource_type_filter(0),
+            about("orders").with_resource_type_filter(8),
+            about("orders").with_pattern_type_filter(5),
+            about("orders").with_operation(99),
+            about("orders").with_permission_type(4),
+        ];
+        let request = DeleteAclsRequest::default().with_filters(filters);
+        let deleted = delete_acls(security, &access(security, "root"), request).await;
+        let codes: Vec<_> = deleted.filter_results.iter().map(|result| result.error_code).collect();
+        assert_eq!(codes, [ResponseError::InvalidRequest.code(); 5]);
     });
 }
 
@@ -280,6 +324,7 @@ fn users_are_described_without_what_would_help_to_guess() {
         assert_eq!(describe(&["bob"]), (vec![0], vec![(2, 4096)]));
         let errors = vec![ResponseError::DuplicateResource.code(), ResponseError::ResourceNotFound.code()];
         assert_eq!(describe(&["bob", "bob", "eve"]), (errors, vec![]));
+        assert_eq!(describe(&["eve", "eve"]), (vec![ResponseError::DuplicateResource.code()], vec![]));
         assert!(!format!("{:?}", security.users()).contains("key"), "keys are not for logs");
     });
 }

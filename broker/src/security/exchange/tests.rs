@@ -152,17 +152,22 @@ fn what_scram_does_not_have_here_is_refused_by_name() {
         };
     assert!(refused("p=tls-exporter,,n=alice,r=c").contains("channel binding"));
     assert!(refused("n,,n=alice,r=c,tokenauth=true").contains("delegation tokens"));
-    assert!(refused("n,a=root,n=alice,r=c").contains("as himself"));
+    assert!(refused("n,a=root,n=alice,r=c").contains("authorization id"));
     assert!(refused("n,,m=must,n=alice,r=c").contains("malformed"));
     assert!(refused("n,,n=al=2Xice,r=c").contains("malformed"));
 }
 
 /// Alice's messages, which let her in with the server's nonce "server".
 fn good_messages() -> [String; 2] {
+    messages_ending_with_nonce("clientserver")
+}
+
+/// Alice's messages with a correct proof, where the last one carries `nonce`.
+fn messages_ending_with_nonce(nonce: &str) -> [String; 2] {
     use base64::Engine as _;
     let first = "n,,n=alice,r=client".to_owned();
     let Step::Continue(challenge) = answer(&alice(), SCRAM, "server", &[first.as_bytes()]) else { panic!() };
-    let unproven = "c=biws,r=clientserver";
+    let unproven = format!("c=biws,r={nonce}");
     let signed = format!("n=alice,r=client,{},{unproven}", String::from_utf8(challenge).unwrap());
     let hash = Hash::Sha256;
     let client_key = hash.hmac(&hash.salted(b"pencil", b"salt", 2), b"Client Key");
@@ -182,6 +187,19 @@ fn the_same_proof_is_good_for_one_exchange() {
     assert!(matches!(answer(&alice(), SCRAM, "resrev", &messages), Step::Refused(_)));
     let again = [messages[0], messages[1], messages[1]];
     assert!(matches!(answer(&alice(), SCRAM, "server", &again), Step::Refused(_)));
+}
+
+#[test]
+fn the_client_nonce_may_be_repeated_as_librdkafka_before_2_6_1_does() {
+    let accepted = |nonce| {
+        let messages = messages_ending_with_nonce(nonce);
+        let step = answer(&alice(), SCRAM, "server", &messages.each_ref().map(String::as_bytes));
+        matches!(step, Step::Authenticated(..))
+    };
+    assert!(accepted("clientclientserver"));
+    for nonce in ["", "client", "server", "clientclient", "clientserverclient"] {
+        assert!(!accepted(nonce), "{nonce:?}");
+    }
 }
 
 /// Bytes of a text like this.

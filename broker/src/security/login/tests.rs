@@ -88,8 +88,24 @@ fn who_is_refused_is_nobody_until_he_connects_again() {
         assert!(login.is_refused());
         assert_eq!(login.principal(Instant::now()), None);
         let login = Login::new(security.clone(), peer(NEAR, false), true);
+        assert_eq!(handshake(&login, 1, "GSSAPI").0, ResponseError::UnsupportedSaslMechanism.code());
+        assert!(login.is_refused());
+    });
+}
+
+#[test]
+fn sasl_authenticate_without_a_handshake_is_an_illegal_state() {
+    with_users(&SecurityConfig::default(), async |security| {
+        let illegal = ResponseError::IllegalSaslState.code();
+        let login = Login::new(security.clone(), peer(NEAR, false), true);
         let early = sasl_authenticate(&login, 0, SaslAuthenticateRequest::default()).await;
-        assert_eq!(early.error_code, refused.0, "without a handshake");
+        assert_eq!((early.error_code, login.is_refused()), (illegal, true));
+
+        let login = Login::new(security.clone(), peer(NEAR, false), true);
+        assert_eq!(log_in(&login, "alice", "pencil").await.0, 0);
+        let late = sasl_authenticate(&login, 0, SaslAuthenticateRequest::default()).await;
+        assert_eq!(late.error_code, illegal);
+        assert_eq!(login.principal(Instant::now()), Some(Principal::user("alice")));
     });
 }
 

@@ -10,7 +10,9 @@ use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
 
 use super::{DONE, Refusal, check_lists, refusal, unstored};
 use crate::security::access::{Access, Operation};
-use crate::security::acl::{Coded, ENTRIES_MAX, Entry, EntryError, Matching, Permission, ResourceKind};
+use crate::security::acl::{
+    Action, Coded, ENTRIES_MAX, Entry, EntryError, Matching, Permission, ResourceKind,
+};
 use crate::security::authority::{Edit, Security};
 
 /// Adds lines; one that is there already is well. Each has its own result.
@@ -42,7 +44,7 @@ fn create(security: &Security, creations: &[AclCreation]) -> (Vec<Edit>, Vec<Ref
         };
         if !lists.contains(&entry) {
             if lists.entries().len() + added.len() >= ENTRIES_MAX {
-                let reason = format!("the access lists are full with {ENTRIES_MAX} lines: use prefixes");
+                let reason = format!("the limit of {ENTRIES_MAX} ACLs is reached: use prefixed patterns");
                 return refusal(ResponseError::PolicyViolation, reason);
             }
             added.insert(entry);
@@ -60,7 +62,7 @@ fn entry(creation: &AclCreation) -> Result<Entry, EntryError> {
         name: creation.resource_name.to_string(),
         principal: creation.principal.to_string(),
         host: Entry::host(&creation.host)?,
-        operation: Option::<Operation>::of_code(creation.operation)?,
+        operation: Option::<Action>::of_code(creation.operation)?,
         permission: Permission::of_code(creation.permission_type)?,
     };
     entry.validate()

@@ -9,7 +9,7 @@ use kafka_protocol::messages::delete_acls_response::{DeleteAclsFilterResult, Del
 use kafka_protocol::messages::{DeleteAclsRequest, DeleteAclsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{check_lists, refusal, unstored};
+use super::{UNKNOWN_FILTER, check_lists, refusal, unstored};
 use crate::security::access::{Access, Operation};
 use crate::security::acl::{Coded, Entry, Filter};
 use crate::security::authority::{Edit, Security};
@@ -49,7 +49,7 @@ fn delete(security: &Security, filters: &[DeleteAclsFilter]) -> (Vec<Edit>, Vec<
         let filter = read(filter);
         let result = DeleteAclsFilterResult::default();
         if !filter.is_known() {
-            let reason = "the filter has a part that is unknown";
+            let reason = UNKNOWN_FILTER;
             let (code, message) = refusal(ResponseError::InvalidRequest, reason);
             return result.with_error_code(code).with_error_message(message);
         }

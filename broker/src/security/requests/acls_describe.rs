@@ -5,7 +5,7 @@ use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeA
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{check_lists, refusal};
+use super::{UNKNOWN_FILTER, check_lists, refusal};
 use crate::security::access::{Access, Operation};
 use crate::security::acl::{Coded, Entry, Filter};
 use crate::security::authority::Security;
@@ -29,7 +29,7 @@ pub fn describe_acls(
     let response = DescribeAclsResponse::default();
     let checked = check_lists(security, access, Operation::Describe).and_then(|()| match filter.is_known() {
         true => Ok(()),
-        false => Err(refusal(ResponseError::InvalidRequest, "the filter has a part that is unknown")),
+        false => Err(refusal(ResponseError::InvalidRequest, UNKNOWN_FILTER)),
     });
     if let Err((code, message)) = checked {
         return response.with_error_code(code).with_error_message(message);

@@ -80,13 +80,13 @@ fn alter(
 /// A user that is not there yet, the `count`th.
 fn named(count: usize, name: &str) -> Altered {
     if !is_user_name(name) {
-        let reason = "a user's name has 1 to 255 bytes and no control characters";
+        let reason = "a user name must have 1 to 255 bytes and no control characters";
         return Err(refusal(ResponseError::UnacceptableCredential, reason));
     }
     if count > USERS_MAX {
         return Err(refusal(
             ResponseError::PolicyViolation,
-            format!("there are {USERS_MAX} users, the most"),
+            format!("the limit of {USERS_MAX} users is reached"),
         ));
     }
     Ok((User::default(), Vec::new()))

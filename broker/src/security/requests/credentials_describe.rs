@@ -38,8 +38,8 @@ pub fn describe_user_scram_credentials(
         let result = DescribeUserScramCredentialsResult::default();
         let result = result.with_user(StrBytes::from_string(name.to_owned()));
         let (code, message) = match users.names.get(name) {
-            Some(user) if times == 1 => return result.with_credential_infos(credentials(user)),
-            Some(_) => refusal(ResponseError::DuplicateResource, "the user is asked for twice"),
+            _ if times > 1 => refusal(ResponseError::DuplicateResource, "the request names the user twice"),
+            Some(user) => return result.with_credential_infos(credentials(user)),
             None => refusal(ResponseError::ResourceNotFound, "there is no such user"),
         };
         result.with_error_code(code).with_error_message(message)

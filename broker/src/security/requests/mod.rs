@@ -25,6 +25,9 @@ use super::authority::{Security, SecurityError};
 /// An error as responses have it: its code, and words for a person.
 type Refusal = (i16, Option<StrBytes>);
 
+/// Why a filter of DescribeAcls or DeleteAcls is invalid.
+const UNKNOWN_FILTER: &str = "the filter has an unknown resource type, pattern type, operation or permission";
+
 /// All went well.
 const DONE: Refusal = (0, None);
 
@@ -49,7 +52,7 @@ fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
 /// The same for access lists, which may be switched off.
 fn check_lists(security: &Security, access: &Access, operation: Operation) -> Result<(), Refusal> {
     if !security.config.authorization {
-        let reason = "there are no access lists: security.authorization is off";
+        let reason = "ACLs are disabled: security.authorization is off";
         return Err(refusal(ResponseError::SecurityDisabled, reason));
     }
     check_cluster(access, operation)

@@ -17,6 +17,13 @@ pub async fn sasl_authenticate(
     request: SaslAuthenticateRequest,
 ) -> SaslAuthenticateResponse {
     let response = SaslAuthenticateResponse::default();
+    let in_order = login.is_exchanging();
+    if !in_order && login.is_somebody(Instant::now()) {
+        // The client keeps its connection and its identity.
+        let reason = "SaslAuthenticate must follow a SaslHandshake";
+        let (code, message) = refusal(ResponseError::IllegalSaslState, reason);
+        return response.with_error_code(code).with_error_message(message);
+    }
     match login.token(request.auth_bytes, Instant::now()).await {
         Step::Continue(bytes) => response.with_auth_bytes(bytes.into()),
         Step::Authenticated(_, bytes) => {
@@ -26,7 +33,12 @@ pub async fn sasl_authenticate(
             response.with_auth_bytes(bytes.into()).with_session_lifetime_ms(lifetime_ms)
         }
         Step::Refused(reason) => {
-            let (code, message) = refusal(ResponseError::SaslAuthenticationFailed, reason);
+            let error = if in_order {
+                ResponseError::SaslAuthenticationFailed
+            } else {
+                ResponseError::IllegalSaslState
+            };
+            let (code, message) = refusal(error, reason);
             response.with_error_code(code).with_error_message(message)
         }
     }

@@ -117,7 +117,7 @@ fn every_word_has_a_number_of_its_own() {
     check::<ResourceKind>();
     check::<Matching>();
     check::<Permission>();
-    check::<Option<Operation>>();
+    check::<Option<Action>>();
 }
 
 fn any_line() -> impl Strategy<Value = Entry> {
@@ -149,8 +149,8 @@ fn stated(lines: &[Entry], operation: Operation, kind: ResourceKind, name: &str)
     };
     let (denied, allowed): (Vec<&Entry>, Vec<&Entry>) =
         lines.iter().filter(is_meant).partition(|line| line.permission == Permission::Deny);
-    !denied.iter().any(|line| line.operation.is_none_or(|denied| denied == operation))
-        && allowed.iter().any(|line| line.operation.is_none_or(|allowed| allowed.implies(operation)))
+    !denied.iter().any(|line| line.operation.is_none_or(|denied| denied == operation.into()))
+        && allowed.iter().any(|line| line.operation.is_none_or(|allowed| allowed.implies(operation.into())))
 }
 
 proptest! {
