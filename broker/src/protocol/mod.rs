@@ -8,6 +8,7 @@ mod apis;
 mod bounds;
 mod fetch_response;
 mod layout;
+mod legacy;
 mod produce_response;
 mod request;
 mod response;

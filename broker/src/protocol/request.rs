@@ -151,6 +151,9 @@ pub(super) fn client_id(rest: &mut Bytes) -> Option<Option<StrBytes>> {
 /// # Errors
 /// [`Refused`], with an answer or without.
 pub fn decode(frame: Bytes) -> Result<Request, Refused> {
+    if let Some(decoded) = super::legacy::decode(&frame) {
+        return decoded;
+    }
     let Header { api, version, correlation_id, client_id, body } = read_header(&frame)?;
     let mut rest = frame.slice(body..);
     bounds::check(api, version, &rest).map_err(|source| Refused::body(api, version, source))?;

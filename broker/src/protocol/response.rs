@@ -41,6 +41,9 @@ pub fn encode(
     version: i16,
     response: &ResponseKind,
 ) -> Result<Bytes, EncodeError> {
+    if let (ResponseKind::DescribeConfigs(response), 0) = (response, version) {
+        return super::legacy::encode_describe_configs(correlation_id, response);
+    }
     let mut out = BytesMut::with_capacity(USUAL_BYTES);
     out.put_i32(0);
     put_header(&mut out, correlation_id, key, version);
