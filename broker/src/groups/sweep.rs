@@ -6,10 +6,13 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::entry::{Entry, Forget, Kept, Write};
+use super::group::State;
 use super::table::Shared;
 
 /// How often it is looked. What is kept for days may go a minute late.
 const EVERY: Duration = Duration::from_secs(60);
+/// How long a group without offsets is kept at least after its last member left, ms.
+const EMPTY_GROUP_MS: u64 = 60_000;
 
 /// Looks at all groups again and again, for ever.
 pub(super) async fn sweep(shared: Arc<Shared>) {
@@ -34,13 +37,25 @@ fn sweep_group(shared: &Arc<Shared>, entry: &Arc<Entry>) {
 
 /// What of a group can go; all of it if nothing would be left.
 fn outdated(kept: &Kept, now_ms: u64, retention_ms: u64) -> Option<Forget> {
+    if kept.group.state() == State::Stable && kept.queue.is_empty() && !kept.writing {
+        // Offsets of topics that the members no longer subscribe to expire on their own (KIP-496).
+        let mut expired = kept.offsets.expired(now_ms, retention_ms, None);
+        if expired.is_empty() {
+            return None;
+        }
+        let subscribed = kept.group.reads(kept.offsets.topics().map(|(topic, _)| &**topic));
+        expired.retain(|(topic, _)| !subscribed.contains(&**topic));
+        return (!expired.is_empty()).then_some(Forget::Partitions(expired));
+    }
     if !kept.is_idle() {
         return None;
     }
     let had_members = kept.group.protocol_type().is_some();
     let idle_since_ms = had_members.then_some(kept.group.since_ms());
     let expired = kept.offsets.expired(now_ms, retention_ms, idle_since_ms);
-    if expired.len() == kept.offsets.partitions(None).len() {
+    // A tool that describes or deletes a group right after its last member left expects to find it.
+    let just_left = idle_since_ms.is_some_and(|since_ms| now_ms < since_ms.saturating_add(EMPTY_GROUP_MS));
+    if expired.len() == kept.offsets.partitions(None).len() && !just_left {
         return Some(Forget::Group);
     }
     (!expired.is_empty()).then_some(Forget::Partitions(expired))

@@ -16,7 +16,7 @@ pub struct Api {
     pub name: &'static str,
     /// What clients are told.
     pub advertised: RangeInclusive<i16>,
-    /// What is decoded and answered. Narrower than `advertised` only for Produce.
+    /// What the codec decodes. Narrower than `advertised` for Produce, and where `legacy.rs` adds a version.
     pub served: RangeInclusive<i16>,
     /// The first version with compact lengths and tagged fields, in headers and bodies; `NEVER` if none.
     pub(super) flexible: i16,
@@ -54,8 +54,7 @@ const fn api(
 /// what is advertised.
 ///
 /// The lower ends are what librdkafka's feature map asks for; it turns compression, groups or idempotence
-/// off where one is missing. The upper ends stop before the second part of KIP-890 (Produce 12) and before
-/// KIP-848 (OffsetCommit 9, OffsetFetch 9).
+/// off where one is missing. The upper ends stop before the second part of KIP-890 (Produce 12).
 pub static APIS: &[Api] = &[
     // Before version 3 come message formats that nobody writes any more. But some releases of librdkafka
     // send records uncompressed, without a word, unless version 0 is advertised (KAFKA-18659).
@@ -63,15 +62,15 @@ pub static APIS: &[Api] = &[
     api(ApiKey::Fetch, "Fetch", 4..=16, 12, shapes::FETCH),
     api(ApiKey::ListOffsets, "ListOffsets", 1..=8, 6, shapes::LIST_OFFSETS),
     api(ApiKey::Metadata, "Metadata", 0..=12, 9, shapes::METADATA),
-    api(ApiKey::OffsetCommit, "OffsetCommit", 2..=8, 8, shapes::OFFSET_COMMIT),
-    api(ApiKey::OffsetFetch, "OffsetFetch", 1..=8, 6, shapes::OFFSET_FETCH),
-    api(ApiKey::FindCoordinator, "FindCoordinator", 0..=4, 3, shapes::FIND_COORDINATOR),
+    Api { advertised: 1..=9, ..api(ApiKey::OffsetCommit, "OffsetCommit", 2..=9, 8, shapes::OFFSET_COMMIT) },
+    api(ApiKey::OffsetFetch, "OffsetFetch", 1..=9, 6, shapes::OFFSET_FETCH),
+    api(ApiKey::FindCoordinator, "FindCoordinator", 0..=6, 3, shapes::FIND_COORDINATOR),
     api(ApiKey::JoinGroup, "JoinGroup", 0..=9, 6, shapes::JOIN_GROUP),
     api(ApiKey::Heartbeat, "Heartbeat", 0..=4, 4, shapes::HEARTBEAT),
     api(ApiKey::LeaveGroup, "LeaveGroup", 0..=5, 4, shapes::LEAVE_GROUP),
     api(ApiKey::SyncGroup, "SyncGroup", 0..=5, 4, shapes::SYNC_GROUP),
     api(ApiKey::DescribeGroups, "DescribeGroups", 0..=5, 5, shapes::DESCRIBE_GROUPS),
-    api(ApiKey::ListGroups, "ListGroups", 0..=4, 3, shapes::LIST_GROUPS),
+    api(ApiKey::ListGroups, "ListGroups", 0..=5, 3, shapes::LIST_GROUPS),
     api(ApiKey::SaslHandshake, "SaslHandshake", 0..=1, NEVER, shapes::SASL_HANDSHAKE),
     api(ApiKey::ApiVersions, "ApiVersions", 0..=4, 3, shapes::API_VERSIONS),
     api(ApiKey::CreateTopics, "CreateTopics", 2..=7, 5, shapes::CREATE_TOPICS),
@@ -82,7 +81,10 @@ pub static APIS: &[Api] = &[
     api(ApiKey::DescribeAcls, "DescribeAcls", 1..=3, 2, shapes::DESCRIBE_ACLS),
     api(ApiKey::CreateAcls, "CreateAcls", 1..=3, 2, shapes::CREATE_ACLS),
     api(ApiKey::DeleteAcls, "DeleteAcls", 1..=3, 2, shapes::DELETE_ACLS),
-    api(ApiKey::DescribeConfigs, "DescribeConfigs", 1..=4, 4, shapes::DESCRIBE_CONFIGS),
+    Api {
+        advertised: 0..=4,
+        ..api(ApiKey::DescribeConfigs, "DescribeConfigs", 1..=4, 4, shapes::DESCRIBE_CONFIGS)
+    },
     api(ApiKey::AlterConfigs, "AlterConfigs", 0..=2, 2, shapes::ALTER_CONFIGS),
     api(ApiKey::DescribeLogDirs, "DescribeLogDirs", 1..=4, 2, shapes::DESCRIBE_LOG_DIRS),
     api(ApiKey::SaslAuthenticate, "SaslAuthenticate", 0..=2, 2, shapes::SASL_AUTHENTICATE),

@@ -209,8 +209,16 @@ pub(super) const OFFSET_COMMIT: &[Field] = &[
 pub(super) const OFFSET_FETCH: &[Field] = &[
     text("group_id").until(7),
     list("topics", &[text("name"), numbers("partition_indexes", 4)]).until(7),
-    list("groups", &[text("group_id"), list("topics", &[text("name"), numbers("partition_indexes", 4)])])
-        .since(8),
+    list(
+        "groups",
+        &[
+            text("group_id"),
+            text("member_id").since(9),
+            fixed("member_epoch", 4).since(9),
+            list("topics", &[text("name"), numbers("partition_indexes", 4)]),
+        ],
+    )
+    .since(8),
     fixed("require_stable", 1).since(7),
 ];
 pub(super) const CREATE_TOPICS: &[Field] = &[
@@ -261,7 +269,7 @@ pub(super) const INCREMENTAL_ALTER_CONFIGS: &[Field] = &[
 ];
 pub(super) const DESCRIBE_GROUPS: &[Field] =
     &[texts("groups"), fixed("include_authorized_operations", 1).since(3)];
-pub(super) const LIST_GROUPS: &[Field] = &[texts("states_filter").since(4)];
+pub(super) const LIST_GROUPS: &[Field] = &[texts("states_filter").since(4), texts("types_filter").since(5)];
 pub(super) const CREATE_PARTITIONS: &[Field] = &[
     list("topics", &[text("name"), fixed("count", 4), list("assignments", &[numbers("broker_ids", 4)])]),
     fixed("timeout_ms", 4),

@@ -75,7 +75,9 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
         RequestKind::JoinGroup(request) => {
             groups.join_group(&call.session, access, version, request).await.into()
         }
-        RequestKind::SyncGroup(request) => groups.sync_group(access, request).await.into(),
+        RequestKind::SyncGroup(request) => {
+            groups.sync_group_in_version(access, version, request).await.into()
+        }
         RequestKind::Heartbeat(request) => groups.heartbeat(access, &request).into(),
         RequestKind::LeaveGroup(request) => groups.leave_group(access, version, request).into(),
         RequestKind::OffsetCommit(request) => groups.offset_commit(access, &exists, request).await.into(),

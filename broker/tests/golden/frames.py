@@ -24,7 +24,7 @@ from kio.serial import entity_writer
 from kio.static.constants import EntityType
 from kio.static.primitive import Records
 
-ADVERTISED = """0:3-11 1:4-16 2:1-8 3:0-12 8:2-8 9:1-8 10:0-4 11:0-9 12:0-4 13:0-5 14:0-5 15:0-5 16:0-4 17:0-1
+ADVERTISED = """0:3-11 1:4-16 2:1-8 3:0-12 8:2-9 9:1-9 10:0-6 11:0-9 12:0-4 13:0-5 14:0-5 15:0-5 16:0-5 17:0-1
     18:0-4 19:2-7 20:1-6 21:0-2 22:0-4 23:2-4 29:1-3 30:1-3 31:1-3 32:1-4 33:0-2 35:1-4 36:0-2 37:0-3 42:0-2
     44:0-1 47:0-0 50:0-0 51:0-0 60:0-1"""
 WORDS = ["orders", "a", "größe", "x-1", "payments.eu", ""]

@@ -189,7 +189,6 @@ fn nothing_that_needs_transactions_is_advertised() {
 fn groups_of_the_new_protocol_are_not_half_there() {
     let members = [68, 69]; // ConsumerGroupHeartbeat, ConsumerGroupDescribe
     assert!(APIS.iter().all(|api| !members.contains(&(api.key as i16))));
-    assert!(*advertised(8).end() < 9 && *advertised(9).end() < 9, "from 9 on offsets are of such groups");
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl Group {
         }
     }
 
-    /// Whether offsets may be committed, by a member or, with generation -1 and no id, by a client that
+    /// Whether offsets may be committed, by a member or, with generation -1, by a client that
     /// assigns partitions to itself.
     ///
     /// # Errors
@@ -75,10 +75,10 @@ impl Group {
         if self.state == State::Dead {
             return Err(ResponseError::CoordinatorNotAvailable);
         }
-        if generation < 0 && id.is_empty() && instance.is_none() {
-            // Where there are members, only they know who has which partition.
-            let free = self.state == State::Empty;
-            return if free { Ok(()) } else { Err(ResponseError::UnknownMemberId) };
+        // Such a client may still send its `group.instance.id`, or the id it had as a member. While the group
+        // has members, only they may commit: they alone know who has which partition.
+        if generation < 0 && self.state == State::Empty {
+            return Ok(());
         }
         self.is_current(id, instance, generation)?;
         self.heard(now_ms, id);

@@ -1,5 +1,7 @@
 //! DeleteGroups, versions 0 to 2.
 
+use std::collections::HashSet;
+
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
@@ -15,7 +17,9 @@ use crate::security::{Access, Operation};
 impl Groups {
     /// Deletes groups without members, with their offsets. Answered when that is durable.
     pub async fn delete_groups(&self, access: &Access, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-        let begun = request.groups_names.into_iter().map(|group| {
+        let mut seen = HashSet::new();
+        let distinct = request.groups_names.into_iter().filter(|group| seen.insert(group.clone()));
+        let begun = distinct.map(|group| {
             let wait = self.begin_delete(access, &group);
             (group, wait)
         });

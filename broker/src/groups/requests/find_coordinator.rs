@@ -1,4 +1,4 @@
-//! FindCoordinator, versions 0 to 4.
+//! FindCoordinator, versions 0 to 6.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
@@ -25,7 +25,9 @@ pub fn find_coordinator(
     let judge = |key: &str| match request.key_type {
         GROUP if access.allows(Operation::Describe, Resource::Group(key)) => Ok(()),
         GROUP => Err(ResponseError::GroupAuthorizationFailed),
-        TRANSACTION => Ok(()),
+        TRANSACTION if access.allows(Operation::Describe, Resource::TransactionalId(key)) => Ok(()),
+        TRANSACTION => Err(ResponseError::TransactionalIdAuthorizationFailed),
+        // Also the share coordinator of version 6, as on a Kafka broker without share groups.
         _ => Err(ResponseError::InvalidRequest),
     };
     let response = FindCoordinatorResponse::default();

@@ -7,7 +7,7 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use super::outcome::allowed;
+use super::outcome::allowed_and_named;
 use crate::config::GroupsConfig;
 use crate::groups::Groups;
 use crate::groups::group::{Joined, Joining, Protocol, Refused, owned};
@@ -43,6 +43,9 @@ impl Groups {
             Ok(wait) => wait.await.unwrap_or_else(|_| {
                 Err(Refused { error: ResponseError::CoordinatorNotAvailable, member_id })
             }),
+            Err(error @ ResponseError::GroupAuthorizationFailed) => {
+                Err(Refused { error, member_id: StrBytes::default() })
+            }
             Err(error) => Err(Refused { error, member_id }),
         };
         match answer {
@@ -58,10 +61,7 @@ impl Groups {
         version: i16,
         request: JoinGroupRequest,
     ) -> Result<oneshot::Receiver<Result<Joined, Refused>>, ResponseError> {
-        allowed(access, Operation::Read, &request.group_id)?;
-        if request.group_id.is_empty() {
-            return Err(ResponseError::InvalidGroupId);
-        }
+        allowed_and_named(access, Operation::Read, &request.group_id)?;
         let group = request.group_id.clone();
         let joining = joining(&self.shared.config, session, version, request)?;
         let (caller, wait) = oneshot::channel();
@@ -101,7 +101,7 @@ fn joining(
         instance_id: request.group_instance_id,
         client_id: StrBytes::from_string(session.client_id.to_string()),
         // As Kafka writes it, and tools expect it.
-        client_host: StrBytes::from_string(format!("/{}", session.peer.ip())),
+        client_host: StrBytes::from_string(format!("/{}", session.peer.ip().to_canonical())),
         session_timeout_ms,
         // Version 0 has one timeout for both.
         rebalance_timeout_ms: match version {

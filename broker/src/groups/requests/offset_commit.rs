@@ -1,4 +1,4 @@
-//! OffsetCommit, versions 2 to 8.
+//! OffsetCommit, versions 2 to 9. Version 1 arrives here as version 2: see `protocol/legacy.rs`.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{
@@ -10,12 +10,12 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use tokio::sync::oneshot;
 
-use super::outcome::{PartitionExists, allowed, code};
+use super::outcome::{PartitionExists, allowed, code, partition_check};
 use crate::groups::Groups;
 use crate::groups::entry::{Kept, Write};
 use crate::groups::offsets::Committed;
 use crate::groups::table::durable;
-use crate::security::{Access, Operation, Resource};
+use crate::security::{Access, Operation};
 
 /// What is answered once the commits among it are durable.
 type Begun = (Vec<OffsetCommitResponseTopic>, Option<oneshot::Receiver<bool>>);
@@ -32,13 +32,18 @@ impl Groups {
         exists: PartitionExists<'_>,
         request: OffsetCommitRequest,
     ) -> OffsetCommitResponse {
-        let (mut topics, wait) = match self.begin_commit(access, exists, &request) {
-            Ok(begun) => begun,
-            Err(error) => {
-                let refused = request.topics.iter().map(|topic| answer(topic, |_| Err(error)));
-                (refused.collect(), None)
-            }
-        };
+        if let Err(error) = allowed(access, Operation::Read, &request.group_id) {
+            let refused = request.topics.iter().map(|topic| answer(topic, |_| Err(error)));
+            return OffsetCommitResponse::default().with_topics(refused.collect());
+        }
+        let (mut topics, wait) = self.begin_commit(access, exists, &request).unwrap_or_else(|error| {
+            // What is wrong with a partition takes precedence over what is wrong with the group.
+            let refused = request.topics.iter().map(|topic| {
+                let check = partition_check(access, exists, &topic.name);
+                answer(topic, |partition| check(partition.partition_index).and(Err(error)))
+            });
+            (refused.collect(), None)
+        });
         if let Some(wait) = wait
             && let Err(error) = durable(wait).await
         {
@@ -56,7 +61,6 @@ impl Groups {
         exists: PartitionExists<'_>,
         request: &OffsetCommitRequest,
     ) -> Result<Begun, ResponseError> {
-        allowed(access, Operation::Read, &request.group_id)?;
         let metadata_max = self.shared.config.offset_metadata_bytes_max as usize;
         let retention_ms_max = self.shared.config.offsets_retention_ms.max(RETENTION_MS_MAX);
         let retention_ms = u64::try_from(request.retention_time_ms).ok().map(|ms| ms.min(retention_ms_max));
@@ -66,19 +70,16 @@ impl Groups {
             let member = kept.group.may_commit(now_ms, &request.member_id, instance, generation);
             let (mut commits, mut coming) = (Vec::new(), kept.offsets.coming());
             let topics = request.topics.iter().map(|topic| {
-                let readable = access.allows(Operation::Read, Resource::Topic(&topic.name));
+                let check = partition_check(access, exists, &topic.name);
                 let mut counted = false;
                 answer(topic, |partition| {
-                    if !readable {
-                        return Err(ResponseError::TopicAuthorizationFailed);
-                    }
                     // Asked under the group's lock, so that nothing comes after a deleted topic's
                     // offsets are forgotten.
-                    if !exists(&topic.name, partition.partition_index) {
-                        return Err(ResponseError::UnknownTopicOrPartition);
-                    }
+                    check(partition.partition_index)?;
                     member?;
-                    if partition.committed_metadata.as_ref().is_some_and(|text| text.len() > metadata_max) {
+                    // Kafka counts the characters of a Java string, whatever the setting's name says.
+                    let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
+                    if metadata.encode_utf16().count() > metadata_max {
                         return Err(ResponseError::OffsetMetadataTooLarge);
                     }
                     let place = (topic.name.as_str().into(), partition.partition_index);

@@ -8,12 +8,12 @@ use kafka_protocol::messages::offset_delete_response::{
 use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 use tokio::sync::oneshot;
 
-use super::outcome::{PartitionExists, allowed, code};
+use super::outcome::{PartitionExists, allowed_and_named, code, partition_check};
 use crate::groups::Groups;
 use crate::groups::entry::{Forget, Kept, Write};
 use crate::groups::group::State;
 use crate::groups::table::durable;
-use crate::security::{Access, Operation, Resource};
+use crate::security::{Access, Operation};
 
 /// What is answered once the deletions among it are durable.
 type Begun = (Vec<OffsetDeleteResponseTopic>, Option<oneshot::Receiver<bool>>);
@@ -27,7 +27,7 @@ impl Groups {
         exists: PartitionExists<'_>,
         request: OffsetDeleteRequest,
     ) -> OffsetDeleteResponse {
-        let begun = allowed(access, Operation::Delete, &request.group_id).and_then(|()| {
+        let begun = allowed_and_named(access, Operation::Delete, &request.group_id).and_then(|()| {
             let begin = |kept: &mut Kept, _| begin(kept, access, exists, &request.topics);
             self.shared.visit(&request.group_id, begin).unwrap_or(Err(ResponseError::GroupIdNotFound))
         });
@@ -58,20 +58,17 @@ fn begin(
     let in_use = kept.group.reads(topics.iter().map(|topic| topic.name.as_str()));
     let mut deleted = Vec::new();
     let answers = topics.iter().map(|topic| {
-        let readable = access.allows(Operation::Read, Resource::Topic(&topic.name));
+        let check = partition_check(access, exists, &topic.name);
         let in_use = in_use.contains(topic.name.as_str());
         let partitions = topic.partitions.iter().map(|partition| {
             let index = partition.partition_index;
-            let result = if !readable {
-                Err(ResponseError::TopicAuthorizationFailed)
-            } else if !exists(&topic.name, index) {
-                Err(ResponseError::UnknownTopicOrPartition)
-            } else if in_use {
-                Err(ResponseError::GroupSubscribedToTopic)
-            } else {
+            let result = check(index).and_then(|()| {
+                if in_use {
+                    return Err(ResponseError::GroupSubscribedToTopic);
+                }
                 deleted.push((topic.name.as_str().into(), index));
                 Ok(())
-            };
+            });
             OffsetDeleteResponsePartition::default().with_partition_index(index).with_error_code(code(result))
         });
         let partitions = partitions.collect();

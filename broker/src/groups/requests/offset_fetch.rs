@@ -1,4 +1,4 @@
-//! OffsetFetch, versions 1 to 8.
+//! OffsetFetch, versions 1 to 9. The member id and epoch of version 9 do not apply to classic groups.
 
 use std::collections::HashSet;
 

@@ -22,3 +22,29 @@ pub(super) fn allowed(access: &Access, operation: Operation, group: &GroupId) ->
         Err(ResponseError::GroupAuthorizationFailed)
     }
 }
+
+/// Like [`allowed`], for requests that also need a group id. The empty id is valid only for committing and
+/// fetching offsets and for describing and deleting groups.
+pub(super) fn allowed_and_named(
+    access: &Access,
+    operation: Operation,
+    group: &GroupId,
+) -> Result<(), ResponseError> {
+    allowed(access, operation, group)?;
+    if group.is_empty() { Err(ResponseError::InvalidGroupId) } else { Ok(()) }
+}
+
+/// The check for each partition of `topic` whose offset a client commits or deletes.
+pub(super) fn partition_check<'a>(
+    access: &Access,
+    exists: PartitionExists<'a>,
+    topic: &'a str,
+) -> impl Fn(i32) -> Result<(), ResponseError> + use<'a> {
+    let readable = access.allows(Operation::Read, Resource::Topic(topic));
+    move |partition| {
+        if !readable {
+            return Err(ResponseError::TopicAuthorizationFailed);
+        }
+        if exists(topic, partition) { Ok(()) } else { Err(ResponseError::UnknownTopicOrPartition) }
+    }
+}

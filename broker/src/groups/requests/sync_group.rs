@@ -4,7 +4,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 use tokio::sync::oneshot;
 
-use super::outcome::allowed;
+use super::outcome::allowed_and_named;
 use crate::groups::Groups;
 use crate::groups::group::{Synced, Syncing};
 use crate::security::{Access, Operation};
@@ -27,12 +27,27 @@ impl Groups {
         }
     }
 
+    /// [`sync_group`](Self::sync_group) with the check that depends on the request's version: since version 5
+    /// the protocol type and name are mandatory (KIP-559).
+    pub(crate) async fn sync_group_in_version(
+        &self,
+        access: &Access,
+        version: i16,
+        request: SyncGroupRequest,
+    ) -> SyncGroupResponse {
+        if version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
+            let error = ResponseError::InconsistentGroupProtocol;
+            return SyncGroupResponse::default().with_error_code(error.code());
+        }
+        self.sync_group(access, request).await
+    }
+
     fn sync(
         &self,
         access: &Access,
         request: SyncGroupRequest,
     ) -> Result<oneshot::Receiver<Result<Synced, ResponseError>>, ResponseError> {
-        allowed(access, Operation::Read, &request.group_id)?;
+        allowed_and_named(access, Operation::Read, &request.group_id)?;
         let assignments = request.assignments.into_iter();
         let syncing = Syncing {
             member_id: request.member_id,

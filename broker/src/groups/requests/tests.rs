@@ -20,6 +20,8 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use thalweg::{Config, Engine};
 
+mod like_kafka;
+
 use super::find_coordinator;
 use crate::config::GroupsConfig;
 use crate::groups::{Groups, TopicOffsets};
@@ -180,14 +182,14 @@ async fn every_version_serves_a_whole_life() {
         encodes(&beat, version.min(4));
         let committed = world.commit(&group, Some(&joined), 1, 7).await;
         assert_eq!(refused(&committed), 0);
-        encodes(&committed, version.clamp(2, 8));
+        encodes(&committed, version.clamp(2, 9));
         let fetch = OffsetFetchRequest::default().with_group_id(id(&group)).with_topics(None);
         let fetch = match version {
             ..8 => fetch,
             _ => OffsetFetchRequest::default()
                 .with_groups(vec![OffsetFetchRequestGroup::default().with_group_id(id(&group))]),
         };
-        encodes(&world.groups.offset_fetch(&world.access, version.clamp(1, 8), fetch), version.clamp(1, 8));
+        encodes(&world.groups.offset_fetch(&world.access, version.max(1), fetch), version.max(1));
         let describe = DescribeGroupsRequest::default()
             .with_groups(vec![id(&group), id("nobody's")])
             .with_include_authorized_operations(version >= 3);
@@ -199,7 +201,7 @@ async fn every_version_serves_a_whole_life() {
         assert_eq!(described.groups[0].members[0].member_assignment, "all");
         encodes(&described, version.min(5));
         let listed = world.groups.list_groups(&world.access, &ListGroupsRequest::default());
-        encodes(&listed, version.min(4));
+        encodes(&listed, version.min(5));
         let leave = LeaveGroupRequest::default().with_group_id(id(&group));
         let leave = match version {
             0..=2 => leave.with_member_id(joined.member_id.clone()),
@@ -279,9 +281,9 @@ async fn a_member_that_waits_holds_up_nobody() {
 async fn the_coordinator_is_where_the_client_came_in() {
     let dir = tempfile::tempdir().unwrap();
     let World { session, access, .. } = World::open(dir.path());
-    for version in 0..=4 {
+    for version in 0..=6 {
         let request = match version {
-            4 => FindCoordinatorRequest::default().with_coordinator_keys(vec![text("a"), text("b")]),
+            4.. => FindCoordinatorRequest::default().with_coordinator_keys(vec![text("a"), text("b")]),
             _ => FindCoordinatorRequest::default().with_key(text("a")),
         };
         let response = find_coordinator(3, &session, &access, version, request);
