@@ -1,97 +1,127 @@
-//! The examples of `docs/manual.md`, run as they stand there.
+//! Runs the examples in `README.md` and `docs/`, and compares the reference tables with the code.
+//!
+//! Each page runs in its own empty directory. `docs/contributing.md` describes the notation.
 
 #![forbid(unsafe_code)]
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+#[path = "manual/library.rs"]
+mod library;
+#[path = "manual/shell.rs"]
+mod shell;
 
-/// A command line of the manual and the lines it should print.
-struct Example {
-    line: String,
-    want: Vec<String>,
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+
+use shell::Shell;
+use thalweg_broker::protocol::APIS;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn examples(manual: &str) -> Vec<Example> {
-    let mut examples: Vec<Example> = Vec::new();
-    let mut inside = false;
-    for line in manual.lines() {
-        match line {
-            "```console" => inside = true,
-            "```" => inside = false,
-            _ if !inside => {}
-            _ => match line.strip_prefix("$ ") {
-                Some(command) => examples.push(Example { line: command.to_owned(), want: Vec::new() }),
-                None => {
-                    let example = examples.last_mut().expect("output stands behind its command");
-                    example.want.push(line.to_owned());
-                }
-            },
-        }
-    }
-    examples
+fn page(path: &str) -> String {
+    std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Whether `got` is what `want` says; `...` at the end of a line, or as a line, stands for anything.
-fn matches(want: &[String], got: &[&str]) -> bool {
-    let Some((first, rest)) = want.split_first() else { return got.is_empty() };
+/// The fenced code blocks of a page in one language.
+fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+    let fenced = page.split("```").skip(1).step_by(2);
+    fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+/// Whether `got` matches `want`, where `...` stands for the rest of a line or for any number of lines.
+fn matches(want: &[&str], got: &[&str]) -> bool {
+    let Some((&first, rest)) = want.split_first() else { return got.is_empty() };
     if first == "..." {
         return (0..=got.len()).any(|skip| matches(rest, &got[skip..]));
     }
-    let Some((line, behind)) = got.split_first() else { return false };
+    let Some((&line, later)) = got.split_first() else { return false };
     let same = first.strip_suffix("...").map_or(line == first, |start| line.starts_with(start));
-    same && matches(rest, behind)
+    same && matches(rest, later)
 }
 
-/// A broker for the examples that talk to one, until it is dropped.
-struct Broker {
-    process: Child,
-    address: String,
-}
-
-impl Broker {
-    fn start(thalweg: &Path, dir: &Path) -> Broker {
-        let mut serve = Command::new(thalweg);
-        serve.args(["serve", "--data-dir", "broker-data", "--listen", "127.0.0.1:0", "--json"]);
-        serve.args(["--set", "admin.enabled=false"]).env_remove("THALWEG_CONFIG").current_dir(dir);
-        let mut process = serve.stdout(Stdio::piped()).spawn().expect("the binary is there");
-        let mut ready = String::new();
-        let stdout = process.stdout.take().expect("it is a pipe");
-        BufReader::new(stdout).read_line(&mut ready).expect("it says that it is ready");
-        let ready: serde_json::Value = serde_json::from_str(&ready).expect("what it says is JSON");
-        let address = ready["listeners"][0].as_str().expect("it listens somewhere").to_owned();
-        Broker { process, address }
+fn run_examples(name: &str) {
+    let page = page(&format!("docs/{name}"));
+    let mut shell = Shell::new();
+    for block in blocks(&page, "toml") {
+        if let Some(file) = block.lines().next().and_then(|line| line.strip_prefix("# ")) {
+            std::fs::write(shell.dir().join(file), block).expect("the directory is writable");
+        }
+    }
+    let transcript = format!("\n{}", blocks(&page, "console").concat().replace("\\\n", ""));
+    assert!(transcript.starts_with("\n$ "), "{name} has no examples");
+    for example in transcript.split("\n$ ").skip(1) {
+        let mut lines = example.lines();
+        let command = lines.next().expect("a command follows the prompt");
+        let want: Vec<_> = lines.collect();
+        let output = shell.run(command);
+        let got: Vec<_> = output.lines().collect();
+        // `...` must not hide a failure.
+        let fails = |lines: &[&str]| lines.iter().any(|line| line.starts_with("error:"));
+        assert!(matches(&want, &got) && fails(&want) == fails(&got), "{name}: $ {command}\n{output}");
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        // Its directory goes with it.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+macro_rules! pages {
+    ($($test:ident: $file:literal,)*) => {
+        const PAGES: &[&str] = &[$($file),*];
+        $(#[test]
+        fn $test() {
+            run_examples($file);
+        })*
+    };
+}
+
+pages! {
+    backup_examples: "backup-and-repair.md",
+    benchmarking_examples: "benchmarking.md",
+    cli_examples: "cli.md",
+    deployment_examples: "deployment.md",
+    retention_examples: "retention.md",
+    security_examples: "security.md",
+    settings_examples: "settings.md",
+    tiered_storage_examples: "tiered-storage.md",
+}
+
+#[test]
+fn every_page_with_examples_is_run() {
+    for entry in std::fs::read_dir(root().join("docs")).expect("docs/ exists") {
+        let name = entry.expect("docs/ is readable").file_name().to_string_lossy().into_owned();
+        let is_page = Path::new(&name).extension().is_some_and(|extension| extension == "md");
+        if is_page && !blocks(&page(&format!("docs/{name}")), "console").is_empty() {
+            assert!(PAGES.contains(&name.as_str()), "add {name} to `pages!`");
+        }
     }
 }
 
 #[test]
-fn the_examples_of_the_manual_print_what_it_says() {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/manual.md");
-    let manual = std::fs::read_to_string(manual).expect("the manual is there");
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let thalweg = Path::new(env!("CARGO_BIN_EXE_thalweg"));
-    let bin = thalweg.parent().expect("the binary is in a directory");
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
-    let broker = Broker::start(thalweg, dir.path());
-    let examples = examples(&manual);
-    assert!(examples.len() > 15, "{} examples", examples.len());
-    for example in examples {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &example.line]).current_dir(dir.path()).env("PATH", &path);
-        shell.env_remove("THALWEG_DATA_DIR").env_remove("THALWEG_CONFIG");
-        shell.env("THALWEG_BROKER", &broker.address);
-        let output = shell.output().expect("a shell");
-        let text = [output.stdout, output.stderr].concat();
-        let text = String::from_utf8_lossy(&text);
-        let got: Vec<_> = text.lines().collect();
-        assert!(matches(&example.want, &got), "$ {}\n{text}", example.line);
+fn api_table_matches_the_broker() {
+    let page = page("docs/kafka-clients.md");
+    for api in APIS {
+        let (first, last) = (api.served.start(), api.served.end());
+        let versions = if first == last { first.to_string() } else { format!("{first} to {last}") };
+        let row = format!("| {} | {} | {versions} |", api.name, api.key as i16);
+        assert!(page.contains(&row), "docs/kafka-clients.md lacks the row {row}");
+    }
+}
+
+#[test]
+fn every_exported_metric_is_documented() {
+    let mut shell = Shell::new();
+    shell.run("mkdir archive");
+    shell.run("thalweg serve --set \"store.url=file://$PWD/archive\" &");
+    let mut admin = TcpStream::connect(shell.admin_address()).expect("the admin port is open");
+    admin.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").expect("the request is sent");
+    let mut response = String::new();
+    admin.read_to_string(&mut response).expect("the response is text");
+    let exported: BTreeSet<_> =
+        response.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
+    assert!(exported.contains(&("thalweg_history_objects", "gauge")), "{response}");
+    let page = page("docs/monitoring.md");
+    for (name, kind) in exported {
+        let row = format!("| `{name}{}` | {kind} |", if kind == "counter" { "_total" } else { "" });
+        assert!(page.contains(&row), "docs/monitoring.md lacks the row {row}");
     }
 }

@@ -1,4 +1,4 @@
-//! What other brokers got wrong on the wire: `docs/kafka-clients.md` has the list, and the other tests.
+//! What other brokers got wrong on the wire: `docs/protocol-pitfalls.md` has the list, and the other tests.
 
 use std::ops::RangeInclusive;
 
