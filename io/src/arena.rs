@@ -1,7 +1,7 @@
 //! Memory for buffers, on huge pages: a device gets it in few pieces.
 //!
 //! On ordinary pages a request of 1 MiB is 256 pieces from all over memory, and where a hypervisor looks at
-//! each of them it takes five times as long as on a huge page (`docs/performance.md`).
+//! each of them it takes five times as long as on a huge page (`ARCHITECTURE.md`).
 
 use std::ptr::NonNull;
 use std::sync::OnceLock;
