@@ -100,7 +100,7 @@ fn every_page_with_examples_is_run() {
 fn api_table_matches_the_broker() {
     let page = page("docs/kafka-clients.md");
     for api in APIS {
-        let (first, last) = (api.served.start(), api.served.end());
+        let (first, last) = (api.advertised.start(), api.advertised.end());
         let versions = if first == last { first.to_string() } else { format!("{first} to {last}") };
         let row = format!("| {} | {} | {versions} |", api.name, api.key as i16);
         assert!(page.contains(&row), "docs/kafka-clients.md lacks the row {row}");

@@ -26,7 +26,7 @@ pub(crate) fn synchronised(host: &Host) -> Result<Finding, Unseen> {
     Ok(match host.answers.synchronised.ok_or_else(|| host.unanswered("the clock"))? {
         true => Finding::pass("synchronised", "records get the right time"),
         false => Finding::warn("on its own", "nobody corrects this clock, and records carry its time")
-            .cited("retention by age and reads by time follow the clock", "docs/manual.md")
+            .cited("retention by age and reads by time follow the clock", "docs/retention.md")
             .by_hand("systemctl enable --now systemd-timesyncd")
             .advice("chrony does as well, and better in virtual machines"),
     })

@@ -104,11 +104,11 @@ pub(crate) fn space(host: &Host) -> Result<Finding, Unseen> {
     Ok(if space.free < FREE_BYTES_MIN {
         let reason = "a new log takes 65 MiB at once, and one that runs needs them for its next files";
         Finding::fail(found, reason)
-            .cited("appends are refused when the disk is full", "docs/manual.md")
+            .cited("appends are refused when the disk is full", "docs/retention.md")
             .advice(advice)
     } else if space.free < FREE_BYTES_GOOD.max(space.total / FREE_PART) {
         Finding::warn(found, "less than a twentieth, or than merging segments needs")
-            .cited("appends are refused when the disk is full", "docs/manual.md")
+            .cited("appends are refused when the disk is full", "docs/retention.md")
             .advice(advice)
     } else {
         Finding::pass(found, "free")
