@@ -285,7 +285,7 @@ fn images_of(kind: Kind) {
     let acked = seen.history.acked(Moment::MAX).count() as u64;
     let requests = seen.journal.len() as u64;
     let counts = [("images", count), ("requests", requests), ("appends", acked)];
-    scoreboard::count(&format!("block images, {}", kind.name), &counts, wrong.len() as u64);
+    scoreboard::count(&format!("block images, {}", kind.name), &counts);
     let shown = &wrong[..wrong.len().min(20)];
     assert!(wrong.is_empty(), "{} images are wrong\n{}", wrong.len(), shown.join("\n"));
 }

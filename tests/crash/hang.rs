@@ -158,7 +158,7 @@ fn a_request_that_hangs_is_never_acknowledged_and_loses_nothing() {
             }
         });
     }
-    scoreboard::count("requests that hang", &[("attempts", tried), ("hits", hits)], wrong.len() as u64);
+    scoreboard::count("requests that hang", &[("attempts", tried), ("hits", hits)]);
     assert!(hits * 10 > tried * 8, "{hits} of {tried} faults came");
     let shown = &wrong[..wrong.len().min(20)];
     assert!(wrong.is_empty(), "{} attempts are wrong\n{}", wrong.len(), shown.join("\n"));

@@ -200,7 +200,7 @@ fn a_live_power_cut_below_a_running_engine_loses_nothing_acknowledged() {
         }
     }
     let counts = [("cuts", all.cuts), ("appends", all.acked)];
-    scoreboard::count("live cuts", &counts, all.wrong.len() as u64);
+    scoreboard::count("live cuts", &counts);
     assert!(all.cuts == 0 || all.acked > 0, "{} cuts, and nothing was ever acknowledged", all.cuts);
     assert!(all.wrong.is_empty(), "{} cuts lost something\n{}", all.wrong.len(), all.wrong.join("\n"));
 }

@@ -52,14 +52,9 @@ mod verdict;
 mod watch;
 mod work;
 
-use std::io::Write;
+use thalweg_tests::not_run;
 
 /// A number from the environment.
 pub(crate) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
-
-/// Says what this host can't run, past the test harness, which keeps what a passing test prints.
-pub(crate) fn not_run(what: &str, why: &dyn std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "!! NOT RUN: {what} ({why})");
 }

@@ -259,7 +259,7 @@ fn a_power_cut_between_any_two_requests_loses_nothing_acknowledged() {
         ("retained", all.retained),
         ("compacted", all.compacted),
     ];
-    scoreboard::count("FUSE states", &counts, all.wrong.len() as u64);
+    scoreboard::count("FUSE states", &counts);
     let again = format!("THALWEG_FUSE_SEED={} THALWEG_FUSE_STATES=1", seed - 1);
     let shown = &all.wrong[..all.wrong.len().min(20)];
     assert!(all.wrong.is_empty(), "{} states are wrong; {again}\n{}", all.wrong.len(), shown.join("\n"));
@@ -269,7 +269,10 @@ fn a_power_cut_between_any_two_requests_loses_nothing_acknowledged() {
 
 #[test]
 fn an_engine_that_asks_its_disk_for_less_is_found_out() {
-    let Ok(mount) = Mount::new(true) else { return }; // said once
+    let mount = match Mount::new(true) {
+        Ok(mount) => mount,
+        Err(error) => return not_run("broken engines on a FUSE file system", &error),
+    };
     let all = [Broken::NoSync, Broken::NoSyncDir, Broken::NothingDurable];
     // The second has two shards.
     for (seed, engines) in [(0, &all[..]), (1, &all[..1])] {

@@ -177,7 +177,7 @@ fn sweep_all(method: &str, faults: &[Fault]) {
             all.wrong.extend(swept.wrong);
         }
     }
-    scoreboard::count(method, &[("attempts", all.attempts), ("hits", all.hits)], all.wrong.len() as u64);
+    scoreboard::count(method, &[("attempts", all.attempts), ("hits", all.hits)]);
     assert!(all.hits * 10 > all.attempts * 8, "{} of {} faults came", all.hits, all.attempts);
     let shown = &all.wrong[..all.wrong.len().min(20)];
     assert!(all.wrong.is_empty(), "{} attempts are wrong\n{}", all.wrong.len(), shown.join("\n"));

@@ -15,7 +15,7 @@ use thalweg::config::{BackendSetting, CommitSetting};
 use thalweg::inspect::{Dumped, dump, verify};
 use thalweg::record::BatchKind;
 use thalweg::{Config, OwnedShard, ReadFrom};
-use thalweg_tests::specimen;
+use thalweg_tests::{not_run, specimen};
 
 fn place(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
@@ -154,7 +154,7 @@ fn python(file: &Path) -> Option<Output> {
     match Command::new("python3").arg(place("reader.py")).arg(file).output() {
         Ok(output) => Some(output),
         Err(error) => {
-            eprintln!("!! NOT RUN: the independent Python reader (python3: {error})");
+            not_run("the independent Python reader", &format_args!("python3: {error}"));
             None
         }
     }

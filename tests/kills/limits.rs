@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use thalweg_tests::scoreboard;
+use thalweg_tests::{not_run, scoreboard};
 
 use crate::cycle::{Cycles, Outcome};
 
@@ -43,7 +43,7 @@ fn limited(
 
 fn note(what: &str, counts: &[[u64; 2]]) {
     let sum = |which: usize| counts.iter().map(|count| count[which]).sum();
-    scoreboard::count(what, &[("went on", sum(0)), ("ended and said why", sum(1))], 0);
+    scoreboard::count(what, &[("went on", sum(0)), ("ended and said why", sum(1))]);
 }
 
 #[test]
@@ -85,8 +85,7 @@ fn without_locked_memory_a_log_opens_all_the_same() {
     // Who may lock as much as they like is not limited.
     let without = ["setpriv", "--bounding-set=-ipc_lock"];
     if !runs(&[&without[..], &["true"]].concat()) {
-        println!("!! NOT RUN: owners without locked memory (setpriv is missing, or may not)");
-        return;
+        return not_run("owners without locked memory", &"setpriv is missing or not permitted");
     }
     let mut counts = [0, 0];
     for backend in ["auto", "uring"] {
@@ -126,8 +125,7 @@ const FORBIDDEN: [(&str, &str, Option<&str>); 8] = [
 fn without_a_ring_nothing_is_lost() {
     if !runs(&["strace", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "inject=getpid:error=EPERM", "true"])
     {
-        println!("!! NOT RUN: owners without a ring (strace is missing, or may not trace)");
-        return;
+        return not_run("owners without a ring", &"strace is missing or not permitted");
     }
     let (mut counts, mut records_of_the_ended) = ([0, 0], 0);
     for (inject, backend, allowed) in FORBIDDEN {

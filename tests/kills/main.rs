@@ -29,7 +29,6 @@ fn killed(backend: &str, method: &str) {
     let mut log = Cycles::new(backend, seed);
     for cycle in 0..cycles {
         if let Err(why) = log.cycle() {
-            scoreboard::count(method, &counted(&log.seen), 1);
             panic!(
                 "cycle {cycle}: {why}\nTHALWEG_SEED={seed} THALWEG_KILLS={cycles} \
                  cargo test -p thalweg-tests --test kills -- {backend}"
@@ -37,7 +36,7 @@ fn killed(backend: &str, method: &str) {
         }
     }
     let seen = &log.seen;
-    scoreboard::count(method, &counted(seen), 0);
+    scoreboard::count(method, &counted(seen));
     println!(
         "{backend}: most WAL read {} KiB, longest opening {} ms",
         seen.wal_bytes_max >> 10,

@@ -42,9 +42,8 @@ fn stopped(backend: &str) -> Result<(), String> {
 #[test]
 fn a_stopped_owner_keeps_its_directory_and_goes_on() {
     for backend in ["uring", "blocking"] {
-        let found = stopped(backend);
-        scoreboard::count("stopped and continued", &[("stops", ROUNDS)], u64::from(found.is_err()));
-        found.unwrap_or_else(|why| panic!("{backend}: {why}"));
+        stopped(backend).unwrap_or_else(|why| panic!("{backend}: {why}"));
+        scoreboard::count("stopped and continued", &[("stops", ROUNDS)]);
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use thalweg_io::DirLock;
 use thalweg_io::lock::LockError;
-use thalweg_tests::{Directory, scoreboard};
+use thalweg_tests::{Directory, not_run, scoreboard};
 
 use crate::cycle::{Cycles, take_over};
 
@@ -127,7 +127,7 @@ fn outlived(disk: &SlowDisk, log: &mut Cycles<'_>) -> Result<bool, String> {
 fn the_lock_outlives_its_owner_until_the_last_write_has_landed() {
     let disk = match SlowDisk::new() {
         Ok(disk) => disk,
-        Err(why) => return println!("!! NOT RUN: the last write of a dead owner on a slow device ({why})"),
+        Err(why) => return not_run("the last write of a dead owner on a slow device", &why),
     };
     for backend in ["uring", "blocking"] {
         let directory = Directory::below(&disk.mount()).expect("a directory on the slow device");
@@ -140,7 +140,7 @@ fn the_lock_outlives_its_owner_until_the_last_write_has_landed() {
             }
         }
         let counted = [("kills with a write on its way", ROUNDS), ("locks that outlived their owner", waits)];
-        scoreboard::count(&format!("slow device, {backend}"), &counted, 0);
+        scoreboard::count(&format!("slow device, {backend}"), &counted);
         // A system call ends before its process does; a ring's write does not.
         assert!(waits > 0 || backend == "blocking", "no write was on its way in {ROUNDS} rounds");
     }

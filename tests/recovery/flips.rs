@@ -239,7 +239,7 @@ fn note(what: &str, counts: &Counts, marked: bool) {
         ("unreadable", of(Outcome::Unreadable)),
         ("last group dropped", of(Outcome::LastGroupGone)),
     ];
-    scoreboard::count(&format!("bit flips, {what}"), &counted, 0);
+    scoreboard::count(&format!("bit flips, {what}"), &counted);
     assert!(!marked || of(Outcome::LastGroupGone) == 0, "{what}: {counts:?}");
     assert!(of(Outcome::Refused) + of(Outcome::Unreadable) > 0, "{what}: {counts:?}");
 }
@@ -330,5 +330,5 @@ fn a_flipped_bit_of_the_device_profile_is_noticed() {
     }
     // The padding of the block says nothing.
     assert!(refused >= 192 * 8, "{refused} refused, {same} not");
-    scoreboard::count("bit flips, DEVICE", &[("flips", refused + same), ("refused", refused)], 0);
+    scoreboard::count("bit flips, DEVICE", &[("flips", refused + same), ("refused", refused)]);
 }

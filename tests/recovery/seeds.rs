@@ -1,5 +1,5 @@
-//! Random runs with power cuts and kills in between, many of them. `THALWEG_SEEDS` says how many
-//! (default 150), `THALWEG_SEED` runs one.
+//! Random runs with power cuts and kills in between, many of them. `THALWEG_RECOVERY_SEEDS` says
+//! how many (default 150), `THALWEG_RECOVERY_SEED` runs one. Both together go on from that seed.
 
 use thalweg::PartitionConfig;
 use thalweg_io::sim::{SimDisk, SimOptions};
@@ -79,8 +79,7 @@ fn run(seed: u64) {
 #[test]
 fn what_was_acknowledged_survives_any_run() {
     let number = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    if let Some(seed) = number("THALWEG_SEED") {
-        return run(seed);
-    }
-    (0..number("THALWEG_SEEDS").unwrap_or(150)).for_each(run);
+    let first = number("THALWEG_RECOVERY_SEED");
+    let count = number("THALWEG_RECOVERY_SEEDS").unwrap_or(if first.is_some() { 1 } else { 150 });
+    (first.unwrap_or(0)..).take(count as usize).for_each(run);
 }

@@ -43,6 +43,12 @@ use swarm::{Kind, Swarm};
 
 #[test]
 fn every_promise_is_kept_in_every_world() {
+    if let Some(swarm) = shrink::asked_for() {
+        return run::worlds("one life", &(swarm.seed..swarm.seed + 1), |_| {
+            println!("{swarm:?}");
+            shrink::live(&swarm).map(|lived| lived.counted)
+        });
+    }
     run::worlds("whole lives", &run::seeds("THALWEG_SIM_SEEDS", 1000), |seed| {
         shrink::live(&Swarm::draw(seed)).map(|lived| lived.counted)
     });
@@ -88,14 +94,5 @@ fn the_same_seed_is_the_same_world() {
         let swarm = Swarm::draw(seed);
         let (first, second) = (shrink::live(&swarm)?, shrink::live(&swarm)?);
         if first == second { Ok(first.counted) } else { Err(shrink::two_worlds(&swarm, &first, &second)) }
-    });
-}
-
-#[test]
-fn one_seed() {
-    let Some(swarm) = shrink::asked_for() else { return };
-    run::worlds("one life", &(swarm.seed..swarm.seed + 1), |_| {
-        println!("{swarm:?}");
-        shrink::live(&swarm).map(|lived| lived.counted)
     });
 }

@@ -236,11 +236,7 @@ fn planted_bugs_are_found_and_nothing_where_there_is_none() {
         bugs.len(),
         complaints.len()
     ));
-    scoreboard::count(
-        "planted bugs",
-        &[("bugs", bugs.len() as u64), ("seeds", hunted + lived as u64)],
-        (missed.len() + complaints.len()) as u64,
-    );
+    scoreboard::count("planted bugs", &[("bugs", bugs.len() as u64), ("seeds", hunted + lived as u64)]);
     assert!(complaints.is_empty(), "without a bug:\n{}", complaints.join("\n"));
     assert!(missed.is_empty(), "not found within {most} worlds: {missed:?}");
 }

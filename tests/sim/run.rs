@@ -53,7 +53,7 @@ pub(crate) fn worlds(
     let (total, failures) = (total.into_inner().expect("counted"), failures.into_inner().expect("counted"));
     let rate = total.seeds as f64 / started.elapsed().as_secs_f64();
     println!("{method}: {total:?}, {rate:.1} seeds/s");
-    scoreboard::count(method, &total.named(), failures.len() as u64);
+    scoreboard::count(method, &total.named());
     assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
 }
 

@@ -90,7 +90,7 @@ impl Failure {
     pub(crate) fn tell(&self, small: &Failure) -> String {
         let mut text = String::new();
         let seed = self.swarm.seed;
-        let command = "cargo test -p thalweg-tests --test sim -- one_seed --nocapture";
+        let command = "cargo test -p thalweg-tests --test sim -- every_promise --nocapture";
         let _ = writeln!(text, "seed {seed} failed at event {}: {}", self.event, self.why);
         let _ = writeln!(text, "again: THALWEG_SIM_SEED={seed} {command}");
         let without: Vec<_> =

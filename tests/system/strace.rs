@@ -5,6 +5,8 @@
 
 use std::process::Command;
 
+use thalweg_tests::not_run;
+
 /// A system call on a log file, in order.
 #[derive(Debug, PartialEq, Eq)]
 enum Call {
@@ -54,7 +56,7 @@ fn trace(partitions: usize, records: usize, backend: &str, strategy: &str) -> (V
 fn has_strace(what: &str) -> bool {
     let there = Command::new("strace").arg("-V").output().is_ok();
     if !there {
-        eprintln!("!! NOT RUN: system calls {what} (strace is missing)");
+        not_run(&format!("system calls {what}"), &"strace is missing");
     }
     there
 }

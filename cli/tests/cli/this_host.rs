@@ -1,5 +1,7 @@
 //! What doctor mends on the very machine that runs this, and takes back. A copy takes whatever is written
 //! into it; a kernel does not.
+//!
+//! The test changes a real kernel setting and a file in `/etc`, so it runs only with `THALWEG_CHANGE_HOST=1`.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -24,6 +26,9 @@ struct Borrowed<'a> {
 impl<'a> Borrowed<'a> {
     /// Says why, if it can't be set here, or should not.
     fn take(home: &'a Home) -> Result<Borrowed<'a>, String> {
+        if std::env::var_os("THALWEG_CHANGE_HOST").is_none_or(|value| value != "1") {
+            return Err("THALWEG_CHANGE_HOST=1 is not set".to_owned());
+        }
         let said = |error: std::io::Error| format!("{DEFRAG}: {error}");
         let lock = File::options().read(true).write(true).open(DEFRAG).map_err(said)?;
         lock.lock().map_err(said)?;
@@ -52,7 +57,7 @@ fn a_setting_of_this_host_is_mended_and_taken_back_to_the_byte() {
         Ok(borrowed) => borrowed,
         Err(why) => {
             // Past the test runner, which would keep it to itself.
-            let _ = writeln!(std::io::stderr(), "!! NOT RUN: doctor mends a setting of this host ({why})");
+            let _ = writeln!(std::io::stderr(), "!! NOT RUN: doctor --fix on this host ({why})");
             return;
         }
     };

@@ -107,16 +107,19 @@ fn doomed(folder: &Path) -> World {
     World::closed(folder, Arc::new(store))
 }
 
-#[test]
-fn an_owner_who_is_killed_among_parts() {
-    let Some(folder) = folder() else { return };
-    let mut world = doomed(&folder);
+/// The child process: makes single objects until it is done or its store kills it.
+fn make_single_objects_until_killed(folder: &Path) {
+    let mut world = doomed(folder);
     world.open();
     wait(world.tier().make_single_objects()).unwrap();
 }
 
 #[test]
 fn single_objects_come_about_however_often_their_owner_is_killed() {
+    if let Some(folder) = folder() {
+        return make_single_objects_until_killed(&folder);
+    }
+    let this_test = "kills::single_objects_come_about_however_often_their_owner_is_killed";
     for _ in 0..rounds() {
         let dir = new_folder();
         let store = Arc::new(Folder::open(&dir.path().join("store")).unwrap());
@@ -124,8 +127,7 @@ fn single_objects_come_about_however_often_their_owner_is_killed() {
         world.close();
         // Each lives a little longer than the one before.
         let ends = (1..100).find(|life| {
-            let mut owner =
-                start("kills::an_owner_who_is_killed_among_parts", dir.path(), life + fastrand::u64(..3));
+            let mut owner = start(this_test, dir.path(), life + fastrand::u64(..3));
             let status = owner.wait().unwrap();
             assert!(status.code().is_none_or(|code| code == 0), "{status}");
             status.success()
@@ -136,11 +138,9 @@ fn single_objects_come_about_however_often_their_owner_is_killed() {
     }
 }
 
-/// Appends until it is killed, and says what was acknowledged.
-#[test]
-fn an_owner_who_is_killed() {
-    let Some(folder) = folder() else { return };
-    let mut world = doomed(&folder);
+/// The child process: appends until it is killed, and prints what was acknowledged.
+fn append_until_killed(folder: &Path) {
+    let mut world = doomed(folder);
     world.config.check_interval_ms = 30;
     world.config.upload_age_max_ms = 20;
     world.open();
@@ -160,6 +160,9 @@ fn an_owner_who_is_killed() {
 
 #[test]
 fn nothing_is_lost_when_the_owner_is_killed_at_any_moment() {
+    if let Some(folder) = folder() {
+        return append_until_killed(&folder);
+    }
     std::thread::scope(|scope| (0..2).for_each(|_| drop(scope.spawn(|| kill_owners(KILLS / 2 * rounds())))));
 }
 
@@ -171,7 +174,8 @@ fn kill_owners(kills: u64) {
     for kill in 0..kills {
         // Every other one at a request, which one dies of by himself.
         let requests = if kill % 2 == 0 { fastrand::u64(1..80) } else { u64::MAX };
-        let mut owner = start("kills::an_owner_who_is_killed", dir.path(), requests);
+        let mut owner =
+            start("kills::nothing_is_lost_when_the_owner_is_killed_at_any_moment", dir.path(), requests);
         if kill % 2 == 1 {
             std::thread::sleep(Duration::from_millis(fastrand::u64(50..400)));
             owner.kill().unwrap();

@@ -78,10 +78,8 @@ fn two_owners_who_insist_make_one_line_of_steps() {
     check_objects(&*store, &catalog);
 }
 
-/// Goes on until the history is another's.
-#[test]
-fn an_owner_who_is_stopped() {
-    let Some(folder) = kills::folder() else { return };
+/// The child process: appends and uploads until a new owner fences it.
+fn upload_until_fenced(folder: &std::path::Path) {
     let store = Arc::new(Folder::open(&folder.join("store")).unwrap());
     let mut world = World::closed(&folder.join("first"), store);
     world.config.check_interval_ms = 1;
@@ -100,11 +98,15 @@ fn an_owner_who_is_stopped() {
 
 #[test]
 fn an_owner_who_slept_through_a_takeover_stops_and_deletes_nothing() {
+    if let Some(folder) = kills::folder() {
+        return upload_until_fenced(&folder);
+    }
+    let this_test = "races::an_owner_who_slept_through_a_takeover_stops_and_deletes_nothing";
     // With so many steps the one that the sleeper wants to take is cleared away: free, and yet not his.
     let many = if rounds() > 1 { 600 } else { 9 };
     for (sleep, steps) in [(3, 5), (10, many), (20, 7)] {
         let dir = new_folder();
-        let mut owner = kills::start("races::an_owner_who_is_stopped", dir.path(), 0);
+        let mut owner = kills::start(this_test, dir.path(), 0);
         let mut said = BufReader::new(owner.stdout.take().unwrap()).lines().map(Result::unwrap);
         assert_eq!(said.by_ref().filter(|line| line == "uploaded").take(sleep).count(), sleep);
         let pid = Pid::from_child(&owner);
