@@ -1,0 +1,98 @@
+#!/usr/bin/env python3
+"""Checks that the commands, flags, settings, JSON fields, metrics and routes in interface.txt still work.
+
+    tests/compat/interface.py [--release] BINARY
+
+The binary needs the feature `etcd`, and the check needs kcat. Additions pass, and so do hidden aliases. With
+--release, a passing check adds to the list what the binary has gained.
+"""
+
+import json
+import re
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import commands
+import listing
+import scenario
+from listing import Fact
+from sandbox import Sandbox
+from scenario import EMPTY
+
+LIST = Path(__file__).resolve().with_name("interface.txt")
+
+#: Gives a value to each setting that has none by default. `config show` opens none of these places.
+SETTINGS = """
+client_threads = 1
+engine.shards = 1
+store = { url = "file:///bucket", etcd = ["http://127.0.0.1:2379"] }
+security = { super_users = ["User:admin"], first_user = { name = "admin", password_file = "password" } }
+[[listeners]]
+address = "127.0.0.1:9092"
+advertised = "localhost:9092"
+tls = { certificate = "certificate.pem", key = "key.pem", client_roots = "roots.pem" }
+"""
+
+
+def assignments(value: Any, key: str = "") -> Iterator[str]:
+    """Each setting of a configuration as an argument of --set."""
+    if isinstance(value, dict):
+        for name, child in value.items():
+            yield from assignments(child, f"{key}.{name}" if key else name)
+    elif isinstance(value, list) and value and isinstance(value[0], dict):
+        yield from assignments(value[0], f"{key}.0")
+    elif value is not None:
+        yield f"{key}={json.dumps(value)}"
+
+
+def settings(sandbox: Sandbox, listed: set[Fact]) -> Iterator[Fact]:
+    """The settings that the binary shows, and the listed ones that it still accepts."""
+    (sandbox.folder / "settings.toml").write_text(SETTINGS)
+    show = "config show --config settings.toml"
+    shown = sandbox.json(show)[0]
+    sample = {**shown, "sources": {"node_id": shown["sources"]["node_id"]}}  # its names repeat the settings
+    yield from (("output of thalweg config show", fact) for fact in scenario.fields(sample))
+    released = {fact for subject, fact in listed if subject == "settings"}
+    keys = {fact.partition("=")[0] for fact in released}
+    added = {fact for fact in assignments(shown["config"]) if fact.partition("=")[0] not in keys}
+    for fact in released | added:
+        if sandbox.attempt(*show.split(), "--set", fact).returncode == 0:
+            yield "settings", fact
+
+
+def is_met(subject: str, fact: str, found: set[Fact]) -> bool:
+    if (subject, fact) in found or not fact.startswith("field "):
+        return (subject, fact) in found
+    path = fact.rpartition(": ")[0]
+
+    def seen(prefix: str) -> set[str]:
+        below = re.compile(re.escape(prefix) + r"[:.\[]")
+        return {each for where, each in found if where == subject and below.match(each)}
+
+    if fact.endswith(EMPTY):
+        return bool(seen(path))
+    # Whether a measurement is null depends on the host and on timing. Then its type cannot be checked.
+    prefixes = [path[: step.start()] for step in re.finditer(r"[.\[]|$", path)]
+    return any(seen(prefix) == {prefix + EMPTY} for prefix in prefixes)
+
+
+def main() -> int:
+    binaries = [argument for argument in sys.argv[1:] if argument != "--release"]
+    if len(binaries) != 1:
+        sys.exit(__doc__)
+    listed = listing.read(LIST)
+    with tempfile.TemporaryDirectory() as folder:
+        sandbox = Sandbox(Path(binaries[0]).resolve(), Path(folder))
+        found = {*commands.observe(sandbox, listed), *settings(sandbox, listed), *scenario.observe(sandbox)}
+    breaks = [f"{subject}: {fact}" for subject, fact in sorted(listed) if not is_met(subject, fact, found)]
+    code = listing.report("interface", listed, breaks)
+    if code == 0 and "--release" in sys.argv:
+        listing.write(LIST, listed | found)
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())
