@@ -2,6 +2,9 @@
 //!
 //! The codec reserves memory for as many elements as a client claims: five bytes can ask for 150 GB. So
 //! nothing reaches it before every length and count was found to be true, and the elements to be few enough.
+//!
+//! The walk is as tolerant as Kafka, and the codec is not. Kafka ignores bytes after the last field, reads
+//! any negative length as null, and replaces invalid UTF-8. The walk normalises the last two in a copy.
 
 use super::apis::Api;
 use super::shapes::{Field, Kind};
@@ -41,14 +44,14 @@ pub enum BodyError {
         /// Bytes left in the frame.
         left: usize,
     },
-    /// A length below -1, or a compact one that does not fit 32 bits.
+    /// A compact length that does not fit 32 bits.
     #[error("`{field}` has an impossible length")]
     Length {
         /// Where.
         field: &'static str,
     },
-    /// Bytes behind the last field.
-    #[error("{left} B are left behind the last field")]
+    /// A tagged field is longer than its value.
+    #[error("a tagged field has {left} B of trailing data")]
     Rest {
         /// How many.
         left: usize,
@@ -63,13 +66,12 @@ pub enum BodyError {
     },
 }
 
-/// Proves that a body of this version consists of what it should, and of nothing else. What is decoded from
-/// it then takes at most `decoded_bytes_max`.
-pub(super) fn check(api: &Api, version: i16, body: &[u8]) -> Result<(), BodyError> {
-    match walk(api.body, version, api.is_flexible(version), ELEMENTS_MAX, body)? {
-        0 => Ok(()),
-        left => Err(BodyError::Rest { left }),
-    }
+/// Proves that a body starts with the fields of this version. What is decoded from it then takes at most
+/// `decoded_bytes_max`. Returns a normalised copy if the codec would reject what Kafka accepts.
+pub(super) fn check(api: &Api, version: i16, body: &[u8]) -> Result<Option<Vec<u8>>, BodyError> {
+    let mut walk = Walk::new(body, version, api.is_flexible(version), ELEMENTS_MAX);
+    walk.fields(api.body)?;
+    Ok(walk.normalised)
 }
 
 /// Walks over values of these kinds; returns how many bytes are behind them.
@@ -80,19 +82,22 @@ pub(super) fn walk(
     elements_max: usize,
     body: &[u8],
 ) -> Result<usize, BodyError> {
-    let mut walk = Walk { left: body, version, flexible, elements_max, elements: 0, tags: 0 };
+    let mut walk = Walk::new(body, version, flexible, elements_max);
     walk.fields(fields)?;
     Ok(walk.left.len())
 }
 
 /// The length of a request header's tagged fields.
 pub(super) fn tagged_len(bytes: &[u8]) -> Result<usize, BodyError> {
-    let mut walk = Walk { left: bytes, version: 0, flexible: true, elements_max: 0, elements: 0, tags: 0 };
+    let mut walk = Walk::new(bytes, 0, true, 0);
     walk.tagged(&[])?;
     Ok(bytes.len() - walk.left.len())
 }
 
 struct Walk<'a> {
+    body: &'a [u8],
+    /// A copy of `body`, made when the first field needs to be normalised.
+    normalised: Option<Vec<u8>>,
     left: &'a [u8],
     version: i16,
     flexible: bool,
@@ -102,6 +107,10 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
+    fn new(body: &'a [u8], version: i16, flexible: bool, elements_max: usize) -> Walk<'a> {
+        Walk { body, normalised: None, left: body, version, flexible, elements_max, elements: 0, tags: 0 }
+    }
+
     fn fields(&mut self, fields: &[Field]) -> Result<(), BodyError> {
         let version = self.version;
         for field in fields.iter().filter(|field| field.tag.is_none() && field.is_in(version)) {
@@ -132,9 +141,35 @@ impl<'a> Walk<'a> {
     fn text(&mut self, name: &'static str) -> Result<(), BodyError> {
         let len = match self.flexible {
             true => self.length(name)?,
-            false => nullable(name, i16::from_be_bytes(self.take(name)?).into())?,
+            false => self.nullable_length::<2>(name)?,
         };
-        self.skip(name, len)
+        let before = self.left;
+        self.skip(name, len)?;
+        for chunk in before[..len].utf8_chunks() {
+            self.overwrite(chunk.invalid(), b'?');
+        }
+        Ok(())
+    }
+
+    /// A signed big-endian length of `N` bytes; 0 for null.
+    fn nullable_length<const N: usize>(&mut self, name: &'static str) -> Result<usize, BodyError> {
+        let before = self.left;
+        let bytes: [u8; N] = self.take(name)?;
+        if bytes[0] < 0x80 {
+            return Ok(bytes.iter().fold(0, |len, byte| len << 8 | usize::from(*byte)));
+        }
+        if bytes != [0xff; N] {
+            self.overwrite(&before[..N], 0xff);
+        }
+        Ok(0)
+    }
+
+    /// Fills `part`, a slice of the body, with `byte` in the normalised copy.
+    fn overwrite(&mut self, part: &[u8], byte: u8) {
+        if !part.is_empty() {
+            let at = part.as_ptr().addr() - self.body.as_ptr().addr();
+            self.normalised.get_or_insert_with(|| self.body.to_vec())[at..at + part.len()].fill(byte);
+        }
     }
 
     /// The count of a list whose elements take memory of their own.
@@ -155,7 +190,7 @@ impl<'a> Walk<'a> {
         if self.flexible {
             Ok(self.varint(name)?.saturating_sub(1) as usize)
         } else {
-            nullable(name, i32::from_be_bytes(self.take(name)?))
+            self.nullable_length::<4>(name)
         }
     }
 
@@ -211,13 +246,5 @@ impl<'a> Walk<'a> {
 
     fn end(&self) -> Result<(), BodyError> {
         if self.left.is_empty() { Ok(()) } else { Err(BodyError::Rest { left: self.left.len() }) }
-    }
-}
-
-/// -1 stands for null, which takes no more bytes.
-fn nullable(name: &'static str, len: i32) -> Result<usize, BodyError> {
-    match len {
-        -1 => Ok(0),
-        len => usize::try_from(len).map_err(|_| BodyError::Length { field: name }),
     }
 }

@@ -138,10 +138,12 @@ pub fn read_header(frame: &Bytes) -> Result<Header, Refused> {
 /// The client's name: an `i16` length even where everything behind it is compact (KIP-511).
 pub(super) fn client_id(rest: &mut Bytes) -> Option<Option<StrBytes>> {
     match rest.try_get_i16().ok()? {
-        -1 => Some(None),
+        ..0 => Some(None),
         len => {
-            let len = usize::try_from(len).ok().filter(|len| *len <= rest.len())?;
-            StrBytes::from_utf8(rest.split_to(len)).ok().map(Some)
+            let len = Some(usize::from(len.unsigned_abs())).filter(|len| *len <= rest.len())?;
+            let id = rest.split_to(len);
+            let lossy = |_| String::from_utf8_lossy(&id).into_owned().into();
+            Some(Some(StrBytes::from_utf8(id.clone()).unwrap_or_else(lossy)))
         }
     }
 }
@@ -155,13 +157,13 @@ pub fn decode(frame: Bytes) -> Result<Request, Refused> {
         return decoded;
     }
     let Header { api, version, correlation_id, client_id, body } = read_header(&frame)?;
-    let mut rest = frame.slice(body..);
-    bounds::check(api, version, &rest).map_err(|source| Refused::body(api, version, source))?;
+    let body = frame.slice(body..);
+    let normalised =
+        bounds::check(api, version, &body).map_err(|source| Refused::body(api, version, source))?;
+    let mut rest = normalised.map_or(body, Bytes::from);
     let malformed = |reason| Refused::Malformed { api: api.name, version, reason };
+    // Trailing bytes are ignored, as in Kafka: librdkafka sends some when it lists all topics.
     let body =
         RequestKind::decode(api.key, &mut rest, version).map_err(|error| malformed(format!("{error:#}")))?;
-    if rest.has_remaining() {
-        return Err(malformed(format!("{} B are left behind the last field", rest.len())));
-    }
     Ok(Request { key: api.key, version, correlation_id, client_id, body })
 }

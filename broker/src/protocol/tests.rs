@@ -148,7 +148,7 @@ fn what_the_shapes_describe_is_what_the_codec_reads_and_writes() {
         for seed in 0..100 {
             let body = Draw::body(api, version, seed, None);
             let what = format!("{} version {version}, seed {seed}", api.name);
-            assert_eq!(bounds::check(api, version, &body), Ok(()), "{what}");
+            assert_eq!(bounds::check(api, version, &body), Ok(None), "{what}");
             let mut rest = body.clone();
             let request = RequestKind::decode(api.key, &mut rest, version).expect(&what);
             assert!(rest.is_empty(), "{what}: {} B are left", rest.len());
@@ -157,6 +157,45 @@ fn what_the_shapes_describe_is_what_the_codec_reads_and_writes() {
             assert_eq!(again, body, "{what}");
         }
     }
+}
+
+/// A request frame without its length.
+fn framed(api: &Api, version: i16, client_id: &[u8], body: &[u8]) -> Bytes {
+    let mut frame = BytesMut::new();
+    frame.put_i16(api.key as i16);
+    frame.put_i16(version);
+    frame.put_i32(1);
+    frame.put_slice(client_id);
+    frame.put_bytes(0, usize::from(api.is_flexible(version)));
+    frame.put_slice(body);
+    frame.freeze()
+}
+
+#[test]
+fn trailing_bytes_are_ignored_in_every_api_and_version() {
+    for (api, version) in served() {
+        let body = Draw::body(api, version, 1, None);
+        let decode = |trailing: &[u8]| {
+            super::decode(framed(api, version, b"\0\0", &[&body, trailing].concat())).unwrap().body
+        };
+        for trailing in [&b"\0"[..], b"\0\0\0", &[0xff; 100]] {
+            assert_eq!(decode(trailing), decode(b""), "{} version {version}", api.name);
+        }
+    }
+}
+
+#[test]
+fn invalid_utf8_is_replaced_and_any_negative_length_is_null() {
+    let metadata = Api::of(ApiKey::Metadata as i16).unwrap();
+    let decode = |client_id: &[u8], body: &[u8]| {
+        let request = super::decode(framed(metadata, 1, client_id, body)).unwrap();
+        let RequestKind::Metadata(body) = request.body else { panic!("not a Metadata request") };
+        let names = body.topics.map(|topics| topics[0].name.as_ref().unwrap().to_string());
+        (request.client_id.map(|id| id.to_string()), names)
+    };
+    let latin1 = decode(b"\0\x04caf\xe9", b"\0\0\0\x01\0\x03a\xe9b");
+    assert_eq!(latin1, (Some("caf\u{fffd}".into()), Some("a?b".into())));
+    assert_eq!(decode(b"\xff\xfe", b"\x80\0\0\0"), (None, None));
 }
 
 #[test]
@@ -212,7 +251,7 @@ fn no_element_takes_more_memory_than_stated() {
         for name in names {
             let body = Draw::body(api, version, 0, Some((name, COUNT)));
             let what = format!("{} version {version}, `{name}`", api.name);
-            assert_eq!(bounds::check(api, version, &body), Ok(()), "{what}");
+            assert_eq!(bounds::check(api, version, &body), Ok(None), "{what}");
             let taken = allocation_counter::measure(|| {
                 let mut rest = body.clone();
                 RequestKind::decode(api.key, &mut rest, version).expect(&what);

@@ -96,7 +96,7 @@ impl Client {
         let principal = match self.login.principal(now) {
             Some(principal) => principal,
             None if request.key == ApiKey::ApiVersions => session.principal.clone(),
-            None => return Err(format!("{:?} before it has said who it is", request.key)),
+            None => return Err(format!("{:?} request received before SASL authentication", request.key)),
         };
         let client_id = request.client_id.as_deref().unwrap_or_default();
         if principal != session.principal || *client_id != *session.client_id {
@@ -229,7 +229,7 @@ async fn log_in(login: Arc<Login>, request: Request, timed: Timed) -> Answer {
         Err(error) => room::broken(&error),
     };
     if login.is_refused() {
-        answer.close.get_or_insert_with(|| "the login was refused".to_owned());
+        answer.close.get_or_insert_with(|| "SASL authentication failed".to_owned());
     }
     answer
 }

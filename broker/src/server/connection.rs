@@ -23,10 +23,10 @@ pub(crate) enum End {
     #[error("closed by the client")]
     Closed,
     /// It was quiet for `limits.idle_ms`.
-    #[error("no request for {0:?}")]
+    #[error("no request for {0:?} (limits.idle_ms)")]
     Idle(Duration),
     /// A request did not arrive within `limits.slow_ms`, or its answer was not taken.
-    #[error("the client stalled for {0:?}")]
+    #[error("the client did not finish a request or its login, or read a response, within {0:?}")]
     Slow(Duration),
     /// The broker stops.
     #[error("the broker stops")]

@@ -30,7 +30,7 @@ thread_local! {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// Not a length that a request can have here.
-    #[error("a request of {len} bytes; {limit} are allowed")]
+    #[error("a request of {len} bytes, where the limit is {limit}: {}", likely_cause(*len))]
     Length { len: i32, limit: u32 },
     /// It ended in the middle of a request.
     #[error("the connection ended in the middle of a request")]
@@ -38,6 +38,15 @@ pub(crate) enum FrameError {
     /// The connection is broken.
     #[error(transparent)]
     Io(#[from] std::io::Error),
+}
+
+/// What a client probably did if its first four bytes read as this length.
+fn likely_cause(len: i32) -> &'static str {
+    match &len.to_be_bytes() {
+        [0x16, 0x03, ..] => "the client uses TLS, and this listener does not",
+        b"GET " | b"POST" | b"HEAD" | b"PUT " => "the client uses HTTP, and this is the Kafka port",
+        _ => "see limits.frame_bytes_max, or limits.unauthenticated_frame_bytes_max before a login",
+    }
 }
 
 /// A request's bytes, and the leave to keep them in memory.

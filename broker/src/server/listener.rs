@@ -14,6 +14,7 @@ use crate::config::{ListenerConfig, host_and_port};
 use crate::requests::Client;
 use crate::security::{Peer, Tls, TlsError, certificate_principal};
 use crate::server::connection::{Connection, End};
+use crate::server::disconnects::DisconnectLog;
 
 /// Why a listener could not be bound.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +99,7 @@ impl Bound {
     pub(crate) async fn serve(self, broker: Arc<Broker>, places: Arc<Semaphore>, mut stop: Stop) {
         let mut connections = JoinSet::new();
         let mut full = false;
+        let disconnects = Arc::new(DisconnectLog::default());
         loop {
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
@@ -131,12 +133,13 @@ impl Bound {
             };
             let connected = broker.metrics.connect();
             let (tls, stop) = (self.tls.as_ref().map(Tls::acceptor), stop.clone());
+            let disconnects = disconnects.clone();
             connections.spawn(async move {
                 let end = match tls {
                     Some(tls) => greeted.serve_tls(tls, stream, stop).await,
                     None => greeted.serve(stream, stop).await,
                 };
-                tracing::debug!(%peer, %end, "connection ended");
+                disconnects.record(peer, &end);
                 drop((place, connected));
             });
         }
@@ -168,7 +171,9 @@ impl Greeted {
         let patience = Duration::from_millis(self.broker.config.limits.slow_ms);
         let stream = match tokio::time::timeout(patience, tls.accept(stream)).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return End::Refused(format!("TLS: {error}")),
+            // A health check connects and hangs up.
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => return End::Closed,
+            Ok(Err(error)) => return End::Refused(format!("the TLS handshake failed: {error}")),
             Err(_) => return End::Slow(patience),
         };
         let certificate = certificate_principal(stream.get_ref().1);

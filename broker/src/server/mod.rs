@@ -2,6 +2,7 @@
 
 pub(crate) mod alarm;
 mod connection;
+mod disconnects;
 pub(crate) mod frame;
 mod listener;
 pub(crate) mod outgoing;
