@@ -84,6 +84,8 @@ pub struct Broker {
     pub(crate) outgoing: Outgoing,
     /// Memory for all other answers. These wait for it, and must not wait for consumers that take their time.
     pub(crate) answers: Outgoing,
+    /// Permits to validate a batch on a blocking thread, which may take `RECORDS_BYTES_MAX` of memory.
+    pub(crate) validators: Arc<Semaphore>,
     /// Held by who asks shards how large partitions are, and keeps what they said until they have said all.
     pub(crate) measuring: Mutex<()>,
 }
@@ -130,6 +132,7 @@ impl Broker {
             request_memory,
             outgoing,
             answers,
+            validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             measuring: Mutex::default(),
         })
     }

@@ -42,6 +42,7 @@ pub(crate) struct RunRef {
     pub base_offset: Offset,
     pub end_offset: Offset,
     pub file: FileNumber,
+    /// See [`Run::newest_ms`](crate::segment::Run::newest_ms).
     pub max_timestamp_ms: i64,
     pub bytes: u64,
     pub first_entry: u32,
@@ -251,12 +252,13 @@ impl Partitions {
 }
 
 impl RunRef {
-    pub(crate) fn new(file: FileNumber, run: &crate::segment::Run) -> RunRef {
+    /// `created_ms` is when the run's segment was created.
+    pub(crate) fn new(file: FileNumber, run: &crate::segment::Run, created_ms: i64) -> RunRef {
         RunRef {
             base_offset: run.base_offset,
             end_offset: run.end_offset,
             file,
-            max_timestamp_ms: run.max_timestamp_ms,
+            max_timestamp_ms: run.newest_ms(created_ms),
             bytes: run.bytes,
             first_entry: run.first_entry,
             entry_count: run.entry_count,

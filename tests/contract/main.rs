@@ -16,6 +16,7 @@ mod limits;
 mod reading;
 mod sealing;
 mod storing;
+mod untimed;
 
 use std::future::Future;
 
@@ -89,6 +90,8 @@ macro_rules! contract {
                 keeping::compaction_keeps_the_last_record_of_each_key
                 keeping::tombstones_go_when_they_are_old
                 keeping::a_merge_keeps_what_a_trim_left_of_a_batch
+                untimed::batches_without_a_timestamp_age_from_their_arrival
+                untimed::a_read_by_time_does_not_skip_opaque_batches_without_a_timestamp
                 compacting::opaque_batches_are_compacted_through_their_format
                 compacting::a_batch_that_its_format_can_not_read_is_kept_and_told
                 cutting::a_partition_is_sealed_at_an_age_of_its_own

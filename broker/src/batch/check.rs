@@ -98,7 +98,7 @@ impl Rejected {
     #[must_use]
     pub fn code(&self) -> ResponseError {
         match self {
-            Rejected::Malformed(BatchError::Magic(_)) => ResponseError::UnsupportedForMessageFormat,
+            Rejected::Malformed(BatchError::Magic(_)) => ResponseError::InvalidRecord,
             Rejected::Malformed(BatchError::Compression(_)) => ResponseError::UnsupportedCompressionType,
             Rejected::Malformed(_) | Rejected::Cut { .. } => ResponseError::CorruptMessage,
             Rejected::TooLarge { .. } => ResponseError::MessageTooLarge,
@@ -118,6 +118,14 @@ impl Rejected {
 /// # Errors
 /// [`Rejected`]: nothing of it may be appended.
 pub fn check_produced(bytes: &Bytes, limits: &BatchLimits, now_ms: i64) -> Result<BatchHeader, Rejected> {
+    let header = check_header(bytes, limits)?;
+    limits.check_timestamp(header.base_timestamp_ms, now_ms)?;
+    limits.check_timestamp(header.max_timestamp_ms, now_ms)?;
+    Ok(header)
+}
+
+/// Checks the size, the checksum and the header, except for its timestamps.
+pub(super) fn check_header(bytes: &Bytes, limits: &BatchLimits) -> Result<BatchHeader, Rejected> {
     if bytes.is_empty() {
         return Err(Rejected::Missing);
     }
@@ -146,7 +154,9 @@ pub fn check_produced(bytes: &Bytes, limits: &BatchLimits, now_ms: i64) -> Resul
     if count.unsigned_abs() as usize > max {
         return Err(Rejected::Crowded { count, bytes, max });
     }
-    check_timestamps(&header, limits, now_ms)?;
+    if header.has_append_time() {
+        return Err(Rejected::AppendTime);
+    }
     Ok(header)
 }
 
@@ -170,17 +180,18 @@ fn check_meaning(header: &BatchHeader) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Looks at the two timestamps of the header: the first record's, and the largest.
-fn check_timestamps(header: &BatchHeader, limits: &BatchLimits, now_ms: i64) -> Result<(), Rejected> {
-    if header.has_append_time() {
-        return Err(Rejected::AppendTime);
-    }
-    let from_ms = now_ms.saturating_sub(limits.before_ms_max);
-    let to_ms = now_ms.saturating_add(limits.after_ms_max);
-    // -1 is a record without a timestamp.
-    let outside = |ms: &i64| *ms != -1 && !(from_ms..=to_ms).contains(ms);
-    match [header.base_timestamp_ms, header.max_timestamp_ms].into_iter().find(outside) {
-        Some(timestamp_ms) => Err(Rejected::Timestamp { timestamp_ms, from_ms, to_ms }),
-        None => Ok(()),
+impl BatchLimits {
+    /// Checks one timestamp against the topic's bounds.
+    pub(super) fn check_timestamp(&self, timestamp_ms: i64, now_ms: i64) -> Result<(), Rejected> {
+        let from_ms = now_ms.saturating_sub(self.before_ms_max);
+        let to_ms = now_ms.saturating_add(self.after_ms_max);
+        // -1 is a record without a timestamp.
+        if timestamp_ms == -1 || self.before_ms_max == i64::MAX && timestamp_ms < 0 {
+            return Ok(());
+        }
+        match (from_ms..=to_ms).contains(&timestamp_ms) {
+            true => Ok(()),
+            false => Err(Rejected::Timestamp { timestamp_ms, from_ms, to_ms }),
+        }
     }
 }

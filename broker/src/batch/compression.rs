@@ -13,6 +13,8 @@ const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 /// Bytes in each of these blocks, as the library has it.
 const XERIAL_BLOCK_BYTES: usize = 32 << 10;
+/// A bit in the first byte after the magic number of an LZ4 frame.
+const LZ4_INDEPENDENT_BLOCKS: u8 = 1 << 5;
 
 /// What compressed the records of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +76,13 @@ impl Compression {
         }
     }
 
+    /// Whether every client can read these bytes, given that we can. The Java client cannot read LZ4 blocks
+    /// that depend on each other.
+    pub(super) fn is_portable(self, bytes: &[u8]) -> bool {
+        self != Compression::Lz4
+            || matches!(bytes, [0x04, 0x22, 0x4d, 0x18, flags, ..] if flags & LZ4_INDEPENDENT_BLOCKS != 0)
+    }
+
     /// Compresses records so that every client can read them. `before` is what they were part of: where one
     /// codec has two forms, it keeps that.
     ///
@@ -81,14 +90,25 @@ impl Compression {
     /// What the codec says.
     pub(super) fn compress(self, records: Vec<u8>, before: &[u8]) -> io::Result<Vec<u8>> {
         match self {
+            Compression::Snappy if !before.starts_with(XERIAL_MAGIC) => {
+                Ok(snap::raw::Encoder::new().compress_vec(&records)?)
+            }
+            _ => self.compress_at(records, None),
+        }
+    }
+
+    /// Compresses records as Kafka does. Only gzip and Zstandard have levels.
+    pub(super) fn compress_at(self, records: Vec<u8>, level: Option<i32>) -> io::Result<Vec<u8>> {
+        match self {
             Compression::None => Ok(records),
             Compression::Gzip => {
-                let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::default());
+                // Kafka's -1 is the default level.
+                let level = level.and_then(|level| u32::try_from(level).ok()).map(flate2::Compression::new);
+                let mut encoder = GzEncoder::new(Vec::new(), level.unwrap_or_default());
                 encoder.write_all(&records)?;
                 encoder.finish()
             }
-            Compression::Snappy if before.starts_with(XERIAL_MAGIC) => compress_xerial(&records),
-            Compression::Snappy => Ok(snap::raw::Encoder::new().compress_vec(&records)?),
+            Compression::Snappy => compress_xerial(&records),
             Compression::Lz4 => {
                 // The Java client reads no blocks that depend on others.
                 let frame =
@@ -97,7 +117,9 @@ impl Compression {
                 encoder.write_all(&records)?;
                 Ok(encoder.finish()?)
             }
-            Compression::Zstd => zstd::bulk::compress(&records, zstd::DEFAULT_COMPRESSION_LEVEL),
+            Compression::Zstd => {
+                zstd::bulk::compress(&records, level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL))
+            }
         }
     }
 }

@@ -188,9 +188,29 @@ pub fn stamp(bytes: Bytes, now_ms: i64) -> Bytes {
     bytes.freeze()
 }
 
+/// Corrects the largest timestamp of a batch, which some producers leave unset.
+pub(super) fn set_max_timestamp(bytes: Bytes, max_timestamp_ms: i64) -> Bytes {
+    let mut bytes = BytesMut::from(bytes);
+    bytes[MAX_TIMESTAMP..].as_mut().put_i64(max_timestamp_ms);
+    seal(&mut bytes);
+    bytes.freeze()
+}
+
+/// Sets the codec in the attributes of a batch.
+pub(super) fn set_compression(batch: &mut [u8], codec: Compression) {
+    let bits = match codec {
+        Compression::None => 0,
+        Compression::Gzip => 1,
+        Compression::Snappy => 2,
+        Compression::Lz4 => 3,
+        Compression::Zstd => 4,
+    };
+    batch[ATTRIBUTES + 1] = batch[ATTRIBUTES + 1] & !7 | bits;
+}
+
 /// Says how long a batch is and what its records are, after some were left out.
 pub(super) fn set_contents(batch: &mut [u8], count: i32, max_timestamp_ms: i64) {
-    // It is no longer than a batch whose length was there.
+    // Far below 4 GiB: the records of a batch are bounded.
     let length = (batch.len() - LENGTH_END) as u32;
     batch[8..LENGTH_END].copy_from_slice(&length.to_be_bytes());
     batch[MAX_TIMESTAMP..MAX_TIMESTAMP + 8].copy_from_slice(&max_timestamp_ms.to_be_bytes());

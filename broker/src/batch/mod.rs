@@ -7,6 +7,10 @@ mod compression;
 mod format;
 mod header;
 mod records;
+mod validate;
+
+pub(crate) use records::find_by_time;
+pub(crate) use validate::{Invalid, Policy, RecordError, Validated, validate};
 
 pub use check::{BatchLimits, Rejected, check_produced};
 pub use compact::{retain, visit};

@@ -2,14 +2,15 @@
 
 use std::borrow::Cow;
 use std::io;
+use std::ops::RangeInclusive;
 
 use kafka_protocol::ResponseError;
 
 use crate::batch::compression::{Compression, DecompressError};
 use crate::batch::header::{BatchError, BatchHeader, HEADER_BYTES};
 
-/// Most bytes that the records of one batch may have when decompressed: 16 times the largest batch. Text that
-/// shrinks further comes in smaller batches.
+/// Most bytes that the records of one compressed batch may have when decompressed: 64 times the default
+/// `max.message.bytes`. It bounds the memory and time that one batch can cost.
 pub const RECORDS_BYTES_MAX: usize = 64 << 20;
 
 /// A record has seven fields, none of them below a byte.
@@ -68,7 +69,7 @@ impl<'a> Records<'a> {
     /// # Errors
     /// [`RecordsError::Batch`] or [`RecordsError::Decompress`].
     pub fn open(bytes: &'a [u8]) -> Result<Records<'a>, RecordsError> {
-        Records::open_within(bytes, RECORDS_BYTES_MAX)
+        Records::open_within(bytes, RECORDS_BYTES_MAX.max(bytes.len()))
     }
 
     /// As [`open`](Self::open), with another limit on the decompressed records.
@@ -77,7 +78,8 @@ impl<'a> Records<'a> {
     /// As there.
     pub fn open_within(bytes: &'a [u8], bytes_max: usize) -> Result<Records<'a>, RecordsError> {
         let header = BatchHeader::read(bytes)?;
-        let body = header.compression()?.decompress(&bytes[HEADER_BYTES..], bytes_max)?;
+        let codec = header.compression()?;
+        let body = codec.decompress(&bytes[HEADER_BYTES..], bytes_max)?;
         Ok(Records { header, body })
     }
 
@@ -90,7 +92,18 @@ impl<'a> Records<'a> {
     /// The records in their order. Ends with the first that is malformed.
     #[must_use]
     pub fn iter(&self) -> RecordsIter<'_> {
-        RecordsIter { header: &self.header, body: &self.body, rest: &self.body, index: 0 }
+        let offset_deltas = 0..=self.header.last_offset_delta;
+        RecordsIter { header: &self.header, body: &self.body, rest: &self.body, index: 0, offset_deltas }
+    }
+
+    /// As [`iter`](Self::iter), but accepts any offset delta: Kafka renumbers what producers get wrong.
+    pub(super) fn iter_produced(&self) -> RecordsIter<'_> {
+        RecordsIter { offset_deltas: i32::MIN..=i32::MAX, ..self.iter() }
+    }
+
+    /// The decompressed records.
+    pub(super) fn body(&self) -> &[u8] {
+        &self.body
     }
 }
 
@@ -130,6 +143,22 @@ impl<'a> RecordRef<'a> {
         // They were read once, when the record was.
         (0..self.header_count).map_while(move |_| take_header(&mut rest))
     }
+
+    /// Appends the record to `out` with another offset delta.
+    pub(super) fn write_renumbered(&self, offset_delta: i32, out: &mut Vec<u8>) {
+        // These fields were read once, when the record was.
+        let mut rest = self.encoded;
+        take_varint(&mut rest);
+        let fields = rest;
+        rest = &rest[1..];
+        take_varlong(&mut rest, 64);
+        let mut before = fields[..fields.len() - rest.len()].to_vec();
+        take_varint(&mut rest);
+        put_varint(&mut before, offset_delta);
+        put_varint(out, (before.len() + rest.len()) as i32);
+        out.extend_from_slice(&before);
+        out.extend_from_slice(rest);
+    }
 }
 
 /// Goes through the records of a batch.
@@ -139,6 +168,7 @@ pub struct RecordsIter<'a> {
     body: &'a [u8],
     rest: &'a [u8],
     index: i32,
+    offset_deltas: RangeInclusive<i32>,
 }
 
 impl<'a> Iterator for RecordsIter<'a> {
@@ -150,7 +180,8 @@ impl<'a> Iterator for RecordsIter<'a> {
             return (rest > 0).then_some(Err(RecordsError::Rest(rest)));
         }
         let (index, at, len) = (self.index, self.body.len() - self.rest.len(), self.body.len());
-        let Some(record) = take_record(&mut self.rest, self.header) else {
+        let record = take_record(&mut self.rest, self.header);
+        let Some(record) = record.filter(|record| self.offset_deltas.contains(&record.offset_delta)) else {
             (self.index, self.rest) = (self.header.count, &[]);
             return Some(Err(RecordsError::Malformed { index, at, len }));
         };
@@ -165,11 +196,8 @@ fn take_record<'a>(rest: &mut &'a [u8], batch: &BatchHeader) -> Option<RecordRef
     let mut record = rest.split_off(..len)?;
     let encoded = &start[..start.len() - rest.len()];
     record.split_off_first()?;
-    let timestamp_delta_ms = take_varint(&mut record)?;
-    let offset_delta = i32::try_from(take_varint(&mut record)?).ok()?;
-    if !(0..=batch.last_offset_delta).contains(&offset_delta) {
-        return None;
-    }
+    let timestamp_delta_ms = take_varlong(&mut record, 64)?;
+    let offset_delta = take_varint(&mut record)?;
     let key = take_bytes(&mut record)?;
     let value = take_bytes(&mut record)?;
     let header_count = u32::try_from(take_varint(&mut record)?).ok()?;
@@ -205,10 +233,24 @@ fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     }
 }
 
-/// A zigzag number of up to 10 bytes, 7 bits in each, lowest first.
-fn take_varint(rest: &mut &[u8]) -> Option<i64> {
+/// A zigzag number of up to 5 bytes: the Java client reads no more.
+fn take_varint(rest: &mut &[u8]) -> Option<i32> {
+    i32::try_from(take_varlong(rest, 32)?).ok()
+}
+
+fn put_varint(out: &mut Vec<u8>, value: i32) {
+    let mut left = (value << 1 ^ value >> 31).cast_unsigned();
+    while left >= 0x80 {
+        out.push(left as u8 | 0x80);
+        left >>= 7;
+    }
+    out.push(left as u8);
+}
+
+/// A zigzag number in as many bytes as `bits` need at most, 7 bits in each, lowest first.
+fn take_varlong(rest: &mut &[u8], bits: u32) -> Option<i64> {
     let mut value = 0u64;
-    for shift in (0..64).step_by(7) {
+    for shift in (0..bits).step_by(7) {
         let byte = *rest.split_off_first()?;
         value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
@@ -223,13 +265,22 @@ fn take_varint(rest: &mut &[u8]) -> Option<i64> {
 /// # Errors
 /// [`RecordsError`], if one before it can't be read.
 pub fn first_at_or_after(bytes: &[u8], timestamp_ms: i64) -> Result<Option<(i32, i64)>, RecordsError> {
-    if BatchHeader::read(bytes)?.max_timestamp_ms < timestamp_ms {
-        return Ok(None);
-    }
+    find_by_time(bytes, timestamp_ms, 0, -1)
+}
+
+/// As [`first_at_or_after`], among the records from `offset_delta_min` on. Records without a timestamp count
+/// as `arrival_ms`. The header's largest timestamp is not trusted: some producers leave it unset.
+pub(crate) fn find_by_time(
+    bytes: &[u8],
+    wanted_ms: i64,
+    offset_delta_min: i64,
+    arrival_ms: i64,
+) -> Result<Option<(i32, i64)>, RecordsError> {
     for record in Records::open(bytes)?.iter() {
         let record = record?;
-        if record.timestamp_ms >= timestamp_ms {
-            return Ok(Some((record.offset_delta, record.timestamp_ms)));
+        let timestamp_ms = if record.timestamp_ms < 0 { arrival_ms } else { record.timestamp_ms };
+        if timestamp_ms >= wanted_ms && i64::from(record.offset_delta) >= offset_delta_min {
+            return Ok(Some((record.offset_delta, timestamp_ms)));
         }
     }
     Ok(None)

@@ -20,6 +20,7 @@ pub use apis::{APIS, Api, api_versions};
 pub use bounds::{BodyError, ELEMENT_BYTES_MAX, ELEMENTS_MAX, TAGS_MAX, decoded_bytes_max};
 pub use fetch_response::{FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch, encode_fetch};
 pub use produce_response::{ProduceAnswer, ProducedPartition, ProducedTopic, encode_produce};
+pub(crate) use produce_response::{RecordErrors, encode_produce_naming};
 pub use request::{Header, Refused, Request, decode, read_header};
 pub use response::{EncodeError, encode};
 

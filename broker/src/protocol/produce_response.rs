@@ -1,11 +1,17 @@
 //! The answer to Produce, written without the codec: a producer that waits for it has it 3 µs sooner.
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes};
 use kafka_protocol::messages::{ApiKey, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
 use super::layout::Layout;
 use super::response::EncodeError;
+use crate::batch::RecordError;
+
+/// The invalid records of rejected batches, by the position of the topic and of the partition in a response.
+pub(crate) type RecordErrors = BTreeMap<(usize, usize), Vec<RecordError>>;
 
 /// What a producer is told.
 #[derive(Clone, Debug, Default)]
@@ -61,14 +67,24 @@ pub fn encode_produce(
     version: i16,
     answer: &ProduceAnswer,
 ) -> Result<Bytes, EncodeError> {
+    encode_produce_naming(correlation_id, version, answer, &RecordErrors::new())
+}
+
+/// As [`encode_produce`], and names invalid records.
+pub(crate) fn encode_produce_naming(
+    correlation_id: i32,
+    version: i16,
+    answer: &ProduceAnswer,
+    invalid: &RecordErrors,
+) -> Result<Bytes, EncodeError> {
     let parts = answer.topics.iter().map(|topic| topic.partitions.len() + 1).sum::<usize>();
     let mut frame = Layout::new(ApiKey::Produce, version, correlation_id, PART_BYTES * (parts + 1));
     frame.count(answer.topics.len());
-    for topic in &answer.topics {
+    for (topic_at, topic) in answer.topics.iter().enumerate() {
         frame.text(&topic.name)?;
         frame.count(topic.partitions.len());
-        for partition in &topic.partitions {
-            put_partition(&mut frame, partition)?;
+        for (at, partition) in topic.partitions.iter().enumerate() {
+            put_partition(&mut frame, partition, invalid.get(&(topic_at, at)).map_or(&[], Vec::as_slice))?;
         }
         frame.no_tags();
     }
@@ -77,7 +93,11 @@ pub fn encode_produce(
     Ok(frame.finish(0)?.freeze())
 }
 
-fn put_partition(frame: &mut Layout, partition: &ProducedPartition) -> Result<(), EncodeError> {
+fn put_partition(
+    frame: &mut Layout,
+    partition: &ProducedPartition,
+    invalid: &[RecordError],
+) -> Result<(), EncodeError> {
     frame.out.put_i32(partition.index);
     frame.out.put_i16(partition.error);
     frame.out.put_i64(partition.base_offset);
@@ -86,7 +106,12 @@ fn put_partition(frame: &mut Layout, partition: &ProducedPartition) -> Result<()
         frame.out.put_i64(partition.log_start_offset);
     }
     if frame.version >= 8 {
-        frame.count(0); // records that are wrong one by one: a batch is taken or refused as a whole
+        frame.count(invalid.len());
+        for record in invalid {
+            frame.out.put_i32(record.index);
+            frame.text_or_null(Some(&record.message))?;
+            frame.no_tags();
+        }
         frame.text_or_null(partition.message.as_deref())?;
     }
     frame.no_tags();

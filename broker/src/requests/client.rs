@@ -184,14 +184,14 @@ fn begin(
                 *kind = Kind::Change;
             }
             Box::pin(async move {
-                let answer = producing.finish(&call).await;
+                let (answer, invalid) = producing.finish(&call).await;
                 timed.end_with(answer.errors());
                 if !wants_answer {
                     return Answer { close: produce::failure(&answer), ..Answer::default() };
                 }
-                let frame = protocol::encode_produce(correlation_id, version, &answer);
+                let frame = protocol::encode_produce_naming(correlation_id, version, &answer, &invalid);
                 // It takes more than the frame, which may have to wait.
-                drop(answer);
+                drop((answer, invalid));
                 match frame {
                     Ok(frame) => room::send_frame(&call, frame).await,
                     Err(error) => room::broken(&error),

@@ -1,5 +1,5 @@
-//! Produce: each partition's batch is checked, and on its way to the disk before the next request is looked
-//! at. The answer waits until all of it would survive a power cut.
+//! Produce: each partition's batch is validated and submitted to the engine before the next request is
+//! looked at. The response waits until every batch is durable.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,84 +9,99 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ProduceRequest;
 use thalweg::Ack;
 
-use crate::batch::{self, BatchHeader, Compression, check_produced};
+use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, validate};
 use crate::metrics::Load;
-use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic};
+use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
 use crate::requests::Call;
 use crate::requests::refusal::Refusal;
 use crate::security::{Operation, Resource};
-use crate::topics::{Appending, Guarded, Placed, TimestampType, Topic, TopicPartition, now_ms};
+use crate::topics::{Appending, Guarded, Placed, Topic, TopicPartition, now_ms};
 
 /// The first version in which a producer may use zstd (KIP-110).
 const ZSTD_SINCE: i16 = 7;
 
-/// A request whose batches are on their way.
+/// Bytes that one request may decompress on the thread that serves other clients too: a few milliseconds.
+/// The rest of the request is validated on a blocking thread.
+const INLINE_BUDGET: usize = 4 << 20;
+
+/// Kafka applies a request's timeout to replication only, so a short one must not fail a local write.
+const TIMEOUT_MIN: Duration = Duration::from_secs(30);
+
+/// A response names the invalid records of at most this many batches.
+const NAMED_BATCHES_MAX: usize = 32;
+
+/// A request whose batches are being appended.
 pub(crate) struct Producing {
-    /// All of it but what is `awaited`.
+    /// Complete except for the `pending` batches.
     answer: ProduceAnswer,
-    awaited: Vec<Awaited>,
+    invalid: RecordErrors,
+    pending: Vec<Pending>,
+    ack: Ack,
     deadline: Instant,
 }
 
-/// A batch that was taken.
-struct Awaited {
-    /// Which topic of the answer it is of, and which of its partitions.
+/// A batch whose outcome is not in the response yet.
+struct Pending {
+    /// The position of its topic and of its partition in the response.
     place: (usize, usize),
-    stamped: bool,
+    append_time: bool,
     load: Load,
     state: State,
 }
 
+/// The rare states are boxed, to keep the common ones small.
 enum State {
-    UnderWay(Guarded),
+    InFlight(Guarded),
     Done(Result<Placed, ResponseError>),
-    /// Has to wait for others before it can be appended.
-    Later(Box<Later>),
+    /// It has to wait for the partition's producer state, or for an earlier attempt of the same batch.
+    Blocked(Box<(Arc<TopicPartition>, Validated)>),
+    /// It is over the request's `INLINE_BUDGET`.
+    Unvalidated(Box<(Arc<TopicPartition>, Bytes, Policy)>),
 }
 
-struct Later {
-    partition: Arc<TopicPartition>,
-    header: BatchHeader,
-    bytes: Bytes,
-    ack: Ack,
-}
-
-/// Sends every batch on its way.
+/// Validates and submits every batch that can be without waiting.
 pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
-    // With one copy, what is on the disk is on all disks: 1 and -1 (all) mean the same.
-    let ack = if request.acks == 0 { Ack::Accepted } else { Ack::Flushed };
-    let (mut topics, mut awaited) = (Vec::with_capacity(request.topic_data.len()), Vec::with_capacity(1));
-    for data in &request.topic_data {
-        let topic = find(call, request, &data.name);
-        let mut partitions = Vec::with_capacity(data.partition_data.len());
-        for part in &data.partition_data {
-            let mut produced = ProducedPartition {
-                index: part.index,
-                base_offset: -1,
-                append_time_ms: -1,
-                log_start_offset: -1,
-                ..ProducedPartition::default()
-            };
-            let begun = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
-                let unknown = Refusal::of(ResponseError::UnknownTopicOrPartition);
-                let partition = topic.partition(part.index).ok_or(unknown)?;
-                produced.log_start_offset = partition.log_start();
-                let bytes = part.records.clone().unwrap_or_default();
-                append(call, topic, partition, bytes, ack, (topics.len(), partitions.len()))
-            });
-            match begun {
-                Ok(begun) => awaited.push(begun),
-                Err(refusal) => refuse(&mut produced, refusal),
-            }
-            partitions.push(produced);
-        }
-        topics.push(ProducedTopic { name: data.name.clone(), partitions });
-    }
-    let deadline = Instant::now() + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-    // The answer is held back while the object store has to catch up.
+    let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)).max(TIMEOUT_MIN);
+    // The response is delayed while the object store has to catch up.
     let wait = call.broker.history.as_ref().and_then(|history| history.wait());
     let throttle_ms = wait.map_or(0, |wait| wait.as_millis() as i32);
-    Producing { answer: ProduceAnswer { topics, throttle_ms }, awaited, deadline }
+    let mut producing = Producing {
+        answer: ProduceAnswer { topics: Vec::with_capacity(request.topic_data.len()), throttle_ms },
+        invalid: RecordErrors::new(),
+        pending: Vec::with_capacity(1),
+        // With one replica, 1 and -1 (all) mean the same.
+        ack: if request.acks == 0 { Ack::Accepted } else { Ack::Flushed },
+        deadline: Instant::now() + timeout,
+    };
+    let mut budget = Some(INLINE_BUDGET);
+    for (topic_at, data) in request.topic_data.iter().enumerate() {
+        let topic = find(call, request, &data.name);
+        let partitions = data.partition_data.iter().map(|part| ProducedPartition {
+            index: part.index,
+            base_offset: -1,
+            append_time_ms: -1,
+            log_start_offset: -1,
+            ..ProducedPartition::default()
+        });
+        producing
+            .answer
+            .topics
+            .push(ProducedTopic { name: data.name.clone(), partitions: partitions.collect() });
+        for (at, part) in data.partition_data.iter().enumerate() {
+            let (place, bytes) = ((topic_at, at), part.records.clone().unwrap_or_default());
+            let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
+                let unknown = Refusal::of(ResponseError::UnknownTopicOrPartition);
+                let partition = topic.partition(part.index).ok_or(unknown)?;
+                check_features(call, &bytes)?;
+                Ok((partition, topic.policy()))
+            });
+            match found {
+                Ok((partition, policy)) => producing.add(place, partition, bytes, policy, &mut budget),
+                Err(refusal) => producing.refuse(place, refusal),
+            }
+        }
+    }
+    producing
 }
 
 /// A topic, if this request may append to it.
@@ -104,81 +119,155 @@ fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>,
     call.broker.topics.topic(name).ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))
 }
 
-#[cold]
-fn refuse(produced: &mut ProducedPartition, refusal: Refusal) {
-    (produced.error, produced.message) = (refusal.code(), refusal.message());
-}
-
-fn append(
-    call: &Call,
-    topic: &Topic,
-    partition: &Arc<TopicPartition>,
-    mut bytes: Bytes,
-    ack: Ack,
-    place: (usize, usize),
-) -> Result<Awaited, Refusal> {
-    let now = now_ms();
-    let checked = check_produced(&bytes, &topic.rules.limits, now);
-    let mut header = checked.map_err(|rejected| Refusal::new(rejected.code(), rejected.to_string()))?;
-    let load =
-        Load { records: header.count.unsigned_abs().into(), bytes: bytes.len() as u64, ..Load::default() };
+/// Rejects a batch that uses what its request does not allow.
+fn check_features(call: &Call, bytes: &[u8]) -> Result<(), Refusal> {
+    // Validation reports a malformed header.
+    let Ok(header) = BatchHeader::read(bytes) else { return Ok(()) };
     if call.version < ZSTD_SINCE && header.compression() == Ok(Compression::Zstd) {
         let why = format!("zstd needs version {ZSTD_SINCE} of Produce");
         return Err(Refusal::new(ResponseError::UnsupportedCompressionType, why));
     }
-    if topic.rules.keys && !batch::all_have_keys(&bytes).unwrap_or(false) {
-        let why = "the topic is compacted: every record needs a key";
-        return Err(Refusal::new(ResponseError::InvalidRecord, why));
+    if header.is_transactional() {
+        let why = "a transactional batch in a request without a transactional id";
+        return Err(Refusal::new(ResponseError::TransactionalIdAuthorizationFailed, why));
     }
-    let stamped = topic.rules.timestamp_type == TimestampType::LogAppendTime;
-    if stamped {
-        (header.max_timestamp_ms, bytes) = (now, batch::stamp(bytes, now));
-    }
-    let state = match partition.append(&header, bytes.clone(), ack, now) {
-        Appending::UnderWay(under_way) => State::UnderWay(under_way),
-        Appending::Done(done) => State::Done(done),
-        Appending::Waiting => {
-            State::Later(Box::new(Later { partition: partition.clone(), header, bytes, ack }))
-        }
-    };
-    Ok(Awaited { place, stamped, load, state })
+    Ok(())
+}
+
+/// Validates a batch on a blocking thread, however much work that is.
+async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
+    // The semaphore is never closed.
+    let permit = call.broker.validators.clone().acquire_owned().await;
+    let validating = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        validate(&bytes, &policy, now_ms(), &mut { usize::MAX })
+    });
+    validating.await.ok().and_then(Result::transpose).unwrap_or_else(|| {
+        let message = "the validation of the batch was interrupted".to_owned();
+        Err(Invalid { code: ResponseError::UnknownServerError, message, records: Vec::new() })
+    })
 }
 
 impl Producing {
-    /// Whether every batch is on its way. If not, none of a later request may be: it could overtake one.
-    pub(crate) fn has_begun(&self) -> bool {
-        !self.awaited.iter().any(|one| matches!(one.state, State::Later(_)))
+    /// Validates and submits a batch. Once one is over the `budget` that becomes none and all later ones
+    /// are deferred too, so that they keep their order.
+    fn add(
+        &mut self,
+        place: (usize, usize),
+        partition: &Arc<TopicPartition>,
+        bytes: Bytes,
+        policy: Policy,
+        budget: &mut Option<usize>,
+    ) {
+        self.produced(place).log_start_offset = partition.log_start();
+        let now = now_ms();
+        match budget.as_mut().map_or(Ok(None), |budget| validate(&bytes, &policy, now, budget)) {
+            Ok(Some(batch)) => self.submit(place, partition, batch, &policy),
+            Err(invalid) => self.reject(place, invalid),
+            Ok(None) => {
+                *budget = None;
+                let state = State::Unvalidated(Box::new((partition.clone(), bytes, policy)));
+                self.pending.push(Pending { place, append_time: false, load: Load::default(), state });
+            }
+        }
     }
 
-    /// The answer, when every batch has its place, or the client's patience is over.
-    pub(crate) async fn finish(mut self, call: &Call) -> ProduceAnswer {
+    fn submit(
+        &mut self,
+        place: (usize, usize),
+        partition: &Arc<TopicPartition>,
+        batch: Validated,
+        policy: &Policy,
+    ) {
+        let Validated { header, bytes } = &batch;
+        let load = Load {
+            records: header.count.unsigned_abs().into(),
+            bytes: bytes.len() as u64,
+            ..Load::default()
+        };
+        let now = if policy.append_time { header.max_timestamp_ms } else { now_ms() };
+        let state = match partition.append(header, bytes.clone(), self.ack, now) {
+            Appending::UnderWay(append) => State::InFlight(append),
+            Appending::Done(done) => State::Done(done),
+            Appending::Waiting => State::Blocked(Box::new((partition.clone(), batch))),
+        };
+        self.pending.push(Pending { place, append_time: policy.append_time, load, state });
+    }
+
+    fn produced(&mut self, place: (usize, usize)) -> &mut ProducedPartition {
+        &mut self.answer.topics[place.0].partitions[place.1]
+    }
+
+    #[cold]
+    fn refuse(&mut self, place: (usize, usize), refusal: Refusal) {
+        let produced = self.produced(place);
+        (produced.error, produced.message) = (refusal.code(), refusal.message());
+    }
+
+    #[cold]
+    fn reject(&mut self, place: (usize, usize), invalid: Invalid) {
+        self.refuse(place, Refusal::new(invalid.code, invalid.message));
+        if !invalid.records.is_empty() && self.invalid.len() < NAMED_BATCHES_MAX {
+            self.invalid.insert(place, invalid.records);
+        }
+    }
+
+    /// Whether every batch is submitted. If not, none of a later request may be: it could overtake one.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.pending.iter().all(|one| matches!(one.state, State::InFlight(_) | State::Done(_)))
+    }
+
+    /// Validates and submits the deferred batches, in order.
+    async fn submit_deferred(&mut self, call: &Call) {
+        for one in std::mem::take(&mut self.pending) {
+            let State::Unvalidated(deferred) = one.state else {
+                self.pending.push(one);
+                continue;
+            };
+            let (partition, bytes, policy) = *deferred;
+            if Instant::now() >= self.deadline {
+                self.refuse(one.place, Refusal::of(ResponseError::RequestTimedOut));
+                continue;
+            }
+            match validate_blocking(call, bytes, policy).await {
+                Ok(batch) => self.submit(one.place, &partition, batch, &policy),
+                Err(invalid) => self.reject(one.place, invalid),
+            }
+        }
+    }
+
+    /// The response, when every batch is durable or has failed, or the request has timed out.
+    pub(crate) async fn finish(mut self, call: &Call) -> (ProduceAnswer, RecordErrors) {
+        if !self.has_begun() {
+            Box::pin(self.submit_deferred(call)).await;
+        }
         let mut stored = Load::default();
-        for mut one in self.awaited {
+        for mut one in std::mem::take(&mut self.pending) {
             let placed = match &mut one.state {
-                State::UnderWay(under_way) => call.alarm.until(self.deadline, under_way).await,
+                State::InFlight(append) => call.alarm.until(self.deadline, append).await,
                 State::Done(done) => Some(*done),
-                State::Later(later) => {
-                    // In a box, for every request would have a place for it.
-                    let appending =
-                        Box::pin(later.partition.append_later(&later.header, &later.bytes, later.ack));
+                State::Blocked(blocked) => {
+                    let (partition, Validated { header, bytes }) = &**blocked;
+                    let appending = Box::pin(partition.append_later(header, bytes, self.ack));
                     call.alarm.until(self.deadline, appending).await
                 }
+                State::Unvalidated(_) => unreachable!("deferred batches were submitted"),
             };
-            let produced = &mut self.answer.topics[one.place.0].partitions[one.place.1];
             match placed.unwrap_or(Err(ResponseError::RequestTimedOut)) {
                 Ok(placed) => {
+                    let produced = self.produced(one.place);
                     produced.base_offset = placed.base_offset as i64;
-                    produced.append_time_ms = if one.stamped { placed.appended_ms } else { -1 };
+                    produced.append_time_ms = if one.append_time { placed.appended_ms } else { -1 };
                     stored += one.load;
                 }
-                Err(error) => refuse(produced, Refusal::of(error)),
+                Err(error) => self.refuse(one.place, Refusal::of(error)),
             }
         }
         call.broker.metrics.traffic.produced(stored);
         if self.answer.throttle_ms > 0 {
             tokio::time::sleep(Duration::from_millis(self.answer.throttle_ms as u64)).await;
         }
-        self.answer
+        (self.answer, self.invalid)
     }
 }
 

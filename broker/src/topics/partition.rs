@@ -147,11 +147,9 @@ impl TopicPartition {
         let mut producers = self.producers();
         match producers.begin(header, now_ms) {
             Verdict::Append(place) => {
-                let batch = Batch::Opaque {
-                    count: header.count.unsigned_abs(),
-                    max_timestamp_ms: header.max_timestamp_ms,
-                    bytes,
-                };
+                let max_timestamp_ms =
+                    if header.max_timestamp_ms < 0 { now_ms } else { header.max_timestamp_ms };
+                let batch = Batch::Opaque { count: header.count.unsigned_abs(), max_timestamp_ms, bytes };
                 let options = AppendOptions { ack, expected_offset: place.expected_offset().map(Offset) };
                 let ticket = self.log.append_with(batch, options);
                 let under_way = UnderWay {
@@ -187,7 +185,9 @@ impl TopicPartition {
         loop {
             // Asked for before the look, so that an end in between is not missed.
             let ended = self.ended.notified();
-            match self.append(header, bytes.clone(), ack, now_ms()) {
+            // The response must carry the time that the batch was stamped with.
+            let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
+            match self.append(header, bytes.clone(), ack, now) {
                 Appending::UnderWay(under_way) => return under_way.await,
                 Appending::Done(done) => return done,
                 Appending::Waiting => ended.await,
@@ -222,11 +222,15 @@ impl TopicPartition {
         let mut reader = self.log.read(ReadFrom::Timestamp(timestamp_ms)).to_end();
         while let Some(found) = reader.next_batch().await {
             let found = found.map_err(|error| errors::of_fetch(&error))?;
-            let first = batch::first_at_or_after(found.body(), timestamp_ms);
+            let (base_offset, newest_ms) = (found.base_offset().0 as i64, found.header().max_timestamp_ms);
+            if (0..timestamp_ms).contains(&newest_ms) {
+                continue;
+            }
+            // A record before the log start offset is gone, though its batch is there.
+            let first =
+                batch::find_by_time(found.body(), timestamp_ms, self.log_start() - base_offset, newest_ms);
             if let Some((delta, time)) = first.map_err(|_| ResponseError::CorruptMessage)? {
-                // A record before the log start offset is gone, though its batch is there.
-                let offset = found.base_offset().0 as i64 + i64::from(delta);
-                return Ok(Some((offset.max(self.log_start()), time)));
+                return Ok(Some((base_offset + i64::from(delta), time)));
             }
         }
         Ok(None)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use crate::batch::BatchLimits;
+use crate::batch::{BatchLimits, Policy};
 use crate::topics::{Settings, TimestampType, TopicPartition};
 
 /// A topic.
@@ -50,6 +50,13 @@ impl Topic {
         };
         let rules = Rules { limits, timestamp_type, keys: settings.compacts() };
         Topic { name, id, settings, rules, partitions }
+    }
+
+    /// What validation requires of the topic's batches.
+    pub(crate) fn policy(&self) -> Policy {
+        let Rules { limits, timestamp_type, keys } = self.rules;
+        let append_time = timestamp_type == TimestampType::LogAppendTime;
+        Policy { limits, requires_keys: keys, append_time, compression: None }
     }
 
     /// The partition of this index.

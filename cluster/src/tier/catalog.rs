@@ -114,6 +114,20 @@ impl Catalog {
         self.partitions.last_key_value().map_or(0, |(number, _)| number + 1)
     }
 
+    /// The time of a run's newest record, ms. Batches without a timestamp count from their upload.
+    pub(super) fn newest_ms(&self, placed: &Placed) -> i64 {
+        placed.run.newest_ms(self.objects.get(&placed.file).map_or(i64::MAX, |object| object.meta.created_ms))
+    }
+
+    /// The creation time of an object that replaces `files`. The oldest one keeps its place in the order of
+    /// objects; but batches without a timestamp age by it, and must not become older than they are.
+    pub(super) fn merged_created_ms(&self, files: &[FileNumber]) -> Option<i64> {
+        let mut runs = self.partitions.values().flat_map(|kept| &kept.runs);
+        let has_untimed = runs.any(|placed| placed.run.has_untimed() && files.contains(&placed.file));
+        let times = files.iter().filter_map(|file| Some(self.objects.get(file)?.meta.created_ms));
+        if has_untimed { times.max() } else { times.min() }
+    }
+
     /// Where a fetch begins: the first run that may hold it.
     #[must_use]
     pub fn locate(&self, id: PartitionId, from: HistoryFrom) -> Option<Placed> {
@@ -123,7 +137,7 @@ impl Catalog {
                 kept.runs.partition_point(|placed| placed.run.end_offset <= wanted)
             }
             HistoryFrom::Timestamp(wanted) => kept.runs.iter().position(|placed| {
-                placed.run.max_timestamp_ms >= wanted && placed.run.end_offset > kept.meta.start
+                self.newest_ms(placed) >= wanted && placed.run.end_offset > kept.meta.start
             })?,
         };
         kept.runs.get(at).copied()

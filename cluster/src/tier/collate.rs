@@ -192,7 +192,7 @@ impl Worker {
             image.end_run(last.end_offset);
         }
         let mut maker = self.maker(ShardId(0), SegmentKind::Merged);
-        maker.created_ms = parts.iter().map(|part| part.meta.created_ms).min().unwrap_or(maker.created_ms);
+        maker.created_ms = self.lineage.catalog().look().merged_created_ms(files).unwrap_or(maker.created_ms);
         let made = send(&*self.store.clone(), image, maker).await?;
         let runs = partitions.iter().zip(&made.runs);
         let runs = runs.map(|((number, _), run)| TieredRun { partition: *number, run: *run }).collect();

@@ -162,8 +162,16 @@ impl Reader {
 
     /// The batches from the fetch's start on that lie in one piece, and where to go on.
     async fn read(&self, placed: &Placed, fetch: &HistoryFetch) -> Result<(Vec<BatchView>, Offset), String> {
-        let (ref placed, index) = self.index_around(*placed, fetch.from(), || fetch.is_wanted()).await?;
-        let piece = index.partition_point(|entries| !entries.iter().any(|each| reaches(each, fetch.from())));
+        let from = match fetch.from() {
+            // The index is no guide to time if it lacks the timestamps of some batches.
+            HistoryFrom::Timestamp(_) if placed.run.has_untimed() => {
+                let start = self.0.catalog.look().of_id(fetch.partition()).map(|kept| kept.meta.start);
+                HistoryFrom::Offset(start.unwrap_or(placed.run.base_offset))
+            }
+            from => from,
+        };
+        let (ref placed, index) = self.index_around(*placed, from, || fetch.is_wanted()).await?;
+        let piece = index.partition_point(|entries| !entries.iter().any(|each| reaches(each, from)));
         if piece == index.len() {
             return Ok((Vec::new(), placed.run.end_offset));
         }
@@ -176,7 +184,7 @@ impl Reader {
             self.read_ahead(fetch.partition(), placed, &index, before.max(piece + 1)..asked_to);
         }
         let found = self.piece(placed, &index, piece, Some(fetch)).await?;
-        let begins = |batch: &&BatchView| match fetch.from() {
+        let begins = |batch: &&BatchView| match from {
             HistoryFrom::Offset(offset) => batch.end_offset() > offset,
             HistoryFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
         };

@@ -4,18 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thalweg::{FileNumber, Offset, PartitionId, Retention};
 
-use super::catalog::{Catalog, Kept, Object};
+use super::catalog::{Catalog, Kept, Object, Placed};
 
 /// The first offset that retention keeps: whole runs go, oldest first. `behind` are bytes that are not in the
-/// history yet.
-pub(super) fn retained_start(kept: &Kept, behind: u64, now_ms: i64) -> Offset {
+/// history yet; `newest_ms` gives the time of a run's newest record.
+pub(super) fn retained_start(
+    kept: &Kept,
+    behind: u64,
+    now_ms: i64,
+    newest_ms: impl Fn(&Placed) -> i64,
+) -> Offset {
     let Retention { bytes_max, age_max_ms } = kept.meta.retention;
     let mut bytes = kept.bytes() + behind;
     let mut start = kept.meta.start;
     for placed in &kept.runs {
         let left = bytes - placed.run.bytes;
         // A time ahead of the clock keeps its run no longer than one of now would.
-        let age_ms = now_ms.saturating_sub(placed.run.max_timestamp_ms.min(now_ms)) as u64;
+        let age_ms = now_ms.saturating_sub(newest_ms(placed).min(now_ms)) as u64;
         let too_many = bytes_max.is_some_and(|bytes_max| left >= bytes_max);
         if !too_many && age_max_ms.is_none_or(|age_max_ms| age_ms <= age_max_ms) {
             break;
@@ -102,7 +107,9 @@ mod tests {
             kept.meta.retention = Retention { bytes_max, age_max_ms };
             kept
         };
-        let start = |kept: &Kept, behind, now_ms| retained_start(kept, behind, now_ms).0;
+        let start = |kept: &Kept, behind, now_ms| {
+            retained_start(kept, behind, now_ms, |placed| placed.run.max_timestamp_ms).0
+        };
         assert_eq!(start(&kept(None, None), 0, 1 << 40), 0);
         assert_eq!(start(&kept(Some(201), None), 0, 0), 0, "300 bytes in runs of 100 and 200");
         assert_eq!(start(&kept(Some(200), None), 0, 0), 10);

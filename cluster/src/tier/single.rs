@@ -115,7 +115,9 @@ impl Worker {
 
     async fn make_single(&mut self, single: &Single) -> Result<Uploaded, TierError> {
         let first = single.runs[0].0;
-        let maker = Maker { created_ms: first.created_ms, ..self.maker(ShardId(0), SegmentKind::Merged) };
+        let files: Vec<_> = single.runs.iter().map(|(object, _)| object.file).collect();
+        let created_ms = self.lineage.catalog().look().merged_created_ms(&files).unwrap_or(first.created_ms);
+        let maker = Maker { created_ms, ..self.maker(ShardId(0), SegmentKind::Merged) };
         if !single.has_parts() {
             return self.copy(single, maker, None).await;
         }

@@ -61,12 +61,15 @@ impl Worker {
     async fn enforce_retention(&mut self) -> Result<(), TierError> {
         let mut changes = Vec::new();
         let now_ms = wall_ms();
-        for kept in self.lineage.catalog().look().partitions.values() {
-            let start = retained_start(kept, 0, now_ms);
-            if start > kept.meta.start {
-                let mut meta = kept.meta.clone();
-                meta.start = start;
-                changes.push(meta);
+        {
+            let catalog = self.lineage.catalog().look();
+            for kept in catalog.partitions.values() {
+                let start = retained_start(kept, 0, now_ms, |placed| catalog.newest_ms(placed));
+                if start > kept.meta.start {
+                    let mut meta = kept.meta.clone();
+                    meta.start = start;
+                    changes.push(meta);
+                }
             }
         }
         if changes.is_empty() {
@@ -118,10 +121,9 @@ impl Worker {
                 let runs: Vec<_> = kept.runs.iter().filter(of_files).copied().collect();
                 Some((*number, runs.first()?.run.partition, runs))
             });
-            let created_ms = files.iter().filter_map(|file| Some(catalog.objects.get(file)?.meta.created_ms));
             let mut joined: Joined = runs.collect();
             joined.sort_unstable_by_key(|(_, id, _)| *id);
-            (joined, created_ms.min().unwrap_or(0))
+            (joined, catalog.merged_created_ms(files).unwrap_or(0))
         };
         let image = self.join(files, &joined).await?;
         let mut maker = self.maker(ShardId(0), SegmentKind::Merged);

@@ -31,4 +31,5 @@ mod single;
 mod sizes;
 mod truth;
 mod unreadable;
+mod untimed;
 mod world;

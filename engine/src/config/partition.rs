@@ -9,9 +9,9 @@ pub struct Retention {
     /// Keep at least the last so many bytes: whole sealed runs go, oldest first, while as many stay in later
     /// ones.
     pub bytes_max: Option<u64>,
-    /// Keep records at least this long, ms, by their timestamps, or since they were sealed if these are ahead
-    /// of the clock. They go in whole sealed runs; all of a partition goes at once when its newest record is
-    /// that old, sealed or not.
+    /// Keep records at least this long, ms, by their timestamps, or since they were sealed if these are
+    /// negative or ahead of the clock. They go in whole sealed runs; all of a partition goes at once when its
+    /// newest record is that old, sealed or not.
     pub age_max_ms: Option<u64>,
 }
 

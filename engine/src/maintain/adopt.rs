@@ -90,9 +90,10 @@ impl State {
             partition.runs.retain(|run| !replaced.contains(&run.file));
         }
         for (file, run) in runs {
+            let created_ms = self.segments.get(file).map_or(i64::MAX, |segment| segment.created_ms);
             match self.partitions.get_mut(run.partition) {
                 Some(partition) if run.end_offset > partition.log_start => {
-                    partition.add_run(RunRef::new(*file, run));
+                    partition.add_run(RunRef::new(*file, run, created_ms));
                 }
                 _ => self.release_run(*file, run.bytes),
             }

@@ -152,7 +152,8 @@ impl Rule {
             return true;
         }
         let is_needed = tombstone && offset >= self.unread_from.get().min(self.seen_to);
-        if timestamp_ms < self.records_before_ms && !is_needed {
+        // A record without a timestamp expires with its run.
+        if (0..self.records_before_ms).contains(&timestamp_ms) && !is_needed {
             return false;
         }
         let Some(key) = key else { return true };
@@ -195,11 +196,13 @@ fn compact_opaque(batch: &BatchView, rule: &Rule, format: &dyn OpaqueRecords) ->
     format.visit(&opaque(batch), &mut |record| {
         let delta = record.offset_delta;
         let offset = header.base_offset.plus(u64::from(delta));
+        let timestamp_ms =
+            if record.timestamp_ms < 0 { header.max_timestamp_ms } else { record.timestamp_ms };
         if delta >= header.offset_span {
             beyond = Some(offset);
-        } else if rule.keeps(record.key, offset, record.timestamp_ms, record.tombstone) {
+        } else if rule.keeps(record.key, offset, timestamp_ms, record.tombstone) {
             kept += 1;
-            max_timestamp_ms = max_timestamp_ms.max(Some(record.timestamp_ms));
+            max_timestamp_ms = max_timestamp_ms.max(Some(timestamp_ms));
         } else {
             gone.insert(delta);
         }

@@ -71,8 +71,10 @@ fn allowed_start(
         && partition.flushed > sealed_end
         && partition.flushed <= droppable_to;
     let runs_go = start.unwrap_or(partition.log_start) >= sealed_end;
+    // A batch without a timestamp has no age until it is sealed.
+    let expired = |timestamp_ms| timestamp_ms >= 0 && is_expired(retention, timestamp_ms, now_ms);
     // The newest first: one look suffices where there is something new.
-    let all_go = idle && runs_go && rest.all(|entry| is_expired(retention, entry.max_timestamp_ms, now_ms));
+    let all_go = idle && runs_go && rest.all(|entry| expired(entry.max_timestamp_ms));
     if all_go { Some(partition.flushed) } else { start }
 }
 
@@ -281,6 +283,9 @@ mod tests {
         assert_eq!(start_of(&partition, 29, 9501), Some(20), "the rest is kept nowhere else");
         assert_eq!(start_of(&partition, 19, 9501), Some(10), "whole runs");
         assert_eq!(start_of(&partition, 0, 9501), None);
+        partition.tail[2].max_timestamp_ms = -1;
+        assert_eq!(start(&partition, 9501), Some(20), "a missing timestamp is not 1970");
+        partition.tail[2].max_timestamp_ms = 3000;
         partition.log_end = Offset(31);
         assert_eq!(start(&partition, 9501), Some(20), "something is on its way");
     }

@@ -7,7 +7,7 @@ use thalweg_io::{AlignedBuf, BLOCK, Backend, View};
 use crate::ids::{FileNumber, Offset};
 use crate::partitions::{RunRef, TailEntry};
 use crate::read::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
-use crate::read::locate::Target;
+use crate::read::locate::{Target, may_reach};
 use crate::read::request::{FetchRequest, Unchecked};
 use crate::record::BatchView;
 use crate::segment::{IndexEntry, ReadError, SegmentReader};
@@ -73,6 +73,12 @@ impl<B: Backend> Core<B> {
         let opened = self.files.open(self.path(run.file), run.file).await.map_err(flaw)?;
         let reader = SegmentReader::new(&self.governor, request.work(), opened.id(), opened.len());
         let entries = self.files.index(&opened, &reader, run).await.map_err(flaw)?;
+        // The index is no guide to time if it lacks the timestamps of some batches.
+        let has_untimed = entries.last().is_some_and(|last| last.max_timestamp_ms < run.max_timestamp_ms);
+        let target = match target {
+            Target::Timestamp(_, from) if has_untimed => Target::Offset(from),
+            target => target,
+        };
         let near = near(&entries[target.first_of(&entries)..], self.fetch_bytes(request));
         let next = near.last().map_or(bounds.from, |entry| entry.end_offset);
         // Behind the last entry the run may have lost records to compaction.
@@ -128,7 +134,7 @@ impl<B: Backend> Core<B> {
             if let Some(Target::Timestamp(wanted, _)) = target
                 && batches.is_empty()
             {
-                found.retain(|batch| batch.header().max_timestamp_ms >= wanted);
+                found.retain(|batch| may_reach(batch.header().max_timestamp_ms, wanted));
             }
             batches.append(&mut found);
             self.reactor.yield_now().await;

@@ -84,6 +84,12 @@ fn locate_offset(partition: &Partition, wanted: Offset, end: Offset) -> Located 
     if index < partition.tail.len() { Located::Tail { index } } else { Located::End }
 }
 
+/// Whether a batch with this largest timestamp may hold a record of time `wanted` or later. A negative
+/// timestamp stands for none, so it rules nothing out.
+pub(super) fn may_reach(max_timestamp_ms: i64, wanted: i64) -> bool {
+    max_timestamp_ms < 0 || max_timestamp_ms >= wanted
+}
+
 fn locate_timestamp(partition: &Partition, wanted: i64, end: Offset) -> Located {
     let start = partition.log_start;
     let run = partition.runs.iter().position(|run| run.max_timestamp_ms >= wanted && run.end_offset > start);
@@ -91,7 +97,7 @@ fn locate_timestamp(partition: &Partition, wanted: i64, end: Offset) -> Located 
         return Located::Run { index, target: Target::Timestamp(wanted, start) };
     }
     let tail = partition.tail.iter().position(|entry| {
-        !partition.is_sealed(entry) && entry.max_timestamp_ms >= wanted && entry.base_offset < end
+        !partition.is_sealed(entry) && may_reach(entry.max_timestamp_ms, wanted) && entry.base_offset < end
     });
     tail.map_or(Located::End, |index| Located::Tail { index })
 }

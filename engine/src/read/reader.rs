@@ -282,7 +282,9 @@ fn first_at(batch: &BatchView, wanted: i64, start: Offset) -> Option<Offset> {
     // An opaque batch shows itself as one record, and `start` may lie within.
     let is_behind = |offset| offset >= start || (batch.is_opaque() && batch.end_offset() > start);
     let mut records = batch.records().flatten();
-    let found = records.find(|record| is_behind(record.offset) && record.timestamp_ms >= wanted);
+    // Only the caller can tell what times an opaque batch without a timestamp holds.
+    let reaches = |timestamp_ms| timestamp_ms >= wanted || (batch.is_opaque() && timestamp_ms < 0);
+    let found = records.find(|record| is_behind(record.offset) && reaches(record.timestamp_ms));
     found.map(|record| record.offset.max(start))
 }
 

@@ -97,7 +97,8 @@ pub enum Batch {
         bytes: Bytes,
         /// Offsets they take, at least 1.
         count: u32,
-        /// The largest timestamp inside, ms since the Unix epoch.
+        /// The largest timestamp inside, ms since the Unix epoch. Negative if it is not known: the batch then
+        /// ages from the time it is sealed, and a read by time may start at it.
         max_timestamp_ms: i64,
     },
 }

@@ -21,7 +21,7 @@ pub struct OpaqueBatch<'a> {
 pub struct OpaqueRecord<'a> {
     /// Its offset, counted from that of the batch.
     pub offset_delta: u32,
-    /// Milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch. If it is negative, the timestamp of the batch counts.
     pub timestamp_ms: i64,
     /// The key. A record without one is kept, and hides none before it.
     pub key: Option<&'a [u8]>,

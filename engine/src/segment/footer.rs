@@ -128,6 +128,22 @@ pub struct Run {
 }
 
 impl Run {
+    /// Whether a batch in it has a negative timestamp, which stands for none.
+    #[must_use]
+    pub fn has_untimed(&self) -> bool {
+        self.entry_count > 0 && self.min_timestamp_ms.min(self.max_timestamp_ms) < 0
+    }
+
+    /// The time of its newest record, ms. A batch without a timestamp counts from `created_ms`, the creation
+    /// of the run's segment: it arrived no later. Exceeds `max_timestamp_ms` exactly if there is such a batch.
+    #[must_use]
+    pub fn newest_ms(&self, created_ms: i64) -> i64 {
+        match self.has_untimed() {
+            true => created_ms.max(self.max_timestamp_ms.saturating_add(1)),
+            false => self.max_timestamp_ms,
+        }
+    }
+
     pub(super) fn push(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.partition.0.to_le_bytes());
         out.extend_from_slice(&self.entry_count.to_le_bytes());

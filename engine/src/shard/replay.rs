@@ -173,7 +173,7 @@ impl Found<'_> {
                 if run.end_offset <= partition.log_start {
                     continue;
                 }
-                partition.add_run(RunRef::new(*file, run));
+                partition.add_run(RunRef::new(*file, run, *created_ms));
                 if run.compacted {
                     partition.compacted_to = partition.compacted_to.max(run.end_offset);
                 }

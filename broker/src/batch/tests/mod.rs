@@ -2,6 +2,7 @@
 
 mod compacted;
 mod records;
+mod validate;
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::ResponseError;
@@ -94,7 +95,7 @@ fn one_whole_batch_of_the_format_is_taken() {
     refuses(&bytes.slice(..bytes.len() - 1), ResponseError::CorruptMessage);
     refuses(&[&bytes[..], &bytes].concat().into(), ResponseError::InvalidRecord);
     refuses(&changed(8, &(-1i32).to_be_bytes()), ResponseError::CorruptMessage);
-    let old = refuses(&changed(16, &[1]).slice(..34), ResponseError::UnsupportedForMessageFormat);
+    let old = refuses(&changed(16, &[1]).slice(..34), ResponseError::InvalidRecord);
     assert_eq!(old, Rejected::Malformed(BatchError::Magic(1)));
 }
 
