@@ -108,6 +108,7 @@ pub use history::{History, HistoryFetch, HistoryFrom, Untiered};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 pub use log::{Creating, JointResult, Log};
 pub use maintain::scrub::{CheckedSegment, DamagedSegment};
+pub use maintain::trigger::CompactionTrigger;
 pub use metrics::{Latency, ShardStats};
 pub use open::OpenError;
 pub use partition::{AppendOptions, AppendResult, Partition, TryAppendError};

@@ -16,6 +16,7 @@ use crate::extent::Extent;
 use crate::history::{History, Kept};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::{Mailbox, Refused, Request};
+use crate::maintain::trigger::CompactionTrigger;
 use crate::read::ahead::AheadBudget;
 use crate::read::{FetchOptions, Fetching, ReadFrom, ReadLevel, Reader};
 use crate::record::Batch;
@@ -209,6 +210,14 @@ impl Partition {
     /// [`ControlError`].
     pub fn configure(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>> {
         self.link.control(Control::Configure { partition: self.id, config })
+    }
+
+    /// Sets when the partition is compacted, until the engine closes. Resolves to none if the partition was
+    /// deleted or the engine is closed.
+    pub fn set_compaction_trigger(&self, trigger: CompactionTrigger) -> Ticket<Option<()>> {
+        let slot = Arc::new(Slot::new());
+        let request = Request::Query(QueryRequest::Trigger(self.id, trigger, slot.clone()));
+        Ticket::send(&self.link.mailbox, slot, None, request)
     }
 
     /// The partition as it is at the moment; none if it was deleted or the engine is closed.

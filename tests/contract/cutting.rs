@@ -1,6 +1,6 @@
 //! What a partition says about its segments, and what retention and compaction make of it.
 
-use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
+use thalweg::{CompactionTrigger, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt};
 
 use crate::storing::{check_filled, fill};
@@ -117,6 +117,27 @@ pub(crate) async fn compaction_leaves_young_records_alone(mut host: impl Host) {
     let p = host.partition("p");
     let left = host.read(&p, ReadFrom::Earliest).await;
     assert!((5..30).contains(&left.len()), "{} of 500 records are left", left.len());
+}
+
+pub(crate) async fn a_trigger_compacts_a_partition_below_the_default_dirty_ratio(mut host: impl Host) {
+    let config = PartitionConfig { compact: true, segment_age_max_ms: Some(20), ..Default::default() };
+    let p = with(&mut host, config).await;
+    let mut trigger = CompactionTrigger::default();
+    trigger.dirty_ratio_min = Some(0.5);
+    host.drive(p.set_compaction_trigger(trigger)).await.unwrap();
+    host.append(&p, (0..100).map(|key| Record::new("old").with_key(key.to_string())).collect::<Vec<_>>())
+        .await;
+    let before = host.until("compacted", |stats| stats.segments_merged > 0).await;
+    host.append(&p, Record::new("new").with_key("7")).await;
+    host.until("sealed", |stats| stats.files_sealed > before.files_sealed).await;
+    host.settled().await;
+    assert_eq!(host.stats().await.segments_merged, before.segments_merged, "1 % is dirty");
+
+    trigger.dirty_age_max_ms = Some(10);
+    host.drive(p.set_compaction_trigger(trigger)).await.unwrap();
+    host.until("compacted", |stats| stats.segments_merged > before.segments_merged).await;
+    let offsets: Vec<_> = host.read(&p, ReadFrom::Earliest).await.iter().map(|row| row.offset).collect();
+    assert_eq!(offsets, (0..=100).filter(|offset| *offset != 7).collect::<Vec<_>>());
 }
 
 pub(crate) async fn retention_acts_on_compacted_partitions_too(mut host: impl Host) {

@@ -98,6 +98,7 @@ macro_rules! contract {
                 cutting::retention_drops_pieces_of_the_length_that_is_told
                 cutting::all_of_an_idle_partition_goes_when_it_is_old
                 cutting::compaction_leaves_young_records_alone
+                cutting::a_trigger_compacts_a_partition_below_the_default_dirty_ratio
                 cutting::retention_acts_on_compacted_partitions_too
                 elsewhere::readers_cross_from_elsewhere_to_disk_without_a_seam
                 elsewhere::a_time_is_found_wherever_its_record_is

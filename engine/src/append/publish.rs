@@ -97,6 +97,7 @@ impl<B: Backend> Shard<B> {
                 let partition = *partition;
                 state.histories.remove(&partition);
                 state.graces.remove(&partition);
+                state.triggers.remove(&partition);
                 if let Some(gone) = state.partitions.remove(partition) {
                     gone.runs.iter().for_each(|run| state.release_run(run.file, run.bytes));
                 }

@@ -88,6 +88,12 @@ impl State {
             && !replaced.is_empty()
         {
             partition.runs.retain(|run| !replaced.contains(&run.file));
+            if partition.config.compact {
+                // On a quiet shard the tail cache would serve what compaction removed indefinitely.
+                let end = runs.iter().map(|(_, run)| run.end_offset).max().unwrap_or(first.end_offset);
+                let compacted = partition.tail.partition_point(|entry| entry.end_offset() <= end);
+                partition.tail.drain(..compacted);
+            }
         }
         for (file, run) in runs {
             let created_ms = self.segments.get(file).map_or(i64::MAX, |segment| segment.created_ms);

@@ -8,6 +8,7 @@ use thalweg_io::{Backend, Nanos};
 use crate::config::{PartitionConfig, SegmentConfig};
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::setbacks::Setbacks;
+use crate::maintain::trigger::Backlog;
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::partitions::{Partition, RunRef};
 use crate::shard::Core;
@@ -100,11 +101,17 @@ pub(super) fn ripe_runs<'a>(
     &partition.runs[..count]
 }
 
-/// Whether so much of what may be compacted is new that its keys are worth comparing.
-fn is_overwritten(runs: &[RunRef], compacted_to: Offset) -> bool {
-    let total: u64 = runs.iter().map(|run| run.bytes).sum();
-    let new: u64 = runs.iter().filter(|run| run.end_offset > compacted_to).map(|run| run.bytes).sum();
-    new > 0 && new * 2 >= total
+/// What compaction could take of `runs`.
+fn backlog(state: &State, runs: &[RunRef], compacted_to: Offset, now_ms: i64) -> Backlog {
+    let (clean, dirty) = runs.split_at(runs.partition_point(|run| run.end_offset <= compacted_to));
+    let bytes = |runs: &[RunRef]| runs.iter().map(|run| run.bytes).sum();
+    let oldest = dirty.first().and_then(|run| state.segments.get(&run.file));
+    let age_ms = oldest.map_or(0, |segment| now_ms.saturating_sub(segment.created_ms));
+    Backlog {
+        clean_bytes: bytes(clean),
+        dirty_bytes: bytes(dirty),
+        dirty_age_ms: age_ms.try_into().unwrap_or(0),
+    }
 }
 
 /// Those of `runs` that are compacted at once: all that were before, and new ones up to `new_bytes_max`,
@@ -128,7 +135,9 @@ fn to_compact(
     scope: &Scope<'_>,
 ) -> Option<Vec<FileNumber>> {
     let runs = ripe_runs(state, id, partition, now_ms);
-    if !is_overwritten(runs, partition.compacted_to) {
+    let trigger = state.triggers.get(&id).copied().unwrap_or_default();
+    let backlog = backlog(state, runs, partition.compacted_to, now_ms);
+    if !trigger.is_due(backlog, partition.config.segment_age_max_ms) {
         return None;
     }
     let taken = |new_bytes_max| {

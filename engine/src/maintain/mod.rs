@@ -17,6 +17,7 @@ pub(crate) mod scrub;
 mod seal;
 mod setbacks;
 pub(crate) mod source;
+pub(crate) mod trigger;
 pub(crate) mod walk;
 
 use std::future::Future as _;

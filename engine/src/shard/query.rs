@@ -11,6 +11,7 @@ use crate::extent::Extent;
 use crate::history::{Kept, Untiered};
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::scrub::CheckedSegment;
+use crate::maintain::trigger::CompactionTrigger;
 use crate::manifest::SegmentKind;
 use crate::metrics::ShardStats;
 use crate::partitions::Partition;
@@ -24,6 +25,7 @@ pub(crate) enum QueryRequest {
     Stats(Arc<Slot<Option<ShardStats>>>),
     /// Not quite a question: what is kept elsewhere. The answer is the first offset on disk.
     Kept(PartitionId, Kept, Arc<Slot<Option<Offset>>>),
+    Trigger(PartitionId, CompactionTrigger, Arc<Slot<Option<()>>>),
     Untiered(Arc<Slot<Option<Vec<Untiered>>>>),
     /// Whether the first segment from a file on is whole.
     Check(FileNumber, Arc<Slot<Option<CheckedSegment>>>),
@@ -47,6 +49,7 @@ impl QueryRequest {
             QueryRequest::Extent(_, slot) => slot.fill(None),
             QueryRequest::Stats(slot) => slot.fill(None),
             QueryRequest::Kept(_, _, slot) => slot.fill(None),
+            QueryRequest::Trigger(_, _, slot) => slot.fill(None),
             QueryRequest::Untiered(slot) => slot.fill(None),
             QueryRequest::Check(_, slot) => slot.fill(None),
         }
@@ -87,9 +90,17 @@ impl<B: Backend> Core<B> {
             QueryRequest::Extent(id, slot) => slot.fill(self.extent(id)),
             QueryRequest::Stats(slot) => slot.fill(Some(self.stats())),
             QueryRequest::Kept(id, kept, slot) => slot.fill(self.keep_elsewhere(id, kept)),
+            QueryRequest::Trigger(id, trigger, slot) => slot.fill(self.set_trigger(id, trigger)),
             QueryRequest::Untiered(slot) => self.list_untiered(slot),
             QueryRequest::Check(from, slot) => self.check_next(from, slot),
         }
+    }
+
+    fn set_trigger(&self, id: PartitionId, trigger: CompactionTrigger) -> Option<()> {
+        let mut state = self.state_mut();
+        state.partitions.get(id)?;
+        state.triggers.insert(id, trigger);
+        Some(())
     }
 
     fn extent(&self, id: PartitionId) -> Option<Extent> {

@@ -144,6 +144,7 @@ impl Found<'_> {
             segments: FxHashMap::default(),
             histories: FxHashMap::default(),
             graces: FxHashMap::default(),
+            triggers: FxHashMap::default(),
             catalog: Vec::new(),
             next_partition: manifest.next_partition,
             next_file: manifest.next_file,

@@ -14,6 +14,7 @@ use crate::config::PartitionConfig;
 use crate::history::Kept;
 use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::maintain::grace::Grace;
+use crate::maintain::trigger::CompactionTrigger;
 use crate::manifest::{Change, SegmentKind, SegmentMeta};
 use crate::partitions::{Partitions, RunRef, TailEntry};
 use crate::read::request::FetchRequest;
@@ -72,6 +73,8 @@ pub(crate) struct State {
     pub histories: FxHashMap<PartitionId, Kept>,
     /// What compaction remembers, by partition.
     pub graces: FxHashMap<PartitionId, Grace>,
+    /// When to compact, for the partitions that were given a trigger.
+    pub triggers: FxHashMap<PartitionId, CompactionTrigger>,
     /// Durable changes of the catalog that the manifest does not have yet.
     pub catalog: Vec<Change>,
     pub next_partition: PartitionId,
