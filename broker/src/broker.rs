@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::admin::Admin;
 use crate::batch::KafkaRecords;
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::Groups;
 use crate::history::{History, HistoryError};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
@@ -96,10 +96,16 @@ struct ClusterRecord {
 }
 
 impl Broker {
-    fn open(config: BrokerConfig, log: &Log, history: Option<Arc<History>>) -> Result<Broker, BrokerError> {
+    fn open(
+        config: BrokerConfig,
+        defaults: Settings,
+        log: &Log,
+        history: Option<Arc<History>>,
+    ) -> Result<Broker, BrokerError> {
         let (journal, mut found) = Journal::open(log)?;
         let cluster_id = cluster_id(&journal, &mut found)?;
-        let topics = Catalog::open(log, journal.clone(), &mut found, config.topics.partitions_max)?;
+        let topics =
+            Catalog::open_with(log, journal.clone(), &mut found, config.topics.partitions_max, defaults)?;
         let topics = topics.with_history(history.clone())?;
         let groups = Groups::open(journal.clone(), &mut found, config.groups)?;
         let clearing =
@@ -142,9 +148,6 @@ impl Broker {
     /// # Errors
     /// [`SettingsError`].
     pub fn check_settings(&self, settings: &Settings) -> Result<(), SettingsError> {
-        // The engine has a header of its own in front of each batch.
-        let most = self.config.engine.limits.batch_bytes_max.saturating_sub(128);
-        let wanted = settings.batch_bytes_max();
         if settings.is_tiered() && self.history.is_none() {
             return Err(SettingsError {
                 key: "remote.storage.enable".into(),
@@ -152,14 +155,7 @@ impl Broker {
                 rule: "must be false here: the broker has no object store (store.url)".into(),
             });
         }
-        if wanted <= most {
-            return Ok(());
-        }
-        Err(SettingsError {
-            key: "max.message.bytes".into(),
-            value: wanted.to_string(),
-            rule: format!("must be at most {most} here (engine.limits.batch_bytes_max)"),
-        })
+        check_message_size(&self.config, settings)
     }
 
     /// Deletes a topic, and all that is kept for it.
@@ -176,6 +172,21 @@ impl Broker {
         }
         Ok(())
     }
+}
+
+/// Whether the engine takes batches of the `max.message.bytes` that `settings` ask for.
+fn check_message_size(config: &BrokerConfig, settings: &Settings) -> Result<(), SettingsError> {
+    // The engine has a header of its own in front of each batch.
+    let most = config.engine.limits.batch_bytes_max.saturating_sub(128);
+    let wanted = settings.batch_bytes_max();
+    if wanted <= most || !settings.is_given("max.message.bytes") {
+        return Ok(());
+    }
+    let rule = format!(
+        "must be at most {most} on this broker: a batch must fit engine.limits.batch_bytes_max, a WAL file \
+         (engine.wal.file_bytes) and a sixth of engine.cache.bytes"
+    );
+    Err(SettingsError::new("max.message.bytes", &wanted.to_string(), rule))
 }
 
 fn cluster_id(journal: &Journal, found: &mut Found) -> Result<String, BrokerError> {
@@ -202,7 +213,17 @@ impl Running {
     /// # Errors
     /// [`BrokerError`].
     pub async fn start(config: BrokerConfig) -> Result<Running, BrokerError> {
+        Running::start_with(config, Settings::default()).await
+    }
+
+    /// As [`start`](Self::start), with defaults for the settings that topics do not set.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_with(mut config: BrokerConfig, defaults: Settings) -> Result<Running, BrokerError> {
         config.validate()?;
+        config.engine = fit_batch_limit(config.engine);
+        check_message_size(&config, &defaults).map_err(TopicError::from)?;
         // Ports first: opening may take a while, and a port that is taken is the commoner mistake.
         let mut listeners = Vec::new();
         for listener in &config.listeners {
@@ -217,7 +238,7 @@ impl Running {
             below.opaque = Some(OpaqueFormat::new(KafkaRecords));
             let engine = Engine::open(below)?;
             let history = History::start(engine.log(), &config)?;
-            let broker = Broker::open(config, &engine, history)?;
+            let broker = Broker::open(config, defaults, &engine, history)?;
             Ok::<_, BrokerError>((engine, broker))
         });
         let (engine, broker) = opening.await.unwrap_or_else(|ended| Err(gave_up(ended)))?;

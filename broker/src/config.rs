@@ -1,11 +1,20 @@
 //! The broker's settings: one typed tree, validated once, refused rather than repaired.
 
+mod batch_limit;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use thalweg_cluster::store::PatientConfig;
 use thalweg_cluster::tier::TierConfig;
+
+use batch_limit::BATCH_BYTES_DEFAULT;
+pub use batch_limit::fit_batch_limit;
+
+/// Kafka's `socket.request.max.bytes`. A smaller limit would disconnect a producer that Kafka tells
+/// MESSAGE_TOO_LARGE.
+const FRAME_BYTES_DEFAULT: u32 = 100 << 20;
 
 /// A setting that cannot work, named by its path in the tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,9 +68,7 @@ impl Default for BrokerConfig {
         let mut engine = thalweg::Config::default();
         // Topic names take up to 249 bytes; the partition's number and a prefix come on top.
         engine.limits.name_bytes_max = 300;
-        // Room for the largest batch that `max.message.bytes` may allow. It still fits a usual chunk of the
-        // tail cache, so it costs no memory.
-        engine.limits.batch_bytes_max = 4_000_000;
+        engine.limits.batch_bytes_max = BATCH_BYTES_DEFAULT;
         BrokerConfig {
             node_id: 1,
             client_threads: None,
@@ -155,8 +162,8 @@ impl Default for AdminConfig {
 pub struct LimitsConfig {
     /// Connections at once, all listeners together. Ten thousand idle ones cost about 100 MB.
     pub connections_max: u32,
-    /// Largest request, bytes. A producer puts many batches into one; Kafka allows 100 MiB, no client's
-    /// default comes near 16.
+    /// Largest request, bytes. The default is Kafka's, 100 MiB, or as much as `requests_bytes_max`
+    /// allows.
     pub frame_bytes_max: u32,
     /// Largest request before a client has said who it is, bytes. A SASL exchange takes a few hundred.
     pub unauthenticated_frame_bytes_max: u32,
@@ -177,7 +184,7 @@ pub struct LimitsConfig {
     /// A connection without a request for so long is closed, ms. Ten minutes, as in Kafka: clients expect it.
     pub idle_ms: u64,
     /// Time a client has to send a request that it began, and to say who it is, ms. It has as much to take an
-    /// answer that others may have to wait for, for each `frame_bytes_max` of it.
+    /// answer that others may have to wait for, for each 16 MiB of it.
     pub slow_ms: u64,
 }
 
@@ -185,7 +192,7 @@ impl Default for LimitsConfig {
     fn default() -> LimitsConfig {
         LimitsConfig {
             connections_max: 20_000,
-            frame_bytes_max: 16 << 20,
+            frame_bytes_max: FRAME_BYTES_DEFAULT,
             unauthenticated_frame_bytes_max: 16 << 10,
             connection_bytes_max: 32 << 20,
             requests_bytes_max: 512 << 20,
@@ -194,6 +201,18 @@ impl Default for LimitsConfig {
             answers_bytes_max: 512 << 20,
             idle_ms: 600_000,
             slow_ms: 30_000,
+        }
+    }
+}
+
+impl LimitsConfig {
+    /// The largest request. The default of `frame_bytes_max` yields to a smaller `requests_bytes_max`.
+    pub(crate) fn request_bytes_max(&self) -> u32 {
+        match self.frame_bytes_max {
+            FRAME_BYTES_DEFAULT => {
+                self.requests_bytes_max.saturating_sub(4).min(FRAME_BYTES_DEFAULT.into()) as u32
+            }
+            given => given,
         }
     }
 }
@@ -355,7 +374,7 @@ impl BrokerConfig {
         })?;
         let tier = self.tier.validate();
         tier.map_err(|wrong| ConfigError::new(format!("tier.{}", wrong.key), wrong.value, wrong.rule))?;
-        self.engine.validate().map_err(|error| ConfigError {
+        fit_batch_limit(self.engine.clone()).validate().map_err(|error| ConfigError {
             key: format!("engine.{}", error.key),
             value: error.value,
             rule: error.rule,
@@ -367,7 +386,7 @@ impl BrokerConfig {
         const ANY: u64 = u64::MAX;
         const LONGEST: u64 = i32::MAX as u64 - 4; // what fits behind a length of the protocol
         let BrokerConfig { limits, topics, groups, .. } = self;
-        let frame = limits.frame_bytes_max.max(limits.unauthenticated_frame_bytes_max);
+        let frame = limits.request_bytes_max().max(limits.unauthenticated_frame_bytes_max);
         [
             ("client_threads", self.client_threads.map_or(1, u64::from), 1, 1024),
             ("limits.connections_max", limits.connections_max.into(), 1, ANY),

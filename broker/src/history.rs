@@ -221,6 +221,7 @@ pub async fn bring_metadata_home(
         opening.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()))?
     };
     let leap = ProducerIds::leap(&mut found)?;
+    crate::topics::raise_leader_epochs(log, &mut found).await?;
     journal.write_again(found).await?;
     journal.write(vec![leap]).await?;
     tier.flush().await?;

@@ -166,6 +166,11 @@ impl Found {
         taken.collect()
     }
 
+    /// Adds a value, as if it had been found.
+    pub(crate) fn put(&mut self, change: Change) {
+        self.0.extend(change.value.map(|value| (change.key, value)));
+    }
+
     /// The first key that nobody took: what it is for is not known to this version.
     #[must_use]
     pub fn left(&self) -> Option<&str> {

@@ -100,7 +100,9 @@ impl Answers {
 
 impl Requests {
     fn note_error(&self, code: i16) {
-        if code != 0 {
+        // These two are steps of every rebalance, not failures.
+        let routine = [ResponseError::MemberIdRequired, ResponseError::RebalanceInProgress];
+        if code != 0 && !routine.iter().any(|error| error.code() == code) {
             let place = usize::try_from(i32::from(code) + 1).ok().filter(|place| *place < CODES);
             self.errors[place.unwrap_or(0)].add(1);
         }
@@ -192,13 +194,13 @@ mod tests {
     #[test]
     fn errors_count_by_their_code_whatever_it_is() {
         let metrics = Arc::new(Metrics::default());
-        for code in [0, 27, 27, -1, 9999, -300] {
+        for code in [0, 25, 25, 27, 79, -1, 9999, -300] {
             let answer = HeartbeatResponse::default().with_error_code(code);
             Timed::begin(&metrics, ApiKey::Heartbeat).end(&answer.into());
         }
         Timed::begin(&metrics, ApiKey::Metadata).end(&MetadataResponse::default().into());
         let errors = metrics.requests.errors();
         let unknown = ResponseError::try_from_code(-1).unwrap();
-        assert_eq!(errors, [(unknown, 3), (ResponseError::RebalanceInProgress, 2)]);
+        assert_eq!(errors, [(unknown, 3), (ResponseError::UnknownMemberId, 2)]);
     }
 }

@@ -68,7 +68,7 @@ impl Client {
     /// The largest request it may send at present.
     pub(crate) fn frame_bytes_max(&self, limits: &LimitsConfig, now: Instant) -> u32 {
         match self.login.is_somebody(now) {
-            true => limits.frame_bytes_max,
+            true => limits.request_bytes_max(),
             false => limits.unauthenticated_frame_bytes_max,
         }
     }

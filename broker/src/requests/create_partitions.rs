@@ -1,19 +1,25 @@
 //! CreatePartitions: a topic gets more of them (KIP-195).
 
+use std::collections::HashSet;
+
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::{BrokerId, CreatePartitionsRequest, CreatePartitionsResponse};
 
-use crate::requests::Call;
 use crate::requests::refusal::{Refusal, outcome};
+use crate::requests::{Call, duplicates};
 use crate::security::{Operation, Resource};
 
 pub(crate) async fn answer(call: &Call, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
-    let mut results = Vec::new();
-    for topic in request.topics {
-        let (code, message) = outcome(grow(call, &topic, request.validate_only).await);
-        let result = CreatePartitionsTopicResult::default().with_name(topic.name);
+    let repeated = duplicates(request.topics.iter().map(|topic| &topic.name));
+    let (mut results, mut reported) = (Vec::new(), HashSet::new());
+    for topic in request.topics.iter().filter(|topic| reported.insert(&topic.name)) {
+        let (code, message) = outcome(match repeated.contains(&topic.name) {
+            true => Err(Refusal::new(ResponseError::InvalidRequest, "the topic is in the request twice")),
+            false => grow(call, topic, request.validate_only).await,
+        });
+        let result = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
         results.push(result.with_error_code(code).with_error_message(message));
     }
     CreatePartitionsResponse::default().with_results(results)
@@ -23,12 +29,17 @@ async fn grow(call: &Call, topic: &CreatePartitionsTopic, only_check: bool) -> R
     if !call.access.allows(Operation::Alter, Resource::Topic(&topic.name)) {
         return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
     }
-    let node = BrokerId(call.broker.config.node_id);
-    if let Some(assignments) = &topic.assignments
-        && assignments.iter().any(|one| one.broker_ids != [node])
-    {
-        let why = format!("each partition is on broker {} alone", node.0);
-        return Err(Refusal::new(ResponseError::InvalidReplicaAssignment, why));
+    let (topics, node) = (&call.broker.topics, BrokerId(call.broker.config.node_id));
+    // Some clients send an empty list for none.
+    if let Some(assignments) = topic.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {
+        topics.grow(&topic.name, topic.count, true).await?;
+        let new = topic.count as usize
+            - topics.topic(&topic.name).map_or(0, |known| known.partitions.len()).min(topic.count as usize);
+        if assignments.len() != new || assignments.iter().any(|one| one.broker_ids != [node]) {
+            let why =
+                format!("each of the {new} new partitions needs an assignment to broker {} alone", node.0);
+            return Err(Refusal::new(ResponseError::InvalidReplicaAssignment, why));
+        }
     }
-    Ok(call.broker.topics.grow(&topic.name, topic.count, only_check).await?)
+    Ok(topics.grow(&topic.name, topic.count, only_check).await?)
 }

@@ -7,29 +7,24 @@ use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, CreateTopicsResponse};
 
-use crate::requests::Call;
 use crate::requests::refusal::Refusal;
+use crate::requests::{Call, duplicates};
 use crate::security::{Operation, Resource};
-use crate::topics::{SETTINGS, Settings};
+use crate::topics::{DEFINITIONS, Definition, Settings};
 
 pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let (mut seen, mut twice) = (HashSet::new(), HashSet::new());
+    let repeated = duplicates(request.topics.iter().map(|topic| &topic.name));
+    let (mut results, mut reported) = (Vec::new(), HashSet::new());
     for topic in &request.topics {
-        if !seen.insert(topic.name.clone()) {
-            twice.insert(topic.name.clone());
-        }
-    }
-    let mut results = Vec::new();
-    for topic in request.topics {
         let name = topic.name.clone();
-        if twice.contains(&name) {
-            if seen.remove(&name) {
+        if repeated.contains(&name) {
+            if reported.insert(&topic.name) {
                 let error = Refusal::new(ResponseError::InvalidRequest, "the topic is in the request twice");
                 results.push(refused(error).with_name(name));
             }
             continue;
         }
-        let made = create(call, &topic, request.validate_only).await;
+        let made = create(call, topic, request.validate_only).await;
         results.push(made.unwrap_or_else(refused).with_name(name));
     }
     CreateTopicsResponse::default().with_topics(results)
@@ -52,7 +47,9 @@ async fn create(
     if !may(Resource::Cluster) && !may(Resource::Topic(&topic.name)) {
         return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
     }
-    let partitions = partitions_of(call, topic)?;
+    let topics = &call.broker.topics;
+    // Clients that create a topic at every start ignore only TOPIC_ALREADY_EXISTS, so that comes first.
+    topics.check_new(&topic.name, 1)?;
     // A setting without a value has its default.
     let given = topic
         .configs
@@ -60,11 +57,21 @@ async fn create(
         .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
     let settings = Settings::new(given)?;
     call.broker.check_settings(&settings)?;
-    call.broker.topics.check_new(&topic.name, partitions)?;
-    let result = CreatableTopicResult::default()
-        .with_num_partitions(partitions)
-        .with_replication_factor(1)
-        .with_configs(Some(describe(&settings)));
+    let settings = topics.with_defaults(settings);
+    settings.check_together()?;
+    let partitions = partitions_of(call, topic)?;
+    topics.check_new(&topic.name, partitions)?;
+    let result = CreatableTopicResult::default().with_error_message(None);
+    let result = if call.access.allows(Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
+        result
+            .with_num_partitions(partitions)
+            .with_replication_factor(1)
+            .with_configs(Some(describe(&settings)))
+    } else if call.version >= 5 {
+        result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code())
+    } else {
+        result
+    };
     if only_check {
         return Ok(result);
     }
@@ -90,7 +97,10 @@ fn partitions_of(call: &Call, topic: &CreatableTopic) -> Result<i32, Refusal> {
         return Ok(indexes.len() as i32);
     }
     if !matches!(topic.replication_factor, -1 | 1) {
-        let why = format!("{} copies can't be: there is one broker", topic.replication_factor);
+        let why = format!(
+            "replication factor {} is not supported: this is a single-node broker; use 1 or -1",
+            topic.replication_factor
+        );
         return Err(Refusal::new(ResponseError::InvalidReplicationFactor, why));
     }
     let default = call.broker.config.topics.partitions as i32;
@@ -98,12 +108,10 @@ fn partitions_of(call: &Call, topic: &CreatableTopic) -> Result<i32, Refusal> {
 }
 
 fn describe(settings: &Settings) -> Vec<CreatableTopicConfigs> {
-    let one = |setting| {
-        let (value, is_set) = settings.get(setting);
-        CreatableTopicConfigs::default()
-            .with_name(setting.name.into())
-            .with_value(Some(value.to_owned().into()))
-            .with_config_source(super::configs::source(is_set))
+    let one = |setting: &'static Definition| {
+        let (source, value) = settings.sources(setting).next()?;
+        let config = CreatableTopicConfigs::default().with_name(setting.name.into());
+        Some(config.with_value(Some(value.to_owned().into())).with_config_source(source as i8))
     };
-    SETTINGS.iter().map(one).collect()
+    DEFINITIONS.iter().filter_map(one).collect()
 }

@@ -37,6 +37,14 @@ async fn delete(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Res
         return Err(ResponseError::TopicAuthorizationFailed);
     }
     let partition = call.partition(topic, asked.partition_index)?;
+    if call
+        .broker
+        .topics
+        .topic(topic)
+        .is_some_and(|topic| topic.settings.compacts() && !topic.settings.deletes())
+    {
+        return Err(ResponseError::PolicyViolation);
+    }
     let end = partition.high_watermark();
     let to = if asked.offset == ALL { end } else { asked.offset };
     if !(0..=end).contains(&to) {

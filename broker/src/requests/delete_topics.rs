@@ -1,5 +1,6 @@
 //! DeleteTopics, by name or by id.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
@@ -7,50 +8,52 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
-use crate::requests::Call;
 use crate::requests::refusal::{Refusal, outcome};
+use crate::requests::{Call, duplicates};
 use crate::security::{Operation, Resource};
 use crate::topics::Topic;
 
 pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let by_name =
         request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name)));
-    let mut results = Vec::new();
-    for asked in request.topics.into_iter().chain(by_name) {
-        let found = find(call, &asked);
-        let name =
-            found.as_ref().map_or(asked.name.clone(), |topic| Some(TopicName(topic.name.to_string().into())));
+    let requested: Vec<_> = request.topics.into_iter().chain(by_name).collect();
+    let repeated = duplicates(requested.iter().map(|topic| (&topic.name, topic.topic_id)));
+    let (mut results, mut reported) = (Vec::new(), HashSet::new());
+    for asked in requested.iter().filter(|topic| reported.insert((&topic.name, topic.topic_id))) {
+        let mut result =
+            DeletableTopicResult::default().with_name(asked.name.clone()).with_topic_id(asked.topic_id);
+        let found = match repeated.contains(&(&asked.name, asked.topic_id)) {
+            true => Err(Refusal::new(ResponseError::InvalidRequest, "the topic is in the request twice")),
+            false => find(call, asked),
+        };
         let done = match found {
-            Ok(topic) => call.broker.delete_topic(&topic.name).await.map_err(Refusal::from),
+            Ok(topic) => {
+                (result.name, result.topic_id) = (Some(TopicName(topic.name.to_string().into())), topic.id);
+                call.broker.delete_topic(&topic.name).await.map_err(Refusal::from)
+            }
             Err(refusal) => Err(refusal),
         };
         let (code, message) = outcome(done);
-        let result = DeletableTopicResult::default()
-            .with_name(name)
-            .with_topic_id(asked.topic_id)
-            .with_error_code(code)
-            .with_error_message(message);
-        results.push(result);
+        results.push(result.with_error_code(code).with_error_message(message));
     }
     DeleteTopicsResponse::default().with_responses(results)
 }
 
 fn find(call: &Call, asked: &DeleteTopicState) -> Result<Arc<Topic>, Refusal> {
-    let may = |operation, name: &str| call.access.allows(operation, Resource::Topic(name));
-    let topic = match &asked.name {
-        // Who may not delete it is told so whether it exists or not.
-        Some(name) if !may(Operation::Delete, name) => {
-            return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
-        }
-        Some(name) => call.broker.topics.topic(name).ok_or(ResponseError::UnknownTopicOrPartition),
-        None => {
-            let topic = call.broker.topics.topic_by_id(asked.topic_id);
-            topic.filter(|topic| may(Operation::Describe, &topic.name)).ok_or(ResponseError::UnknownTopicId)
-        }
+    let may = |operation, name: &str| {
+        call.access.allows(operation, Resource::Topic(name))
+            || call.access.allows(Operation::Delete, Resource::Cluster)
     };
-    let topic = topic.map_err(Refusal::of)?;
-    match may(Operation::Delete, &topic.name) {
-        true => Ok(topic),
-        false => Err(Refusal::of(ResponseError::TopicAuthorizationFailed)),
+    let topics = &call.broker.topics;
+    let topic = match (&asked.name, asked.topic_id.is_nil()) {
+        // A client that may not see the topic does not learn whether it exists.
+        (Some(name), true) if !may(Operation::Describe, name) => Err(ResponseError::TopicAuthorizationFailed),
+        (Some(name), true) => topics.topic(name).ok_or(ResponseError::UnknownTopicOrPartition),
+        (None, false) => topics.topic_by_id(asked.topic_id).ok_or(ResponseError::UnknownTopicId),
+        _ => return Err(Refusal::new(ResponseError::InvalidRequest, "give either a topic's name or its id")),
+    };
+    match topic.map_err(Refusal::of)? {
+        topic if may(Operation::Delete, &topic.name) => Ok(topic),
+        _ => Err(Refusal::of(ResponseError::TopicAuthorizationFailed)),
     }
 }

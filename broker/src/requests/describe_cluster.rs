@@ -1,5 +1,6 @@
 //! DescribeCluster (KIP-700).
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
 
@@ -7,7 +8,21 @@ use crate::requests::Call;
 use crate::requests::authorized::operations;
 use crate::security::Resource;
 
+/// Endpoint types (KIP-919).
+const BROKER_ENDPOINT: i8 = 1;
+const CONTROLLER_ENDPOINT: i8 = 2;
+
 pub(crate) fn answer(call: &Call, request: &DescribeClusterRequest) -> DescribeClusterResponse {
+    if request.endpoint_type != BROKER_ENDPOINT {
+        let error = match request.endpoint_type {
+            CONTROLLER_ENDPOINT => ResponseError::MismatchedEndpointType,
+            _ => ResponseError::UnsupportedEndpointType,
+        };
+        let message = "this is a broker's endpoint: use it as a bootstrap server, not as a controller";
+        return DescribeClusterResponse::default()
+            .with_error_code(error.code())
+            .with_error_message(Some(message.into()));
+    }
     let node = BrokerId(call.broker.config.node_id);
     let (host, port) = &*call.session.advertised;
     let broker = DescribeClusterBroker::default()

@@ -5,8 +5,8 @@ use kafka_protocol::messages::{RequestKind, ResponseKind};
 use crate::groups::find_coordinator;
 use crate::protocol;
 use crate::requests::{
-    Call, configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
-    describe_log_dirs, init_producer_id, list_offsets, metadata, offset_for_leader_epoch,
+    Call, alter_configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
+    describe_configs, describe_log_dirs, init_producer_id, list_offsets, metadata, offset_for_leader_epoch,
 };
 use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
@@ -53,11 +53,13 @@ async fn topics(call: &Call, request: RequestKind) -> Option<ResponseKind> {
             ResponseKind::DeleteRecords(delete_records::answer(call, request).await)
         }
         RequestKind::DescribeConfigs(request) => {
-            ResponseKind::DescribeConfigs(configs::describe(call, &request))
+            ResponseKind::DescribeConfigs(describe_configs::answer(call, &request))
         }
-        RequestKind::AlterConfigs(request) => ResponseKind::AlterConfigs(configs::alter(call, request).await),
+        RequestKind::AlterConfigs(request) => {
+            ResponseKind::AlterConfigs(alter_configs::replace(call, request).await)
+        }
         RequestKind::IncrementalAlterConfigs(request) => {
-            ResponseKind::IncrementalAlterConfigs(configs::alter_some(call, request).await)
+            ResponseKind::IncrementalAlterConfigs(alter_configs::edit(call, request).await)
         }
         other => return groups(call, other).await,
     })

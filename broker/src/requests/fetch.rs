@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::protocol::StrBytes;
-use thalweg::{FetchOptions, Fetched, Offset};
+use thalweg::{FetchError, FetchOptions, Fetched, Offset};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use crate::batch::Compression;
 use crate::errors;
 use crate::metrics::Load;
 use crate::protocol::{FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch};
 use crate::requests::Call;
-use crate::requests::metadata::LEADER_EPOCH;
 use crate::security::{Operation, Resource};
 use crate::server::outgoing::Held;
 use crate::topics::{Topic, TopicPartition};
@@ -36,6 +36,36 @@ const AT_ONCE: usize = 16;
 const SOME: Duration = Duration::from_millis(500);
 const ANY: Duration = Duration::from_secs(10);
 
+/// The first version in which a consumer can read zstd (KIP-110).
+const ZSTD_SINCE: i16 = 10;
+
+/// How much of the response's `max_bytes` is used.
+struct Budget {
+    bytes_max: usize,
+    taken: usize,
+    /// A batch did not fit into the response.
+    is_full: bool,
+    /// A batch did not fit into the response or into its partition's limit: waiting would add nothing.
+    is_cut: bool,
+}
+
+impl Budget {
+    fn left(&self) -> usize {
+        if self.is_full { 0 } else { self.bytes_max.saturating_sub(self.taken) }
+    }
+
+    /// Takes a batch if it fits. The first of a response always does, or the consumer would be stuck (KIP-74).
+    fn take(&mut self, bytes: usize, partition_bytes_left: u32) -> bool {
+        if self.taken > 0 && bytes > self.left().min(partition_bytes_left as usize) {
+            self.is_full |= bytes > self.left();
+            self.is_cut = true;
+            return false;
+        }
+        self.taken += bytes;
+        true
+    }
+}
+
 /// A partition that was asked for.
 struct Place {
     answer: FetchedPartition,
@@ -50,8 +80,8 @@ pub(crate) async fn answer(call: &Call, request: FetchRequest, request_bytes: us
     if request_bytes > REQUEST_BYTES_MAX {
         return (refuse(request), Held::default());
     }
-    // Sessions (KIP-227) are declined, so nobody can have one.
-    if request.session_id != 0 {
+    // Sessions (KIP-227) are declined, so only a full fetch can be served: epoch 0 or -1.
+    if request.session_epoch > 0 {
         let error = ResponseError::FetchSessionIdNotFound.code();
         return (FetchAnswer { error, ..FetchAnswer::default() }, Held::default());
     }
@@ -66,13 +96,13 @@ pub(crate) async fn answer(call: &Call, request: FetchRequest, request_bytes: us
     // Decoded it is several times as large as it came, and what follows may take long.
     drop(request);
     let mut held = Held::default();
-    let mut bytes = collect(&mut places, most, call, &mut held).await;
+    let mut budget = Budget { bytes_max: most, taken: 0, is_full: false, is_cut: false };
+    collect(&mut places, &mut budget, call, &mut held).await;
     let failed = |places: &[Place]| places.iter().any(|place| place.answer.error != 0);
-    while bytes < least && !failed(&places) && Instant::now() < deadline {
-        let grown = grow(&mut places, most - bytes, deadline).await;
+    while budget.taken < least && !budget.is_cut && !failed(&places) && Instant::now() < deadline {
+        let grown = grow(&mut places, &mut budget, deadline).await;
         held.add(call.broker.outgoing.take(grown));
-        bytes += grown;
-        bytes += collect(&mut places, most.saturating_sub(bytes), call, &mut held).await;
+        collect(&mut places, &mut budget, call, &mut held).await;
     }
     let mut sent = Load::default();
     places.iter().for_each(|place| sent += place.load);
@@ -121,40 +151,52 @@ fn find(call: &Call, name: &str, id: Uuid) -> Result<Arc<Topic>, ResponseError> 
     }
     let topic = if by_id { call.broker.topics.topic_by_id(id) } else { call.broker.topics.topic(name) };
     match topic {
-        Some(topic) if may(&topic.name) => Ok(topic),
-        Some(_) => Err(ResponseError::TopicAuthorizationFailed),
+        Some(topic) if !may(&topic.name) => Err(ResponseError::TopicAuthorizationFailed),
+        Some(topic)
+            if call.version < ZSTD_SINCE
+                && matches!(topic.settings.compression(), Some((Compression::Zstd, _))) =>
+        {
+            Err(ResponseError::UnsupportedCompressionType)
+        }
+        Some(topic) => Ok(topic),
         None if by_id => Err(ResponseError::UnknownTopicId),
         None => Err(ResponseError::UnknownTopicOrPartition),
     }
 }
 
-/// Reads what is there, up to so many bytes and as far as there is memory for it; returns how many they are.
-async fn collect(places: &mut [Place], most: usize, call: &Call, held: &mut Held) -> usize {
+/// Reads what is there, as far as the budget and the memory for responses allow.
+async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &mut Held) {
     let mut ready: Vec<_> = places.iter_mut().filter(|place| place.has_more()).collect();
-    if ready.is_empty() || most == 0 {
-        return 0;
+    if ready.is_empty() || budget.left() == 0 {
+        return;
     }
-    let wanted = ready.iter().map(|place| place.bytes_max as usize).sum::<usize>().min(most);
+    let wanted = ready.iter().map(|place| place.bytes_max as usize).sum::<usize>().min(budget.left());
     let mut memory = call.broker.outgoing.take(wanted);
     // Without any there is still one batch, or a client would never get further.
     let most = memory.bytes().max(1);
     // What is on disk does not wait for an object store.
     ready.sort_by_key(|place| place.is_away());
     let (mut bytes, mut begun) = (0, None);
-    'all: while !ready.is_empty() && bytes < most {
+    'all: while !ready.is_empty() && bytes < most && budget.left() > 0 {
         let away = ready[0].is_away();
         let alike = ready.iter().take_while(|place| place.is_away() == away).count();
         let now: Vec<_> = ready.drain(..alike.min(AT_ONCE).min(most - bytes)).collect();
         let share = ((most - bytes) / now.len()).max(1);
-        let mut reads: FuturesUnordered<_> = now.into_iter().map(|place| place.read(share, false)).collect();
-        while !reads.is_empty() {
-            if !away {
-                bytes += reads.next().await.unwrap_or(0);
-                continue;
+        let reads = now.into_iter().map(|place| place.read(share, false));
+        if !away {
+            // In the order of the request: clients rotate it, so that each partition gets to be first.
+            let mut reads: FuturesOrdered<_> = reads.collect();
+            while let Some((place, read)) = reads.next().await {
+                bytes += place.take(read, budget);
             }
+            continue;
+        }
+        let mut reads: FuturesUnordered<_> = reads.collect();
+        loop {
             let until = *begun.get_or_insert_with(Instant::now) + if bytes > 0 { SOME } else { ANY };
             match tokio::time::timeout_at(until, reads.next()).await {
-                Ok(read) => bytes += read.unwrap_or(0),
+                Ok(Some((place, read))) => bytes += place.take(read, budget),
+                Ok(None) => break,
                 // What the store was asked for gets into the cache, and is there for the next request.
                 Err(_) => break 'all,
             }
@@ -162,29 +204,29 @@ async fn collect(places: &mut [Place], most: usize, call: &Call, held: &mut Held
     }
     memory.shrink(bytes);
     held.add(memory);
-    bytes
 }
 
 /// Waits until there is something more in one of the partitions; returns how many bytes of it were taken.
-async fn grow(places: &mut [Place], most: usize, deadline: Instant) -> usize {
+async fn grow(places: &mut [Place], budget: &mut Budget, deadline: Instant) -> usize {
     let waiting = places.iter_mut().filter(|place| place.answer.error == 0 && place.bytes_max > 0);
+    let most = budget.left();
     let mut reads: FuturesUnordered<_> = waiting.map(|place| place.read(most, true)).collect();
     if reads.is_empty() {
         tokio::time::sleep_until(deadline).await;
         return 0;
     }
-    tokio::time::timeout_at(deadline, reads.next()).await.ok().flatten().unwrap_or(0)
+    let first = tokio::time::timeout_at(deadline, reads.next()).await.ok().flatten();
+    first.map_or(0, |(place, read)| place.take(read, budget))
 }
 
 impl Place {
     fn new(topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition) -> Place {
         let found = topic.as_ref().map_err(|error| *error).and_then(|topic| {
             let partition = topic.partition(asked.partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
-            let inside = partition.log_start()..=partition.high_watermark();
-            match asked.current_leader_epoch {
-                -1 | LEADER_EPOCH if inside.contains(&asked.fetch_offset) => Ok(partition.clone()),
-                -1 | LEADER_EPOCH => Err(ResponseError::OffsetOutOfRange),
-                _ => Err(ResponseError::UnknownLeaderEpoch),
+            partition.epochs.check(asked.current_leader_epoch)?;
+            match (partition.log_start()..=partition.high_watermark()).contains(&asked.fetch_offset) {
+                true => Ok(partition.clone()),
+                false => Err(ResponseError::OffsetOutOfRange),
             }
         });
         let error = found.as_ref().err().map_or(0, ResponseError::code);
@@ -207,38 +249,43 @@ impl Place {
         self.partition.as_ref().is_some_and(|partition| (self.next.0 as i64) < partition.local_start())
     }
 
-    /// Takes more batches; returns how many bytes they have.
-    async fn read(&mut self, most: usize, wait: bool) -> usize {
-        let Some(partition) = &self.partition else { return 0 };
+    /// Reads about `most` bytes, and one batch at least. None if the partition was not found.
+    async fn read(&mut self, most: usize, wait: bool) -> (&mut Place, Option<Result<Fetched, FetchError>>) {
+        let Some(partition) = &self.partition else { return (self, None) };
         let bytes_max = self.bytes_max.min(u32::try_from(most).unwrap_or(u32::MAX)).max(1);
         let options = FetchOptions { bytes_max, wait, ..FetchOptions::default() };
-        match partition.log().fetch(self.next, options).await {
-            Ok(fetched) => self.take(&fetched),
-            Err(error) => {
-                self.answer.error = errors::of_fetch(&error).code();
-                0
-            }
-        }
+        let read = partition.log().fetch(self.next, options).await;
+        (self, Some(read))
     }
 
-    fn take(&mut self, fetched: &Fetched) -> usize {
-        self.next = fetched.next;
-        let batches = fetched.batches.iter().map(|batch| StoredBatch {
-            base_offset: batch.base_offset().0 as i64,
-            leader_epoch: LEADER_EPOCH,
-            bytes: batch.body_bytes(),
-        });
-        let before = self.answer.batches.len();
-        self.answer.batches.extend(batches);
-        let bytes: usize = self.answer.batches[before..].iter().map(|batch| batch.bytes.len()).sum();
-        self.load += Load {
-            records: fetched.batches.iter().map(|batch| u64::from(batch.header().record_count)).sum(),
-            bytes: bytes as u64,
-            batches: fetched.batches.len() as u64,
-            cached: fetched.batches.iter().filter(|batch| batch.is_cached()).count() as u64,
+    /// Adds the batches that fit to the response; returns how many bytes they have.
+    fn take(&mut self, read: Option<Result<Fetched, FetchError>>, budget: &mut Budget) -> usize {
+        let (fetched, partition) = match read.zip(self.partition.as_ref()) {
+            Some((Ok(fetched), partition)) => (fetched, partition),
+            Some((Err(error), _)) => {
+                self.answer.error = errors::of_fetch(&error).code();
+                return 0;
+            }
+            None => return 0,
         };
-        self.bytes_max = self.bytes_max.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
-        bytes
+        self.next = fetched.next;
+        let before = budget.taken;
+        for batch in &fetched.batches {
+            let bytes = batch.body().len();
+            if !budget.take(bytes, self.bytes_max) {
+                self.bytes_max = 0;
+                break;
+            }
+            self.bytes_max = self.bytes_max.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
+            let base_offset = batch.base_offset().0 as i64;
+            let leader_epoch = partition.epochs.of_offset(base_offset);
+            self.answer.batches.push(StoredBatch { base_offset, leader_epoch, bytes: batch.body_bytes() });
+            let (records, cached) = (batch.header().record_count.into(), batch.is_cached().into());
+            self.load += Load { records, bytes: bytes as u64, batches: 1, cached };
+        }
+        // A partition that has filled its limit has as much as it can give.
+        budget.is_cut |= self.bytes_max == 0;
+        budget.taken - before
     }
 
     fn finish(self) -> FetchedPartition {

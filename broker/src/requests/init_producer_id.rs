@@ -27,6 +27,9 @@ async fn give(call: &Call, request: &InitProducerIdRequest) -> Result<i64, Respo
     if !call.access.allows_for_any_topic(Operation::Write) && !idempotent() {
         return Err(ResponseError::ClusterAuthorizationFailed);
     }
+    if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
+        return Err(ResponseError::InvalidRequest);
+    }
     // A producer that lost its place asks with its old id (KIP-360): a new one serves it as well.
     call.broker.producer_ids.next().await.map_err(|error| errors::of_journal(&error))
 }

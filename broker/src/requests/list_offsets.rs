@@ -7,8 +7,7 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
-use crate::requests::Call;
-use crate::requests::metadata::LEADER_EPOCH;
+use crate::requests::{Call, duplicates};
 use crate::security::{Operation, Resource};
 use crate::topics::TopicPartition;
 
@@ -22,36 +21,46 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
 pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let mut named = Vec::new();
+    for topic in &request.topics {
+        named.extend(topic.partitions.iter().map(|asked| (&topic.name, asked.partition_index)));
+    }
+    let repeated = duplicates(named.into_iter());
     let mut topics = Vec::new();
-    for topic in request.topics {
+    for topic in &request.topics {
         let mut partitions = Vec::new();
-        for asked in topic.partitions {
+        for asked in &topic.partitions {
+            let found = match repeated.contains(&(&topic.name, asked.partition_index)) {
+                true => Err(ResponseError::InvalidRequest),
+                false => find(call, &topic.name, asked).await,
+            };
+            let (offset, timestamp, epoch) = found.unwrap_or(None).unwrap_or((-1, -1, -1));
             let result = ListOffsetsPartitionResponse::default()
                 .with_partition_index(asked.partition_index)
-                .with_leader_epoch(if call.version >= 4 { LEADER_EPOCH } else { -1 });
-            partitions.push(match find(call, &topic.name, &asked).await {
-                Ok(Some((offset, timestamp))) => result.with_offset(offset).with_timestamp(timestamp),
-                Ok(None) => result.with_offset(-1).with_timestamp(-1).with_leader_epoch(-1),
-                Err(error) => result.with_offset(-1).with_timestamp(-1).with_error_code(error.code()),
-            });
+                .with_error_code(found.err().map_or(0, |error| error.code()))
+                .with_offset(offset)
+                .with_timestamp(timestamp);
+            partitions.push(if call.version >= 4 { result.with_leader_epoch(epoch) } else { result });
         }
-        topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
+        topics.push(
+            ListOffsetsTopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions),
+        );
     }
     ListOffsetsResponse::default().with_topics(topics)
 }
 
-/// An offset, and the time of its record if that was asked for.
+/// An offset, the time of its record if that was asked for, and its leader epoch.
 async fn find(
     call: &Call,
     topic: &str,
     asked: &ListOffsetsPartition,
-) -> Result<Option<(i64, i64)>, ResponseError> {
+) -> Result<Option<(i64, i64, i32)>, ResponseError> {
     if !call.access.allows(Operation::Describe, Resource::Topic(topic)) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
     let partition = call.partition(topic, asked.partition_index)?;
-    call.check_epoch(asked.current_leader_epoch)?;
-    match asked.timestamp {
+    partition.epochs.check(asked.current_leader_epoch)?;
+    let found = match asked.timestamp {
         LATEST => Ok(Some((partition.high_watermark(), -1))),
         EARLIEST => Ok(Some((partition.log_start(), -1))),
         EARLIEST_LOCAL => Ok(Some((partition.local_start(), -1))),
@@ -61,8 +70,9 @@ async fn find(
         }
         MAX_TIMESTAMP => latest_time(&partition).await,
         timestamp if timestamp >= 0 => partition.first_at_or_after(timestamp).await,
-        _ => Err(ResponseError::InvalidRequest),
-    }
+        _ => Err(ResponseError::UnsupportedVersion),
+    };
+    Ok(found?.map(|(offset, timestamp)| (offset, timestamp, partition.epochs.of_offset(offset))))
 }
 
 /// The first record with the latest time of all. Looking for a time is cheap, so the latest one that there is

@@ -13,10 +13,7 @@ use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, Topi
 use crate::requests::Call;
 use crate::requests::authorized::operations;
 use crate::security::{Operation, Resource};
-use crate::topics::{Settings, Topic, TopicError};
-
-/// The epoch of every partition's leader: there is one broker, and it never lost the lead.
-pub(crate) const LEADER_EPOCH: i32 = 0;
+use crate::topics::{Settings, Topic, TopicError, check_name};
 
 pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataResponse {
     // Version 0 says "all" with an empty list, later ones with none (KIP-4).
@@ -43,7 +40,11 @@ pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataRes
                 match found {
                     Ok(topic) => known(call, &topic, with_operations),
                     Err(error) => MetadataResponseTopic::default()
-                        .with_name(asked.name.clone())
+                        // A name can be null from version 12 on.
+                        .with_name(match asked.topic_id.is_nil() || call.version < 12 {
+                            true => Some(asked.name.clone().unwrap_or_default()),
+                            false => None,
+                        })
                         .with_topic_id(asked.topic_id)
                         .with_error_code(error.code()),
                 }
@@ -74,21 +75,24 @@ async fn find(
     may_create: bool,
 ) -> Result<Arc<Topic>, ResponseError> {
     let seen = |name: &str| call.access.allows(Operation::Describe, Resource::Topic(name));
-    match &asked.name {
-        Some(name) if !seen(name) => Err(ResponseError::TopicAuthorizationFailed),
-        Some(name) => match call.broker.topics.topic(name) {
-            Some(topic) => Ok(topic),
-            None => make(call, name, may_create).await,
-        },
-        None => {
-            let topic = call.broker.topics.topic_by_id(asked.topic_id);
-            topic.filter(|topic| seen(&topic.name)).ok_or(ResponseError::UnknownTopicId)
-        }
+    // The id counts if there is one: the Java client sends an empty name beside it.
+    if !asked.topic_id.is_nil() {
+        let topic = call.broker.topics.topic_by_id(asked.topic_id).ok_or(ResponseError::UnknownTopicId)?;
+        return if seen(&topic.name) { Ok(topic) } else { Err(ResponseError::TopicAuthorizationFailed) };
+    }
+    let name = asked.name.as_ref().ok_or(ResponseError::InvalidRequest)?;
+    if !seen(name) {
+        return Err(ResponseError::TopicAuthorizationFailed);
+    }
+    match call.broker.topics.topic(name) {
+        Some(topic) => Ok(topic),
+        None => make(call, name, may_create).await,
     }
 }
 
 /// Makes a topic because somebody asked for it, if that is allowed.
 async fn make(call: &Call, name: &str, may_create: bool) -> Result<Arc<Topic>, ResponseError> {
+    check_name(name).map_err(|_| ResponseError::InvalidTopicException)?;
     let defaults = &call.broker.config.topics;
     if !may_create || !defaults.auto_create {
         return Err(ResponseError::UnknownTopicOrPartition);
@@ -114,7 +118,7 @@ fn known(call: &Call, topic: &Topic, with_operations: bool) -> MetadataResponseT
         MetadataResponsePartition::default()
             .with_partition_index(partition.index)
             .with_leader_id(node)
-            .with_leader_epoch(LEADER_EPOCH)
+            .with_leader_epoch(partition.epochs.current())
             .with_replica_nodes(vec![node])
             .with_isr_nodes(vec![node])
     });

@@ -1,14 +1,16 @@
 //! What clients ask for: one file per kind of request. A handler takes the request as decoded and gives the
 //! response; what is wrong with a part of it stands in that part.
 
+mod alter_configs;
 mod authorized;
 mod client;
-mod configs;
+mod config_resource;
 mod create_partitions;
 mod create_topics;
 mod delete_records;
 mod delete_topics;
 mod describe_cluster;
+mod describe_configs;
 mod describe_log_dirs;
 mod dispatch;
 mod fetch;
@@ -20,6 +22,8 @@ mod produce;
 mod refusal;
 mod room;
 
+use std::collections::HashSet;
+use std::hash::Hash;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -69,12 +73,10 @@ impl Call {
         let partition = topic.as_ref().and_then(|topic| topic.partition(index));
         partition.cloned().ok_or(ResponseError::UnknownTopicOrPartition)
     }
+}
 
-    /// Whether the client knows the leader's epoch, if it says one.
-    fn check_epoch(&self, known: i32) -> Result<(), ResponseError> {
-        match known {
-            -1 | metadata::LEADER_EPOCH => Ok(()),
-            _ => Err(ResponseError::UnknownLeaderEpoch),
-        }
-    }
+/// The items that a request names more than once.
+fn duplicates<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>) -> HashSet<T> {
+    let mut seen = HashSet::new();
+    items.filter(|item| !seen.insert(*item)).collect()
 }

@@ -8,7 +8,6 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
 use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
 use crate::requests::Call;
-use crate::requests::metadata::LEADER_EPOCH;
 use crate::security::{Operation, Resource};
 
 pub(crate) fn answer(call: &Call, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
@@ -34,9 +33,7 @@ fn end_of(call: &Call, topic: &str, asked: &OffsetForLeaderPartition) -> Result<
         return Err(ResponseError::TopicAuthorizationFailed);
     }
     let partition = call.partition(topic, asked.partition)?;
-    call.check_epoch(asked.current_leader_epoch)?;
-    match asked.leader_epoch {
-        LEADER_EPOCH => Ok((LEADER_EPOCH, partition.high_watermark())),
-        _ => Ok((-1, -1)),
-    }
+    partition.epochs.check(asked.current_leader_epoch)?;
+    let end = partition.epochs.end_of(asked.leader_epoch, partition.high_watermark());
+    Ok(end.map_or((-1, -1), |end| (asked.leader_epoch, end)))
 }

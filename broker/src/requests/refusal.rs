@@ -5,6 +5,8 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::topics::{SettingsError, TopicError};
 
+const MESSAGE_BYTES_MAX: usize = 2048;
+
 /// A refusal.
 #[derive(Clone, Debug)]
 pub(crate) struct Refusal {
@@ -29,7 +31,10 @@ impl Refusal {
 
     #[cold]
     pub(crate) fn message(self) -> Option<StrBytes> {
-        Some(self.message.unwrap_or_else(|| self.error.to_string()).into())
+        let mut message = self.message.unwrap_or_else(|| self.error.to_string());
+        // It may quote the client's text, and older versions have 15 bits for its length.
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Some(message.into())
     }
 }
 

@@ -16,6 +16,9 @@ use crate::server::outgoing::Held;
 use crate::server::pieces::Pieces;
 use crate::server::queue::{Answer, Queue, Turn};
 
+/// A client has `limits.slow_ms` to read each so many bytes of a response.
+const SLOW_BYTES: usize = 16 << 20;
+
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum End {
@@ -166,7 +169,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if room.bytes() == 0 && self.queue.turn() == Turn::First {
             return idle;
         }
-        let requests = 1 + bytes / limits.frame_bytes_max as usize;
+        let requests = 1 + bytes / SLOW_BYTES.min(limits.frame_bytes_max as usize);
         slow.saturating_mul(requests as u32).min(idle)
     }
 

@@ -6,19 +6,23 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
-use thalweg::{AppendError, ControlError, Extent, Log, Partition, PartitionConfig};
+use thalweg::{AppendError, ControlError, Extent, Log, Partition};
 use uuid::Uuid;
 
 use crate::errors;
 use crate::history::History;
 use crate::metadata::{Change, Found, Journal, JournalError};
 use crate::producers::ProducersSnapshot;
-use crate::topics::{Settings, SettingsError, Topic, TopicPartition, name};
+use crate::topics::configure::stored_defaults;
+use crate::topics::settings::Defaults;
+use crate::topics::{LeaderEpochs, Settings, SettingsError, Topic, TopicPartition, name};
 
 /// What keys of topics begin with in the metadata log.
 const KEYS: &str = "topic/";
 /// And those of their idempotent producers, by the topic's id and the partition's index.
 const PRODUCERS: &str = "producers/";
+/// And those of their leader epochs, by the topic's id. A topic has one from its first recovery on.
+const EPOCHS: &str = "leader-epochs/";
 /// Snapshots of producers that one append to the metadata log takes: half a megabyte each at most.
 const NOTED_AT_ONCE: usize = 4;
 
@@ -86,7 +90,8 @@ impl TopicError {
 }
 
 #[derive(Default)]
-struct Known {
+pub(super) struct Known {
+    pub defaults: Arc<Defaults>,
     by_name: BTreeMap<Arc<str>, Arc<Topic>>,
     names: HashMap<Uuid, Arc<str>>,
 }
@@ -101,15 +106,15 @@ impl Known {
 /// All topics of a broker.
 pub struct Catalog {
     log: Log,
-    journal: Journal,
+    pub(super) journal: Journal,
     partitions_max: u32,
     known: RwLock<Known>,
-    /// Where topics with `remote.storage.enable` go, if anywhere.
     /// Topics that had no partition left when the broker started.
     begun_anew: HashSet<String>,
+    /// Where topics with `remote.storage.enable` go, if anywhere.
     history: Option<Arc<History>>,
     /// One change at a time.
-    changing: tokio::sync::Mutex<()>,
+    pub(super) changing: tokio::sync::Mutex<()>,
 }
 
 impl Catalog {
@@ -123,6 +128,20 @@ impl Catalog {
         found: &mut Found,
         partitions_max: u32,
     ) -> Result<Catalog, TopicError> {
+        Catalog::open_with(log, journal, found, partitions_max, Settings::default())
+    }
+
+    /// As [`open`](Self::open), with the topic defaults of the broker's configuration.
+    pub(crate) fn open_with(
+        log: &Log,
+        journal: Journal,
+        found: &mut Found,
+        partitions_max: u32,
+        defaults: Settings,
+    ) -> Result<Catalog, TopicError> {
+        // Before any partition is configured: Kafka's default retention could delete what these keep.
+        let defaults = Arc::new(stored_defaults(found, defaults)?);
+        let epochs: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
         let records: Vec<(String, TopicRecord)> = found.take(KEYS)?;
         let counts: HashMap<_, _> =
             records.iter().map(|(name, record)| (name.as_str(), record.partitions as i32)).collect();
@@ -134,17 +153,22 @@ impl Catalog {
             }
         }
         let noted: HashMap<String, ProducersSnapshot> = found.take(PRODUCERS)?.into_iter().collect();
-        let (mut known, mut begun_anew) = (Known::default(), HashSet::new());
+        let (mut known, mut begun_anew) = (Known { defaults, ..Known::default() }, HashSet::new());
         for (name, record) in records {
             let TopicRecord { id, partitions, settings } = record;
+            let settings = settings.with_defaults(&known.defaults);
             let is_there = |index| log.partition(&name::in_engine(&name, index)).is_ok();
             if !(0..partitions as i32).any(is_there) {
                 begun_anew.insert(name.clone());
             }
-            let found = find(log, &name, partitions as i32, settings.of_partition())?;
-            let partition = |(index, (partition, extent))| {
+            let found = find(log, &name, partitions as i32, &settings)?;
+            let epochs = epochs.get(&id.to_string());
+            let partition = |(index, (partition, extent)): (i32, _)| {
                 let noted = noted.get(&format!("{id}/{index}"));
-                Arc::new(TopicPartition::found(index, partition, extent, noted))
+                let mut partition = TopicPartition::found(index, partition, extent, noted);
+                partition.epochs =
+                    epochs.and_then(|all| all.get(index as usize)).cloned().unwrap_or_default();
+                Arc::new(partition)
             };
             let partitions = (0..).zip(found).map(partition).collect();
             known.put(Arc::new(Topic::new(name.into(), id, settings, partitions)));
@@ -183,11 +207,11 @@ impl Catalog {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Known> {
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Known> {
         self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Known> {
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Known> {
         self.known.write().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -243,7 +267,8 @@ impl Catalog {
     ) -> Result<Arc<Topic>, TopicError> {
         let _one_at_a_time = self.changing.lock().await;
         self.check_new(name, partitions)?;
-        let made = self.make_partitions(name, 0..partitions, settings.of_partition()).await?;
+        let settings = self.with_defaults(settings);
+        let made = self.make_partitions(name, 0..partitions, &settings).await?;
         let topic = Arc::new(Topic::new(name.into(), Uuid::new_v4(), settings, made));
         self.store(&topic).await?;
         Ok(topic)
@@ -261,39 +286,10 @@ impl Catalog {
         if only_check {
             return Ok(());
         }
-        let more = self.make_partitions(name, has as i32..wanted, topic.settings.of_partition()).await?;
+        let more = self.make_partitions(name, has as i32..wanted, &topic.settings).await?;
         let partitions = topic.partitions.iter().cloned().chain(more).collect();
         let grown = Topic::new(topic.name.clone(), topic.id, topic.settings.clone(), partitions);
         self.store(&Arc::new(grown)).await
-    }
-
-    /// Changes a topic's settings as `change` says; `only_check` changes nothing.
-    ///
-    /// # Errors
-    /// [`TopicError`].
-    pub async fn configure(
-        &self,
-        name: &str,
-        only_check: bool,
-        change: impl FnOnce(&Settings) -> Result<Settings, SettingsError>,
-    ) -> Result<(), TopicError> {
-        let _one_at_a_time = self.changing.lock().await;
-        let topic = self.topic(name).ok_or_else(|| TopicError::Unknown(name.to_owned()))?;
-        let settings = change(&topic.settings)?;
-        settings.check_after(&topic.settings)?;
-        if only_check || settings == topic.settings {
-            return Ok(());
-        }
-        let config = settings.of_partition();
-        let partitions = topic.partitions.clone();
-        self.store(&Arc::new(Topic::new(topic.name.clone(), topic.id, settings, partitions))).await?;
-        // After a crash in between, opening makes up for what is left.
-        let changes: Vec<_> =
-            topic.partitions.iter().map(|partition| partition.log().configure(config)).collect();
-        for change in changes {
-            change.await?;
-        }
-        Ok(())
     }
 
     /// Deletes a topic with its records.
@@ -306,7 +302,9 @@ impl Catalog {
         let noted = topic.partitions.iter().filter(|partition| partition.is_noted());
         let noted = noted.map(|partition| Change::delete(producers_key(&topic, partition)));
         let gone = Change::delete(format!("{KEYS}{name}"));
-        self.journal.write(noted.chain([gone]).collect()).await?;
+        let has_epochs = topic.partitions.iter().any(|partition| partition.epochs.current() > 0);
+        let epochs = has_epochs.then(|| Change::delete(format!("{EPOCHS}{}", topic.id)));
+        self.journal.write(noted.chain(epochs).chain([gone]).collect()).await?;
         {
             let mut known = self.write();
             known.by_name.remove(name);
@@ -338,21 +336,27 @@ impl Catalog {
     }
 
     /// Notes a topic in the metadata log, then shows it to everybody.
-    async fn store(&self, topic: &Arc<Topic>) -> Result<(), TopicError> {
+    pub(super) async fn store(&self, topic: &Arc<Topic>) -> Result<(), TopicError> {
         let (id, partitions) = (topic.id, topic.partitions.len() as u32);
         let record = TopicRecord { id, partitions, settings: topic.settings.clone() };
         self.journal.write(vec![Change::put(format!("{KEYS}{}", topic.name), &record)]).await?;
+        self.show(topic);
+        Ok(())
+    }
+
+    /// Makes a new version of a topic visible to requests and to tiered storage.
+    pub(super) fn show(&self, topic: &Arc<Topic>) {
         self.tell_history(topic);
         self.write().put(topic.clone());
-        Ok(())
     }
 
     async fn make_partitions(
         &self,
         topic: &str,
         indexes: std::ops::Range<i32>,
-        config: PartitionConfig,
+        settings: &Settings,
     ) -> Result<Vec<Arc<TopicPartition>>, TopicError> {
+        let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
         // What an attempt that failed may have left.
         self.remove_partitions(topic, indexes.clone()).await;
         let started: Vec<_> = indexes
@@ -362,12 +366,14 @@ impl Catalog {
         let (mut made, mut failed) = (Vec::new(), None);
         for (index, creating) in started {
             match creating.await {
-                Ok(partition) => match partition.extent().await {
-                    Some(extent) => {
-                        made.push(Arc::new(TopicPartition::found(index, partition, extent, None)));
+                Ok(partition) => {
+                    match partition.set_compaction_trigger(trigger).await.zip(partition.extent().await) {
+                        Some(((), extent)) => {
+                            made.push(Arc::new(TopicPartition::found(index, partition, extent, None)));
+                        }
+                        None => drop(failed.get_or_insert(AppendError::Closed.into())),
                     }
-                    None => drop(failed.get_or_insert(AppendError::Closed.into())),
-                },
+                }
                 Err(error) => drop(failed.get_or_insert(error)),
             }
         }
@@ -389,6 +395,26 @@ impl Catalog {
     }
 }
 
+/// Starts a new leader epoch in every partition of a log that was recovered from the object store.
+pub(crate) async fn raise_leader_epochs(log: &Log, found: &mut Found) -> Result<(), JournalError> {
+    let mut stored: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
+    for (topic, record) in found.take::<TopicRecord>(KEYS)? {
+        let mut all = stored.remove(&record.id.to_string()).unwrap_or_default();
+        all.resize(record.partitions as usize, LeaderEpochs::default());
+        for (index, epochs) in (0..).zip(&mut all) {
+            // A partition that was not in the store starts again from 0.
+            let info = match log.partition(&name::in_engine(&topic, index)) {
+                Ok(partition) => partition.describe().await,
+                Err(_) => None,
+            };
+            epochs.raise(info.map_or(0, |info| info.log_end.0 as i64));
+        }
+        found.put(Change::put(format!("{EPOCHS}{}", record.id), &all));
+        found.put(Change::put(format!("{KEYS}{topic}"), &record));
+    }
+    Ok(())
+}
+
 fn producers_key(topic: &Topic, partition: &TopicPartition) -> String {
     format!("{PRODUCERS}{}/{}", topic.id, partition.index)
 }
@@ -398,8 +424,9 @@ fn find(
     log: &Log,
     topic: &str,
     count: i32,
-    config: PartitionConfig,
+    settings: &Settings,
 ) -> Result<Vec<(Partition, Extent)>, ControlError> {
+    let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
     let mut found = Vec::new();
     for index in 0..count {
         let name = name::in_engine(topic, index);
@@ -414,10 +441,11 @@ fn find(
         };
         // All are asked before the first answer is waited for.
         let (info, extent) = (partition.describe(), partition.extent());
-        found.push((partition, info, extent));
+        let triggered = partition.set_compaction_trigger(trigger);
+        found.push((partition, info, extent, triggered));
     }
     let mut partitions = Vec::new();
-    for (partition, info, extent) in found {
+    for (partition, info, extent, triggered) in found {
         if info.wait().is_some_and(|info| info.config != config)
             && let Err(error) = partition.configure(config).wait()
         {
@@ -427,66 +455,11 @@ fn find(
             }
             tracing::error!(topic, %error, "a partition has other settings than its topic");
         }
-        let extent = extent.wait().ok_or(AppendError::Closed)?;
+        let extent = triggered.wait().and(extent.wait()).ok_or(AppendError::Closed)?;
         partitions.push((partition, extent));
     }
     Ok(partitions)
 }
 
 #[cfg(test)]
-mod tests {
-    use thalweg::{Ack, Config, Engine};
-
-    use super::*;
-    use crate::batch::BatchHeader;
-    use crate::batch::tests::{batch, record};
-
-    #[tokio::test]
-    async fn a_topic_whose_records_are_gone_begins_anew_and_says_so() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = Config::new(dir.path());
-        (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
-        let engine = Engine::open(config).unwrap();
-        let open = || {
-            let (journal, mut found) = Journal::open(&engine).unwrap();
-            Catalog::open(&engine, journal, &mut found, 10).unwrap()
-        };
-        let catalog = open();
-        for name in ["lost", "kept"] {
-            catalog.create(name, 2, Settings::default()).await.unwrap();
-        }
-        (0..2).for_each(|index| engine.delete(&name::in_engine("lost", index)).unwrap());
-        let again = open();
-        assert_eq!(again.topic("lost").unwrap().partitions.len(), 2);
-        assert!(again.has_begun_anew("lost") && !again.has_begun_anew("kept"));
-    }
-
-    #[tokio::test]
-    async fn of_a_deleted_topic_no_note_of_producers_is_left() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = Config::new(dir.path());
-        (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
-        let engine = Engine::open(config).unwrap();
-        let (journal, mut found) = Journal::open(&engine).unwrap();
-        let catalog = Catalog::open(&engine, journal, &mut found, 10).unwrap();
-        let bytes = batch(&[record(0, None, Some("value"))]);
-        let header = BatchHeader::read(&bytes).unwrap();
-        for note_first in [false, true] {
-            let topic = catalog.create("orders", 1, Settings::default()).await.unwrap();
-            topic.partitions[0].append_later(&header, &bytes, Ack::Flushed).await.unwrap();
-            let (note, delete) = (catalog.note_producers(true), catalog.delete("orders"));
-            // Both are under way at once, the first by a step.
-            let (noted, deleted) = if note_first {
-                tokio::join!(biased; note, delete)
-            } else {
-                let (deleted, noted) = tokio::join!(biased; delete, note);
-                (noted, deleted)
-            };
-            noted.unwrap();
-            deleted.unwrap();
-            let (_, mut found) = Journal::open(&engine).unwrap();
-            let left: Vec<(String, ProducersSnapshot)> = found.take(PRODUCERS).unwrap();
-            assert!(left.is_empty(), "{left:?}");
-        }
-    }
-}
+mod tests;

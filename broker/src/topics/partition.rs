@@ -13,6 +13,7 @@ use tokio::sync::{Notify, OnceCell};
 use crate::batch::{self, BatchHeader};
 use crate::errors;
 use crate::producers::{Producers, ProducersSnapshot, Verdict};
+use crate::topics::LeaderEpochs;
 
 /// Bytes appended to a partition after which its producers are noted again: so much is read at most to know
 /// them after a crash.
@@ -25,6 +26,7 @@ pub struct TopicPartition {
     pub index: i32,
     log: Partition,
     extent: Extent,
+    pub(crate) epochs: LeaderEpochs,
     producers: Mutex<Producers>,
     /// Whether `producers` knows everything that is in the log.
     known: OnceCell<()>,
@@ -65,6 +67,7 @@ impl TopicPartition {
             index,
             log,
             extent,
+            epochs: LeaderEpochs::default(),
             producers: Mutex::new(kept.unwrap_or_default()),
             known: OnceCell::new(),
             ended: Notify::new(),

@@ -1,9 +1,13 @@
-//! A topic's settings: Kafka's names, of which each is honoured or refused.
+//! A topic's settings, and what they mean for the engine and for validation.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use thalweg::{PartitionConfig, Retention};
+use thalweg::{CompactionTrigger, PartitionConfig, Retention};
+
+use crate::batch::Compression;
+use crate::topics::definitions::{DEFINITIONS, Definition, Setting};
 
 /// Whose time a record carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,111 +31,53 @@ pub struct SettingsError {
     pub rule: String,
 }
 
-/// What a value of a setting is, for tools that ask (DescribeConfigs v3, KIP-569).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// Text out of a few words.
-    Text,
-    /// A whole number of 32 bits.
-    Int,
-    /// A whole number of 64 bits.
-    Long,
-    /// Words, separated by commas.
-    List,
-}
-
-impl Kind {
-    /// The kind's number in DescribeConfigs.
-    #[must_use]
-    pub fn code(self) -> i8 {
-        match self {
-            Kind::Text => 2,
-            Kind::Int => 3,
-            Kind::Long => 5,
-            Kind::List => 7,
-        }
+impl SettingsError {
+    pub(crate) fn new(key: &str, value: &str, rule: impl Into<String>) -> SettingsError {
+        SettingsError { key: key.into(), value: value.into(), rule: rule.into() }
     }
 }
-
-/// One setting that topics have.
-pub struct Setting {
-    /// Kafka's name.
-    pub name: &'static str,
-    /// What its values are.
-    pub kind: Kind,
-    /// Its value unless it is set.
-    pub default: &'static str,
-    /// What it does, in a sentence.
-    pub what: &'static str,
-}
-
-const fn setting(name: &'static str, kind: Kind, default: &'static str, what: &'static str) -> Setting {
-    Setting { name, kind, default, what }
-}
-
-/// Every setting a topic has, with Kafka's defaults unless the line says why not.
-pub const SETTINGS: [Setting; 17] = [
-    setting("cleanup.policy", Kind::List, "delete", "delete old records, compact by key, or both"),
-    setting(
-        "compression.type",
-        Kind::Text,
-        "producer",
-        "batches are stored as their producer compressed them",
-    ),
-    setting("delete.retention.ms", Kind::Long, "86400000", "how long a compacted topic keeps tombstones"),
-    setting(
-        "local.retention.bytes",
-        Kind::Long,
-        "-2",
-        "bytes that stay on disk where remote.storage.enable is set; -2 as retention.bytes",
-    ),
-    setting(
-        "local.retention.ms",
-        Kind::Long,
-        "-2",
-        "how long records stay on disk where remote.storage.enable is set; -2 as retention.ms",
-    ),
-    setting("max.message.bytes", Kind::Int, "1048588", "largest record batch"),
-    setting(
-        "message.timestamp.after.max.ms",
-        Kind::Long,
-        "9223372036854775807",
-        "how far ahead a record's time may be",
-    ),
-    setting(
-        "message.timestamp.before.max.ms",
-        Kind::Long,
-        "9223372036854775807",
-        "how far back a record's time may be",
-    ),
-    setting("message.timestamp.type", Kind::Text, "CreateTime", "CreateTime or LogAppendTime"),
-    setting("min.compaction.lag.ms", Kind::Long, "0", "records younger than this are not compacted"),
-    setting(
-        "min.insync.replicas",
-        Kind::Int,
-        "1",
-        "copies that an append with acks=all waits for; there is one",
-    ),
-    setting(
-        "remote.storage.enable",
-        Kind::Text,
-        "false",
-        "records go to the broker's object store too, and leave the disk when they are old",
-    ),
-    setting("retention.bytes", Kind::Long, "-1", "bytes that each partition keeps; -1 keeps all"),
-    setting("retention.ms", Kind::Long, "604800000", "how long records are kept; -1 keeps them for ever"),
-    setting("segment.bytes", Kind::Int, "1073741824", "bytes that retention and compaction act on at once"),
-    setting("segment.ms", Kind::Long, "604800000", "age at which they may act on records in any case"),
-    setting("unclean.leader.election.enable", Kind::Text, "false", "a copy that lacks records never leads"),
-];
 
 /// What stays on disk is what is kept in all.
 const AS_THE_WHOLE: i64 = -2;
 
-/// What was set for a topic; the rest is as in [`SETTINGS`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What was set for a topic. The rest comes from the broker's defaults, or else from Kafka's.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Settings(BTreeMap<String, String>);
+pub struct Settings {
+    own: BTreeMap<String, String>,
+    #[serde(skip)]
+    defaults: Option<Arc<Defaults>>,
+}
+
+/// Two topics have the same settings if the same were set for them.
+impl PartialEq for Settings {
+    fn eq(&self, other: &Settings) -> bool {
+        self.own == other.own
+    }
+}
+
+impl Eq for Settings {}
+
+/// The broker's defaults for topic settings, in order of precedence.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Defaults {
+    /// Set through AlterConfigs for this broker's id.
+    pub broker: Settings,
+    /// Set through AlterConfigs for all brokers.
+    pub cluster: Settings,
+    /// From the broker's configuration.
+    pub file: Settings,
+}
+
+/// Where a value comes from, numbered as in DescribeConfigs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Topic = 1,
+    Broker = 2,
+    Cluster = 3,
+    File = 4,
+    Default = 5,
+}
 
 impl Settings {
     /// Settings as given, each known and possible.
@@ -149,8 +95,9 @@ impl Settings {
     /// # Errors
     /// [`SettingsError`] if there is no such setting, or it can't have that value.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingsError> {
-        check(key, value).map_err(|rule| SettingsError { key: key.into(), value: value.into(), rule })?;
-        self.0.insert(key.to_owned(), value.to_owned());
+        let normalised = find(key).and_then(|definition| definition.normalise(value));
+        let value = normalised.map_err(|rule| SettingsError::new(key, value, rule))?;
+        self.own.insert(key.to_owned(), value);
         Ok(())
     }
 
@@ -159,30 +106,53 @@ impl Settings {
     /// # Errors
     /// [`SettingsError`] if there is no such setting.
     pub fn unset(&mut self, key: &str) -> Result<(), SettingsError> {
-        let rule = |rule| SettingsError { key: key.into(), value: String::new(), rule };
-        find(key).map_err(rule)?;
-        self.0.remove(key);
+        find(key).map_err(|rule| SettingsError::new(key, "", rule))?;
+        self.own.remove(key);
         Ok(())
     }
 
     /// Value of a setting, and whether it was set for this topic.
     #[must_use]
     pub fn get(&self, setting: &Setting) -> (&str, bool) {
-        match self.0.get(setting.name) {
-            Some(value) => (value, true),
-            None => (setting.default, false),
-        }
+        let value = self.given(setting.name).next().map_or(setting.default, |(_, value)| value);
+        (value, self.own.contains_key(setting.name))
     }
 
-    fn value(&self, name: &str) -> &str {
-        match (self.0.get(name), find(name)) {
-            (Some(value), _) => value,
-            (None, Ok(setting)) => setting.default,
-            (None, Err(_)) => "",
-        }
+    /// The same settings, with the broker's defaults for what is not set.
+    pub(crate) fn with_defaults(self, defaults: &Arc<Defaults>) -> Settings {
+        Settings { defaults: Some(defaults.clone()), ..self }
     }
 
-    fn number(&self, name: &str) -> i64 {
+    /// Every value that a setting has, with its source. The first one applies.
+    pub(crate) fn sources(&self, definition: &'static Definition) -> impl Iterator<Item = (Source, &str)> {
+        self.given(definition.name).chain([(Source::Default, definition.default)])
+    }
+
+    /// The values that were set for the topic or as a default of the broker.
+    fn given(&self, name: &'static str) -> impl Iterator<Item = (Source, &str)> {
+        let defaults = self.defaults.iter().flat_map(|defaults| {
+            [
+                (Source::Broker, &defaults.broker),
+                (Source::Cluster, &defaults.cluster),
+                (Source::File, &defaults.file),
+            ]
+        });
+        let layers = std::iter::once((Source::Topic, self)).chain(defaults);
+        layers.filter_map(move |(source, layer)| Some((source, layer.own.get(name)?.as_str())))
+    }
+
+    /// Whether a setting was set for the topic or as a default of the broker.
+    pub(crate) fn is_given(&self, name: &'static str) -> bool {
+        self.given(name).next().is_some()
+    }
+
+    /// The value that applies.
+    pub(crate) fn value(&self, name: &'static str) -> &str {
+        let default = || Definition::find(name).map_or("", |definition| definition.default);
+        self.given(name).next().map_or_else(default, |(_, value)| value)
+    }
+
+    fn number(&self, name: &'static str) -> i64 {
         // Checked when it was set.
         self.value(name).parse().unwrap_or(i64::MAX)
     }
@@ -199,7 +169,24 @@ impl Settings {
     /// How far a record's time may be behind and ahead of the broker's, ms.
     #[must_use]
     pub fn timestamp_bounds_ms(&self) -> (i64, i64) {
-        (self.number("message.timestamp.before.max.ms"), self.number("message.timestamp.after.max.ms"))
+        let bound = |name| match self.number(name) {
+            i64::MAX => self.number("message.timestamp.difference.max.ms"),
+            bound => bound,
+        };
+        (bound("message.timestamp.before.max.ms"), bound("message.timestamp.after.max.ms"))
+    }
+
+    /// The codec to store batches in, and its level. None keeps the producer's.
+    pub(crate) fn compression(&self) -> Option<(Compression, Option<i32>)> {
+        let level = |name| self.value(name).parse().ok();
+        match self.value("compression.type") {
+            "uncompressed" => Some((Compression::None, None)),
+            "gzip" => Some((Compression::Gzip, level("compression.gzip.level"))),
+            "snappy" => Some((Compression::Snappy, None)),
+            "lz4" => Some((Compression::Lz4, None)),
+            "zstd" => Some((Compression::Zstd, level("compression.zstd.level"))),
+            _ => None,
+        }
     }
 
     /// The largest record batch, bytes.
@@ -212,6 +199,21 @@ impl Settings {
     #[must_use]
     pub fn compacts(&self) -> bool {
         self.value("cleanup.policy").split(',').any(|policy| policy.trim() == "compact")
+    }
+
+    /// Whether retention and DeleteRecords may remove records.
+    pub(crate) fn deletes(&self) -> bool {
+        self.value("cleanup.policy").split(',').any(|policy| policy.trim() == "delete")
+    }
+
+    /// Checks the rules between settings.
+    pub(crate) fn check_together(&self) -> Result<(), SettingsError> {
+        let (least, most) = (self.number("min.compaction.lag.ms"), self.number("max.compaction.lag.ms"));
+        if least <= most {
+            return Ok(());
+        }
+        let rule = format!("must not be more than max.compaction.lag.ms ({most})");
+        Err(SettingsError::new("min.compaction.lag.ms", &least.to_string(), rule))
     }
 
     /// Whether records go to the object store too.
@@ -237,8 +239,7 @@ impl Settings {
     #[must_use]
     pub fn retention(&self) -> Retention {
         let bound = |name| u64::try_from(self.number(name)).ok();
-        let deletes = self.value("cleanup.policy").split(',').any(|policy| policy.trim() == "delete");
-        match deletes {
+        match self.deletes() {
             true => Retention { bytes_max: bound("retention.bytes"), age_max_ms: bound("retention.ms") },
             false => Retention::default(),
         }
@@ -265,62 +266,42 @@ impl Settings {
     pub fn of_partition(&self) -> PartitionConfig {
         let bound = |name| u64::try_from(self.number(name)).ok();
         // Unless they are set the engine cuts by what suits the device.
-        let set = |name| self.0.contains_key(name).then(|| bound(name)).flatten();
+        let set = |name| self.is_given(name).then(|| bound(name)).flatten();
         PartitionConfig {
             compact: self.compacts(),
             retention: self.local_retention(),
             tombstone_age_ms: bound("delete.retention.ms").unwrap_or(u64::MAX),
             compact_lag_ms: bound("min.compaction.lag.ms").unwrap_or(0),
-            segment_age_max_ms: set("segment.ms"),
+            segment_age_max_ms: set("segment.ms").into_iter().chain(self.half_compaction_lag_ms()).min(),
             segment_bytes_max: set("segment.bytes"),
             tiered: self.is_tiered(),
         }
     }
+
+    /// When the engine compacts the topic's partitions.
+    pub(crate) fn compaction_trigger(&self) -> CompactionTrigger {
+        let mut trigger = CompactionTrigger::default();
+        let ratio = self.given("min.cleanable.dirty.ratio").next();
+        trigger.dirty_ratio_min = ratio.and_then(|(_, ratio)| ratio.parse().ok());
+        trigger.dirty_age_max_ms = self.half_compaction_lag_ms();
+        trigger
+    }
+
+    /// A record may spend half of `max.compaction.lag.ms` waiting to be sealed, and the other half after that.
+    fn half_compaction_lag_ms(&self) -> Option<u64> {
+        let lag_ms = self.number("max.compaction.lag.ms");
+        (self.compacts() && lag_ms < i64::MAX).then(|| lag_ms.unsigned_abs().div_ceil(2))
+    }
 }
 
-fn find(key: &str) -> Result<&'static Setting, String> {
-    SETTINGS.iter().find(|setting| setting.name == key).ok_or_else(|| {
-        let names: Vec<_> = SETTINGS.iter().map(|setting| setting.name).collect();
-        format!("topics have no such setting; they have {}", names.join(", "))
+fn find(key: &str) -> Result<&'static Definition, String> {
+    Definition::find(key).ok_or_else(|| {
+        let same = |name: &str| name.replace('.', "").eq_ignore_ascii_case(&key.replace(['.', '_', '-'], ""));
+        match DEFINITIONS.iter().find(|known| same(known.name) || known.broker_name.is_some_and(same)) {
+            Some(meant) => format!("unknown topic setting; did you mean {}?", meant.name),
+            None => "unknown topic setting; `thalweg topic describe` lists those of a topic".to_owned(),
+        }
     })
-}
-
-/// Says what is wrong with a value.
-fn check(key: &str, value: &str) -> Result<(), String> {
-    let setting = find(key)?;
-    let one_of = |words: &[&str]| match words.contains(&value) {
-        true => Ok(()),
-        false => Err(format!("must be {}", words.join(" or "))),
-    };
-    match key {
-        "cleanup.policy" => match value.split(',').all(|one| matches!(one.trim(), "delete" | "compact")) {
-            true => Ok(()),
-            false => Err("must be delete, compact, or both with a comma between them".into()),
-        },
-        "compression.type" => one_of(&["producer"])
-            .map_err(|_| "must be producer: batches are stored as they come, compressed or not".into()),
-        "message.timestamp.type" => one_of(&["CreateTime", "LogAppendTime"]),
-        "min.insync.replicas" => one_of(&["1"]).map_err(|_| "must be 1: there is one copy".into()),
-        "unclean.leader.election.enable" => one_of(&["false"]),
-        "remote.storage.enable" => one_of(&["false", "true"]),
-        _ => check_number(setting, value),
-    }
-}
-
-fn check_number(setting: &Setting, value: &str) -> Result<(), String> {
-    let most = if setting.kind == Kind::Int { i64::from(i32::MAX) } else { i64::MAX };
-    let least = match setting.name {
-        "retention.bytes" | "retention.ms" => -1,
-        "local.retention.bytes" | "local.retention.ms" => AS_THE_WHOLE,
-        "segment.ms" => 1,
-        // Smaller pieces would cost more in their index than they hold.
-        "segment.bytes" => 64 << 10,
-        _ => 0,
-    };
-    match value.parse::<i64>() {
-        Ok(number) if (least..=most).contains(&number) => Ok(()),
-        _ => Err(format!("must be a whole number from {least} to {most}")),
-    }
 }
 
 #[cfg(test)]
@@ -332,10 +313,19 @@ mod tests {
     }
 
     #[test]
-    fn every_default_is_a_possible_value() {
-        for setting in &SETTINGS {
-            assert_eq!(check(setting.name, setting.default), Ok(()), "{}", setting.name);
-        }
+    fn the_compaction_lag_bounds_sealing_and_compaction() {
+        let lag = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "60000")];
+        let settings = given(&lag).unwrap();
+        assert_eq!(settings.of_partition().segment_age_max_ms, Some(30_000));
+        assert_eq!(settings.compaction_trigger().dirty_age_max_ms, Some(30_000));
+        assert_eq!(given(&lag[1..]).unwrap().of_partition().segment_age_max_ms, None);
+        assert!(given(&[lag[1], ("min.compaction.lag.ms", "60001")]).unwrap().check_together().is_err());
+    }
+
+    #[test]
+    fn the_deprecated_timestamp_bound_is_the_default_of_both_directions() {
+        let both = [("message.timestamp.difference.max.ms", "9"), ("message.timestamp.after.max.ms", "5")];
+        assert_eq!(given(&both).unwrap().timestamp_bounds_ms(), (9, 5));
     }
 
     #[test]
@@ -344,8 +334,9 @@ mod tests {
             ("retention.ms", "a week"),
             ("retention.ms", "-2"),
             ("cleanup.policy", "compact,burn"),
-            ("compression.type", "zstd"),
-            ("min.insync.replicas", "2"),
+            ("compression.type", "brotli"),
+            ("min.insync.replicas", "0"),
+            ("min.cleanable.dirty.ratio", "NaN"),
             ("max.message.bytes", "3000000000"),
             ("storage.mode", "hybrid"),
         ] {

@@ -52,11 +52,16 @@ impl Topic {
         Topic { name, id, settings, rules, partitions }
     }
 
+    /// The same topic with other settings.
+    pub(crate) fn with_settings(&self, settings: Settings) -> Topic {
+        Topic::new(self.name.clone(), self.id, settings, self.partitions.clone())
+    }
+
     /// What validation requires of the topic's batches.
     pub(crate) fn policy(&self) -> Policy {
         let Rules { limits, timestamp_type, keys } = self.rules;
         let append_time = timestamp_type == TimestampType::LogAppendTime;
-        Policy { limits, requires_keys: keys, append_time, compression: None }
+        Policy { limits, requires_keys: keys, append_time, compression: self.settings.compression() }
     }
 
     /// The partition of this index.

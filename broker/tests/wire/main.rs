@@ -5,6 +5,9 @@
 mod answered;
 #[path = "../hostile/wire.rs"]
 mod client;
+mod configs;
+mod differences;
+mod epochs;
 mod fetch;
 #[path = "../golden/frames.rs"]
 mod frames;
@@ -14,4 +17,5 @@ mod produce;
 mod records;
 mod topics;
 mod traps;
+mod validation;
 mod world;

@@ -11,7 +11,7 @@ use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, frame, produce};
 use crate::world::{World, topic_name};
 
 /// Sends this batch to a partition of the topic.
-fn sending(batch: Bytes, partition: i32) -> ProduceRequest {
+pub(crate) fn sending(batch: Bytes, partition: i32) -> ProduceRequest {
     let mut request = produce(b"");
     let part = &mut request.topic_data[0].partition_data[0];
     (part.index, part.records) = (partition, Some(batch));
@@ -19,14 +19,14 @@ fn sending(batch: Bytes, partition: i32) -> ProduceRequest {
 }
 
 /// Error code and base offset of a batch that was sent.
-async fn append(client: &mut Raw, request: &ProduceRequest, version: i16) -> (i16, i64) {
+pub(crate) async fn append(client: &mut Raw, request: &ProduceRequest, version: i16) -> (i16, i64) {
     let answer = client.call(request, version).await;
     let part = &answer.responses[0].partition_responses[0];
     (part.error_code, part.base_offset)
 }
 
 /// What a fetch brings of partition 0.
-async fn found(client: &mut Raw, request: &FetchRequest) -> Bytes {
+pub(crate) async fn found(client: &mut Raw, request: &FetchRequest) -> Bytes {
     let answer = client.call(request, FETCH).await;
     let part = &answer.responses[0].partitions[0];
     assert_eq!(part.error_code, 0);

@@ -19,12 +19,12 @@ use crate::world::{ADVERTISED, World, create, topic_name};
 const METADATA: i16 = 12;
 const LIST_OFFSETS: i16 = 6;
 
-fn about(topics: &[&str]) -> MetadataRequest {
+pub(crate) fn about(topics: &[&str]) -> MetadataRequest {
     let named = |name: &&str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
     MetadataRequest::default().with_topics(Some(topics.iter().map(named).collect()))
 }
 
-async fn topic_id(client: &mut Raw) -> Uuid {
+pub(crate) async fn topic_id(client: &mut Raw) -> Uuid {
     client.call(&about(&[TOPIC]), METADATA).await.topics[0].topic_id
 }
 
@@ -181,7 +181,10 @@ async fn deleted_records_stay_deleted() {
     world.end().await;
 }
 
-async fn list_offsets(client: &mut Raw, time: i64) -> list_offsets_response::ListOffsetsPartitionResponse {
+pub(crate) async fn list_offsets(
+    client: &mut Raw,
+    time: i64,
+) -> list_offsets_response::ListOffsetsPartitionResponse {
     let partition = ListOffsetsPartition::default().with_timestamp(time);
     let topic = ListOffsetsTopic::default().with_name(topic_name(TOPIC)).with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);

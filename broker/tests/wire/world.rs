@@ -1,6 +1,8 @@
 //! A broker in this process, on a directory of its own.
 
 use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
@@ -8,6 +10,7 @@ use kafka_protocol::protocol::StrBytes;
 use tempfile::TempDir;
 use thalweg_broker::broker::Running;
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
+use thalweg_broker::topics::Settings;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -20,7 +23,8 @@ pub(crate) const ADVERTISED: (&str, i32) = ("broker.example", 19_092);
 pub(crate) struct World {
     /// One that clients reach as it is bound, and one that they know by another name.
     pub(crate) addresses: [SocketAddr; 2],
-    config: BrokerConfig,
+    pub(crate) config: BrokerConfig,
+    defaults: Settings,
     stop: oneshot::Sender<()>,
     serving: JoinHandle<()>,
     dir: TempDir,
@@ -29,6 +33,14 @@ pub(crate) struct World {
 impl World {
     /// Starts a broker that has one topic, with two partitions.
     pub(crate) async fn start() -> World {
+        World::start_with(|_, _| {}, Settings::default()).await
+    }
+
+    /// The same with changes to its configuration, which may use its folder, and with topic defaults.
+    pub(crate) async fn start_with(
+        adjust: impl FnOnce(&mut BrokerConfig, &Path),
+        defaults: Settings,
+    ) -> World {
         let dir = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
         config.admin.enabled = false;
@@ -39,20 +51,21 @@ impl World {
         config.engine.data_dir = dir.path().join("data");
         (config.engine.wal.file_bytes, config.engine.cache.bytes) = (16 << 20, 64 << 20);
         config.engine.threads.pin = false;
-        let world = World::serve(config, dir).await;
+        adjust(&mut config, dir.path());
+        let world = World::serve(config, defaults, dir).await;
         let made = world.client().await.call(&create(TOPIC, 2), 5).await;
         assert_eq!(made.topics[0].error_code, 0, "{:?}", made.topics[0].error_message);
         world
     }
 
-    async fn serve(config: BrokerConfig, dir: TempDir) -> World {
-        let running = Running::start(config.clone()).await.unwrap();
+    pub(crate) async fn serve(config: BrokerConfig, defaults: Settings, dir: TempDir) -> World {
+        let running = Running::start_with(config.clone(), defaults.clone()).await.unwrap();
         let addresses = [0, 1].map(|index: usize| running.listeners()[index].address);
         let (stop, stopped) = oneshot::channel();
         let serving = tokio::spawn(async {
             running.serve(async { drop(stopped.await) }).await.unwrap();
         });
-        World { addresses, config, stop, serving, dir }
+        World { addresses, config, defaults, stop, serving, dir }
     }
 
     /// A connection to the first listener.
@@ -61,14 +74,23 @@ impl World {
     }
 
     pub(crate) async fn restart(self) -> World {
-        let config = self.config.clone();
-        World::serve(config, self.end().await).await
+        let (config, defaults) = (self.config.clone(), self.defaults.clone());
+        World::serve(config, defaults, self.end().await).await
     }
 
     pub(crate) async fn end(self) -> TempDir {
         self.stop.send(()).unwrap();
         timeout(PATIENCE, self.serving).await.expect("the broker does not end").unwrap();
         self.dir
+    }
+}
+
+/// Waits for something that the broker does in the background.
+pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds().await {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 

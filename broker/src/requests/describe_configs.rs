@@ -1,0 +1,128 @@
+//! DescribeConfigs: the settings of topics and of the broker.
+
+use std::collections::HashSet;
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
+
+use crate::requests::Call;
+use crate::requests::config_resource::ConfigResource;
+use crate::requests::refusal::Refusal;
+use crate::security::Operation;
+use crate::topics::{DEFINITIONS, Definition, Kind, Scope, Settings, Source, check_name};
+
+/// The number of the boolean type in DescribeConfigs.
+const BOOLEAN: i8 = 1;
+
+pub(crate) fn answer(call: &Call, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
+    let mut seen = HashSet::new();
+    let is_new = |resource: &&DescribeConfigsResource| {
+        seen.insert((resource.resource_type, resource.resource_name.clone()))
+    };
+    let results = request.resources.iter().filter(is_new).map(|resource| {
+        let result = DescribeConfigsResult::default()
+            .with_resource_type(resource.resource_type)
+            .with_resource_name(resource.resource_name.clone());
+        match describe(call, request, resource) {
+            Ok(mut configs) => {
+                // An empty list asks for all of them, as null does.
+                if let Some(keys) = resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty()) {
+                    configs.retain(|config| keys.contains(&config.name));
+                }
+                result.with_configs(configs)
+            }
+            Err(refusal) => result.with_error_code(refusal.code()).with_error_message(refusal.message()),
+        }
+    });
+    DescribeConfigsResponse::default().with_results(results.collect())
+}
+
+fn describe(
+    call: &Call,
+    request: &DescribeConfigsRequest,
+    resource: &DescribeConfigsResource,
+) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+    let (kind, name) = (resource.resource_type, &*resource.resource_name);
+    let scope = match ConfigResource::authorized(call, Operation::DescribeConfigs, kind, name)? {
+        ConfigResource::Topic(name) => {
+            check_name(name).map_err(|why| Refusal::new(ResponseError::InvalidTopicException, why))?;
+            let topic = call.broker.topics.topic(name);
+            let topic = topic.ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))?;
+            let one = |setting: &'static Definition| {
+                entry(request, setting, setting.name, topic.settings.sources(setting))
+            };
+            return Ok(DEFINITIONS.iter().filter_map(one).collect());
+        }
+        ConfigResource::Broker(scope) => scope,
+    };
+    let defaults = call.broker.topics.with_defaults(Settings::default());
+    // For the cluster, Kafka lists only what was set for the cluster.
+    let is_listed = |(source, _): &(Source, &str)| scope == Scope::Broker || *source == Source::Cluster;
+    let one = |setting: &'static Definition| {
+        entry(request, setting, setting.broker_name?, defaults.sources(setting).filter(is_listed))
+    };
+    let mut configs: Vec<_> = DEFINITIONS.iter().filter_map(one).collect();
+    if scope == Scope::Broker {
+        configs.extend(read_only(call));
+    }
+    Ok(configs)
+}
+
+/// Describes a setting under `name`, if it has any value.
+fn entry<'a>(
+    request: &DescribeConfigsRequest,
+    setting: &'static Definition,
+    name: &'static str,
+    values: impl Iterator<Item = (Source, &'a str)>,
+) -> Option<DescribeConfigsResourceResult> {
+    let synonym = |(source, value): (Source, &str)| {
+        let name = setting.broker_name.filter(|_| source != Source::Topic).unwrap_or(setting.name);
+        DescribeConfigsSynonym::default()
+            .with_name(name.into())
+            .with_value(Some(value.to_owned().into()))
+            .with_source(source as i8)
+    };
+    let synonyms: Vec<_> = values.map(synonym).collect();
+    let first = synonyms.first()?;
+    let entry = DescribeConfigsResourceResult::default()
+        .with_name(name.into())
+        .with_value(first.value.clone())
+        .with_config_source(first.source)
+        .with_config_type(setting.type_code())
+        .with_documentation(request.include_documentation.then(|| setting.what.into()));
+    Some(if request.include_synonyms { entry.with_synonyms(synonyms) } else { entry })
+}
+
+/// What tools look for among a broker's settings, and only its configuration can change.
+fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult> {
+    let (config, (host, port)) = (&call.broker.config, &*call.session.advertised);
+    let (text, int) = (Kind::Text.code(), Kind::Int.code());
+    let groups = &config.groups;
+    let settings = [
+        ("advertised.listeners", text, format!("{host}:{port}")),
+        ("auto.create.topics.enable", BOOLEAN, config.topics.auto_create.to_string()),
+        ("broker.id", int, config.node_id.to_string()),
+        ("default.replication.factor", int, "1".to_owned()),
+        ("delete.topic.enable", BOOLEAN, "true".to_owned()),
+        ("group.initial.rebalance.delay.ms", int, groups.initial_rebalance_delay_ms.to_string()),
+        ("group.max.session.timeout.ms", int, groups.session_timeout_max_ms.to_string()),
+        ("group.min.session.timeout.ms", int, groups.session_timeout_min_ms.to_string()),
+        ("log.dirs", text, config.engine.data_dir.display().to_string()),
+        ("node.id", int, config.node_id.to_string()),
+        ("num.partitions", int, config.topics.partitions.to_string()),
+        ("offsets.retention.minutes", int, (groups.offsets_retention_ms / 60_000).to_string()),
+        ("socket.request.max.bytes", int, config.limits.request_bytes_max().to_string()),
+    ];
+    settings.into_iter().map(|(name, config_type, value)| {
+        DescribeConfigsResourceResult::default()
+            .with_name(name.into())
+            .with_value(Some(value.into()))
+            .with_read_only(true)
+            .with_config_source(Source::File as i8)
+            .with_config_type(config_type)
+    })
+}
