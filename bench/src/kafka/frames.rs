@@ -22,8 +22,13 @@ const FETCH_WAIT_MS: i32 = 500;
 
 /// A record batch as a producer without idempotence makes it.
 pub(super) fn batch(records: u32) -> Result<Bytes> {
-    let (value, timestamp) = (Bytes::from(vec![b'x'; RECORD_BYTES]), now_ms());
-    let record = |offset: u32| Record {
+    batch_of(vec![Bytes::from(vec![b'x'; RECORD_BYTES]); records as usize])
+}
+
+/// The same with these values.
+pub(super) fn batch_of(values: Vec<Bytes>) -> Result<Bytes> {
+    let timestamp = now_ms();
+    let record = |(offset, value): (u32, Bytes)| Record {
         transactional: false,
         control: false,
         delete_horizon: false,
@@ -36,10 +41,10 @@ pub(super) fn batch(records: u32) -> Result<Bytes> {
         sequence: offset as i32 - 1,
         timestamp,
         key: None,
-        value: Some(value.clone()),
+        value: Some(value),
         headers: Default::default(),
     };
-    let records: Vec<Record> = (0..records).map(record).collect();
+    let records: Vec<Record> = (0..).zip(values).map(record).collect();
     let mut bytes = BytesMut::new();
     let options = RecordEncodeOptions { version: 2, compression: Compression::None };
     RecordBatchEncoder::encode(&mut bytes, &records, &options)?;

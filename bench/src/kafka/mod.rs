@@ -10,5 +10,6 @@ mod librdkafka;
 mod producer;
 mod run;
 mod served;
+mod validation;
 
 pub use run::run;

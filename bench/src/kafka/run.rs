@@ -17,6 +17,7 @@ use crate::kafka::delivery::deliver;
 use crate::kafka::frames;
 use crate::kafka::producer::{Producer, Producers, Requests, closed};
 use crate::kafka::served::Served;
+use crate::kafka::validation;
 use crate::load::{self, Waiting};
 use crate::result::{Line, Loop, Sweep, Target, Unit, median, over};
 
@@ -58,6 +59,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     delivered(bench, &served, &engine)?;
     drop(engine);
     served.close()?;
+    validation::run(bench)?;
     bench.clear(NAME)
 }
 

@@ -20,6 +20,7 @@ pub use header::{BatchError, BatchHeader, HEADER_BYTES, stamp};
 pub use records::{
     RECORDS_BYTES_MAX, RecordRef, Records, RecordsError, RecordsIter, all_have_keys, first_at_or_after,
 };
+pub use validate::validate_produced;
 
 #[cfg(test)]
 pub(crate) mod tests;

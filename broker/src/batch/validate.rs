@@ -128,6 +128,23 @@ pub(crate) fn validate(
     Ok(Some(Validated { header, bytes: stored }))
 }
 
+/// Validates a batch as Produce does for a topic without limits, and returns it as it would be stored.
+/// `store_as` is the topic's `compression.type`; none keeps the producer's codec.
+///
+/// # Errors
+/// The code that the producer would get.
+pub fn validate_produced(
+    bytes: &Bytes,
+    store_as: Option<Compression>,
+    now_ms: i64,
+) -> Result<Bytes, ResponseError> {
+    let limits = BatchLimits { batch_bytes_max: u32::MAX, before_ms_max: i64::MAX, after_ms_max: i64::MAX };
+    let compression = store_as.map(|codec| (codec, None));
+    let policy = Policy { limits, requires_keys: false, append_time: false, compression };
+    let validated = validate(bytes, &policy, now_ms, &mut { usize::MAX }).map_err(|invalid| invalid.code)?;
+    validated.map(|validated| validated.bytes).ok_or(ResponseError::MessageTooLarge)
+}
+
 /// What the records of a valid batch say about it.
 struct Summary {
     /// -1 if no record has a timestamp.

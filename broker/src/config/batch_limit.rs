@@ -5,8 +5,8 @@ use thalweg::Config;
 use thalweg::config::WalConfig;
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
 
-/// Room for a `max.message.bytes` of 10 MiB. The default tail cache is cut into chunks of this size, and three
-/// of them hold a default WAL file with little waste.
+/// Room for a `max.message.bytes` of 10 MiB. The default tail cache is cut into chunks of this size, and
+/// three of them hold a default WAL file with little waste.
 pub(super) const BATCH_BYTES_DEFAULT: u32 = 12_000_000;
 /// The least that the engine accepts.
 const BATCH_BYTES_MIN: u32 = 1024;

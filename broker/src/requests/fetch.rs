@@ -54,7 +54,7 @@ impl Budget {
         if self.is_full { 0 } else { self.bytes_max.saturating_sub(self.taken) }
     }
 
-    /// Takes a batch if it fits. The first of a response always does, or the consumer would be stuck (KIP-74).
+    /// Takes a batch if it fits. The first of a response always does, so that consumers advance (KIP-74).
     fn take(&mut self, bytes: usize, partition_bytes_left: u32) -> bool {
         if self.taken > 0 && bytes > self.left().min(partition_bytes_left as usize) {
             self.is_full |= bytes > self.left();

@@ -287,7 +287,7 @@ impl Settings {
         trigger
     }
 
-    /// A record may spend half of `max.compaction.lag.ms` waiting to be sealed, and the other half after that.
+    /// A record may spend half of `max.compaction.lag.ms` waiting to be sealed, and half after that.
     fn half_compaction_lag_ms(&self) -> Option<u64> {
         let lag_ms = self.number("max.compaction.lag.ms");
         (self.compacts() && lag_ms < i64::MAX).then(|| lag_ms.unsigned_abs().div_ceil(2))

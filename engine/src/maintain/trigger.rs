@@ -10,8 +10,8 @@ const QUIET_BYTES_PER_MS: u64 = 1000;
 
 /// When a compacted partition is compacted again. Sealed records that compaction has not seen are *dirty*.
 ///
-/// It is not stored: set it with [`Partition::set_compaction_trigger`](crate::Partition::set_compaction_trigger)
-/// after each opening.
+/// It is not stored: call [`set_compaction_trigger`](crate::Partition::set_compaction_trigger) after each
+/// opening.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct CompactionTrigger {

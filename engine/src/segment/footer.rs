@@ -135,7 +135,7 @@ impl Run {
     }
 
     /// The time of its newest record, ms. A batch without a timestamp counts from `created_ms`, the creation
-    /// of the run's segment: it arrived no later. Exceeds `max_timestamp_ms` exactly if there is such a batch.
+    /// of the run's segment: it arrived no later. Exceeds `max_timestamp_ms` exactly if there is one.
     #[must_use]
     pub fn newest_ms(&self, created_ms: i64) -> i64 {
         match self.has_untimed() {
