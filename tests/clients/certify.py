@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs every Kafka client through the same features, against a broker that it starts and kills itself.
 
-    tests/clients/certify.py --thalweg target/release/thalweg [--only kafkajs] [--write docs/kafka-clients.md]
+    tests/clients/certify.py --thalweg target/release/thalweg [--java] [--only kafkajs] [--write PAGE]
 
 Prints a matrix of client and feature, and what went wrong. Ends with 1 if anything did. The clients are
 installed by `tests/clients/install`, in the versions that stand there.
@@ -27,9 +27,10 @@ HERE = Path(__file__).resolve().parent
 START_SECONDS = 60
 #: Clients at a time, each with a broker of its own: most of a run is waiting for members that are lost.
 TOGETHER = 4
+USER, PASSWORD = "certify", "not a secret"
 
 
-def clients(home):
+def clients(home, java=False):
     """Command of each driver, without the broker's address, and the version it has."""
     python, modules = str(home / "venv/bin/python3"), home.resolve() / "node/node_modules"
     installed = json.loads(output(python, "-m", "pip", "list", "--format=json"))
@@ -43,14 +44,26 @@ def clients(home):
     for name, file in [("kafkajs", "kafkajs.mjs"), ("@platformatic/kafka", "platformatic.mjs")]:
         version = json.loads((modules / name / "package.json").read_text())["version"]
         found[f"{name} {version}"] = ["node", str(HERE / "drivers" / file), str(modules)]
-    rdkafka = home / "rdkafka-driver"
-    if rdkafka.exists():
-        found[f"rdkafka {output(rdkafka, '--version').strip()}"] = [str(rdkafka)]
+    built = {"rdkafka": [str(home / "rdkafka-driver")], "Sarama": [str(home / "sarama/driver")]}
+    if java:
+        quick_start = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+        built["Java"] = ["java", *quick_start, "-cp", f"{home}/java:{home}/java/*", "Driver"]
+    for name, command in built.items():
+        try:
+            found[f"{name} {output(*command, '--version').strip()}"] = command
+        except (FileNotFoundError, subprocess.CalledProcessError):
+            sys.exit(f"{name} is not installed: run tests/clients/install {home}{' --java' if java else ''}")
     return found
 
 
 def output(*command):
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+def free_address() -> str:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 class Broker:
@@ -59,9 +72,7 @@ class Broker:
     def __init__(self, thalweg, folder, command, control, settings=()):
         self.thalweg, self.folder, self.command, self.settings = thalweg, folder, command, settings
         self.log = open(folder / "broker.log", "ab")
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
+        self.address = free_address()
         self.drivers = []
         self.start()
         # Makes topics for clients that can't.
@@ -103,12 +114,30 @@ class Broker:
         assert self.process.wait(30) == 0, "the broker did not end well"
 
 
+class SaslBroker(Broker):
+    """A broker with a user, and with a second listener that requires a login."""
+
+    def __init__(self, thalweg: str, folder: Path, command: list[str], control: list[str]) -> None:
+        self.sasl_address = free_address()
+        (folder / "password").write_text(PASSWORD)
+        settings = [f"listeners.1.address={self.sasl_address}", "listeners.1.authentication=true",
+                    f"security.first_user.name={USER}",
+                    f"security.first_user.password_file={folder}/password"]
+        super().__init__(thalweg, folder, command, control, settings)
+
+    def logged_in(self, mechanism: str) -> Driver:
+        """One more of the client under test, which logs in with this mechanism."""
+        login = {"CERTIFY_MECHANISM": mechanism, "CERTIFY_USER": USER, "CERTIFY_PASSWORD": PASSWORD}
+        self.drivers.append(Driver([*self.command, self.sasl_address], self.log, login))
+        return self.drivers[-1]
+
+
 def certify(client, command, folder, asked, control):
     """What each feature comes to: "ok", "ignored" for what the client can't, or what went wrong."""
     began, results = time.monotonic(), {}
     folder = folder / client.replace("/", "-").replace(" ", "-")
     folder.mkdir()
-    broker = Broker(asked.thalweg, folder, command, control)
+    broker = SaslBroker(asked.thalweg, folder, command, control)
     driver = None
     for number, (name, feature) in enumerate(FEATURES.items()):
         if asked.feature not in name:
@@ -154,6 +183,7 @@ def main():
     arguments.add_argument("--thalweg", required=True, help="the binary")
     home = HERE.parent.parent / "target/clients"
     arguments.add_argument("--home", type=Path, default=home, help="where the clients are")
+    arguments.add_argument("--java", action="store_true", help="also the Java client: see install --java")
     arguments.add_argument("--only", default="", help="only clients whose name has this")
     arguments.add_argument("--feature", default="", help="only features whose name has this")
     arguments.add_argument("--write", type=Path, help="a page whose matrix is replaced")
@@ -161,7 +191,7 @@ def main():
     if asked.write and (asked.only or asked.feature):
         arguments.error("--write takes the whole matrix: leave --only and --feature out")
     folder = Path(tempfile.mkdtemp(prefix="thalweg-clients-"))
-    known = clients(asked.home)
+    known = clients(asked.home, asked.java)
     control = next(iter(known.values()))
     with ThreadPoolExecutor(TOGETHER) as pool:
         running = {client: pool.submit(certify, client, command, folder, asked, control)

@@ -10,6 +10,10 @@ import { pathToFileURL } from "node:url";
 const [modules, address] = process.argv.slice(2);
 export const broker = address;
 
+const { CERTIFY_MECHANISM: mechanism, CERTIFY_USER: username, CERTIFY_PASSWORD: password } = process.env;
+/** The SASL login that the suite gives this driver, if any. */
+export const sasl = mechanism && { mechanism, username, password };
+
 /** A module from the folder that the drivers are given. */
 export async function load(name) {
   const file = createRequire(join(modules, "any")).resolve(name);

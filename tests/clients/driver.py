@@ -5,12 +5,36 @@ A driver makes one client library do what the suite asks. It answers {"ok": ...}
 """
 
 import json
+import os
 import sys
 import traceback
 
 
 class Unsupported(Exception):
     """The library can't do that."""
+
+
+def login() -> tuple[str, str, str] | None:
+    """The SASL mechanism, user and password that the suite gives this driver, if any."""
+    if "CERTIFY_MECHANISM" not in os.environ:
+        return None
+    return os.environ["CERTIFY_MECHANISM"], os.environ["CERTIFY_USER"], os.environ["CERTIFY_PASSWORD"]
+
+
+def librdkafka_login() -> dict[str, str]:
+    """The login as settings of librdkafka."""
+    if not (given := login()):
+        return {}
+    names = "sasl.mechanism", "sasl.username", "sasl.password"
+    return {"security.protocol": "SASL_PLAINTEXT", **dict(zip(names, given, strict=True))}
+
+
+def python_login() -> dict[str, str]:
+    """The login as arguments of kafka-python and aiokafka."""
+    if not (given := login()):
+        return {}
+    names = "sasl_mechanism", "sasl_plain_username", "sasl_plain_password"
+    return {"security_protocol": "SASL_PLAINTEXT", **dict(zip(names, given, strict=True))}
 
 
 def text(value):

@@ -5,12 +5,14 @@ it, and raises what is wrong.
 """
 
 import json
+import os
 import select
 import subprocess
 import time
 from functools import partial
 
 from stored import CODECS, codec_at
+from wire import serves_without_login, start_offset
 
 #: Longest that a driver may take for one command, seconds: a member that is lost is missed after 6.
 PATIENCE_SECONDS = 90
@@ -23,9 +25,11 @@ class Unsupported(Exception):
 class Driver:
     """One running client."""
 
-    def __init__(self, command, log):
+    def __init__(self, command, log, variables=None):
         pipe = subprocess.PIPE
-        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, text=True)
+        environment = {**os.environ, **(variables or {})}
+        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, text=True,
+                                        env=environment)
 
     def __call__(self, do, **arguments):
         try:
@@ -72,6 +76,48 @@ def create_topic(client, broker, topic):
     client("create", topic=topic, partitions=3)
     client("produce", topic=topic, records=numbered(2, partition=2))
     same(values(client("consume", topic=topic, start="earliest", count=2, partition=2)), ["v0", "v1"])
+
+
+def list_topics(client, broker, topic):
+    """Every topic is listed, and a deleted one is not."""
+    for name in "abc":
+        broker.create(f"{topic}-{name}")
+    broker.control("delete", topic=f"{topic}-b")
+    listed = client("topics")
+    same(sorted(name for name in listed if name.startswith(f"{topic}-")), [f"{topic}-a", f"{topic}-c"])
+
+
+def subscribe_by_pattern(client, broker, topic):
+    for name in ["in-a", "in-b", "out"]:
+        broker.create(f"{topic}-{name}")
+        broker.control("produce", topic=f"{topic}-{name}", records=[{"value": name, "partition": 0}])
+    client("join", group=topic, topic=f"^{topic}-in-.*", pattern=True)
+    same(sorted(values(client("poll", count=2))), ["in-a", "in-b"])
+    same(client("poll", count=1, seconds=1), [])
+    client("leave")
+
+
+def log_in(mechanism, _, broker, topic):
+    """The client produces and consumes on a listener that serves nobody without a login."""
+    assert not serves_without_login(broker.sasl_address), "the listener does not ask for a login"
+    broker.create(topic)
+    client = broker.logged_in(mechanism)
+    client("produce", topic=topic, records=numbered(3))
+    same(values(client("consume", topic=topic, start="earliest", count=3)), ["v0", "v1", "v2"])
+
+
+def survive_retention(client, broker, topic):
+    """Retention keeps new records, whatever the batch header says: Sarama sends a maxTimestamp of -1."""
+    witness, hour_ms = f"{topic}-expired", 3_600_000
+    for name in topic, witness:
+        broker.control("create", topic=name, config={"retention.ms": str(hour_ms), "segment.ms": "1000"})
+    client("produce", topic=topic, records=numbered(3))
+    # Retention has run since then once it has deleted an expired record that was produced later.
+    expired = {"value": "old", "partition": 0, "time": int(time.time() * 1000) - 2 * hour_ms}
+    broker.control("produce", topic=witness, records=[expired])
+    until(lambda: start_offset(broker.address, witness), 1, other=lambda: time.sleep(0.1))
+    same(start_offset(broker.address, topic), 0, "the log starts at")
+    same(values(client("consume", topic=topic, start="earliest", count=3)), ["v0", "v1", "v2"])
 
 
 def produce_in_every_way(codec, client, broker, topic):
@@ -244,6 +290,8 @@ def until(look, wanted, other):
 
 FEATURES = {
     "create a topic": create_topic,
+    "list topics": list_topics,
+    **{f"SASL {name}": partial(log_in, name) for name in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]},
     **{f"acks x idempotence, codec {codec}": partial(produce_in_every_way, codec) for codec in CODECS},
     "keys, headers, null values": keys_headers_and_nulls,
     "repeated headers, in order": repeated_headers,
@@ -251,11 +299,13 @@ FEATURES = {
     "10,000 records": ten_thousand_records,
     "start at a time": start_at_a_time,
     "start at latest": start_at_latest,
+    "new records survive retention": survive_retention,
     "delete records": delete_records,
     "describe and alter configs": settings,
     "add partitions": add_partitions,
     "delete and re-create": delete_and_make_again,
     "group: rebalance, lost member": group_shares_and_survives,
+    "group: subscribe by pattern": subscribe_by_pattern,
     "group: static member": static_member_comes_back,
     "resume after kill -9": resume_after_kill,
 }

@@ -3,7 +3,7 @@
 import socket
 import struct
 
-INIT_PRODUCER_ID = 22
+LIST_OFFSETS, METADATA, INIT_PRODUCER_ID = 2, 3, 22
 
 
 def ask(address, *requests):
@@ -26,3 +26,21 @@ def producer_ids(address, count):
         assert given not in found, f"producer id {given} was given out twice"
         found.add(given)
     return found
+
+
+def start_offset(address: str, topic: str) -> int:
+    """The log start offset of the topic's partition 0."""
+    name = topic.encode()
+    request = struct.pack(">hhihiih", LIST_OFFSETS, 1, 0, -1, -1, 1, len(name)) + name
+    [answer] = ask(address, request + struct.pack(">iiq", 1, 0, -2))
+    error, _, offset = struct.unpack(">hqq", answer[-18:])
+    assert error == 0, f"no start offset of {topic}: error {error}"
+    return offset
+
+
+def serves_without_login(address: str) -> bool:
+    """Whether this listener answers a Metadata request, or closes the connection instead."""
+    try:
+        return bool(list(ask(address, struct.pack(">hhihi", METADATA, 1, 0, -1, 0))))
+    except (struct.error, ConnectionResetError):
+        return False

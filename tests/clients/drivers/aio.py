@@ -11,12 +11,12 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import for_code
-from driver import filled, found, headers, serve
+from driver import filled, found, headers, python_login, serve
 
 
 class Aiokafka:
     def __init__(self, broker):
-        self.common = {"bootstrap_servers": broker}
+        self.common = {"bootstrap_servers": broker, **python_login()}
         self.member = self.connected = None
 
     async def admin(self):
@@ -29,6 +29,9 @@ class Aiokafka:
         # -1, the broker's choice, is refused without an assignment, which may be empty.
         wanted = NewTopic(topic, partitions, -1, replica_assignments={}, topic_configs=config)
         check((await (await self.admin()).create_topics([wanted])).topic_errors)
+
+    async def topics(self):
+        return await (await self.admin()).list_topics()
 
     async def delete(self, topic):
         check((await (await self.admin()).delete_topics([topic])).topic_error_codes)
@@ -81,10 +84,11 @@ class Aiokafka:
         await consumer.stop()
         return records
 
-    async def join(self, group, topic, instance=None, start="earliest"):
+    async def join(self, group, topic, instance=None, start="earliest", pattern=False):
         self.member = AIOKafkaConsumer(
-            topic, **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
+            **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
             enable_auto_commit=False, session_timeout_ms=6000, heartbeat_interval_ms=500)
+        self.member.subscribe(**({"pattern": topic} if pattern else {"topics": [topic]}))
         await self.member.start()
 
     async def poll(self, count, seconds=20):

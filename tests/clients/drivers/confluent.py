@@ -8,18 +8,21 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.admin import NewPartitions, NewTopic
-from driver import filled, headers, serve, text
+from driver import filled, headers, librdkafka_login, serve, text
 
 
 class Confluent:
     def __init__(self, broker):
-        self.common = {"bootstrap.servers": broker}
+        self.common = {"bootstrap.servers": broker, **librdkafka_login()}
         self.admin = AdminClient(self.common)
         self.member = None
 
     def create(self, topic, partitions=1, config=None):
         made = self.admin.create_topics([NewTopic(topic, partitions, -1, config=config or {})])
         made[topic].result(30)
+
+    def topics(self):
+        return list(self.admin.list_topics(timeout=30).topics)
 
     def delete(self, topic):
         self.admin.delete_topics([topic])[topic].result(30)
@@ -77,13 +80,13 @@ class Confluent:
         consumer.close()
         return records
 
-    def join(self, group, topic, instance=None, start="earliest"):
+    def join(self, group, topic, instance=None, start="earliest", pattern=False):
         settings = {"group.id": group, "auto.offset.reset": start, "enable.auto.commit": False,
                     "session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
         if instance:
             settings["group.instance.id"] = instance
         self.member = Consumer({**self.common, **settings})
-        self.member.subscribe([topic])
+        self.member.subscribe([topic])  # a name that begins with ^ is a pattern
 
     def poll(self, count, seconds=20):
         return take(self.member, count, seconds)

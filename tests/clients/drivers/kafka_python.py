@@ -5,14 +5,14 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
-from driver import filled, found, headers, serve
+from driver import filled, found, headers, python_login, serve
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType
 
 
 class KafkaPython:
     def __init__(self, broker):
-        self.common = {"bootstrap_servers": broker}
+        self.common = {"bootstrap_servers": broker, **python_login()}
         self.member = self.connected = None
 
     @property
@@ -23,6 +23,9 @@ class KafkaPython:
     def create(self, topic, partitions=1, config=None):
         wanted = {"num_partitions": partitions, "replication_factor": -1, "configs": config or {}}
         self.admin.create_topics({topic: wanted})
+
+    def topics(self):
+        return self.admin.list_topics()
 
     def delete(self, topic):
         self.admin.delete_topics([topic])
@@ -71,10 +74,11 @@ class KafkaPython:
         consumer.close()
         return records
 
-    def join(self, group, topic, instance=None, start="earliest"):
+    def join(self, group, topic, instance=None, start="earliest", pattern=False):
         self.member = KafkaConsumer(
-            topic, **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
+            **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
             enable_auto_commit=False, session_timeout_ms=6000, heartbeat_interval_ms=500)
+        self.member.subscribe(**({"pattern": topic} if pattern else {"topics": [topic]}))
 
     def poll(self, count, seconds=20):
         return take(self.member, count, seconds)

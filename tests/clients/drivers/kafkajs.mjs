@@ -1,6 +1,6 @@
 // kafkajs. It reads only as a member of a group, and knows no static members.
 
-import { broker, filled, Inbox, load, serve, text, Unsupported } from "../driver.mjs";
+import { broker, filled, Inbox, load, sasl, serve, text, Unsupported } from "../driver.mjs";
 
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka } = await load("kafkajs");
 const zstd = await load("@bokuweb/zstd-wasm");
@@ -14,7 +14,7 @@ CompressionCodecs[CompressionTypes.ZSTD] = () => ({
 });
 
 const logCreator = () => ({ log }) => console.error(JSON.stringify(log));
-const kafka = new Kafka({ brokers: [broker], logCreator });
+const kafka = new Kafka({ brokers: [broker], sasl, logCreator });
 const admin = kafka.admin();
 await admin.connect();
 
@@ -49,6 +49,8 @@ await serve({
     await admin.createTopics({ topics: [{ topic, numPartitions: partitions, replicationFactor: -1,
       configEntries }] });
   },
+
+  topics: () => admin.listTopics(),
 
   delete: ({ topic }) => admin.deleteTopics({ topics: [topic] }),
 
@@ -104,7 +106,7 @@ await serve({
     return records;
   },
 
-  async join({ group, topic, instance, start = "earliest" }) {
+  async join({ group, topic, instance, start = "earliest", pattern = false }) {
     if (instance) throw new Unsupported("it has no static members");
     Object.assign(this, { topic, inbox: new Inbox(), share: [], next: new Map() });
     this.member = kafka.consumer({ groupId: group, sessionTimeout: 6000, heartbeatInterval: 500,
@@ -113,7 +115,8 @@ await serve({
       this.share = payload.memberAssignment[topic] ?? [];
     });
     await this.member.connect();
-    await this.member.subscribe({ topics: [topic], fromBeginning: start === "earliest" });
+    const topics = [pattern ? new RegExp(topic) : topic];
+    await this.member.subscribe({ topics, fromBeginning: start === "earliest" });
     const eachMessage = async (came) => { this.inbox.records.push(found(came)); };
     await this.member.run({ autoCommit: false, eachMessage });
   },

@@ -11,7 +11,7 @@ from itertools import groupby
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
-from driver import Unsupported, filled, serve, text
+from driver import Unsupported, filled, librdkafka_login, serve, text
 
 KEY_END = "\x02"
 LIMITS = ["-X", "message.max.bytes=2000000"]
@@ -20,6 +20,7 @@ LIMITS = ["-X", "message.max.bytes=2000000"]
 class Kcat:
     def __init__(self, broker):
         self.command = ["kcat", "-b", broker]
+        self.command += [part for item in librdkafka_login().items() for part in ("-X", "=".join(item))]
         self.process = None
 
     def run(self, *options, given=b"", seconds=30):
@@ -28,6 +29,9 @@ class Kcat:
         if done.returncode:
             raise RuntimeError(done.stderr.decode()[-300:])
         return done.stdout
+
+    def topics(self):
+        return [topic["topic"] for topic in json.loads(self.run("-L", "-J"))["topics"]]
 
     def produce(self, topic, records, acks="all", compression="none", idempotent=False):
         if any("time" in record for record in records):
@@ -53,7 +57,7 @@ class Kcat:
         lines = self.run("-C", "-J", "-q", "-t", topic, "-p", str(partition), "-o", offset, "-c", str(count))
         return [found(line) for line in lines.splitlines()]
 
-    def join(self, group, topic, instance=None, start="earliest"):
+    def join(self, group, topic, instance=None, start="earliest", pattern=False):
         settings = [f"auto.offset.reset={start}", "session.timeout.ms=6000", "heartbeat.interval.ms=500"]
         settings += [f"group.instance.id={instance}"] if instance else []
         options = [part for setting in settings for part in ("-X", setting)]

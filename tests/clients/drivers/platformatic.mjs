@@ -1,10 +1,10 @@
 // @platformatic/kafka.
 
-import { broker, filled, Inbox, load, serve, text, Unsupported } from "../driver.mjs";
+import { broker, filled, Inbox, load, sasl, serve, text, Unsupported } from "../driver.mjs";
 
 const { Admin, ConfigResourceTypes, Consumer, IncrementalAlterConfigOperationTypes, ListOffsetTimestamps,
   Producer, compressionsAlgorithms } = await load("@platformatic/kafka");
-const common = { clientId: "certify", bootstrapBrokers: [broker] };
+const common = { clientId: "certify", bootstrapBrokers: [broker], ...(sasl && { sasl }) };
 const reading = { autocommit: false, maxWaitTime: 100 };
 const admin = new Admin(common);
 
@@ -27,6 +27,8 @@ await serve({
     const configs = Object.entries(config).map(([name, value]) => ({ name, value }));
     await admin.createTopics({ topics: [topic], partitions, replicas: -1, configs });
   },
+
+  topics: () => admin.listTopics(),
 
   delete: ({ topic }) => admin.deleteTopics({ topics: [topic] }),
 
@@ -78,7 +80,8 @@ await serve({
     return records;
   },
 
-  async join({ group, topic, instance, start = "earliest" }) {
+  async join({ group, topic, instance, start = "earliest", pattern = false }) {
+    if (pattern) throw new Unsupported("it subscribes by name only");
     Object.assign(this, { topic, inbox: new Inbox(), next: new Map() });
     this.member = new Consumer({ ...common, groupId: group, sessionTimeout: 6000, heartbeatInterval: 500,
       ...(instance && { groupInstanceId: instance }) });

@@ -1,5 +1,6 @@
 //! What the suite asks for, in the calls of rdkafka.
 
+use std::env;
 use std::time::{Duration, Instant};
 
 use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic};
@@ -26,6 +27,11 @@ impl Client {
     pub fn new(broker: &str) -> Result<Self, Box<dyn std::error::Error>> {
         let mut common = ClientConfig::new();
         common.set("bootstrap.servers", broker).set("message.max.bytes", "2000000");
+        if let Ok(mechanism) = env::var("CERTIFY_MECHANISM") {
+            common.set("security.protocol", "SASL_PLAINTEXT").set("sasl.mechanism", mechanism);
+            common.set("sasl.username", env::var("CERTIFY_USER")?);
+            common.set("sasl.password", env::var("CERTIFY_PASSWORD")?);
+        }
         Ok(Client { admin: common.create()?, common, member: None })
     }
 
@@ -36,6 +42,10 @@ impl Client {
         match name {
             "create" | "delete" | "grow" | "config" | "alter" | "trim" => {
                 self.administer(name, topic, command).await
+            }
+            "topics" => {
+                let metadata = self.admin.inner().fetch_metadata(None, PATIENCE)?;
+                Ok(metadata.topics().iter().map(|topic| topic.name()).collect())
             }
             "produce" => self.produce(topic, command).await,
             "consume" => self.consume(topic, command),
