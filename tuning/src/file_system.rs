@@ -3,7 +3,7 @@
 use crate::finding::Finding;
 use crate::host::{Host, Unseen, bytes};
 use crate::mounts::Mount;
-use crate::plan::quoted;
+use crate::shell::shell_word;
 
 /// What a new directory takes at once.
 const FREE_BYTES_MIN: u64 = 65 << 20;
@@ -45,8 +45,7 @@ pub(crate) fn kind(host: &Host) -> Result<Finding, Unseen> {
 
 pub(crate) fn options(host: &Host) -> Result<Finding, Unseen> {
     let mount = Mount::of_data(host)?;
-    let point = mount.point.display().to_string();
-    let remount = |options: &str| format!("mount -o remount,{options} {}", quoted(&point));
+    let remount = |options: &str| format!("mount -o remount,{options} {}", shell_word(&mount.point));
     let fstab = "for good: change the options in /etc/fstab";
     if let Some(option) = ["nobarrier", "barrier=0"].into_iter().find(|option| mount.has(option)) {
         let reason =

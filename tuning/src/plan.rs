@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::check::Examined;
 use crate::finding::{Line, Setting};
 use crate::host::Host;
+use crate::shell::{comment, shell_word, write_file};
 
 const HEAD: &str = "# Written by `thalweg doctor --fix`; `thalweg doctor undo` takes it back.";
 
@@ -99,7 +100,6 @@ impl Plan {
     pub fn script(&self, host: &Host) -> String {
         let mut script = String::new();
         let mut line = |text: std::fmt::Arguments<'_>| writeln!(script, "{text}").unwrap_or_default();
-        let place = |path: &Path| quoted(&host.place(path).to_string_lossy());
         if !self.settings.is_empty() {
             line(format_args!("# Now, until the next start:"));
         }
@@ -107,14 +107,16 @@ impl Plan {
             line(format_args!("{}", script_line(host, setting)));
         }
         for Kept { path, text } in &self.files {
-            line(format_args!("# For good:\ncat > {} <<'END'\n{text}END", place(path)));
+            line(format_args!("# For good:\n{}", write_file(host.place(path).as_os_str(), text)));
         }
         for path in &self.not_kept {
-            line(format_args!("# Not kept over a restart: this host has no folder for {}", path.display()));
+            let text = format!("Not kept over a restart: this host has no folder for {}", path.display());
+            line(format_args!("{}", comment(&text)));
         }
         for ByHand { id, command, advice } in &self.by_hand {
             let words = command.iter().map(|command| format!("`{command}`")).chain(advice.clone());
-            line(format_args!("# By hand, {id}: {}", words.collect::<Vec<_>>().join("; ")));
+            let text = format!("By hand, {id}: {}", words.collect::<Vec<_>>().join("; "));
+            line(format_args!("{}", comment(&text)));
         }
         script
     }
@@ -124,7 +126,7 @@ impl Plan {
 #[must_use]
 pub fn script_line(host: &Host, setting: &Setting) -> String {
     let place = host.place(&setting.path);
-    format!("echo {} > {}", quoted(&setting.value), quoted(&place.to_string_lossy()))
+    format!("echo {} > {}", shell_word(&setting.value), shell_word(place))
 }
 
 /// The old text without what says something else of the same things, and the new lines behind it.
@@ -144,16 +146,6 @@ fn subject(line: &str) -> &str {
     match line.rsplit_once('=') {
         Some((name, _)) => name.trim(),
         None => line.split_whitespace().nth(1).unwrap_or(line),
-    }
-}
-
-/// A word for a shell.
-pub(crate) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 
@@ -207,7 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn words_reach_the_shell_whole() {
-        assert_eq!(["a/b-c.d", "a b", "it's", ""].map(quoted), ["a/b-c.d", "'a b'", r"'it'\''s'", "''"]);
+    fn a_line_break_in_a_mount_point_starts_no_command() {
+        let fake = Fake::server();
+        let mut host = fake.host();
+        host.log.data_dir = "/a b\necho oops #/log".into();
+        let mounts = "1 0 259:1 / /a\\040b\\012echo\\040oops\\040# ro - ext4 /dev/nvme0n1p1 ro\n";
+        fs::write(host.place("/proc/self/mountinfo"), mounts).unwrap();
+        let script = Plan::of(&host, &examine(&host)).unwrap().script(&host);
+        assert!(script.contains(r#"remount,rw "$(printf '/a\040b\012echo"#), "{script}");
+        let ran = std::process::Command::new("sh").args(["-ec", &script]).output().unwrap();
+        assert_eq!((ran.status.code(), ran.stdout), (Some(0), Vec::new()), "{script}");
     }
 }
