@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use anyhow::anyhow;
 
 use crate::errors::WithHint;
+use crate::escape::escaped;
 
 /// Goes on if `--yes` was given, or is the answer to a question.
 ///
@@ -21,7 +22,7 @@ fn confirm(question: &str) -> anyhow::Result<bool> {
             .hint("add --yes to go ahead without asking");
     }
     let mut stderr = io::stderr().lock();
-    write!(stderr, "{question} [y/N] ")?;
+    write!(stderr, "{} [y/N] ", escaped(question))?;
     stderr.flush()?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

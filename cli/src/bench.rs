@@ -7,21 +7,23 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
-use thalweg::Config;
 use thalweg_bench::result::Effort;
 use thalweg_bench::suite::{self, Benchmark, Folder, Ran};
 use thalweg_bench::{recover, report};
 
 use crate::Global;
-use crate::config::engine::read_config;
+use crate::config;
 use crate::interrupt::Interrupt;
 use crate::output::Out;
+use crate::values::{duration, number};
 
 /// Takes a benchmark by its name.
 fn benchmark() -> impl TypedValueParser<Value = Benchmark> {
     let names = Benchmark::known().map(|each| PossibleValue::new(each.name()).help(each.about()));
     PossibleValuesParser::new(names).try_map(|name| {
-        Benchmark::known().find(|each| each.name() == name).ok_or("there is no such benchmark")
+        Benchmark::known()
+            .find(|each| each.name().eq_ignore_ascii_case(&name))
+            .ok_or("there is no such benchmark")
     })
 }
 
@@ -46,10 +48,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "URL")]
     store: Option<String>,
     /// Alternating rounds, whose medians are the results
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = number::count::<usize>)]
     rounds: Option<usize>,
     /// Seconds of one measurement within a round
-    #[arg(long, value_name = "S")]
+    #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     seconds: Option<f64>,
     /// Write report.html, report.json and the percentile files there
     #[arg(long, value_name = "DIR")]
@@ -80,11 +82,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         None => {}
     }
     let (effort, benchmarks) = (effort(args)?, benchmarks(args)?);
-    let config = match &global.config {
-        Some(path) => read_config(path)?.0,
-        None => Config::default(),
-    };
-    config.validate()?;
+    let config = config::engine::for_benchmark(global)?;
     let folder = Folder::below(&args.on).map_err(|error| anyhow!(error))?;
     let interrupt = Interrupt::install_without(folder.path().to_owned())?;
     #[cfg(feature = "peers")]
@@ -118,7 +116,7 @@ fn show(global: &Global, args: &BenchArgs, ran: &Ran) -> anyhow::Result<()> {
     if global.json {
         out.json(&ran.report)?;
     } else {
-        out.line(report::table(&ran.report))?;
+        out.lines(&report::table(&ran.report))?;
     }
     if let Some(dir) = &args.report {
         let files = report::save(&ran.report, &ran.recorded, dir).map_err(|error| anyhow!(error))?;
@@ -177,7 +175,7 @@ fn compare(global: &Global, before: &std::path::Path, after: &std::path::Path) -
     if global.json {
         out.json(&comparison)?;
     } else {
-        out.line(comparison.table())?;
+        out.lines(&comparison.table())?;
     }
     std::io::Write::flush(&mut out)?;
     Ok(if comparison.regressed() { ExitCode::from(1) } else { ExitCode::SUCCESS })

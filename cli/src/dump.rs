@@ -14,6 +14,7 @@ use thalweg::superblock::SUPERBLOCK_NAME;
 
 use crate::Global;
 use crate::errors::WithHint;
+use crate::escape::escaped;
 use crate::open;
 use crate::output::{Out, remark};
 use crate::times::rfc3339;
@@ -178,10 +179,10 @@ fn plain(name: &str, value: &Value) -> String {
     let time = value.as_i64().filter(|_| name.ends_with("_ms") && !name.contains("age"));
     match (time.and_then(rfc3339), value) {
         (Some(time), _) => time,
-        (None, Value::String(text)) => text.clone(),
+        (None, Value::String(text)) => escaped(text).into_owned(),
         (None, Value::Null) => "none".to_owned(),
         (None, Value::Object(fields)) => named(fields),
-        (None, other) => other.to_string(),
+        (None, other) => escaped(&other.to_string()).into_owned(),
     }
 }
 

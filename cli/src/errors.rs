@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io::Write;
 
+use crate::escape::escaped;
+
 /// What to do about an error. Attached as context, and shown on a line of its own.
 #[derive(Debug)]
 pub(crate) struct Hint(pub String);
@@ -34,8 +36,8 @@ pub(crate) fn report(error: &anyhow::Error) {
 /// `error: outer: inner`, then `hint: ...` if there is one.
 fn describe(error: &anyhow::Error) -> String {
     match parts(error) {
-        (what, Some(hint)) => format!("error: {what}\n hint: {hint}\n"),
-        (what, None) => format!("error: {what}\n"),
+        (what, Some(hint)) => format!("error: {}\n hint: {}\n", escaped(&what), escaped(&hint)),
+        (what, None) => format!("error: {}\n", escaped(&what)),
     }
 }
 

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod acl;
+mod arguments;
 mod ask;
 mod bench;
 mod broker;
@@ -11,9 +12,11 @@ mod config;
 mod doctor;
 mod dump;
 mod errors;
+mod escape;
 mod group;
 mod interrupt;
 mod log;
+mod logging;
 mod meta;
 mod open;
 mod output;
@@ -25,10 +28,12 @@ mod repair;
 mod serve;
 mod shell;
 mod soak;
+mod text_file;
 mod tier;
 mod times;
 mod topic;
 mod user;
+mod values;
 mod verify;
 
 use std::path::PathBuf;
@@ -36,8 +41,6 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use thalweg_io::allocations::OnDemand;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
 
 /// A durable log engine for Linux: records are acknowledged when they would survive a power cut.
 #[derive(Debug, Parser)]
@@ -144,8 +147,9 @@ enum Command {
 static ALLOCATOR: OnDemand = OnDemand::ALLOCATOR;
 
 fn main() -> ExitCode {
-    let Cli { global, command } = Cli::parse();
-    start_tracing();
+    let Cli { global, command } = arguments::parse();
+    logging::start();
+    config::warn_of_mistyped_variables();
     let failure = if could_not_run_is_2(&command) { 2 } else { 1 };
     let done = match command {
         Command::Serve(args) => serve::run(&global, &args),
@@ -183,21 +187,4 @@ fn could_not_run_is_2(command: &Command) -> bool {
     use Command::{Bench, Doctor, Repair, Soak, Tier, Verify};
     let verifies = matches!(command, Tier { command: tier::TierCommand::Verify(_) });
     verifies || matches!(command, Verify(_) | Repair(_) | Bench(_) | Soak(_) | Doctor(_))
-}
-
-/// Events go to stderr, warnings and worse unless `THALWEG_LOG` asks for more.
-fn start_tracing() {
-    let filter = EnvFilter::builder()
-        .with_default_directive(LevelFilter::WARN.into())
-        .with_env_var("THALWEG_LOG")
-        .from_env_lossy();
-    let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(terminal)
-        .with_target(false)
-        // It would say so on standard error, and panic if that is what can't be written.
-        .log_internal_errors(false)
-        .init();
 }

@@ -1,15 +1,21 @@
 //! Standard output: values as they are, tables for people, JSON for programs.
+//!
+//! Lines, tables, remarks and JSON have their control characters escaped. Only the `Write` methods of [`Out`]
+//! pass bytes through, for the record values that a user asked for.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
+use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 use thalweg::RecordView;
 
+use crate::escape::{escaped, write_json};
 use crate::times::rfc3339;
 
 /// Bytes gathered before they are written.
@@ -42,9 +48,22 @@ pub(crate) fn is_reader_gone(error: &anyhow::Error) -> bool {
         .any(|error| error.get_ref().is_some_and(|inner| inner.is::<ReaderGone>()))
 }
 
-/// Says something to people. That nobody can read it is no reason to end.
+/// Writes one line to standard error. A failure to write it is ignored.
 pub(crate) fn remark(text: fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = line(&mut io::stderr(), text);
+}
+
+/// Writes a warning to standard error, once: a command may parse the same value several times.
+pub(crate) fn warn(text: fmt::Arguments<'_>) {
+    static SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if SHOWN.lock().unwrap_or_else(PoisonError::into_inner).insert(text.to_string()) {
+        remark(format_args!("warning: {text}"));
+    }
+}
+
+/// Writes exactly one line, whatever the text contains.
+pub(crate) fn line(out: &mut (impl Write + ?Sized), text: impl fmt::Display) -> io::Result<()> {
+    writeln!(out, "{}", escaped(&text.to_string()))
 }
 
 /// Standard output, buffered by blocks rather than lines. Flush it when a person may be waiting.
@@ -57,14 +76,25 @@ impl Out {
         Ok(Out(BufWriter::with_capacity(OUT_BUFFER_BYTES, stdout)))
     }
 
-    /// Writes one line.
-    pub(crate) fn line(&mut self, line: impl fmt::Display) -> io::Result<()> {
-        writeln!(self, "{line}")
+    /// Writes exactly one line: a line break in the text is escaped too.
+    pub(crate) fn line(&mut self, text: impl fmt::Display) -> io::Result<()> {
+        line(self, text)
+    }
+
+    /// Writes an empty line, then one line.
+    pub(crate) fn paragraph(&mut self, text: impl fmt::Display) -> io::Result<()> {
+        self.line("")?;
+        self.line(text)
+    }
+
+    /// Writes text that is already laid out in lines, such as a benchmark's report.
+    pub(crate) fn lines(&mut self, text: &str) -> io::Result<()> {
+        text.split('\n').try_for_each(|line| self.line(line))
     }
 
     /// Writes a value as one line of JSON.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
-        serde_json::to_writer(&mut *self, value).map_err(io::Error::from).map_err(mark)?;
+        write_json(&mut *self, value).map_err(mark)?;
         self.write_all(b"\n")
     }
 }
@@ -97,6 +127,8 @@ pub(crate) fn table<const N: usize>(
     heads: [&str; N],
     rows: &[[String; N]],
 ) -> io::Result<()> {
+    let escape = |row: &[String; N]| row.each_ref().map(|cell| escaped(cell).into_owned());
+    let rows: &[[String; N]] = &rows.iter().map(escape).collect::<Vec<_>>();
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());
         cells.chain([heads[column].chars().count()]).max().unwrap_or(0)
@@ -187,6 +219,13 @@ mod tests {
         table(&mut out, ["NAME", "SIZE", "IS"], &rows).unwrap();
         let want = "NAME       SIZE  IS\na             1  x\ngrößer  1.0 MiB  no 1\n";
         assert_eq!(String::from_utf8(out).unwrap(), want);
+    }
+
+    #[test]
+    fn a_cell_stays_in_its_row_and_column() {
+        let mut out = Vec::new();
+        table(&mut out, ["A", "B"], &[["\x1b\n".to_owned(), "x".to_owned()]]).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), "A         B\n\\u{1b}\\n  x\n");
     }
 
     #[test]

@@ -20,6 +20,7 @@ use crate::open;
 use crate::output::{Out, table};
 use crate::progress::{Progress, ProgressKind, Unit};
 use crate::times::rfc3339;
+use crate::values::duration;
 
 /// Times as long as before at which a device is called slower, and so many times as short faster.
 const CHANGED: f64 = 1.25;
@@ -31,7 +32,7 @@ pub(crate) struct ProbeArgs {
     dir: Option<PathBuf>,
     /// How long to measure, about, whether the rounds agree or not: commits for two thirds of it, then reads
     /// [default: 6, and up to 27 until they do]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, value_name = "N", value_parser = duration::seconds_in(1..=600))]
     seconds: Option<u64>,
     /// Measure groups of every size up to 1 MiB as well, and blocks that were never written
     #[arg(long)]
@@ -95,10 +96,8 @@ struct JsonFigures {
 
 /// Measures, and shows what was measured and what follows from it.
 pub(crate) fn run(global: &Global, args: &ProbeArgs) -> anyhow::Result<ExitCode> {
-    let mut config = open::config(global)?;
-    if let Some(dir) = &args.dir {
-        config.data_dir.clone_from(dir);
-    }
+    let data_dir = args.dir.clone().or_else(|| global.data_dir.clone());
+    let config = open::config(&Global { data_dir, ..global.clone() })?;
     let budget = args.seconds.map_or(Budget::THOROUGH, |seconds| {
         // Reads take half as long again.
         let total = Duration::from_secs(seconds) * 2 / 3;

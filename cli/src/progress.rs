@@ -1,10 +1,12 @@
 //! How far a long command has come: a bar on a terminal, lines for programs, or nothing.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::escape::escaped;
+use crate::output::remark;
 
 /// Pause between two lines of `--progress plain`.
 const LINE_EVERY: Duration = Duration::from_secs(1);
@@ -55,7 +57,7 @@ impl Progress {
             Progress::Bar(bar) if bar.is_hidden() => {}
             Progress::Bar(bar) => {
                 bar.set_position(done);
-                bar.set_message(line());
+                bar.set_message(escaped(&line()).into_owned());
             }
             Progress::Lines { next } => {
                 let now = Instant::now();
@@ -86,8 +88,7 @@ impl Progress {
 }
 
 fn print(line: &str) {
-    // Progress that nobody can see is no reason to stop.
-    let _ = writeln!(std::io::stderr().lock(), "{line}");
+    remark(format_args!("{line}"));
 }
 
 fn bar(unit: Unit, total: Option<u64>) -> ProgressBar {

@@ -11,7 +11,7 @@ use thalweg::inspect::{self, Lost, RepairReport, Repaired};
 use crate::Global;
 use crate::ask::consent;
 use crate::open;
-use crate::output::Out;
+use crate::output::{Out, line};
 use crate::verify::{DAMAGED_EXIT_CODE, explain, look};
 
 /// Arguments of `thalweg repair`.
@@ -75,32 +75,36 @@ fn report(global: &Global, report: &RepairReport, data_dir: &Path) -> io::Result
 
 fn describe(out: &mut dyn Write, report: &RepairReport) -> io::Result<()> {
     if report.repairs.is_empty() {
-        return writeln!(out, "nothing needs repair");
+        return line(out, "nothing needs repair");
     }
     for Repaired { path, what } in &report.repairs {
-        writeln!(out, "repair: {}: {what}", path.display())?;
+        line(out, format_args!("repair: {}: {what}", path.display()))?;
     }
     for Lost { partition, name, from, end, next_offset } in &report.lost {
         let whose = format!("{name:?} (partition {partition})");
         match (end, next_offset) {
             (Some(end), _) => {
                 let count = end.0 - from.0;
-                writeln!(out, "LOST: {whose}, offsets {from}..{end}: {count} offsets stay empty")?;
+                line(out, format_args!("LOST: {whose}, offsets {from}..{end}: {count} offsets stay empty"))?;
             }
-            (None, Some(next)) => writeln!(
+            (None, Some(next)) => line(
                 out,
-                "MAY BE LOST: {whose}, everything from offset {from} on: nothing says how far it went; the \
-                 next record gets offset {next}, above all that was ever given out"
+                format_args!(
+                    "MAY BE LOST: {whose}, everything from offset {from} on: nothing says how far it went; \
+                     the next record gets offset {next}, above all that was ever given out"
+                ),
             )?,
-            (None, None) => writeln!(out, "MAY BE LOST: {whose}, everything from offset {from} on")?,
+            (None, None) => {
+                line(out, format_args!("MAY BE LOST: {whose}, everything from offset {from} on"))?
+            }
         }
     }
     if report.missing_bytes > 0 {
         let missing = ByteSize(report.missing_bytes).display().iec();
-        writeln!(out, "up to {missing} of the log are missing and do not say what they held")?;
+        line(out, format_args!("up to {missing} of the log are missing and do not say what they held"))?;
     }
     if report.is_lossless() {
-        writeln!(out, "no record is lost")?;
+        line(out, "no record is lost")?;
     }
     Ok(())
 }

@@ -10,12 +10,13 @@ use thalweg_broker::broker::Running;
 use crate::Global;
 use crate::config::{ConfigArgs, load};
 use crate::output::{Out, remark};
+use crate::values::address::{HostPort, KAFKA_PORT};
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
     /// Where clients connect, in place of the first listener's address
-    #[arg(long, value_name = "ADDRESS:PORT")]
-    listen: Option<std::net::SocketAddr>,
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| HostPort::parse(text, KAFKA_PORT))]
+    listen: Option<HostPort>,
     /// Look at the configuration, say what is wrong with it, and start nothing
     #[arg(long)]
     check_config: bool,
@@ -36,7 +37,7 @@ struct Ready {
 
 pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let mut settings = args.config.clone();
-    settings.set.extend(args.listen.map(|address| format!("listeners.0.address={address}")));
+    settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
     let config = load(global, &settings)?.config;
     if args.check_config {
         remark(format_args!("the configuration is good; `thalweg config show` prints all of it"));
@@ -88,7 +89,7 @@ fn say(global: &Global, ready: &Ready) -> anyhow::Result<()> {
     if global.json {
         out.json(ready)?;
     } else {
-        let first = ready.listeners.first().map(String::as_str).unwrap_or_default();
+        let first = ready.listeners.first().map(thalweg_tuning::shell_word).unwrap_or_default();
         out.line(format_args!("thalweg {} is ready for Kafka clients", env!("CARGO_PKG_VERSION")))?;
         out.line(format_args!("  listening  {}", ready.listeners.join(", ")))?;
         if let Some(admin) = &ready.admin {
@@ -96,7 +97,7 @@ fn say(global: &Global, ready: &Ready) -> anyhow::Result<()> {
         }
         out.line(format_args!("  data       {}", ready.data_dir))?;
         out.line(format_args!("  disk       {}, {}: {}", ready.backend, ready.commit, ready.why))?;
-        out.line(format_args!("\nTry it:"))?;
+        out.paragraph("Try it:")?;
         out.line(format_args!("  echo hello | kcat -b {first} -t greetings -P"))?;
         out.line(format_args!("  kcat -b {first} -t greetings -C -e"))?;
     }

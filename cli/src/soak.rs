@@ -7,14 +7,16 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use serde::Serialize;
-use thalweg::Config;
 use thalweg_bench::soak::{self, Plan, SoakReport};
+use thalweg_tuning::shell_word;
 
 use crate::Global;
-use crate::config::engine::read_config;
+use crate::config;
+use crate::errors::Hint;
 use crate::interrupt::Interrupt;
 use crate::output::Out;
 use crate::progress::{Progress, ProgressKind, Unit};
+use crate::values::{duration, number};
 
 /// What the checker found something wrong is answered with.
 const FOUND: u8 = 1;
@@ -28,13 +30,13 @@ const KEPT_RECORDS: u64 = 20_000;
 #[derive(Debug, Args)]
 pub(crate) struct SoakArgs {
     /// How long; parts of a minute are taken
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = |text: &str| duration::real_of(duration::MINUTE, text))]
     minutes: f64,
     /// On the device of this directory, in a folder that is removed if nothing is wrong
     #[arg(long, value_name = "DIR", default_value = ".")]
     on: PathBuf,
     /// Appends a second, of records of 9 to 2047 bytes
-    #[arg(long, value_name = "N", default_value_t = 2000.0)]
+    #[arg(long, value_name = "N", default_value_t = 2000.0, value_parser = number::real)]
     per_second: f64,
     /// How progress is shown
     #[arg(long, value_enum, default_value_t)]
@@ -52,11 +54,7 @@ struct Shown<'a> {
 
 pub(crate) fn run(global: &Global, args: &SoakArgs) -> anyhow::Result<ExitCode> {
     let plan = plan(args)?;
-    let config = match &global.config {
-        Some(path) => read_config(path)?.0,
-        None => Config::default(),
-    };
-    config.validate()?;
+    let config = config::engine::for_benchmark(global)?;
     if !args.on.is_dir() {
         bail!("--on={}: there is no such directory", args.on.display());
     }
@@ -76,15 +74,15 @@ pub(crate) fn run(global: &Global, args: &SoakArgs) -> anyhow::Result<ExitCode> 
     if global.json {
         out.json(&Shown { report: &report, kept: kept.as_deref() })?;
     } else {
-        out.line(report.table())?;
+        out.lines(&report.table())?;
     }
     std::io::Write::flush(&mut out)?;
     if let (Some(found), Some(kept)) = (&report.found, &kept) {
         let at = report.seconds;
-        crate::errors::report(&anyhow!(
-            "after {at:.1} s: {found}\nthe log is kept in {}: `thalweg verify` says what is damaged there",
-            kept.join("log").display()
-        ));
+        let kept = kept.join("log");
+        let verify = format!("thalweg verify --data-dir {}", shell_word(&kept));
+        let hint = format!("the log is kept in {}: `{verify}` shows what is corrupt", kept.display());
+        crate::errors::report(&anyhow!("after {at:.1} s: {found}").context(Hint(hint)));
         return Ok(ExitCode::from(FOUND));
     }
     Ok(interrupt.exit_code())

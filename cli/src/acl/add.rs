@@ -12,7 +12,7 @@ use thalweg_broker::client::To;
 
 use crate::Global;
 use crate::acl::resource::{LITERAL, PREFIXED, ResourceArgs};
-use crate::acl::rule::{OperationArgs, Rule, principal, show};
+use crate::acl::rule::{Hosts, OperationArgs, Rule, principal, show};
 use crate::broker::{BrokerArgs, Checked};
 use crate::output::Out;
 
@@ -34,24 +34,26 @@ pub(crate) struct AddArgs {
     /// NAME is the beginning of names
     #[arg(long, conflicts_with = "cluster")]
     prefix: bool,
-    /// Only for clients at this address
-    #[arg(long, value_name = "ADDRESS", default_value = "*")]
-    host: String,
+    /// Only for clients at this IP address; a host name gets a rule for each address that it has now
+    #[arg(long, value_name = "ADDRESS", default_value = "*", value_parser = Hosts::parse)]
+    host: Hosts,
 }
 
 impl AddArgs {
     fn rules(&self) -> anyhow::Result<Vec<Rule>> {
         let (kind, name) = self.resource.wanted().ok_or_else(|| anyhow!("say what the rule is about"))?;
-        let rule = |(permission, operation)| Rule {
+        let rule = |host: &String, (permission, operation)| Rule {
             principal: self.principal.clone(),
             kind,
             name: name.to_owned(),
             pattern: if self.prefix { PREFIXED } else { LITERAL },
             permission: permission as i8,
             operation: operation as i8,
-            host: self.host.clone(),
+            host: host.clone(),
         };
-        Ok(self.operations.wanted().into_iter().map(rule).collect())
+        let wanted = self.operations.wanted();
+        let pairs = self.host.0.iter().flat_map(|host| wanted.iter().map(move |each| (host, *each)));
+        Ok(pairs.map(|(host, each)| rule(host, each)).collect())
     }
 }
 

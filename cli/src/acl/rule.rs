@@ -1,6 +1,7 @@
 //! A rule, as people and programs read it.
 
 use std::io::{self, Write};
+use std::net::IpAddr;
 
 use clap::ValueEnum;
 use kafka_protocol::messages::DescribeAclsRequest;
@@ -11,6 +12,7 @@ use thalweg_broker::client::{Cluster, To};
 use crate::acl::resource::{ANY, LITERAL, MATCHING, PREFIXED, ResourceArgs, kind};
 use crate::broker::Checked;
 use crate::output::table;
+use crate::values::address;
 
 /// What somebody may do. The numbers are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -75,6 +77,25 @@ pub(super) fn principal(text: &str) -> Result<String, String> {
         "" => Err("expected a user's name".to_owned()),
         _ if text.contains(':') => Ok(text.to_owned()),
         _ => Ok(format!("User:{text}")),
+    }
+}
+
+/// The value of `--host`: `*`, or the IP addresses of a host. A broker's rules hold addresses, not names.
+#[derive(Clone, Debug)]
+pub(super) struct Hosts(pub(super) Vec<String>);
+
+impl Hosts {
+    pub(super) fn parse(text: &str) -> Result<Hosts, String> {
+        if text == "*" || text.parse::<IpAddr>().is_ok() {
+            return Ok(Hosts(vec![text.to_owned()]));
+        }
+        Ok(Hosts(address::ips(text)?.iter().map(IpAddr::to_string).collect()))
+    }
+
+    /// Whether the host of a rule is one of these, however its address is spelled.
+    fn contains(&self, host: &str) -> bool {
+        let ip = |text: &str| text.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+        self.0.iter().any(|own| own == host || ip(own).is_some_and(|own| Some(own) == ip(host)))
     }
 }
 
@@ -157,9 +178,9 @@ pub(super) struct FilterArgs {
     /// NAME is the beginning of names
     #[arg(long, requires = "resource")]
     prefix: bool,
-    /// Only those for clients at this address
-    #[arg(long, value_name = "ADDRESS")]
-    host: Option<String>,
+    /// Only those for clients at this IP address or host name
+    #[arg(long, value_name = "ADDRESS", value_parser = Hosts::parse)]
+    host: Option<Hosts>,
 }
 
 impl FilterArgs {
@@ -184,7 +205,7 @@ impl FilterArgs {
             .with_resource_name_filter(name.map(text))
             .with_pattern_type_filter(pattern)
             .with_principal_filter(self.principal.as_deref().map(text))
-            .with_host_filter(self.host.as_deref().map(text))
+            .with_host_filter(None)
             .with_operation(ANY)
             .with_permission_type(ANY);
         let answer = cluster.call(To::Any, &request).await?;
@@ -196,7 +217,8 @@ impl FilterArgs {
                 let said = |&(permission, operation): &(Permission, Operation)| {
                     permission as i8 == acl.permission_type && operation as i8 == acl.operation
                 };
-                if wanted.is_empty() || wanted.iter().any(said) {
+                let is_from_host = self.host.as_ref().is_none_or(|hosts| hosts.contains(&acl.host));
+                if is_from_host && (wanted.is_empty() || wanted.iter().any(said)) {
                     rules.push(Rule {
                         principal: acl.principal.to_string(),
                         kind: resource.resource_type,

@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::ValueEnum;
-use thalweg_broker::client::{Cluster, Login, Mechanism, Settings, Tls};
+use thalweg_broker::client::{ClientError, Cluster, Login, Mechanism, Settings, Tls};
 use thalweg_broker::security::Hash;
 
 use crate::broker::hints::explain;
 use crate::broker::password::Asked;
 use crate::errors::WithHint;
 use crate::output::remark;
+use crate::values::address::{self, HostPort};
+use crate::values::duration;
 
 /// How a user proves who he is.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -25,19 +27,40 @@ enum Sasl {
     Plain,
 }
 
+/// The value of `--broker`: at least one address.
+#[derive(Clone, Debug)]
+struct Brokers(Vec<HostPort>);
+
+impl Brokers {
+    /// Connects to the first broker that can be reached.
+    async fn connect(&self, settings: Settings) -> Result<Cluster, ClientError> {
+        let (last, others) = self.0.split_last().expect("the parser returns at least one");
+        for address in others {
+            match Cluster::connect(&address.to_string(), settings.clone()).await {
+                Err(error @ (ClientError::Connect { .. } | ClientError::Late { .. })) => {
+                    remark(format_args!("warning: {error}; trying the next broker"));
+                }
+                done => return done,
+            }
+        }
+        Cluster::connect(&last.to_string(), settings).await
+    }
+}
+
 /// What every command that talks to a broker can be told.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Broker")]
 pub(crate) struct BrokerArgs {
-    /// A broker of the cluster
+    /// The broker to connect to; several, separated by commas, are tried in turn
     #[arg(
         long,
         global = true,
         value_name = "HOST:PORT",
         env = "THALWEG_BROKER",
-        default_value = "127.0.0.1:9092"
+        default_value = "127.0.0.1:9092",
+        value_parser = |text: &str| address::brokers(text).map(Brokers)
     )]
-    broker: String,
+    broker: Brokers,
     /// Speak TLS, and believe the certificates that this host believes
     #[arg(long, global = true)]
     tls: bool,
@@ -54,7 +77,10 @@ pub(crate) struct BrokerArgs {
     #[arg(long, global = true, value_name = "HOW", value_enum, default_value_t = Sasl::Scram512)]
     sasl: Sasl,
     /// Longest wait for each answer
-    #[arg(long, global = true, value_name = "DURATION", default_value_t = Settings::default().timeout.into())]
+    #[arg(
+        long, global = true, value_name = "DURATION", default_value_t = Settings::default().timeout.into(),
+        value_parser = |text: &str| duration::parse(text).map(humantime::Duration::from)
+    )]
     timeout: humantime::Duration,
 }
 
@@ -67,7 +93,7 @@ impl BrokerArgs {
         let settings = self.settings()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let done = runtime.block_on(async {
-            let mut cluster = Cluster::connect(&self.broker, settings).await?;
+            let mut cluster = self.broker.connect(settings).await?;
             work(&mut cluster).await
         });
         done.map_err(explain)

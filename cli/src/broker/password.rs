@@ -1,12 +1,12 @@
 //! Passwords: from a file, the environment or a terminal, never from an argument, which others can see.
 
-use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
 use crate::errors::WithHint;
+use crate::text_file;
 
 /// Where a password may come from: a file, else a variable, else a person.
 pub(crate) struct Asked<'a> {
@@ -23,8 +23,10 @@ impl Asked<'_> {
     pub(crate) fn password(&self, question: &str) -> anyhow::Result<String> {
         let (password, from) = match (self.file, std::env::var(self.variable)) {
             (Some(file), _) => {
-                let text = fs::read_to_string(file).with_context(|| file.display().to_string())?;
-                (text.trim_end_matches(['\r', '\n']).to_owned(), file.display().to_string())
+                let name = file.display().to_string();
+                let read = text_file::read(file).with_context(|| format!("cannot read {name}"))?;
+                ensure!(!read.is_lossy, "{name} is not valid UTF-8 or UTF-16");
+                (read.text.trim_end_matches('\n').to_owned(), name)
             }
             (None, Ok(password)) => (password, self.variable.to_owned()),
             (None, Err(std::env::VarError::NotUnicode(_))) => bail!("{} is no text", self.variable),
@@ -39,7 +41,7 @@ impl Asked<'_> {
             return Err(anyhow!("a password is needed, and nobody is there to ask: stdin is no terminal"))
                 .hint(format!("put it into {}, or into a file and name that", self.variable));
         }
-        let password = rpassword::prompt_password(question)?;
+        let password = rpassword::prompt_password(crate::escape::escaped(question))?;
         if self.twice && rpassword::prompt_password("Once more: ")? != password {
             bail!("these were two different passwords");
         }

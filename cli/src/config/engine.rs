@@ -1,50 +1,71 @@
 //! The engine's settings, for the commands that open a data directory themselves.
+//!
+//! They come from the same places as the broker's. The file may be a broker's, with the engine's settings
+//! below `engine`, or the engine's own, with them at the top.
 
-use std::fs;
-use std::path::Path;
-
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use thalweg::{Config, OpaqueFormat};
 use thalweg_broker::batch::KafkaRecords;
+use thalweg_broker::config::BrokerConfig;
 
 use crate::Global;
-use crate::config::load::engine_in;
+use crate::config::file::File;
+use crate::config::keys::Keys;
+use crate::config::layers::{Layers, Source};
+use crate::config::{env, stored};
 
 /// The tail cache of a command, unless the configuration says otherwise. Below the usual limit on
 /// locked memory, 8 MiB, and an import runs within a tenth of its speed with the engine's default.
 const COMMAND_CACHE_BYTES: u64 = 8 << 20;
 
-/// The settings: defaults, overlaid by the configuration file, overlaid by the command line.
+/// The settings with which a command opens the data directory, or creates it.
 pub(crate) fn for_data_dir(global: &Global) -> anyhow::Result<Config> {
-    let (mut config, cache_is_set) = match &global.config {
-        Some(path) => read_config(path)?,
-        None => (Config::default(), false),
-    };
-    if !cache_is_set {
+    let (mut config, mut layers) = load(global)?;
+    stored::adopt(&mut config, &mut layers, "");
+    if *layers.source("cache.bytes") == Source::Default {
         config.cache.bytes = config.cache_bytes_min().max(COMMAND_CACHE_BYTES);
     }
+    // An open log is also compacted, and the directory may be a broker's.
+    config.opaque = Some(OpaqueFormat::new(KafkaRecords));
+    validated(config, &layers)
+}
+
+/// The settings for a benchmark, which creates directories of its own.
+pub(crate) fn for_benchmark(global: &Global) -> anyhow::Result<Config> {
+    let (config, layers) = load(global)?;
+    validated(config, &layers)
+}
+
+/// The settings as the user gave them, not validated.
+pub(crate) fn as_given(global: &Global) -> anyhow::Result<Config> {
+    Ok(load(global)?.0)
+}
+
+fn load(global: &Global) -> anyhow::Result<(Config, Layers)> {
+    let mut layers = Layers::new(Keys::engine(), serde_json::to_value(Config::default())?);
+    if let Some(path) = &global.config {
+        let file = File::read(path)?;
+        if file.is_for_broker() {
+            let mut broker = Layers::new(Keys::broker(), serde_json::to_value(BrokerConfig::default())?);
+            file.apply(&mut broker)?;
+            layers = broker.into_engine();
+        } else {
+            file.apply(&mut layers)?;
+        }
+    }
+    env::apply_to_engine(&mut layers, &std::env::vars_os().collect::<Vec<_>>())?;
+    if global.data_dir.is_some() {
+        // Replaced below, where it need not be UTF-8.
+        layers.put("data_dir", "".into(), Source::Argument("--data-dir"))?;
+    }
+    let mut config: Config = layers.deserialize()?;
     if let Some(data_dir) = &global.data_dir {
         config.data_dir.clone_from(data_dir);
     }
-    // What is open is also compacted, and the directory may be a broker's.
-    config.opaque = Some(OpaqueFormat::new(KafkaRecords));
-    config.validate().map_err(|error| match &global.config {
-        Some(path) => anyhow!(error).context(format!("configuration {}", path.display())),
-        None => anyhow!(error),
-    })?;
-    Ok(config)
+    Ok((config, layers))
 }
 
-/// The settings of a file, the engine's or a broker's, and whether `cache.bytes` is among them.
-pub(crate) fn read_config(path: &Path) -> anyhow::Result<(Config, bool)> {
-    let what = || format!("configuration {}", path.display());
-    let words = |error: toml::de::Error| anyhow!("{}", error.to_string().trim_end());
-    let text = fs::read_to_string(path).with_context(what)?;
-    let table: toml::Table = toml::from_str(&text).map_err(words).with_context(what)?;
-    if let Some(found) = engine_in(path, &table).with_context(what)? {
-        return Ok(found);
-    }
-    let config = toml::from_str(&text).map_err(words).with_context(what)?;
-    let cache_is_set = table.get("cache").is_some_and(|cache| cache.get("bytes").is_some());
-    Ok((config, cache_is_set))
+fn validated(config: Config, layers: &Layers) -> anyhow::Result<Config> {
+    config.validate().map_err(|error| anyhow!("{}: {error}", layers.place(error.key)))?;
+    Ok(config)
 }

@@ -1,38 +1,70 @@
 //! Settings from a TOML file, each with its line.
 
-use std::fs;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
+use crate::config::kafka;
+use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source};
+use crate::errors::Hint;
+use crate::text_file::{self, TextFile};
 
-/// Lays a file over what is there.
-pub(super) fn apply(layers: &mut Layers, path: &Path) -> anyhow::Result<()> {
-    let what = || format!("configuration {}", path.display());
-    let words = |error: toml::de::Error| anyhow!("{}", error.to_string().trim_end());
-    let text = fs::read_to_string(path).with_context(what)?;
-    let values: Value = toml::from_str(&text).map_err(words).with_context(what)?;
-    let places = DeTable::parse(&text).map_err(words).with_context(what)?;
-    let file = File { path, text: &text };
-    file.table(layers, "", places.get_ref(), &values)
+/// A configuration file that is valid TOML.
+pub(super) struct File {
+    path: PathBuf,
+    text: String,
+    is_lossy: bool,
+    values: Value,
 }
 
-struct File<'a> {
-    path: &'a Path,
-    text: &'a str,
-}
+impl File {
+    /// Reads and parses a file.
+    pub(super) fn read(path: &Path) -> anyhow::Result<File> {
+        let TextFile { text, is_lossy } = text_file::read(path)
+            .with_context(|| format!("cannot read the configuration file {}", path.display()))?;
+        let mut file = File { path: path.to_owned(), text, is_lossy, values: Value::Null };
+        file.values = toml::from_str(&file.text).map_err(|error| file.syntax_error(&error))?;
+        Ok(file)
+    }
 
-impl File<'_> {
+    /// Whether it has a setting that only a broker has. Otherwise it is the engine's own file.
+    pub(super) fn is_for_broker(&self) -> bool {
+        let (broker, engine) = (Keys::broker(), Keys::engine());
+        let only_broker = |key: &str| broker.example(key).is_some() && engine.example(key).is_none();
+        self.values.as_object().into_iter().flatten().any(|(name, value)| {
+            // Both have a table `limits`.
+            let mut below = value.as_object().into_iter().flatten();
+            only_broker(name) || below.any(|(inner, _)| only_broker(&format!("{name}.{inner}")))
+        })
+    }
+
+    /// Applies its settings on top of `layers`.
+    pub(super) fn apply(&self, layers: &mut Layers) -> anyhow::Result<()> {
+        let places = DeTable::parse(&self.text).map_err(|error| self.syntax_error(&error))?;
+        self.table(layers, "", places.get_ref(), &self.values)
+    }
+
     fn source(&self, span: Range<usize>) -> Source {
-        let before = &self.text[..span.start];
+        let before = self.text.get(..span.start).unwrap_or(&self.text);
         let line_start = before.rfind('\n').map_or(0, |end| end + 1);
         let line = before.matches('\n').count() + 1;
         let column = before[line_start..].chars().count() + 1;
-        Source::File { path: self.path.to_owned(), line, column }
+        Source::File { path: self.path.clone(), line, column }
+    }
+
+    fn syntax_error(&self, error: &toml::de::Error) -> anyhow::Error {
+        let source = self.source(error.span().unwrap_or_default());
+        let Source::File { line, .. } = source else { unreachable!("a span is in the file") };
+        let line = self.text.lines().nth(line - 1).unwrap_or_default().trim();
+        let error = anyhow!("{source}: invalid TOML in `{line}`: {}", error.message().trim_end());
+        match syntax_hint(line) {
+            Some(hint) => error.context(Hint(hint)),
+            None => error,
+        }
     }
 
     fn table(
@@ -46,11 +78,11 @@ impl File<'_> {
             let source = self.source(name.span());
             let name = name.get_ref().as_ref();
             let key = if above.is_empty() { name.to_owned() } else { format!("{above}.{name}") };
+            let value = values.get(name).cloned().unwrap_or_default();
             // A key with a dot in it would be taken for two.
             let Some(example) = layers.keys.example(&key).filter(|_| !name.contains('.')) else {
-                return Err(layers.unknown(&key, &source));
+                return Err(layers.unknown(&first_value(key, &value), &source));
             };
-            let value = values.get(name).cloned().unwrap_or_default();
             match place.get_ref() {
                 DeValue::Table(table) if example.is_object() => {
                     layers.stands(&key, source);
@@ -66,9 +98,44 @@ impl File<'_> {
                         }
                     }
                 }
-                _ => layers.put(&key, value, source)?,
+                // As written: `1.000` may be a thousand, and as a float it would be 1.
+                DeValue::Float(_) => layers.put(&key, self.text[place.span()].into(), source)?,
+                _ => {
+                    // In a comment, characters of another encoding do no harm.
+                    ensure!(
+                        !(self.is_lossy && value.to_string().contains(char::REPLACEMENT_CHARACTER)),
+                        "{source}: the value of {key} is not valid UTF-8: save the file as UTF-8"
+                    );
+                    layers.put(&key, value, source)?;
+                }
             }
         }
         Ok(())
     }
+}
+
+/// The whole key of the first value at or below `key`: to TOML, `num.partitions = 3` is a table `num`.
+fn first_value(key: String, value: &Value) -> String {
+    match value.as_object().and_then(|fields| fields.iter().next()) {
+        Some((name, value)) => first_value(format!("{key}.{name}"), value),
+        None => key,
+    }
+}
+
+/// How to correct the usual mistakes in a line that is not TOML.
+fn syntax_hint(line: &str) -> Option<String> {
+    if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
+        return Some("replace the typographic quotes with straight ones (\")".to_owned());
+    }
+    if line.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
+        return Some("the line has a non-breaking or invisible space: type it again".to_owned());
+    }
+    let (key, value) = line.split_once('=')?;
+    let (key, value) = (key.trim(), value.split('#').next()?.trim());
+    if kafka::equivalent(key).is_some() && (key.contains('.') || key == "listeners") {
+        return Some(Keys::broker().hint(key, false));
+    }
+    let is_bare = !value.is_empty() && !value.starts_with(['"', '\'', '[', '{']);
+    let is_invalid = toml::from_str::<Value>(&format!("value = {value}")).is_err();
+    (is_bare && is_invalid).then(|| format!("put the value in quotes: {key} = {value:?}"))
 }

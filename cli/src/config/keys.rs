@@ -3,23 +3,32 @@
 use std::path::PathBuf;
 
 use serde_json::Value;
-use thalweg_broker::config::{BrokerConfig, ListenerConfig, TlsConfig};
+use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
 
-/// Most letters out of three that may be wrong in a key for it to be recognised.
+use crate::config::env;
+use crate::config::kafka::{self, Equivalent};
+
+/// A mistyped key is recognised if at most one letter in this many is wrong.
 const WRONG_LETTERS: usize = 3;
 
 /// The tree of all settings, with a value of the right kind for each.
 pub(super) struct Keys(Value);
 
 impl Keys {
-    /// Those of the broker. What is unset by default is set here, as its keys would not be seen otherwise.
-    pub(super) fn new() -> Keys {
-        let file = PathBuf::from("file");
-        let tls = TlsConfig { certificate: file.clone(), key: file.clone(), client_roots: Some(file) };
+    /// The broker's keys. Optional tables are filled in here, or their keys would be missing.
+    pub(super) fn broker() -> Keys {
+        let file = || PathBuf::from("file");
+        let tls = TlsConfig { certificate: file(), key: file(), client_roots: Some(file()) };
         let advertised = Some("host:9092".to_owned());
         let listener = ListenerConfig { advertised, tls: Some(tls), ..ListenerConfig::default() };
-        let config = BrokerConfig { listeners: vec![listener], ..BrokerConfig::default() };
+        let mut config = BrokerConfig { listeners: vec![listener], ..BrokerConfig::default() };
+        config.security.first_user = Some(FirstUser { name: "name".to_owned(), password_file: file() });
         Keys(serde_json::to_value(config).expect("settings are a tree"))
+    }
+
+    /// The engine's keys, without `engine.` before them.
+    pub(super) fn engine() -> Keys {
+        Keys(serde_json::to_value(thalweg::Config::default()).expect("settings are a tree"))
     }
 
     /// A value of the kind that belongs to a key: null where any may. None if there is no such key.
@@ -34,19 +43,54 @@ impl Keys {
         })
     }
 
+    /// What to set instead of a key that does not exist. With `as_variable`, it also names the variable.
+    pub(super) fn hint(&self, wrong: &str, as_variable: bool) -> String {
+        let name = |key: &str| match as_variable {
+            true => format!("`{key}` ({})", env::variable(key)),
+            false => format!("`{key}`"),
+        };
+        match (kafka::equivalent(wrong), self.nearest(wrong)) {
+            (Some(Equivalent::Setting(key)), _) => format!("that is Kafka's name; use {}", name(key)),
+            (Some(Equivalent::Topic(key)), _) => {
+                format!("that is Kafka's name; use `thalweg topic alter NAME --set {key}=VALUE`")
+            }
+            (Some(Equivalent::Nothing(reason)), None) => format!("remove this Kafka setting: {reason}"),
+            (_, Some(nearest)) if nearest == wrong => format!("write {nearest} without quotes around it"),
+            (_, Some(nearest)) => format!("did you mean {}?", name(&nearest)),
+            (None, None) => "`thalweg config show` lists all settings".to_owned(),
+        }
+    }
+
     /// The key that is most like a wrong one, if any is.
-    pub(super) fn nearest(&self, wrong: &str) -> Option<String> {
+    fn nearest(&self, wrong: &str) -> Option<String> {
+        nearest(self.names(), wrong, WRONG_LETTERS)
+    }
+
+    /// The same among the keys of single values, and stricter: `wrong` may not be meant for this program.
+    pub(super) fn nearest_value(&self, wrong: &str) -> Option<String> {
+        let mut keys = self.names();
+        keys.retain(|key| self.example(key).is_some_and(|example| !example.is_object()));
+        nearest(keys, wrong, 2 * WRONG_LETTERS)
+    }
+
+    fn names(&self) -> Vec<String> {
         let mut all = Vec::new();
         names(&self.0, "", &mut all);
-        // Whoever leaves out the first parts, such as `engine`, has the right key in mind.
-        let behind = format!(".{wrong}");
-        if let Some(whole) = all.iter().find(|key| key.ends_with(&behind)) {
-            return Some(whole.clone());
-        }
-        let distance = |key: &String| strsim::damerau_levenshtein(key, wrong);
-        let nearest = all.into_iter().min_by_key(distance)?;
-        (distance(&nearest) * WRONG_LETTERS <= wrong.len()).then_some(nearest)
+        all
     }
+}
+
+/// Ignores case and separators. The first parts of a key, such as `engine`, may be missing.
+fn nearest(keys: Vec<String>, wrong: &str, letters_per_mistake: usize) -> Option<String> {
+    let plain = |key: &str| key.to_lowercase().replace(['.', '_', '-'], "");
+    let wrong = plain(wrong);
+    let distance = |key: &str| {
+        let endings = std::iter::successors(Some(key), |key| key.split_once('.').map(|(_, rest)| rest));
+        let distances = endings.map(|ending| strsim::damerau_levenshtein(&plain(ending), &wrong));
+        distances.zip(0..).min().unwrap_or((usize::MAX, 0))
+    };
+    let nearest = keys.into_iter().min_by_key(|key| distance(key))?;
+    (distance(&nearest).0 <= wrong.len() / letters_per_mistake).then_some(nearest)
 }
 
 fn names(tree: &Value, path: &str, found: &mut Vec<String>) {
@@ -68,7 +112,7 @@ mod tests {
 
     #[test]
     fn the_key_that_was_meant_is_found() {
-        let keys = Keys::new();
+        let keys = Keys::broker();
         let nearest = |wrong| keys.nearest(wrong);
         assert_eq!(nearest("limits.connection_max").as_deref(), Some("limits.connections_max"));
         assert_eq!(nearest("wal.file_bytes").as_deref(), Some("engine.wal.file_bytes"));
@@ -78,7 +122,7 @@ mod tests {
 
     #[test]
     fn keys_lead_through_lists_and_what_is_unset_by_default() {
-        let keys = Keys::new();
+        let keys = Keys::broker();
         assert!(keys.example("listeners.3.tls.client_roots").is_some_and(Value::is_string));
         assert_eq!(keys.example("listeners.first.tls"), None);
         assert_eq!(keys.example("engine.shards"), Some(&Value::Null));

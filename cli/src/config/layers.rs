@@ -1,20 +1,24 @@
-//! Values laid over others, each with its place.
+//! Layers of settings, with the source of each value.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::config::keys::Keys;
-use crate::errors::Hint;
+use crate::config::typed;
+use crate::errors::{Hint, WithHint};
 
 /// Where a value is from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Nobody said anything.
+    /// It was not set.
     Default,
+    /// It was not set, and follows from the existing data directory.
+    DataDir,
     /// A line of a file, counted from 1.
     File { path: PathBuf, line: usize, column: usize },
     /// A variable of the environment.
@@ -27,6 +31,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Source::Default => f.write_str("default"),
+            Source::DataDir => f.write_str("data directory"),
             Source::File { path, line, column } => write!(f, "{}:{line}:{column}", path.display()),
             Source::Environment(name) => f.write_str(name),
             Source::Argument(name) => f.write_str(name),
@@ -45,8 +50,31 @@ pub(super) struct Layers {
 
 impl Layers {
     /// The defaults alone.
-    pub(super) fn new(defaults: Value) -> Layers {
-        Layers { keys: Keys::new(), tree: defaults, sources: BTreeMap::new(), places: BTreeMap::new() }
+    pub(super) fn new(keys: Keys, defaults: Value) -> Layers {
+        Layers { keys, tree: defaults, sources: BTreeMap::new(), places: BTreeMap::new() }
+    }
+
+    /// The part of a broker's settings that is below `engine`.
+    pub(super) fn into_engine(mut self) -> Layers {
+        let below = |all: BTreeMap<String, Source>| {
+            let all = all.into_iter();
+            all.filter_map(|(key, source)| Some((key.strip_prefix("engine.")?.to_owned(), source))).collect()
+        };
+        let (sources, places) = (below(self.sources), below(self.places));
+        Layers { keys: Keys::engine(), tree: self.tree["engine"].take(), sources, places }
+    }
+
+    /// The settings with their types. An error names the source of the value that is wrong.
+    pub(super) fn deserialize<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
+        typed::deserialize(&self.tree).map_err(|(path, error)| {
+            let key = dotted(&path);
+            anyhow!("{}: {key}: {error}", self.place(&key))
+        })
+    }
+
+    /// Records the source of a value that was derived after deserializing.
+    pub(super) fn note(&mut self, key: &str, source: Source) {
+        self.sources.insert(key.to_owned(), source);
     }
 
     /// Where a value is from: it was given itself, or all of what it is in.
@@ -67,11 +95,8 @@ impl Layers {
 
     /// Refuses a key that is none, with the one that was meant.
     pub(super) fn unknown(&self, key: &str, source: &Source) -> anyhow::Error {
-        let hint = match self.keys.nearest(key) {
-            Some(nearest) => format!("did you mean `{nearest}`?"),
-            None => "`thalweg config show` prints every setting there is".to_owned(),
-        };
-        anyhow::anyhow!("{source}: there is no setting `{key}`").context(Hint(hint))
+        let hint = self.keys.hint(key, matches!(source, Source::Environment(_)));
+        anyhow!("{source}: there is no setting `{key}`").context(Hint(hint))
     }
 
     /// Makes a list as long as what is given for it; its elements begin as defaults.
@@ -86,6 +111,10 @@ impl Layers {
 
     /// Lays a value over what is there.
     pub(super) fn put(&mut self, key: &str, value: Value, source: Source) -> anyhow::Result<()> {
+        if key == "listeners" && value.is_string() {
+            let hint = self.keys.hint(key, matches!(source, Source::Environment(_)));
+            return Err(anyhow!("{source}: `listeners` is a list of tables, not {value}")).hint(hint);
+        }
         let added = self.element(key.split('.').next().unwrap_or_default());
         let mut place = &mut self.tree;
         for name in key.split('.') {
@@ -102,10 +131,12 @@ impl Layers {
                     let len = elements.len();
                     match elements.get_mut(index) {
                         Some(element) => element,
-                        None => bail!("{source}: {key}: the list has {len}, so the next is number {len}"),
+                        None => {
+                            bail!("{source}: {key}: the list has {len} entries, so the next is number {len}")
+                        }
                     }
                 }
-                _ => bail!("{source}: {key}: `{name}` is below a value"),
+                _ => bail!("{source}: {key}: `{name}` is not inside a table"),
             };
         }
         *place = value;
@@ -116,7 +147,8 @@ impl Layers {
     /// Lays a value over what is there that was written without its type, as in the environment.
     pub(super) fn put_text(&mut self, key: &str, text: &str, source: Source) -> anyhow::Result<()> {
         let Some(example) = self.keys.example(key) else { return Err(self.unknown(key, &source)) };
-        let value = if example.is_string() { None } else { typed(text) };
+        let text = text.trim();
+        let value = structured(text).filter(|value| value.is_string() || !example.is_string());
         self.put(key, value.unwrap_or_else(|| text.into()), source)
     }
 
@@ -133,10 +165,15 @@ fn around(key: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(key), |key| key.rsplit_once('.').map(|(outer, _)| outer))
 }
 
-/// A value as TOML has it: a number, `true`, a list. None for plain text.
-fn typed(text: &str) -> Option<Value> {
+/// `listeners[0].address` as the key that sets it.
+pub(super) fn dotted(path: &str) -> String {
+    path.replace('[', ".").replace(']', "")
+}
+
+/// A list, table or quoted string in TOML's syntax. Other text is parsed once its type is known.
+fn structured(text: &str) -> Option<Value> {
     let mut table: serde_json::Map<String, Value> = toml::from_str(&format!("value = {text}")).ok()?;
-    table.remove("value").filter(|_| table.is_empty())
+    table.remove("value").filter(|_| table.is_empty() && text.starts_with(['[', '{', '"', '\'']))
 }
 
 #[cfg(test)]
@@ -144,10 +181,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_has_the_type_that_toml_gives_it() {
-        assert_eq!(typed("1_000"), Some(1000.into()));
-        assert_eq!(typed("[\"a\"]"), Some(vec!["a"].into()));
-        assert_eq!(typed("User:a"), None);
-        assert_eq!(typed("1\nother = 2"), None);
+    fn lists_and_quoted_strings_are_read_as_toml() {
+        assert_eq!(structured("[\"a\"]"), Some(vec!["a"].into()));
+        assert_eq!(structured("\"a b\""), Some("a b".into()));
+        assert_eq!(["1_000", "User:a", "[::1]:1", "\"a\"\nother = 2"].map(structured), [const { None }; 4]);
     }
 }

@@ -1,15 +1,17 @@
 //! From all places to one set of settings that works.
 
 use std::ffi::OsString;
-use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
 use thalweg_broker::config::BrokerConfig;
 
 use crate::Global;
-use crate::config::layers::{Layers, Source};
-use crate::config::{env, file};
+use crate::config::file::File;
+use crate::config::keys::Keys;
+use crate::config::layers::{Layers, Source, dotted};
+use crate::config::{env, stored};
+use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
 const DATA_DIR: &str = "THALWEG_DATA_DIR";
@@ -17,7 +19,7 @@ const DATA_DIR: &str = "THALWEG_DATA_DIR";
 /// Settings on the command line.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ConfigArgs {
-    /// Set one setting, such as limits.connections_max=100; wins over the environment and the file
+    /// Override one setting, such as limits.idle_ms=5min; takes precedence over the environment and the file
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
 }
@@ -57,56 +59,52 @@ fn load_from(
     args: &ConfigArgs,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> anyhow::Result<Effective> {
-    let mut layers = Layers::new(serde_json::to_value(BrokerConfig::default())?);
+    let mut layers = Layers::new(Keys::broker(), serde_json::to_value(BrokerConfig::default())?);
     if let Some(path) = &global.config {
-        file::apply(&mut layers, path)?;
+        File::read(path)?.apply(&mut layers)?;
     }
     let variables: Vec<_> = variables.collect();
     env::apply(&mut layers, &variables)?;
     if let Some(data_dir) = &global.data_dir {
-        let text = data_dir.to_str().context("--data-dir is no text")?;
-        let variable = (OsString::from(DATA_DIR), data_dir.clone().into_os_string());
-        let source = match variables.contains(&variable) {
+        let text = data_dir.to_str().context("--data-dir is not valid UTF-8")?;
+        let is_it = |value: &OsString| crate::values::path::expand(value.into()).as_ref() == Ok(data_dir);
+        let source = match variables.iter().any(|(name, value)| name == DATA_DIR && is_it(value)) {
             true => Source::Environment(DATA_DIR.to_owned()),
             false => Source::Argument("--data-dir"),
         };
-        layers.put_text("engine.data_dir", text, source)?;
+        layers.put("engine.data_dir", text.into(), source)?;
     }
     for set in &args.set {
         let (key, text) = set.split_once('=').with_context(|| format!("--set {set}: expected KEY=VALUE"))?;
-        layers.put_text(key.trim(), text.trim(), Source::Argument("--set"))?;
+        layers.put_text(key.trim(), text, Source::Argument("--set"))?;
     }
     check(layers)
 }
 
-/// The engine's settings in a broker's file, for commands that open the broker's directory while it is
-/// closed; and whether `cache.bytes` is among them. None if the file is the engine's own.
-pub(crate) fn engine_in(path: &Path, file: &toml::Table) -> anyhow::Result<Option<(thalweg::Config, bool)>> {
-    let broker = serde_json::to_value(BrokerConfig::default())?;
-    let engine = serde_json::to_value(thalweg::Config::default())?;
-    if !file.keys().any(|key| broker.get(key).is_some() && engine.get(key).is_none()) {
-        return Ok(None);
-    }
-    let mut layers = Layers::new(broker);
-    file::apply(&mut layers, path)?;
-    let effective = check(layers)?;
-    let cache_is_set = *effective.source("engine.cache.bytes") != Source::Default;
-    Ok(Some((effective.config.engine, cache_is_set)))
-}
-
-/// Types and rules of all values together.
-fn check(layers: Layers) -> anyhow::Result<Effective> {
-    let config: BrokerConfig = serde_path_to_error::deserialize(&layers.tree).map_err(|error| {
-        let key = dotted(&error.path().to_string());
-        anyhow!("{}: {key}: {}", layers.place(&key), error.inner())
-    })?;
+/// Gives the values their types, fills in what follows from them, and validates the whole.
+fn check(mut layers: Layers) -> anyhow::Result<Effective> {
+    let mut config: BrokerConfig = layers.deserialize()?;
+    advertise_host_names(&mut config, &mut layers);
+    stored::adopt(&mut config.engine, &mut layers, "engine.");
     config.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
+    layers.tree = serde_json::to_value(&config)?;
     Ok(Effective { config, layers })
 }
 
-/// `listeners[0].address` as the key that it is set by.
-fn dotted(path: &str) -> String {
-    path.replace('[', ".").replace(']', "")
+/// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.
+fn advertise_host_names(config: &mut BrokerConfig, layers: &mut Layers) {
+    for (index, listener) in config.listeners.iter_mut().enumerate() {
+        let given = layers.tree["listeners"][index]["address"].as_str();
+        let given = given.and_then(|text| HostPort::parse(text, KAFKA_PORT).ok());
+        // Port 0 is not known yet.
+        if let Some(named) = given.filter(|given| given.is_name() && given.port != 0)
+            && listener.advertised.is_none()
+        {
+            listener.advertised = Some(named.to_string());
+            let source = layers.source(&format!("listeners.{index}.address")).clone();
+            layers.note(&format!("listeners.{index}.advertised"), source);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -155,6 +153,57 @@ mod tests {
     }
 
     #[test]
+    fn a_value_reads_the_same_in_the_file_the_environment_and_set() {
+        let home = std::env::home_dir().unwrap();
+        for (key, text, want) in [
+            ("engine.cache.bytes", "256 MiB", Value::from(256 << 20)),
+            ("engine.shards", "02", 2.into()),
+            ("engine.commit.strategy", "Write-Then-Sync", "write_then_sync".into()),
+            ("engine.data_dir", "~/no-such-directory", home.join("no-such-directory").to_str().into()),
+            ("groups.offsets_retention_ms", "7D", 604_800_000.into()),
+            ("limits.connections_max", "1_000", 1000.into()),
+            ("security.authorization", "Yes", true.into()),
+            ("security.super_users", "User:a;User:b", vec!["User:a", "User:b"].into()),
+            ("admin.address", "localhost", "127.0.0.1:9644".into()),
+            ("store.url", "", Value::Null),
+        ] {
+            let (file, empty) = (given(&format!("{key} = {text:?}")), given(""));
+            let global = Global { data_dir: None, config: None, json: false };
+            let variable = (env::variable(key).into(), format!("{text}\r").into());
+            let from_variable = load_from(&global, &ConfigArgs::default(), [variable].into_iter());
+            let from_set = Given { set: vec![&*format!("{key}={text}").leak()], ..empty }.load();
+            for effective in [file.load(), from_variable, from_set] {
+                let pointer = format!("/{}", key.replace('.', "/"));
+                assert_eq!(effective.unwrap().tree().pointer(&pointer), Some(&want), "{key}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_listener_that_is_given_by_name_advertises_it() {
+        let listener =
+            |text| given(&format!("[[listeners]]\n{text}")).load().unwrap().config.listeners.remove(0);
+        let named = listener("address = \"PLAINTEXT://localhost:1\"");
+        assert_eq!(
+            (named.address.to_string(), named.advertised),
+            ("127.0.0.1:1".into(), Some("localhost:1".into()))
+        );
+        assert_eq!(listener("address = \"localhost:0\"").advertised, None);
+        let both = listener("address = 1\nadvertised = \"PLAINTEXT://broker.example:2\"");
+        assert_eq!(both.advertised.as_deref(), Some("broker.example:2"));
+    }
+
+    #[test]
+    fn kafka_s_names_get_a_hint_at_ours() {
+        given("num.partitions=3\n").refused(&["broker.toml:1:1", "`num.partitions`", "`topics.partitions`"]);
+        given("log.dirs=/var/kafka\n").refused(&["broker.toml:1:", "`engine.data_dir`"]);
+        given("listeners = \"PLAINTEXT://:9092\"\n").refused(&["broker.toml:1:1", "`listeners.0.address`"]);
+        Given { set: vec!["log.retention.hours=1"], ..given("") }.refused(&["--set", "retention.ms"]);
+        let variables = vec![("THALWEG_NUM__PARTITIONS", "3")];
+        Given { variables, ..given("") }.refused(&["THALWEG_TOPICS__PARTITIONS"]);
+    }
+
+    #[test]
     fn a_part_of_the_tree_leaves_the_other_defaults_of_the_broker() {
         let effective = given("[engine.limits]\nqueue_requests_max = 100\n").load().unwrap();
         let defaults = BrokerConfig::default().engine.limits;
@@ -188,18 +237,24 @@ mod tests {
         given("\"limits.idle_ms\" = 1\n").refused(&["broker.toml:1:1", "there is no setting"]);
         let mut wrong = given("");
         wrong.variables = vec![("THALWEG_PORT", "tcp://127.0.0.1"), ("THALWEG_LIMIT__IDLE_MS", "1")];
-        wrong.refused(&["THALWEG_LIMIT__IDLE_MS", "did you mean `limits.idle_ms`?"]);
+        wrong
+            .refused(&["THALWEG_LIMIT__IDLE_MS", "did you mean `limits.idle_ms` (THALWEG_LIMITS__IDLE_MS)?"]);
     }
 
     #[test]
     fn a_value_that_cannot_be_is_refused_with_its_place() {
-        given("[limits]\nidle_ms = \"long\"\n").refused(&["broker.toml:2:1", "limits.idle_ms", "u64"]);
+        given("[limits]\nidle_ms = \"long\"\n").refused(&["broker.toml:2:1", "limits.idle_ms", "a duration"]);
         given("[limits]\nidle_ms = -1\n").refused(&["broker.toml:2:1", "limits.idle_ms", "-1"]);
         given("node_id = -1\n").refused(&["broker.toml:1:1", "node_id=-1: must be 0 or more"]);
         given("[engine]\ngroup.bytes_max = 4097\n")
             .refused(&["broker.toml:2:7", "engine.group.bytes_max=4097"]);
         given("[[listeners]]\naddress = \"0.0.0.0:1\"\n").refused(&["broker.toml:2:1", "`advertised`"]);
         given("[[listeners]]\ntls = { key = \"a\" }\n").refused(&["broker.toml:2", "certificate"]);
+        given("[limits]\nidle_ms = 1.000\n").refused(&["broker.toml:2:1", "write 1 or 1000"]);
+        given("[limits]\nidle_ms = \"30M\"\n").refused(&["broker.toml:2:1", "30min for minutes"]);
+        given("[limits]\nframe_bytes_max = \"8GiB\"\n").refused(&["broker.toml:2:1", "too large"]);
+        given("[limits]\nidle_ms = 5min # five\n").refused(&["broker.toml:2:", "idle_ms = \"5min\""]);
+        given("[store]\nurl = \u{201c}a\u{201d}\n").refused(&["broker.toml:2:", "typographic quotes"]);
         given("limits = 5\n").refused(&["broker.toml:1:1", "limits"]);
     }
 }

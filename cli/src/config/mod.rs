@@ -4,14 +4,18 @@
 pub(crate) mod engine;
 mod env;
 mod file;
+mod kafka;
 mod keys;
 mod layers;
 mod load;
 mod show;
+mod stored;
+mod typed;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
+pub(crate) use env::warn_of_mistyped_variables;
 pub(crate) use load::{ConfigArgs, Effective, load};
 
 use crate::Global;

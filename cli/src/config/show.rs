@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::Global;
 use crate::config::{ConfigArgs, Effective, load};
+use crate::escape::{escaped, write_json};
 use crate::output::Out;
 
 /// For `--json`.
@@ -56,6 +57,16 @@ fn toml(effective: &Effective) -> String {
     text
 }
 
+/// A value on one line, without control characters. JSON's scalars are valid TOML.
+fn toml_value(value: &Value) -> String {
+    if let Value::Array(items) = value {
+        return format!("[{}]", items.iter().map(toml_value).collect::<Vec<_>>().join(", "));
+    }
+    let mut json = Vec::new();
+    write_json(&mut json, value).expect("a value can be written to memory");
+    String::from_utf8_lossy(&json).into_owned()
+}
+
 /// Writes one table: its own values, then the tables in it. `key` is where it is in the tree, `header` its
 /// name in TOML, which does not count the elements of lists.
 fn section(effective: &Effective, table: &Value, key: &str, header: &str, text: &mut String) {
@@ -65,16 +76,16 @@ fn section(effective: &Effective, table: &Value, key: &str, header: &str, text: 
     let (tables, values): (Vec<_>, Vec<_>) =
         fields.partition(|(_, value)| value.is_object() || value.get(0).is_some_and(Value::is_object));
     let lines = values.iter().map(|(name, value)| {
-        let line = match toml::Value::try_from(value) {
-            Ok(value) => format!("{name} = {value}"),
-            Err(_) => format!("# {name} is unset"), // TOML has no word for it
+        let line = match value {
+            Value::Null => format!("# {name} is unset"), // TOML has no null
+            value => format!("{name} = {}", toml_value(value)),
         };
         (line, effective.source(&join(key, name)))
     });
     let lines: Vec<_> = lines.collect();
     let width = lines.iter().map(|(line, _)| line.chars().count()).max().unwrap_or(0);
     for (line, source) in lines {
-        text.push_str(&format!("{line:<width$}  # {source}\n"));
+        text.push_str(&format!("{line:<width$}  # {}\n", escaped(&source.to_string())));
     }
     for (name, value) in tables {
         let (key, header) = (join(key, name), join(header, name));

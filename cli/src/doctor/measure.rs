@@ -144,7 +144,7 @@ impl Seen {
 impl Measured {
     /// Some lines, and a table of the cores.
     pub(super) fn print(&self, out: &mut Out) -> anyhow::Result<()> {
-        out.line(format_args!("\nmeasured in {}", self.dir.display()))?;
+        out.paragraph(format_args!("measured in {}", self.dir.display()))?;
         if let Some(why) = &self.not_measured {
             out.line(format_args!("  {why}"))?;
         }
@@ -160,7 +160,7 @@ impl Measured {
             print_cores(out, &self.cores)?;
         }
         if !self.contradicts.is_empty() {
-            out.line("\nwhat was measured does not agree with")?;
+            out.paragraph("what was measured does not agree with")?;
         }
         for Contradiction { check, verdict, measured } in &self.contradicts {
             let said = if *verdict == Verdict::Pass { "passed" } else { "warned" };

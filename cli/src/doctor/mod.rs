@@ -16,12 +16,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use thalweg::Config;
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
 use thalweg_tuning::{Answers, CHECKS, Check, Examined, Host, Log, Verdict};
 
 use crate::Global;
-use crate::config::engine::read_config;
+use crate::config;
 use crate::errors::WithHint;
 use crate::output::Out;
 
@@ -147,13 +146,7 @@ fn look(global: &Global, args: &DoctorArgs) -> anyhow::Result<ExitCode> {
 
 /// The host, and what the log of this configuration needs of it.
 fn host(global: &Global, args: &RootArgs) -> anyhow::Result<Host> {
-    let mut config = match &global.config {
-        Some(path) => read_config(path)?.0,
-        None => Config::default(),
-    };
-    if let Some(data_dir) = &global.data_dir {
-        config.data_dir.clone_from(data_dir);
-    }
+    let config = config::engine::as_given(global)?;
     // What a log was made with counts, not what a new one would be.
     let made = fs::read(config.data_dir.join(SUPERBLOCK_NAME)).ok();
     let made = made.and_then(|bytes| Superblock::decode(&bytes).ok());
@@ -173,7 +166,7 @@ fn host(global: &Global, args: &RootArgs) -> anyhow::Result<Host> {
 
 fn known(id: &str) -> Result<&'static str, String> {
     let ids = || CHECKS.iter().map(|check| check.id);
-    ids().find(|known| *known == id).ok_or_else(|| {
+    ids().find(|known| known.eq_ignore_ascii_case(id.trim())).ok_or_else(|| {
         let all: Vec<_> = ids().collect();
         format!("no such check; there are {}", all.join(", "))
     })

@@ -10,6 +10,7 @@ use thalweg_tuning::noise::{Noise, Stalls, measure};
 
 use crate::Global;
 use crate::output::{Out, table};
+use crate::values::{duration, number};
 
 /// Characters of a bar for each tenfold number of stalls.
 const BAR: f64 = 8.0;
@@ -23,11 +24,11 @@ const CORES_TIME: Duration = Duration::from_secs(20);
 #[command(after_help = "The thread never yields: do not measure beside a log that is in use.")]
 pub(super) struct NoiseArgs {
     /// The core to measure; may be given more than once [default: all that may be used, in turn]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = number::count::<usize>)]
     core: Vec<usize>,
     /// How long to measure each core
     #[arg(long, value_name = "N", default_value_t = 5,
-          value_parser = clap::value_parser!(u64).range(1..=600))]
+          value_parser = duration::seconds_in(1..=600))]
     seconds: u64,
 }
 
@@ -65,7 +66,8 @@ pub(super) fn glance(progress: &mut dyn FnMut(f64)) -> anyhow::Result<Vec<Noise>
 
 /// A line for each core.
 pub(super) fn print_cores(out: &mut Out, measured: &[Noise]) -> anyhow::Result<()> {
-    out.line("how late something is noticed that is due at any moment, µs\n")?;
+    out.line("how late something is noticed that is due at any moment, µs")?;
+    out.line("")?;
     let rows: Vec<_> = measured.iter().map(row).collect();
     table(out, ["CORE", "P50", "P99", "P99.9", "P99.99", "LONGEST", "LOST %"], &rows)?;
     Ok(())
@@ -74,7 +76,11 @@ pub(super) fn print_cores(out: &mut Out, measured: &[Noise]) -> anyhow::Result<(
 fn print(out: &mut Out, measured: &[Noise]) -> anyhow::Result<()> {
     print_cores(out, measured)?;
     for noise in measured {
-        out.line(format_args!("\nstalls of core {} in {:.1} s", noise.core, noise.measured_ns as f64 / 1e9))?;
+        out.paragraph(format_args!(
+            "stalls of core {} in {:.1} s",
+            noise.core,
+            noise.measured_ns as f64 / 1e9
+        ))?;
         let rows: Vec<_> = noise.stalls.iter().map(bar).collect();
         table(out, ["FROM", "COUNT", ""], &rows)?;
     }

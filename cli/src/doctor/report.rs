@@ -51,7 +51,7 @@ pub(super) fn print(out: &mut Out, host: &Host, found: &[Examined], all: bool) -
     let rows: Vec<_> = shown.iter().map(|found| row(found)).collect();
     table(out, ["VERDICT", "CHECK", "ABOUT", "FOUND"], &rows)?;
     for found in shown.iter().filter(|found| found.finding.verdict != Verdict::Pass) {
-        out.line(format_args!("\n{}: {}", found.id, found.finding.reason))?;
+        out.paragraph(format_args!("{}: {}", found.id, found.finding.reason))?;
         if let Some(cost) = &found.finding.cost {
             out.line(format_args!("  worth  {}", worth(cost)))?;
         }
@@ -59,7 +59,7 @@ pub(super) fn print(out: &mut Out, host: &Host, found: &[Examined], all: bool) -
             mend(out, host, fix)?;
         }
     }
-    out.line("\nthe guide in tuning/ explains each check by its name")?;
+    out.paragraph("the guide in tuning/ explains each check by its name")?;
     if found.iter().filter_map(|found| found.finding.fix.as_ref()).any(|fix| !fix.now.is_empty()) {
         out.line("`thalweg doctor --fix` sets what it can; with --dry-run it only prints the commands")?;
     }

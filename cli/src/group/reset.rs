@@ -20,7 +20,7 @@ use crate::errors::WithHint;
 use crate::group::committed::committed;
 use crate::group::members::members;
 use crate::output::{Out, table};
-use crate::times::parse_timestamp_ms;
+use crate::values::{number, time};
 
 /// Arguments of `thalweg group reset-offsets`.
 #[derive(Debug, clap::Args)]
@@ -49,17 +49,33 @@ enum Target {
 }
 
 fn parse_target(text: &str) -> Result<Target, String> {
-    match text {
+    match text.trim().to_lowercase().as_str() {
         "earliest" => return Ok(Target::At(At::Start)),
         "latest" => return Ok(Target::At(At::End)),
         _ => {}
     }
-    if let Ok(offset) = text.parse::<u64>() {
-        return i64::try_from(offset).map(Target::Offset).map_err(|error| error.to_string());
+    let rule = "expected earliest, latest, an offset, or a time since 1970";
+    let target = match number::count(text) {
+        Ok(offset) => Target::Offset(offset),
+        Err(_) => {
+            Target::At(At::Timestamp(time::timestamp_ms(text).map_err(|cause| format!("{rule} ({cause})"))?))
+        }
+    };
+    match target {
+        Target::Offset(..0) | Target::At(At::Timestamp(..0)) => Err(rule.to_owned()),
+        target => Ok(target),
     }
-    let rule = "expected earliest, latest, an offset, or a time such as 2026-05-17T08:30:00Z";
-    let timestamp = parse_timestamp_ms(text).ok().filter(|ms| *ms >= 0);
-    timestamp.map(|ms| Target::At(At::Timestamp(ms))).ok_or_else(|| rule.to_owned())
+}
+
+/// An offset past the end becomes the end, so a timestamp that is taken for one would skip every record.
+fn refuse_timestamp_as_offset(offset: i64, end_max: i64) -> anyhow::Result<()> {
+    match time::as_recent_time(offset).filter(|_| offset > end_max) {
+        None => Ok(()),
+        Some(time) => Err(anyhow!(
+            "--to {offset} is an offset past the end of every partition, and looks like a timestamp"
+        ))
+        .hint(format!("write --to {time} for that time, or --to latest for the end")),
+    }
 }
 
 /// One partition's offset as it is, and as it will be. Also for `--json`.
@@ -137,6 +153,7 @@ async fn plan(cluster: &mut Cluster, args: &ResetArgs) -> anyhow::Result<Vec<Cha
     let wanted = match args.to {
         Target::At(at) => offsets(cluster, &places, at).await?,
         Target::Offset(offset) => {
+            refuse_timestamp_as_offset(offset, ends.values().flatten().copied().max().unwrap_or(0))?;
             let starts = offsets(cluster, &places, At::Start).await?;
             let within = |place: &(String, i32), start: Option<i64>| {
                 let end = ends.get(place).copied().flatten().unwrap_or(offset);

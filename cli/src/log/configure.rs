@@ -10,7 +10,7 @@ use crate::Global;
 use crate::log::describe::show;
 use crate::log::settings::Bound;
 use crate::open;
-use crate::times::parse_duration_ms;
+use crate::values::{boolean, duration};
 
 /// Arguments of `thalweg log configure`.
 #[derive(Debug, clap::Args)]
@@ -19,16 +19,18 @@ pub(crate) struct ConfigureArgs {
     /// The partition's name
     name: String,
     /// Keep at most about this much, such as 10GiB, or none for all
-    #[arg(long, value_name = "SIZE", value_parser = Bound::bytes, group = "change")]
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true,
+          value_parser = Bound::bytes, group = "change")]
     retention_bytes: Option<Bound>,
     /// Keep records this long, such as 7d, or none for ever
-    #[arg(long, value_name = "DURATION", value_parser = Bound::ms, group = "change")]
+    #[arg(long, value_name = "DURATION", allow_negative_numbers = true,
+          value_parser = Bound::ms, group = "change")]
     retention_age: Option<Bound>,
     /// Whether to keep only the last record of each key; records without a key stay
-    #[arg(long, value_name = "BOOL", group = "change")]
+    #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
     compact: Option<bool>,
     /// Keep the tombstones of a compacted partition this long
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, group = "change")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::millis, group = "change")]
     tombstone_age: Option<u64>,
 }
 

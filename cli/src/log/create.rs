@@ -10,10 +10,10 @@ use thalweg::{ControlError, PartitionConfig, Retention};
 use crate::Global;
 use crate::errors::WithHint;
 use crate::log::info::JsonPartition;
-use crate::log::settings::{parse_kept_bytes, parse_kept_ms};
+use crate::log::settings::Bound;
 use crate::open;
 use crate::output::{Out, remark};
-use crate::times::parse_duration_ms;
+use crate::values::duration;
 
 /// Arguments of `thalweg log create`.
 #[derive(Debug, clap::Args)]
@@ -21,16 +21,16 @@ pub(crate) struct CreateArgs {
     /// The partition's name
     name: String,
     /// Keep at most about this much, such as 10GiB; the oldest records go first
-    #[arg(long, value_name = "SIZE", value_parser = parse_kept_bytes)]
-    retention_bytes: Option<u64>,
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = Bound::bytes)]
+    retention_bytes: Option<Bound>,
     /// Keep records this long, such as 7d
-    #[arg(long, value_name = "DURATION", value_parser = parse_kept_ms)]
-    retention_age: Option<u64>,
+    #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms)]
+    retention_age: Option<Bound>,
     /// Keep only the last record of each key; every record then needs one
     #[arg(long)]
     compact: bool,
     /// Keep the tombstones of a compacted partition this long [default: 1d]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, requires = "compact")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::millis, requires = "compact")]
     tombstone_age: Option<u64>,
     /// Succeed if there is a partition of that name already; its settings stay as they are
     #[arg(long)]
@@ -49,7 +49,10 @@ impl CreateArgs {
     fn config(&self) -> PartitionConfig {
         let defaults = PartitionConfig::default();
         PartitionConfig {
-            retention: Retention { bytes_max: self.retention_bytes, age_max_ms: self.retention_age },
+            retention: Retention {
+                bytes_max: self.retention_bytes.unwrap_or_default().0,
+                age_max_ms: self.retention_age.unwrap_or_default().0,
+            },
             compact: self.compact,
             tombstone_age_ms: self.tombstone_age.unwrap_or(defaults.tombstone_age_ms),
             ..defaults

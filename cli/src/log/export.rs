@@ -11,6 +11,7 @@ use serde::Serialize;
 use thalweg::{Offset, PartitionId, RecordView};
 
 use crate::Global;
+use crate::escape::write_json;
 use crate::interrupt::Interrupt;
 use crate::log::framing::{Framing, NO_NEWLINE_HEADER};
 use crate::log::records::{Place, Start};
@@ -122,7 +123,10 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let id = info.id;
     let summary = Summary { partition: &args.name, id, from, to, written, missing, seconds };
     match (global.json, to_stdout) {
-        (true, true) => remark(format_args!("{}", serde_json::to_string(&summary)?)),
+        (true, true) => {
+            // As with any remark, a failure to write to standard error is ignored.
+            let _ = write_json(io::stderr(), &summary).and_then(|()| writeln!(io::stderr()));
+        }
         (false, true) => {}
         (_, false) => say(global, &summary)?,
     }

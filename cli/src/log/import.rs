@@ -20,7 +20,7 @@ use crate::log::window::{Acked, Window};
 use crate::open;
 use crate::output::Out;
 use crate::progress::{Progress, ProgressKind, Unit};
-use crate::times::parse_bytes;
+use crate::values::{number, size};
 
 /// How often progress is shown while the input has nothing to give.
 const IDLE_TICK: Duration = Duration::from_millis(500);
@@ -36,10 +36,10 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_enum, default_value_t)]
     format: Framing,
     /// Most records in one append [default: as many as --batch-bytes holds]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = number::count_in(1..=u32::MAX))]
     batch: Option<u32>,
     /// Bytes in one append; a larger record goes alone
-    #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = parse_bytes)]
+    #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = size::bytes)]
     batch_bytes: u64,
     /// How to show progress
     #[arg(long, value_enum, default_value_t)]

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::Global;
 use crate::log::records::{Place, RecordFormat, Start};
 use crate::open;
-use crate::times::parse_timestamp_ms;
+use crate::values::{number, time};
 
 /// Arguments of `thalweg log read`.
 #[derive(Debug, clap::Args)]
@@ -21,11 +21,11 @@ pub(crate) struct ReadArgs {
     /// Start at the first record of this time or later: milliseconds since 1970, or RFC 3339
     #[arg(
         long, value_name = "TIME", allow_hyphen_values = true,
-        value_parser = parse_timestamp_ms, conflicts_with = "from"
+        value_parser = time::timestamp_ms, conflicts_with = "from"
     )]
     from_timestamp: Option<i64>,
     /// Stop after so many records
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
     max: Option<u64>,
     /// How to print a record [default: value, or json with --json]
     #[arg(long, value_enum)]

@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use thalweg::{BatchView, Offset, Partition, PartitionInfo, ReadFrom, Reader, RecordView};
 
 use crate::output::{JsonRecord, Out, remark};
+use crate::values::number;
 
 /// How records are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -54,16 +55,16 @@ pub(crate) enum Place {
 impl Place {
     /// Reads `earliest`, `latest`, an offset, or `-N`.
     pub(crate) fn parse(text: &str) -> Result<Place, String> {
-        match text {
+        match text.trim().to_lowercase().as_str() {
             "earliest" => Ok(Place::Earliest),
             "latest" => Ok(Place::Latest),
-            number => {
-                let parsed = match number.strip_prefix('-') {
-                    Some(before) => before.parse().map(Place::BeforeEnd),
-                    None => number.parse().map(Place::Offset),
+            _ => {
+                let parsed = match text.trim().strip_prefix('-') {
+                    Some(before) => number::count(before).map(Place::BeforeEnd),
+                    None => number::count(text).map(Place::Offset),
                 };
                 let rule = "expected earliest, latest, an offset, or -N for N offsets before the end";
-                parsed.map_err(|_| rule.into())
+                parsed.map_err(|cause| format!("{rule} ({cause})"))
             }
         }
     }

@@ -9,6 +9,7 @@ use thalweg::{Offset, Partition, PartitionInfo};
 use crate::Global;
 use crate::log::records::{RecordFormat, Start};
 use crate::open;
+use crate::values::number;
 
 /// Arguments of `thalweg log tail`.
 #[derive(Debug, clap::Args)]
@@ -21,10 +22,10 @@ pub(crate) struct TailArgs {
     /// The partition's name
     name: String,
     /// So many of the last records
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 10)]
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 10, value_parser = number::count::<usize>)]
     lines: usize,
     /// Stop after so many of them
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
     max: Option<u64>,
     /// How to print a record [default: value, or json with --json]
     #[arg(long, value_enum)]

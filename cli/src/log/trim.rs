@@ -12,6 +12,7 @@ use crate::errors::WithHint;
 use crate::log::info::JsonPartition;
 use crate::open;
 use crate::output::Out;
+use crate::values::number;
 
 /// Arguments of `thalweg log trim`.
 #[derive(Debug, clap::Args)]
@@ -19,7 +20,7 @@ pub(crate) struct TrimArgs {
     /// The partition's name
     name: String,
     /// Drop the records before this offset, which becomes the log start offset
-    #[arg(long, value_name = "OFFSET")]
+    #[arg(long, value_name = "OFFSET", value_parser = number::count::<u64>)]
     before: u64,
 }
 

@@ -13,6 +13,7 @@ use crate::Global;
 use crate::broker::{BrokerArgs, CHANGE_MS, Checked};
 use crate::topic::info::TopicInfo;
 use crate::topic::settings;
+use crate::values::number;
 
 /// What is done to a setting. Source: KIP-339.
 const SET: i8 = 0;
@@ -25,9 +26,9 @@ pub(crate) struct AlterArgs {
     /// The topic's name
     name: String,
     /// Partitions that it shall have; records with a key may then go to other ones than before
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..), group = "change")]
+    #[arg(long, value_name = "N", value_parser = number::count_in(1..=i32::MAX), group = "change")]
     partitions: Option<i32>,
-    /// Change a setting, such as retention.ms=86400000
+    /// Change a setting, such as retention.ms=7d or retention.bytes=10GiB
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse, group = "change")]
     set: Vec<(String, String)>,
     /// Give a setting its default back

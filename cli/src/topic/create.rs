@@ -16,6 +16,7 @@ use crate::broker::{BrokerArgs, CHANGE_MS, Checked, topics};
 use crate::errors::WithHint;
 use crate::output::Out;
 use crate::topic::settings;
+use crate::values::number;
 
 /// Arguments of `thalweg topic create`.
 #[derive(Debug, clap::Args)]
@@ -23,9 +24,9 @@ pub(crate) struct CreateArgs {
     /// The topic's name
     name: String,
     /// Partitions [default: what the broker gives a new topic]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = number::count_in(1..=i32::MAX))]
     partitions: Option<i32>,
-    /// A setting of the topic, such as retention.ms=86400000
+    /// A setting of the topic, such as retention.ms=7d or retention.bytes=10GiB
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse)]
     set: Vec<(String, String)>,
     /// Succeed if there is a topic of that name already; it stays as it is

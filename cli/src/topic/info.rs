@@ -89,7 +89,8 @@ impl TopicInfo {
         }
         out.line(format_args!("topic       {}", self.topic))?;
         out.line(format_args!("id          {}", self.id))?;
-        out.line(format_args!("partitions  {}\n", self.partitions.len()))?;
+        out.line(format_args!("partitions  {}", self.partitions.len()))?;
+        out.line("")?;
         let or_unknown = |offset: Option<i64>| offset.map_or("-".to_owned(), |offset| offset.to_string());
         let row = |partition: &PartitionInfo| {
             [
@@ -109,7 +110,7 @@ impl TopicInfo {
             ))?;
         }
         let Some(settings) = &self.settings else {
-            out.line("\nits settings are not for us to see")?;
+            out.paragraph("its settings are not for us to see")?;
             return Ok(out.flush()?);
         };
         let row = |setting: &Setting| {

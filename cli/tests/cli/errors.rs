@@ -37,7 +37,8 @@ fn a_missing_file_makes_no_partition() {
 fn an_unknown_setting_is_refused_with_its_place() {
     let home = Home::new();
     home.write("config.toml", "[wal]\nfile_bytes = 4194304\nfile_byte = 1\n");
-    home.run("log create p").fails(1, &["config.toml", "line 3", "unknown field `file_byte`", "file_bytes"]);
+    home.run("log create p")
+        .fails(1, &["config.toml:3:1", "no setting `wal.file_byte`", "`wal.file_bytes`?"]);
     home.write("config.toml", "[wal]\nfile_bytes = 4097\n");
     home.run("log create p").fails(1, &["config.toml", "wal.file_bytes=4097: must be a multiple of 4096"]);
     home.run("log create p --config nowhere").fails(1, &["nowhere", "No such file"]);

@@ -9,6 +9,7 @@ mod crowd;
 mod damage;
 mod doctor;
 mod errors;
+mod escapes;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod experiment;
@@ -22,3 +23,4 @@ mod soak;
 mod tail;
 mod this_host;
 mod tier;
+mod values;

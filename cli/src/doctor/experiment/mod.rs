@@ -32,6 +32,7 @@ use crate::output::{Out, table};
 use crate::probe::explain;
 use crate::progress::{Progress, ProgressKind, Unit};
 use crate::ratio::ROUNDS_MIN;
+use crate::values::{duration, number};
 
 /// Commits before the first round: the device may have slept.
 const WARM_UP: Duration = Duration::from_millis(100);
@@ -56,7 +57,7 @@ pub(super) struct ExperimentArgs {
     on: Option<PathBuf>,
     /// How often both sides are measured
     #[arg(long, value_name = "N", default_value_t = 12,
-          value_parser = clap::value_parser!(u16).range(i64::from(ROUNDS_MIN)..=1000))]
+          value_parser = number::count_in(ROUNDS_MIN..=1000))]
     rounds: u16,
     /// How long to measure each side in each round
     #[arg(long, value_name = "S", default_value_t = 0.5, value_parser = seconds)]
@@ -73,14 +74,14 @@ pub(super) struct ExperimentArgs {
 }
 
 fn known(id: &str) -> Result<Knob, String> {
-    Knob::all().find(|knob| knob.id == id).ok_or_else(|| {
+    Knob::all().find(|knob| knob.id.eq_ignore_ascii_case(id.trim())).ok_or_else(|| {
         let all: Vec<_> = Knob::all().map(|knob| knob.id).collect();
         format!("no such knob; there are {}", all.join(", "))
     })
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
+    let seconds = duration::real_of(duration::SECOND, text)?;
     if (0.001..=600.0).contains(&seconds) { Ok(seconds) } else { Err("not in 0.001..=600".to_owned()) }
 }
 

@@ -106,7 +106,9 @@ pub(super) fn print(
     left: &[NotTried],
 ) -> anyhow::Result<()> {
     if !found.is_empty() {
-        out.line(format_args!("{}\n{READING}\n", conditions.words()))?;
+        out.line(conditions.words())?;
+        out.line(READING)?;
+        out.line("")?;
         let micros = |[first, second]: [f64; 2]| format!("{first:.1} to {second:.1}");
         let row = |found: &Found| {
             let [first, second] = &found.sides;
@@ -123,10 +125,10 @@ pub(super) fn print(
         table(out, heads, &found.iter().map(row).collect::<Vec<_>>())?;
     }
     for NotTried { knob, why } in left {
-        out.line(format_args!("\nnot tried: {knob}: {why}"))?;
+        out.paragraph(format_args!("not tried: {knob}: {why}"))?;
     }
     if found.iter().any(|found| found.p50.says == Says::TooNoisy) {
-        out.line("\nthis machine is too noisy to tell some of it: stop what else runs, or add --rounds")?;
+        out.paragraph("this machine is too noisy to tell some of it: stop what else runs, or add --rounds")?;
     }
     Ok(())
 }
@@ -143,7 +145,7 @@ pub(super) fn markdown(
     let fua = if machine.fua { "FUA" } else { "no FUA" };
     out.line(format_args!(
         "Measured by `thalweg doctor experiment --markdown`, version {} {}, on {}: {}, {} cores, \
-         kernel {}, {} on {} ({}, {fua}). {}. {READING}\n",
+         kernel {}, {} on {} ({}, {fua}). {}. {READING}",
         machine.version,
         machine.commit,
         date.split('T').next().unwrap_or_default(),
@@ -155,13 +157,15 @@ pub(super) fn markdown(
         machine.write_cache,
         conditions.words(),
     ))?;
-    out.line("| knob | tried | p50 | p99 |\n|---|---|---|---|")?;
+    out.paragraph("| knob | tried | p50 | p99 |")?;
+    out.line("|---|---|---|---|")?;
     for found in found {
         let Found { knob, topic, p50, p99, .. } = found;
         out.line(format_args!("| [`{knob}`]({topic}.md) | {} | {p50} | {p99} |", found.tried()))?;
     }
     if !left.is_empty() {
-        out.line("\nNot tried there:\n")?;
+        out.paragraph("Not tried there:")?;
+        out.line("")?;
     }
     for NotTried { knob, why } in left {
         out.line(format_args!("- `{knob}`: {why}"))?;

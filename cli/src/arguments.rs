@@ -1,0 +1,33 @@
+//! Parsing of the command line, with the rules that hold for every flag of every command.
+
+use std::any::TypeId;
+use std::path::PathBuf;
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::{Arg, Command, Parser};
+
+use crate::values::path;
+
+/// Parses the command line, or prints what is wrong with it and exits.
+pub(crate) fn parse<T: Parser>() -> T {
+    let mut command = with_shared_rules(T::command());
+    let mut matches = command.get_matches_mut();
+    T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command).exit())
+}
+
+/// Applied to the whole tree, so that a new flag cannot miss them.
+fn with_shared_rules(command: Command) -> Command {
+    let rules = |arg: Arg| {
+        let (value, names) = (arg.get_value_parser().type_id(), arg.get_value_names().unwrap_or_default());
+        if value == TypeId::of::<PathBuf>() {
+            arg.value_parser(PathBufValueParser::new().try_map(path::expand))
+        } else if value == TypeId::of::<String>() && names.iter().any(|name| name == "URL") {
+            arg.value_parser(path::expand_url)
+        } else if arg.get_action().takes_values() && !arg.get_possible_values().is_empty() {
+            arg.ignore_case(true)
+        } else {
+            arg
+        }
+    };
+    command.mut_args(rules).mut_subcommands(with_shared_rules)
+}

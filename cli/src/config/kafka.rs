@@ -1,0 +1,104 @@
+//! Apache Kafka's names for broker settings, and what to set here instead.
+
+/// What corresponds to one of Kafka's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Equivalent {
+    /// A setting of the broker.
+    Setting(&'static str),
+    /// A setting of each topic.
+    Topic(&'static str),
+    /// Nothing, for this reason.
+    Nothing(&'static str),
+}
+
+const SETTINGS: [(&str, &str); 33] = [
+    ("advertised.listeners", "listeners.0.advertised"),
+    ("allow.everyone.if.no.acl.found", "security.authorization"),
+    ("authorizer.class.name", "security.authorization"),
+    ("auto.create.topics.enable", "topics.auto_create"),
+    ("broker.id", "node_id"),
+    ("connections.max.idle.ms", "limits.idle_ms"),
+    ("connections.max.reauth.ms", "security.session_lifetime_ms"),
+    ("fetch.max.bytes", "limits.fetch_bytes_max"),
+    ("group.initial.rebalance.delay.ms", "groups.initial_rebalance_delay_ms"),
+    ("group.max.session.timeout.ms", "groups.session_timeout_max_ms"),
+    ("group.max.size", "groups.members_max"),
+    ("group.min.session.timeout.ms", "groups.session_timeout_min_ms"),
+    ("listener.security.protocol.map", "listeners.0.authentication"),
+    ("listeners", "listeners.0.address"),
+    ("log.dir", "engine.data_dir"),
+    ("log.dirs", "engine.data_dir"),
+    ("log.retention.check.interval.ms", "engine.segment.check_interval_ms"),
+    ("max.connections", "limits.connections_max"),
+    ("node.id", "node_id"),
+    ("num.io.threads", "engine.shards"),
+    ("num.network.threads", "client_threads"),
+    ("num.partitions", "topics.partitions"),
+    ("offset.metadata.max.bytes", "groups.offset_metadata_bytes_max"),
+    ("offsets.retention.minutes", "groups.offsets_retention_ms"),
+    ("queued.max.request.bytes", "limits.requests_bytes_max"),
+    ("remote.log.storage.system.enable", "store.url"),
+    ("sasl.enabled.mechanisms", "listeners.0.authentication"),
+    ("socket.request.max.bytes", "limits.frame_bytes_max"),
+    ("ssl.client.auth", "listeners.0.tls.client_roots"),
+    ("ssl.keystore.key", "listeners.0.tls.key"),
+    ("ssl.keystore.location", "listeners.0.tls.certificate"),
+    ("ssl.truststore.location", "listeners.0.tls.client_roots"),
+    ("super.users", "security.super_users"),
+];
+
+/// The broker-wide defaults whose names are not `log.` and the topic setting's.
+const TOPIC_DEFAULTS: [(&str, &str); 10] = [
+    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
+    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
+    ("log.cleaner.min.cleanable.ratio", "min.cleanable.dirty.ratio"),
+    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
+    ("log.retention.hours", "retention.ms"),
+    ("log.retention.minutes", "retention.ms"),
+    ("log.roll.hours", "segment.ms"),
+    ("log.roll.ms", "segment.ms"),
+    ("message.max.bytes", "max.message.bytes"),
+    ("log.flush.interval.messages", "flush.messages"),
+];
+
+/// Parts of the names of settings for a cluster.
+const CLUSTER: [&str; 6] = ["replica", "controller.", "zookeeper.", "inter.broker.", "process.roles", ".isr"];
+
+/// Looks up a name in Kafka's spelling, or in that of a variable: `num.partitions`, `NUM_PARTITIONS`.
+pub(super) fn equivalent(name: &str) -> Option<Equivalent> {
+    let name = name.to_lowercase().replace("__", ".").replace(['_', '-'], ".");
+    let find = |table: &[(&str, &'static str)]| table.iter().find(|row| row.0 == name).map(|row| row.1);
+    let topic_setting = || {
+        let mut names = thalweg_broker::topics::SETTINGS.iter().map(|setting| setting.name);
+        names.find(|topic| *topic == name.strip_prefix("log.").unwrap_or(&name))
+    };
+    let cluster = CLUSTER.iter().any(|part| name.contains(part));
+    find(&SETTINGS)
+        .map(Equivalent::Setting)
+        .or_else(|| find(&TOPIC_DEFAULTS).or_else(topic_setting).map(Equivalent::Topic))
+        .or(cluster.then_some(Equivalent::Nothing("this broker is a single node")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::keys::Keys;
+
+    #[test]
+    fn every_suggested_setting_exists() {
+        let keys = Keys::broker();
+        for (kafka, ours) in SETTINGS {
+            assert!(keys.example(ours).is_some_and(|example| !example.is_object()), "{kafka}: {ours}");
+        }
+    }
+
+    #[test]
+    fn names_are_found_in_either_spelling() {
+        assert_eq!(equivalent("NUM_PARTITIONS"), Some(Equivalent::Setting("topics.partitions")));
+        for name in ["log.retention.hours", "log.retention.ms", "retention.ms"] {
+            assert_eq!(equivalent(name), Some(Equivalent::Topic("retention.ms")), "{name}");
+        }
+        assert!(matches!(equivalent("offsets.topic.replication.factor"), Some(Equivalent::Nothing(_))));
+        assert_eq!(equivalent("port"), None);
+    }
+}

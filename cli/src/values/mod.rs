@@ -1,0 +1,14 @@
+//! Values as people type them. Flags, configuration files, the environment and `--set` all use these parsers.
+//!
+//! A parser returns the value, or a sentence that says what is wrong and how to write it. The caller adds
+//! where the text came from. Text with two plausible readings is refused, unless an earlier release accepted
+//! it: then it keeps that reading and gets a warning.
+
+pub(crate) mod address;
+pub(crate) mod boolean;
+pub(crate) mod duration;
+pub(crate) mod number;
+pub(crate) mod path;
+pub(crate) mod size;
+pub(crate) mod time;
+mod zone;
