@@ -18,8 +18,8 @@ pub(crate) fn consent(yes: bool, question: &str, otherwise: &str) -> anyhow::Res
 /// Asks a question on the terminal; anything but yes is no, and silence is not consent.
 fn confirm(question: &str) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() {
-        return Err(anyhow!("{question} Nobody is there to ask: stdin is no terminal"))
-            .hint("add --yes to go ahead without asking");
+        return Err(anyhow!("{question} Cannot ask for confirmation: stdin is not a terminal"))
+            .hint("add --yes to proceed without confirmation");
     }
     let mut stderr = io::stderr().lock();
     write!(stderr, "{} [y/N] ", escaped(question))?;

@@ -32,42 +32,42 @@ fn benchmark() -> impl TypedValueParser<Value = Benchmark> {
 pub(crate) struct BenchArgs {
     #[command(subcommand)]
     command: Option<BenchCommand>,
-    /// What to measure
+    /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
     what: Vec<Benchmark>,
-    /// Measure everything
+    /// Run all benchmarks
     #[arg(long, conflicts_with = "what")]
     all: bool,
-    /// Less of everything: an overview rather than figures to quote
+    /// Run fewer and shorter trials: good for an overview, too noisy to quote
     #[arg(long)]
     quick: bool,
-    /// Measure on the device of this directory; what is written there is removed afterwards
+    /// Measure on the device of this directory; the benchmark removes its files afterwards
     #[arg(long, value_name = "DIR", default_value = ".")]
     on: PathBuf,
-    /// For `tier`: an empty object store to upload to, which is emptied again [default: a folder]
+    /// For `tier`: an empty object store to upload to; it is emptied afterwards [default: a local directory]
     #[arg(long, value_name = "URL")]
     store: Option<String>,
-    /// Alternating rounds, whose medians are the results
+    /// Number of trials; each result is the median of its trials
     #[arg(long, value_name = "N", value_parser = number::count::<usize>)]
     rounds: Option<usize>,
-    /// Seconds of one measurement within a round
+    /// Duration of one measurement in a trial: seconds, or a duration such as 500ms
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     seconds: Option<f64>,
-    /// Write report.html, report.json and the percentile files there
+    /// Write report.html, report.json and the percentile files to this directory
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum BenchCommand {
-    /// Compare two reports; the exit code is 1 if the second is worse
+    /// Compare two reports; exits with 1 if the second shows a regression
     Compare {
-        /// The earlier report.json, or its folder
+        /// The earlier report.json, or its directory
         before: PathBuf,
-        /// The later one
+        /// The later report.json, or its directory
         after: PathBuf,
     },
-    /// Fill a WAL as standard input says and wait to be killed: what `recover` opens
+    /// Internal: fill a WAL as specified on stdin and wait to be killed, for the `recover` benchmark
     #[command(hide = true)]
     FillWal { dir: PathBuf },
 }
@@ -134,7 +134,7 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
     effort.seconds = args.seconds.unwrap_or(effort.seconds);
     if effort.rounds == 0 || !(0.001..=3600.0).contains(&effort.seconds) {
         bail!(
-            "--rounds={} --seconds={}: at least one round of 0.001 to 3600 s",
+            "--rounds={} --seconds={}: --rounds must be at least 1, and --seconds 0.001 to 3600",
             effort.rounds,
             effort.seconds
         );
@@ -148,10 +148,10 @@ fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Benchmark>> {
         bail!("--on={}: there is no such directory", args.on.display());
     }
     if let Some(file) = args.report.as_ref().filter(|path| path.exists() && !path.is_dir()) {
-        bail!("--report={}: a report needs a folder, and this is a file", file.display());
+        bail!("--report={}: this is a file; give a directory for the report", file.display());
     }
     if args.store.is_some() && !args.all && !args.what.contains(&Benchmark::Tier) {
-        bail!("--store: only `tier` uploads anything");
+        bail!("--store applies only to the `tier` benchmark");
     }
     if args.all {
         return Ok(Benchmark::ALL.to_vec());
@@ -164,7 +164,7 @@ fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Benchmark>> {
     }
     #[cfg(feature = "peers")]
     if once.contains(&Benchmark::Peers) && once.len() > 1 {
-        bail!("peers: measured by itself only, because the others move threads and leave some behind");
+        bail!("run `peers` on its own: the other benchmarks pin threads and leave some running");
     }
     Ok(once)
 }

@@ -23,9 +23,9 @@ use crate::verify::{explain, look};
 /// Arguments of `thalweg dump`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DumpArgs {
-    /// A data directory, a shard's directory in one, or a file [default: the data directory]
+    /// A data directory, or a shard directory or file inside one [default: the data directory]
     path: Option<PathBuf>,
-    /// Show single records too
+    /// Also print each record
     #[arg(long)]
     records: bool,
 }
@@ -64,7 +64,7 @@ pub(crate) fn run(global: &Global, args: &DumpArgs) -> anyhow::Result<ExitCode> 
     failed?;
     printer.out.flush()?;
     if printer.pieces == 0 {
-        remark(format_args!("nothing to show: no superblock, manifest, WAL file or segment"));
+        remark(format_args!("nothing to print: found no superblock, manifest, WAL file or segment"));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -84,8 +84,8 @@ fn find(path: &Path) -> anyhow::Result<What> {
     let path = fs::canonicalize(path).with_context(|| path.display().to_string())?;
     let data_dir = path.ancestors().find(|dir| dir.join(SUPERBLOCK_NAME).is_file());
     let Some(data_dir) = data_dir.map(Path::to_owned) else {
-        return Err(anyhow!("{} is in no data directory", path.display())).hint(format!(
-            "a data directory has a file {SUPERBLOCK_NAME}; nothing says what files elsewhere are"
+        return Err(anyhow!("{} is not inside a data directory", path.display())).hint(format!(
+            "a file can only be decoded with the {SUPERBLOCK_NAME} of its data directory: dump it there"
         ));
     };
     let inside = path.strip_prefix(&data_dir).expect("it is an ancestor").to_owned();

@@ -42,7 +42,8 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use thalweg_io::allocations::OnDemand;
 
-/// A durable log engine for Linux: records are acknowledged when they would survive a power cut.
+/// A durable log engine and Kafka-compatible broker. Records are acknowledged once they would survive a power
+/// failure.
 #[derive(Debug, Parser)]
 #[command(name = "thalweg", version, max_term_width = 100, subcommand_required = true)]
 struct Cli {
@@ -52,92 +53,92 @@ struct Cli {
     command: Command,
 }
 
-/// What every command can be told.
+/// Options that every command takes.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Global {
     /// The data directory [default: `data_dir` of the configuration, or ./thalweg-data]
     #[arg(long, global = true, value_name = "DIR", env = "THALWEG_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// A TOML file with the engine's settings; a key it does not know is refused
+    /// A TOML configuration file with the broker's or the engine's settings; unknown keys are errors
     #[arg(long, global = true, value_name = "FILE", env = "THALWEG_CONFIG")]
     config: Option<PathBuf>,
-    /// Answer in JSON: one object, or one object per line for lists
+    /// Print JSON: one object, or one object per line for lists
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Serve Kafka clients
+    /// Run the broker for Kafka clients
     Serve(serve::ServeArgs),
-    /// Partitions: make, fill, read, trim and delete them
+    /// Create, append to, read, trim and delete partitions in a data directory, without a broker
     Log {
         #[command(subcommand)]
         command: log::LogCommand,
     },
-    /// Topics of a running broker: make, show, change and delete them
+    /// Create, describe, alter and delete the topics of a running broker
     Topic {
         #[command(flatten)]
         broker: broker::BrokerArgs,
         #[command(subcommand)]
         command: topic::TopicCommand,
     },
-    /// Consumer groups of a running broker, and how far they have read
+    /// Manage the consumer groups of a running broker and their offsets
     Group {
         #[command(flatten)]
         broker: broker::BrokerArgs,
         #[command(subcommand)]
         command: group::GroupCommand,
     },
-    /// Who can log in to a running broker with a password
+    /// Manage the SASL users of a running broker
     User {
         #[command(flatten)]
         broker: broker::BrokerArgs,
         #[command(subcommand)]
         command: user::UserCommand,
     },
-    /// Who may do what on a running broker
+    /// Manage the access control lists (ACLs) of a running broker
     Acl {
         #[command(flatten)]
         broker: broker::BrokerArgs,
         #[command(subcommand)]
         command: acl::AclCommand,
     },
-    /// The broker's settings, and where each is from
+    /// Show the broker's settings and the source of each
     Config {
         #[command(subcommand)]
         command: config::ConfigCommand,
     },
-    /// Measure what an append, a read and a restart cost here, against the device
+    /// Benchmark appends, reads and restarts, and compare them with the raw device
     Bench(bench::BenchArgs),
-    /// Append, read, trim, compact and restart for a long time, checking every record
+    /// Run a soak test: append, read, trim, compact and restart, and check every record
     Soak(soak::SoakArgs),
-    /// What several processes know of the log: who writes what, how far subscriptions are
+    /// Inspect the metadata store: owners, leases and upload progress
     Meta {
         #[command(subcommand)]
         command: meta::MetaCommand,
     },
-    /// The history of a log in an object store: what is there, whether it is whole, and clearing up
+    /// Inspect, verify and maintain a log's tiered storage in an object store
     Tier {
         #[command(subcommand)]
         command: tier::TierCommand,
     },
-    /// Make a new data directory from the history that a lost one has in an object store
+    /// Rebuild a lost data directory from its tiered storage in an object store
     Recover(recover::RecoverArgs),
-    /// Show what is in the files of a closed data directory
+    /// Print the contents of the files in a data directory that is not in use
     Dump(dump::DumpArgs),
-    /// Check every checksum and invariant of a closed data directory, changing nothing
+    /// Check every checksum and invariant of a data directory that is not in use; changes nothing
     Verify(verify::VerifyArgs),
-    /// Make a damaged data directory open again, saving what can be read
+    /// Repair a corrupt data directory, keeping every record that can be read
     Repair(repair::RepairArgs),
-    /// Measure how a directory's device makes writes durable, and keep what is best there
+    /// Measure the commit strategies on a directory's device, and store the best one
     Probe(probe::ProbeArgs),
-    /// Say what this host should be set to for a log, what that is worth, and set it
+    /// Check this host's settings for running a log, explain their impact, and fix them
     Doctor(doctor::DoctorArgs),
     /// Print a completion script for a shell
     #[command(hide = true)]
     Completions(shell::CompletionsArgs),
-    /// Print the manual page, or write those of all commands into a directory
+    /// Print the manual page, or write the pages of all commands to a directory
     #[command(hide = true)]
     Man(shell::ManArgs),
 }
@@ -182,7 +183,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// These answer 1 for damage or a regression, so their own failure needs another code.
+/// These commands exit with 1 for corruption or a regression, so their own failure needs another code.
 fn could_not_run_is_2(command: &Command) -> bool {
     use Command::{Bench, Doctor, Repair, Soak, Tier, Verify};
     let verifies = matches!(command, Tier { command: tier::TierCommand::Verify(_) });

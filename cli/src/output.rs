@@ -35,7 +35,7 @@ impl std::error::Error for ReaderGone {}
 
 /// What the host said when it was to take our output.
 #[derive(Debug, thiserror::Error)]
-#[error("can't write standard output: {source}")]
+#[error("cannot write to standard output: {source}")]
 struct CantWrite {
     source: io::Error,
 }
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_failure_of_standard_output_is_named_once() {
         let full = mark(mark(io::ErrorKind::StorageFull.into()));
-        assert_eq!(full.to_string(), "can't write standard output: no storage space");
+        assert_eq!(full.to_string(), "cannot write to standard output: no storage space");
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         assert!(is_reader_gone(&mark(io::ErrorKind::BrokenPipe.into()).into()));
     }

@@ -28,13 +28,13 @@ const CHANGED: f64 = 1.25;
 /// Arguments of `thalweg probe`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ProbeArgs {
-    /// A directory, which need not be a data directory yet [default: the data directory]
+    /// The directory to measure in; it need not be a data directory yet [default: the data directory]
     dir: Option<PathBuf>,
-    /// How long to measure, about, whether the rounds agree or not: commits for two thirds of it, then reads
-    /// [default: 6, and up to 27 until they do]
+    /// Approximate time to measure, in seconds: commits for two thirds of it, then reads [default: 6,
+    /// extended up to 27 until the trials agree]
     #[arg(long, value_name = "N", value_parser = duration::seconds_in(1..=600))]
     seconds: Option<u64>,
-    /// Measure groups of every size up to 1 MiB as well, and blocks that were never written
+    /// Also measure commit groups of every size up to 1 MiB, and writes to newly allocated blocks
     #[arg(long)]
     sizes: bool,
     /// How to show progress
@@ -131,21 +131,21 @@ pub(crate) fn run(global: &Global, args: &ProbeArgs) -> anyhow::Result<ExitCode>
 pub(crate) fn explain(error: ProbeError) -> anyhow::Error {
     let hint = match &error {
         ProbeError::Lock(thalweg::LockError::Held { .. }) => {
-            Some("close the program that has it open: its commits and the probe would disturb each other")
+            Some("stop the process that has the directory open: it and the probe would slow each other down")
         }
         ProbeError::Io { source, .. } => match source.kind() {
-            io::ErrorKind::NotFound => Some("make the directory first, or give another one"),
+            io::ErrorKind::NotFound => Some("create the directory first, or give another one"),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Some("a probe needs room for 100 MiB")
+                Some("the probe needs 100 MiB of free space")
             }
             io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
-                Some("a probe writes a file, so it needs the right to")
+                Some("the probe needs permission to write a file in the directory")
             }
             _ => None,
         },
         _ => None,
     };
-    let error = anyhow!(error).context("can't measure the device");
+    let error = anyhow!(error).context("cannot measure the device");
     match hint {
         Some(hint) => error.context(Hint(hint.to_owned())),
         None => error,
@@ -227,7 +227,7 @@ fn print(out: &mut Out, report: &ProbeReport, reading: &Reading) -> anyhow::Resu
     reading::print(out, reading)?;
     if let Some(doubt) = report.doubt() {
         out.line(format_args!("noisy    the machine is too noisy for these figures to be trusted: {doubt}"))?;
-        out.line("         stop what else runs, or measure for longer (--seconds)")?;
+        out.line("         stop other workloads, or measure for longer (--seconds)")?;
     }
     out.line("")?;
     let mut figures: Vec<&Figures> = report.figures.iter().collect();
@@ -252,7 +252,7 @@ fn change(times: f64) -> &'static str {
 fn profile_file(report: &ProbeReport) -> String {
     match report.stored {
         true => format!("in {}", probe::DEVICE_NAME),
-        false => "nowhere: this is no data directory yet".to_owned(),
+        false => "nowhere: this is not a data directory yet".to_owned(),
     }
 }
 

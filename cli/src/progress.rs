@@ -14,7 +14,7 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 /// How progress is shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ProgressKind {
-    /// A bar if stderr is a terminal, else nothing
+    /// A progress bar if stderr is a terminal, otherwise nothing
     #[default]
     Auto,
     /// A line on stderr every second

@@ -17,14 +17,14 @@ use crate::verify::{DAMAGED_EXIT_CODE, explain, look};
 /// Arguments of `thalweg repair`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit codes: 0 nothing needs repair, or it is done; 1 something needs repair (--dry-run); \
-                  2 it could not be repaired."
+    after_help = "Exit codes: 0 no repair was needed, or it succeeded; 1 a repair is needed (--dry-run); 2 \
+                  the repair failed."
 )]
 pub(crate) struct RepairArgs {
-    /// Only say what would be done
+    /// Print the repair plan and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -68,7 +68,7 @@ fn report(global: &Global, report: &RepairReport, data_dir: &Path) -> io::Result
     describe(&mut out, report)?;
     if report.applied && !report.repairs.is_empty() {
         let aside = data_dir.join("shard-*/quarantine");
-        out.line(format_args!("repaired; what was replaced is in {}", aside.display()))?;
+        out.line(format_args!("repaired; the replaced files are in {}", aside.display()))?;
     }
     out.flush()
 }
@@ -90,8 +90,8 @@ fn describe(out: &mut dyn Write, report: &RepairReport) -> io::Result<()> {
             (None, Some(next)) => line(
                 out,
                 format_args!(
-                    "MAY BE LOST: {whose}, everything from offset {from} on: nothing says how far it went; \
-                     the next record gets offset {next}, above all that was ever given out"
+                    "MAY BE LOST: {whose}, everything from offset {from} on: the old end of the log is \
+                     unknown; the next record gets offset {next}, above every offset that was ever assigned"
                 ),
             )?,
             (None, None) => {
@@ -101,7 +101,7 @@ fn describe(out: &mut dyn Write, report: &RepairReport) -> io::Result<()> {
     }
     if report.missing_bytes > 0 {
         let missing = ByteSize(report.missing_bytes).display().iec();
-        line(out, format_args!("up to {missing} of the log are missing and do not say what they held"))?;
+        line(out, format_args!("up to {missing} of the log are missing, and their contents are unknown"))?;
     }
     if report.is_lossless() {
         line(out, "no record is lost")?;
@@ -115,7 +115,7 @@ fn price(plan: &RepairReport) -> String {
     match (offsets, plan.lost.iter().any(|lost| lost.end.is_none())) {
         (0, false) => String::new(),
         (offsets, false) => format!(" and give up {offsets} offsets"),
-        (0, true) => " and give up what may be lost".to_owned(),
-        (offsets, true) => format!(" and give up {offsets} offsets, and what may be lost"),
+        (0, true) => " and give up the records that may be lost".to_owned(),
+        (offsets, true) => format!(" and give up {offsets} offsets and the records that may be lost"),
     }
 }

@@ -14,10 +14,10 @@ use crate::values::address::{HostPort, KAFKA_PORT};
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// Where clients connect, in place of the first listener's address
+    /// The address to listen on, such as localhost:9092; overrides that of the first listener
     #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| HostPort::parse(text, KAFKA_PORT))]
     listen: Option<HostPort>,
-    /// Look at the configuration, say what is wrong with it, and start nothing
+    /// Validate the configuration and exit without starting the broker
     #[arg(long)]
     check_config: bool,
     #[command(flatten)]
@@ -40,7 +40,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
     let config = load(global, &settings)?.config;
     if args.check_config {
-        remark(format_args!("the configuration is good; `thalweg config show` prints all of it"));
+        remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
         return Ok(ExitCode::SUCCESS);
     }
     let runtime = thalweg_broker::server::runtime(config.client_threads)?;

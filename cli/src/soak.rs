@@ -29,13 +29,13 @@ const KEPT_RECORDS: u64 = 20_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct SoakArgs {
-    /// How long; parts of a minute are taken
+    /// How long to run: minutes, or a duration such as 90s or 12h
     #[arg(long, value_name = "N", value_parser = |text: &str| duration::real_of(duration::MINUTE, text))]
     minutes: f64,
-    /// On the device of this directory, in a folder that is removed if nothing is wrong
+    /// Run in a temporary directory below this one; it is kept only if a check fails
     #[arg(long, value_name = "DIR", default_value = ".")]
     on: PathBuf,
-    /// Appends a second, of records of 9 to 2047 bytes
+    /// Appends per second; records have 9 to 2047 bytes
     #[arg(long, value_name = "N", default_value_t = 2000.0, value_parser = number::real)]
     per_second: f64,
     /// How progress is shown

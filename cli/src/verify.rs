@@ -22,7 +22,9 @@ pub(crate) const DAMAGED_EXIT_CODE: u8 = 1;
 
 /// Arguments of `thalweg verify`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exit codes: 0 nothing is damaged, 1 something is, 2 it could not be looked at.")]
+#[command(
+    after_help = "Exit codes: 0 the directory is intact, 1 corruption was found, 2 the check could not run."
+)]
 pub(crate) struct VerifyArgs {
     /// How to show progress
     #[arg(long, value_enum, default_value_t)]
@@ -77,21 +79,21 @@ pub(crate) fn look(data_dir: &Path) -> anyhow::Result<Option<File>> {
     }
     let path = path.display();
     remark(format_args!(
-        "note: {path}: {refused}: reading without the lock; nothing may write here meanwhile"
+        "note: {path}: {refused}: reading without the lock; do not start a writer until this command ends"
     ));
     Ok(lock)
 }
 
 const LOCK_FILE: &str = "LOCK";
 const IN_USE_HINT: &str =
-    "only one process at a time can open a data directory: end that one, or wait for it";
+    "only one process at a time can open a data directory: stop the other process, or wait for it to exit";
 
 /// Says what can be done about a directory that could not be looked at.
 pub(crate) fn explain(error: InspectError) -> anyhow::Error {
     let hint = match &error {
         InspectError::Lock(LockError::Held { .. }) => IN_USE_HINT,
         InspectError::Superblock { .. } | InspectError::Manifest(_) => {
-            "a copy of the closed directory, made when it was whole, has what is needed"
+            "restore the directory from a backup that was taken while it was closed and intact"
         }
         _ => return anyhow!(error),
     };
@@ -108,7 +110,8 @@ fn print(out: &mut Out, report: &VerifyReport) -> io::Result<()> {
     for Damage { path, position, reason, .. } in &report.unfinished {
         let path = path.display();
         out.line(format_args!(
-            "unfinished: {path}, byte {position}: {reason}; never acknowledged, opening handles it"
+            "unfinished: {path}, byte {position}: {reason}; this write was never acknowledged, and recovery \
+             discards it"
         ))?;
     }
     for Damage { path, position, reason, .. } in &report.damage {
@@ -123,9 +126,7 @@ fn verdict(report: &VerifyReport) -> String {
     let hopeless: Vec<_> = report.damage.iter().filter(|damage| damage.copy_needed).collect();
     if let Some(Damage { path, .. }) = hopeless.first() {
         let path = path.display();
-        return format!(
-            "{count} damaged; {path} must come from a copy: `thalweg repair` can do nothing about it"
-        );
+        return format!("{count} damaged; {path} must come from a copy: `thalweg repair` cannot rebuild it");
     }
     match count {
         0 => "nothing is damaged".to_owned(),

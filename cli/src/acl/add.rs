@@ -24,14 +24,14 @@ const ABOUT: [&str; 4] = ["topic", "group", "transactional_id", "cluster"];
 #[command(group(ArgGroup::new("operation").args(["allow", "deny"]).required(true).multiple(true)))]
 #[command(group(ArgGroup::new("about").args(ABOUT).required(true)))]
 pub(crate) struct AddArgs {
-    /// The user; '*' is everybody
+    /// The user; '*' matches all users
     #[arg(value_name = "USER", value_parser = principal)]
     principal: String,
     #[command(flatten)]
     operations: OperationArgs,
     #[command(flatten)]
     resource: ResourceArgs,
-    /// NAME is the beginning of names
+    /// Treat NAME as a prefix
     #[arg(long, conflicts_with = "cluster")]
     prefix: bool,
     /// Only for clients at this IP address; a host name gets a rule for each address that it has now
@@ -41,7 +41,10 @@ pub(crate) struct AddArgs {
 
 impl AddArgs {
     fn rules(&self) -> anyhow::Result<Vec<Rule>> {
-        let (kind, name) = self.resource.wanted().ok_or_else(|| anyhow!("say what the rule is about"))?;
+        let (kind, name) = self
+            .resource
+            .wanted()
+            .ok_or_else(|| anyhow!("give a resource: --topic, --group, --transactional-id or --cluster"))?;
         let rule = |host: &String, (permission, operation)| Rule {
             principal: self.principal.clone(),
             kind,

@@ -22,7 +22,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ListArgs) -> anyh
     if global.json {
         rules.iter().try_for_each(|rule| out.json(&rule.json()))?;
     } else if rules.is_empty() {
-        remark(format_args!("no such rules; `thalweg acl add` makes one"));
+        remark(format_args!("no matching rules; add one with `thalweg acl add`"));
     } else {
         show(&mut out, &rules)?;
     }

@@ -16,12 +16,12 @@ use crate::broker::BrokerArgs;
 /// The commands under `thalweg acl`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AclCommand {
-    /// Allow somebody something, or deny it
+    /// Add rules that allow or deny operations to a user
     Add(add::AddArgs),
     /// List the rules
     #[command(visible_alias = "ls")]
     List(list::ListArgs),
-    /// Take rules back
+    /// Remove the rules that match a filter
     Remove(remove::RemoveArgs),
 }
 

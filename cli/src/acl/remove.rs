@@ -21,7 +21,7 @@ use crate::output::Out;
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     filter: FilterArgs,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -41,12 +41,13 @@ fn exactly(rule: &Rule) -> DeleteAclsFilter {
 /// Shows the rules that fit, asks, and removes them.
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
     if args.filter.is_everything() {
-        return Err(anyhow!("this would remove every rule")).hint("say whose, or what they are about");
+        return Err(anyhow!("this would remove every rule"))
+            .hint("give a user, a resource, an operation or a host to select the rules");
     }
     broker.run(async |cluster| {
         let rules = args.filter.find(cluster, false).await?;
         if rules.is_empty() {
-            return Err(anyhow!("there is no such rule")).hint("`thalweg acl list` shows what there is");
+            return Err(anyhow!("no rule matches")).hint("`thalweg acl list` shows the existing rules");
         }
         let mut out = Out::new()?;
         if !global.json {

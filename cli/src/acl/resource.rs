@@ -17,16 +17,16 @@ pub(super) const ANY: i8 = 1;
 #[derive(Debug, clap::Args)]
 #[group(id = "resource", multiple = false)]
 pub(super) struct ResourceArgs {
-    /// A topic; '*' is all of them
+    /// A topic; '*' matches all topics
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
-    /// A consumer group; '*' is all of them
+    /// A consumer group; '*' matches all groups
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// A transactional id; '*' is all of them
+    /// A transactional id; '*' matches all ids
     #[arg(long, value_name = "NAME")]
     transactional_id: Option<String>,
-    /// The cluster: users, rules, and topics as a whole
+    /// The cluster resource, which covers managing users and ACLs and creating any topic
     #[arg(long)]
     cluster: bool,
 }

@@ -19,27 +19,27 @@ use crate::values::address;
 #[serde(rename_all = "kebab-case")]
 #[repr(i8)]
 pub(super) enum Operation {
-    /// Everything
+    /// All operations
     All = 2,
-    /// Read records, or take part in a group
+    /// Consume records, or join a group
     Read = 3,
-    /// Append records
+    /// Produce records
     Write = 4,
-    /// Make topics
+    /// Create topics
     Create = 5,
     /// Delete a topic, its records, or a group
     Delete = 6,
-    /// Change a topic's partitions; of the cluster: users and rules
+    /// Add partitions to a topic; on the cluster, change users and ACLs
     Alter = 7,
-    /// See that it exists; part of read, write, delete and alter
+    /// Describe the resource; implied by read, write, delete and alter
     Describe = 8,
-    /// What only brokers do
+    /// Send inter-broker requests
     ClusterAction = 9,
-    /// See settings
+    /// Read settings
     DescribeConfigs = 10,
     /// Change settings
     AlterConfigs = 11,
-    /// Append without duplicates; part of write
+    /// Produce idempotently; implied by write
     IdempotentWrite = 12,
 }
 
@@ -55,10 +55,10 @@ pub(super) enum Permission {
 /// Whom a rule is for, and what it allows or denies.
 #[derive(Debug, clap::Args)]
 pub(super) struct OperationArgs {
-    /// Allow this; several are divided by commas
+    /// The operations to allow, separated by commas
     #[arg(long, value_name = "OPERATIONS", value_enum, value_delimiter = ',')]
     allow: Vec<Operation>,
-    /// Deny this, whatever else allows it
+    /// The operations to deny, separated by commas; deny takes precedence over allow
     #[arg(long, value_name = "OPERATIONS", value_enum, value_delimiter = ',')]
     deny: Vec<Operation>,
 }
@@ -168,17 +168,17 @@ pub(super) fn show(out: &mut impl Write, rules: &[Rule]) -> io::Result<()> {
 /// Which rules.
 #[derive(Debug, clap::Args)]
 pub(super) struct FilterArgs {
-    /// Only those for this user; '*' is those for everybody
+    /// Only rules for this user; '*' selects the rules for all users
     #[arg(value_name = "USER", value_parser = principal)]
     principal: Option<String>,
     #[command(flatten)]
     operations: OperationArgs,
     #[command(flatten)]
     resource: ResourceArgs,
-    /// NAME is the beginning of names
+    /// Treat NAME as a prefix
     #[arg(long, requires = "resource")]
     prefix: bool,
-    /// Only those for clients at this IP address or host name
+    /// Only rules for clients at this IP address or host name
     #[arg(long, value_name = "ADDRESS", value_parser = Hosts::parse)]
     host: Option<Hosts>,
 }
@@ -209,7 +209,8 @@ impl FilterArgs {
             .with_operation(ANY)
             .with_permission_type(ANY);
         let answer = cluster.call(To::Any, &request).await?;
-        Checked(answer.error_code, answer.error_message.as_ref()).or_say(|| "rules".to_owned())?;
+        Checked(answer.error_code, answer.error_message.as_ref())
+            .or_say(|| "cannot list the rules".to_owned())?;
         let wanted = self.operations.wanted();
         let mut rules = Vec::new();
         for resource in answer.resources {

@@ -14,16 +14,16 @@ use crate::output::remark;
 use crate::values::address::{self, HostPort};
 use crate::values::duration;
 
-/// How a user proves who he is.
+/// The SASL mechanism.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Sasl {
-    /// Without sending the password
+    /// SCRAM-SHA-512, which does not send the password
     #[value(name = "scram-sha-512")]
     Scram512,
-    /// Without sending the password
+    /// SCRAM-SHA-256, which does not send the password
     #[value(name = "scram-sha-256")]
     Scram256,
-    /// By sending the password: only over TLS
+    /// PLAIN, which sends the password: use it only with TLS
     Plain,
 }
 
@@ -61,22 +61,22 @@ pub(crate) struct BrokerArgs {
         value_parser = |text: &str| address::brokers(text).map(Brokers)
     )]
     broker: Brokers,
-    /// Speak TLS, and believe the certificates that this host believes
+    /// Connect with TLS, trusting the system CA certificates
     #[arg(long, global = true)]
     tls: bool,
-    /// Speak TLS, and believe only the root certificates in this PEM file
+    /// Connect with TLS, trusting only the CA certificates in this PEM file
     #[arg(long, global = true, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// Log in as this user; the password is that of THALWEG_PASSWORD, or asked for
+    /// Authenticate as this user; the password comes from --password-file, THALWEG_PASSWORD or a prompt
     #[arg(long, global = true, value_name = "NAME", env = "THALWEG_USER")]
     user: Option<String>,
-    /// A file with the password of --user
+    /// A file that contains the password of --user
     #[arg(long, global = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// How --user proves who he is
-    #[arg(long, global = true, value_name = "HOW", value_enum, default_value_t = Sasl::Scram512)]
+    /// The SASL mechanism for --user
+    #[arg(long, global = true, value_name = "MECHANISM", value_enum, default_value_t = Sasl::Scram512)]
     sasl: Sasl,
-    /// Longest wait for each answer
+    /// Timeout for connecting and for each request
     #[arg(
         long, global = true, value_name = "DURATION", default_value_t = Settings::default().timeout.into(),
         value_parser = |text: &str| duration::parse(text).map(humantime::Duration::from)
@@ -101,15 +101,16 @@ impl BrokerArgs {
 
     fn settings(&self) -> anyhow::Result<Settings> {
         let tls = (self.tls || self.ca.is_some()).then(|| Tls::new(self.ca.as_deref())).transpose();
-        let tls =
-            tls.context("no TLS").hint("--ca takes a PEM file with the root certificate of the broker")?;
+        let tls = tls
+            .context("cannot set up TLS")
+            .hint("--ca takes a PEM file with the CA certificate of the broker")?;
         if tls.is_none() && self.user.is_some() && matches!(self.sasl, Sasl::Plain) {
-            remark(format_args!("warning: without --tls others can read the password on its way"));
+            remark(format_args!("warning: SASL/PLAIN without --tls sends the password unencrypted"));
         }
         let login = self.user.as_ref().map(|user| {
             let asked =
                 Asked { variable: "THALWEG_PASSWORD", file: self.password_file.as_deref(), twice: false };
-            let password = asked.password(&format!("Password of {user}: "))?;
+            let password = asked.password(&format!("Password for {user}: "))?;
             let mechanism = match self.sasl {
                 Sasl::Scram512 => Mechanism::Scram(Hash::Sha512),
                 Sasl::Scram256 => Mechanism::Scram(Hash::Sha256),

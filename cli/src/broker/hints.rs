@@ -28,18 +28,19 @@ pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
 fn hint(error: &ClientError) -> Option<&'static str> {
     Some(match error {
         ClientError::Connect { .. } | ClientError::Address(_) => {
-            "--broker or THALWEG_BROKER says where it is; `thalweg serve` starts one"
+            "check the address in --broker or THALWEG_BROKER; `thalweg serve` starts a broker"
         }
         ClientError::Closed { .. } | ClientError::Malformed { .. } => {
-            "it may want TLS (--tls, or --ca with its root certificate), or a login (--user)"
+            "the listener may require TLS (--tls, or --ca with its CA certificate) or authentication (--user)"
         }
         ClientError::Tls { .. } => {
-            "a listener without TLS wants no --tls; --ca takes a PEM file with the broker's root certificate"
+            "omit --tls if the listener does not use TLS; otherwise give the broker's CA \
+             certificate with --ca"
         }
-        ClientError::Late { .. } => "--timeout gives it more time",
-        ClientError::Mechanism { .. } => "choose one of those with --sasl",
+        ClientError::Late { .. } => "raise --timeout to wait longer",
+        ClientError::Mechanism { .. } => "choose one of the broker's mechanisms with --sasl",
         ClientError::Login { .. } => {
-            "is the password right, and was one made for what --sasl says? `thalweg user` can make another"
+            "check the password and the --sasl mechanism; `thalweg user password` sets a new password"
         }
         ClientError::Refused { code, .. } => return refused(*code),
         _ => return None,
@@ -51,14 +52,14 @@ fn refused(code: ResponseError) -> Option<&'static str> {
         ResponseError::TopicAuthorizationFailed
         | ResponseError::GroupAuthorizationFailed
         | ResponseError::ClusterAuthorizationFailed => {
-            "log in as somebody who may (--user), or have it allowed with `thalweg acl add`"
+            "authenticate as an authorized user (--user), or grant the permission with `thalweg acl add`"
         }
         ResponseError::SecurityDisabled => {
             "set `security.authorization = true` in the broker's configuration"
         }
-        ResponseError::UnknownTopicOrPartition => "`thalweg topic list` shows what there is",
-        ResponseError::GroupIdNotFound => "`thalweg group list` shows what there is",
-        ResponseError::NonEmptyGroup | ResponseError::UnknownMemberId => "end the group's members first",
+        ResponseError::UnknownTopicOrPartition => "`thalweg topic list` shows the existing topics",
+        ResponseError::GroupIdNotFound => "`thalweg group list` shows the existing groups",
+        ResponseError::NonEmptyGroup | ResponseError::UnknownMemberId => "stop the group's consumers first",
         _ => return None,
     })
 }

@@ -29,21 +29,21 @@ impl Asked<'_> {
                 (read.text.trim_end_matches('\n').to_owned(), name)
             }
             (None, Ok(password)) => (password, self.variable.to_owned()),
-            (None, Err(std::env::VarError::NotUnicode(_))) => bail!("{} is no text", self.variable),
-            (None, Err(std::env::VarError::NotPresent)) => (self.ask(question)?, "what was typed".to_owned()),
+            (None, Err(std::env::VarError::NotUnicode(_))) => bail!("{} is not valid UTF-8", self.variable),
+            (None, Err(std::env::VarError::NotPresent)) => (self.ask(question)?, "the prompt".to_owned()),
         };
-        ensure!(!password.is_empty(), "the password is empty: {from}");
+        ensure!(!password.is_empty(), "the password from {from} is empty");
         Ok(password)
     }
 
     fn ask(&self, question: &str) -> anyhow::Result<String> {
         if !io::stdin().is_terminal() {
-            return Err(anyhow!("a password is needed, and nobody is there to ask: stdin is no terminal"))
-                .hint(format!("put it into {}, or into a file and name that", self.variable));
+            return Err(anyhow!("cannot prompt for a password: stdin is not a terminal"))
+                .hint(format!("set {}, or give a password file (see --help)", self.variable));
         }
         let password = rpassword::prompt_password(crate::escape::escaped(question))?;
-        if self.twice && rpassword::prompt_password("Once more: ")? != password {
-            bail!("these were two different passwords");
+        if self.twice && rpassword::prompt_password("Repeat the password: ")? != password {
+            bail!("the passwords do not match");
         }
         Ok(password)
     }

@@ -23,7 +23,7 @@ use crate::Global;
 /// The commands under `thalweg config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Print every setting that `thalweg serve` would run with, and where it is from
+    /// Print every setting that `thalweg serve` would use, with its source
     Show(ConfigArgs),
 }
 

@@ -15,7 +15,7 @@ use crate::output::{Out, table};
 /// Takes back what an experiment has left that was killed, so that the host is judged as it was set.
 pub(super) fn end_killed_trial(host: &Host) -> anyhow::Result<()> {
     for Outcome { path, done } in undo::end_killed_trial(host).map_err(explain)? {
-        tracing::info!("{}, from an experiment that was killed: {}", path.display(), words(&done));
+        tracing::info!("reverting {} after an experiment was killed: {}", path.display(), words(&done));
     }
     Ok(())
 }
@@ -27,7 +27,7 @@ pub(super) fn run(
     found: &[Examined],
     dry_run: bool,
 ) -> anyhow::Result<ExitCode> {
-    let plan = Plan::of(host, found).context("can't read what is configured")?;
+    let plan = Plan::of(host, found).context("cannot read the host's configuration files")?;
     let mut out = Out::new()?;
     if dry_run {
         match global.json {
@@ -41,13 +41,13 @@ pub(super) fn run(
         true => Vec::new(),
         false => undo::apply(host, &plan).map_err(explain)?.collect(),
     };
-    let code = show(global, &mut out, &outcomes, "nothing that could be set")?;
+    let code = show(global, &mut out, &outcomes, "no settings to change")?;
     if !global.json {
         for path in &plan.not_kept {
-            out.line(format_args!("not kept over a restart: there is no folder for {}", path.display()))?;
+            out.line(format_args!("not persistent: the directory of {} does not exist", path.display()))?;
         }
         for left in &plan.by_hand {
-            out.line(format_args!("by hand: `thalweg doctor --only {}` says what", left.id))?;
+            out.line(format_args!("manual step: see `thalweg doctor --only {}`", left.id))?;
         }
     }
     out.flush()?;
@@ -58,7 +58,7 @@ pub(super) fn run(
 pub(super) fn undo(global: &Global, host: &Host) -> anyhow::Result<ExitCode> {
     let outcomes = undo::undo(host).map_err(explain)?;
     let mut out = Out::new()?;
-    let code = show(global, &mut out, &outcomes, "nothing to take back")?;
+    let code = show(global, &mut out, &outcomes, "nothing to revert")?;
     out.flush()?;
     Ok(code)
 }
@@ -81,9 +81,9 @@ fn words(done: &Done) -> String {
     match done {
         Done::Written => "set".to_owned(),
         Done::Restored => "restored".to_owned(),
-        Done::Unchanged => "as it was".to_owned(),
-        Done::ChangedSince => "left: somebody changed it since".to_owned(),
-        Done::OtherDisk => "left: its disk is gone".to_owned(),
+        Done::Unchanged => "unchanged".to_owned(),
+        Done::ChangedSince => "skipped: changed since the fix".to_owned(),
+        Done::OtherDisk => "skipped: the disk was removed".to_owned(),
         Done::Failed(why) => format!("failed: {why}"),
     }
 }
@@ -93,10 +93,12 @@ pub(super) fn explain(error: UndoError) -> anyhow::Error {
     let hint = match &error {
         UndoError::Io { source, .. } => match source.kind() {
             ErrorKind::PermissionDenied => Some("only root may change a host's settings: run it with sudo"),
-            ErrorKind::ReadOnlyFilesystem => Some("in a container, run it on the host itself"),
+            ErrorKind::ReadOnlyFilesystem => Some("this may be a container: run the command on the host"),
             _ => None,
         },
-        UndoError::Damaged { .. } => Some("it has what the settings were before: read it, then remove it"),
+        UndoError::Damaged { .. } => {
+            Some("the file records the original settings: restore them manually, then delete it")
+        }
         UndoError::Busy => None,
     };
     let error = anyhow!(error).context("nothing was changed");

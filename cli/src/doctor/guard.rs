@@ -40,7 +40,7 @@ impl Guard {
                 .stderr(Stdio::null())
                 .spawn()
         };
-        start().map(Guard).context("can't start the process that sets things back if this one is killed")
+        start().map(Guard).context("cannot start the process that reverts the settings if this one is killed")
     }
 
     /// Ends it: everything is set back. It has done nothing yet, as the pipe is open.

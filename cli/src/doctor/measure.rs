@@ -152,15 +152,13 @@ impl Measured {
             commit.print(out)?;
         }
         if self.cores.is_empty() {
-            out.line(
-                "  the cores were not measured: threads that never yield would hold up a log that is open",
-            )?;
+            out.line("  the cores were not measured: busy threads would slow down a log that is open")?;
         } else {
             out.line("")?;
             print_cores(out, &self.cores)?;
         }
         if !self.contradicts.is_empty() {
-            out.paragraph("what was measured does not agree with")?;
+            out.paragraph("the measurements contradict these checks:")?;
         }
         for Contradiction { check, verdict, measured } in &self.contradicts {
             let said = if *verdict == Verdict::Pass { "passed" } else { "warned" };

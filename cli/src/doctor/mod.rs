@@ -29,36 +29,38 @@ const FAILED_EXIT_CODE: u8 = 1;
 
 /// Arguments of `thalweg doctor`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exit codes: 0 nothing fails, though there may be warnings; 1 something fails, or \
-                        could not be set; 2 it could not look.")]
+#[command(
+    after_help = "Exit codes: 0 no check failed (there may be warnings); 1 a check failed, or a fix could \
+                  not be applied; 2 the checks could not run."
+)]
 pub(crate) struct DoctorArgs {
     #[command(subcommand)]
     command: Option<DoctorCommand>,
-    /// Show what passes as well
+    /// Also show the checks that pass
     #[arg(long)]
     all: bool,
-    /// Only these checks, by the names in the report
+    /// Run only these checks, named as in the report
     #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = known)]
     only: Vec<&'static str>,
-    /// Look at the limits of this process, such as a running server, instead of those of the shell
+    /// Check the limits of this process, such as a running broker, instead of the shell's
     #[arg(long, value_name = "PID")]
     pid: Option<u32>,
-    /// Also ask the object store that is to keep a log's history: whether it answers, how fast, and whether
-    /// it gives a name once
+    /// Also check the object store for tiered storage: reachability, latency, and conditional writes
+    /// (put-if-absent)
     #[arg(long, value_name = "URL", conflicts_with_all = ["fix", "root"])]
     store: Option<String>,
-    /// Also ask the etcd that is to keep shared metadata: whether each member answers, how fast, and whether
-    /// one of several writers wins; may be given for each member
+    /// Also check an etcd cluster: reachability and latency of each member, and conditional writes; repeat
+    /// for each member
     #[cfg(feature = "etcd")]
     #[arg(long, value_name = "URL", conflicts_with_all = ["fix", "root"])]
     etcd: Vec<String>,
-    /// Also measure, which takes up to a minute: durable commits in the data directory, or in the folder
-    /// where it would be made, and how much each core is disturbed
+    /// Also measure commit latency in the data directory (or its parent) and scheduling stalls on each core;
+    /// takes up to a minute
     #[arg(long, conflicts_with_all = ["fix", "root", "pid"])]
     measure: bool,
     #[command(flatten)]
     root: RootArgs,
-    /// Set what should be set, and keep it over a restart; `doctor undo` takes it back
+    /// Apply the recommended settings and make them persistent; `doctor undo` reverts them
     #[arg(long)]
     fix: bool,
     /// Print what --fix would do, as a shell script, and change nothing
@@ -69,20 +71,20 @@ pub(crate) struct DoctorArgs {
 /// Which host it is about.
 #[derive(Debug, clap::Args)]
 struct RootArgs {
-    /// Another host: its /proc, /sys and /etc, copied into this directory
+    /// Check another host, whose /proc, /sys and /etc were copied into this directory
     #[arg(long, value_name = "DIR")]
     root: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum DoctorCommand {
-    /// Take back everything that `doctor --fix` has set
+    /// Revert every change that `doctor --fix` made
     Undo(RootArgs),
-    /// Measure how long a core is taken away from a thread that always wants it
+    /// Measure scheduling stalls: how long a busy thread is kept off its core
     Noise(noise::NoiseArgs),
-    /// Have a setting one way and the other while commits are measured, and say what it is worth
+    /// Measure a setting's effect on commit latency by alternating between two values
     Experiment(experiment::ExperimentArgs),
-    /// Wait for the end of standard input, then set back what an experiment has left that was killed
+    /// Internal: wait for stdin to close, then revert the settings of an experiment that was killed
     #[command(hide = true)]
     Guard(RootArgs),
 }
@@ -96,8 +98,8 @@ pub(crate) fn run(global: &Global, args: &DoctorArgs) -> anyhow::Result<ExitCode
     let about = about || !args.etcd.is_empty();
     let looks = *all || !only.is_empty() || about || *measure || *fix || *dry_run;
     if command.is_some() && looks {
-        return Err(anyhow!("options of `thalweg doctor` itself can't stand before a command of it"))
-            .hint("`thalweg doctor undo --help` says what that takes, and so do noise and experiment");
+        return Err(anyhow!("the options of `thalweg doctor` cannot be combined with a subcommand"))
+            .hint("see the subcommand's own options, for example `thalweg doctor undo --help`");
     }
     match command {
         Some(DoctorCommand::Undo(root)) => fix::undo(global, &host(global, root)?),
@@ -168,6 +170,6 @@ fn known(id: &str) -> Result<&'static str, String> {
     let ids = || CHECKS.iter().map(|check| check.id);
     ids().find(|known| known.eq_ignore_ascii_case(id.trim())).ok_or_else(|| {
         let all: Vec<_> = ids().collect();
-        format!("no such check; there are {}", all.join(", "))
+        format!("no such check; the checks are {}", all.join(", "))
     })
 }

@@ -21,12 +21,14 @@ const CORES_TIME: Duration = Duration::from_secs(20);
 
 /// Arguments of `thalweg doctor noise`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "The thread never yields: do not measure beside a log that is in use.")]
+#[command(
+    after_help = "The measuring thread never yields: do not run this while a log is in use on the same cores."
+)]
 pub(super) struct NoiseArgs {
-    /// The core to measure; may be given more than once [default: all that may be used, in turn]
+    /// The core to measure; may be given more than once [default: every allowed core, in turn]
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = number::count::<usize>)]
     core: Vec<usize>,
-    /// How long to measure each core
+    /// How long to measure each core, in seconds
     #[arg(long, value_name = "N", default_value_t = 5,
           value_parser = duration::seconds_in(1..=600))]
     seconds: u64,
@@ -38,7 +40,8 @@ pub(super) fn run(global: &Global, args: &NoiseArgs) -> anyhow::Result<ExitCode>
     let mut out = Out::new()?;
     let mut measured = Vec::new();
     for core in cores {
-        let noise = measure(core, Duration::from_secs(args.seconds)).context("can't measure")?;
+        let noise =
+            measure(core, Duration::from_secs(args.seconds)).context("cannot measure scheduling stalls")?;
         if global.json {
             out.json(&noise)?;
             out.flush()?;
@@ -58,7 +61,7 @@ pub(super) fn glance(progress: &mut dyn FnMut(f64)) -> anyhow::Result<Vec<Noise>
     let time = CORE_TIME.min(CORES_TIME.div_f64(cores.len().max(1) as f64));
     let mut measured = Vec::new();
     for core in &cores {
-        measured.push(measure(*core, time).context("can't measure")?);
+        measured.push(measure(*core, time).context("cannot measure scheduling stalls")?);
         progress(measured.len() as f64 / cores.len() as f64);
     }
     Ok(measured)
@@ -66,7 +69,7 @@ pub(super) fn glance(progress: &mut dyn FnMut(f64)) -> anyhow::Result<Vec<Noise>
 
 /// A line for each core.
 pub(super) fn print_cores(out: &mut Out, measured: &[Noise]) -> anyhow::Result<()> {
-    out.line("how late something is noticed that is due at any moment, µs")?;
+    out.line("delay before a busy thread notices an event, µs")?;
     out.line("")?;
     let rows: Vec<_> = measured.iter().map(row).collect();
     table(out, ["CORE", "P50", "P99", "P99.9", "P99.99", "LONGEST", "LOST %"], &rows)?;

@@ -61,7 +61,9 @@ pub(super) fn print(out: &mut Out, host: &Host, found: &[Examined], all: bool) -
     }
     out.paragraph("the guide in tuning/ explains each check by its name")?;
     if found.iter().filter_map(|found| found.finding.fix.as_ref()).any(|fix| !fix.now.is_empty()) {
-        out.line("`thalweg doctor --fix` sets what it can; with --dry-run it only prints the commands")?;
+        out.line(
+            "`thalweg doctor --fix` applies the automatic fixes; add --dry-run to print the commands instead",
+        )?;
     }
     Ok(())
 }

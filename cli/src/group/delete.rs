@@ -18,7 +18,7 @@ use crate::output::Out;
 pub(crate) struct DeleteArgs {
     /// The group's name
     group: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -33,7 +33,7 @@ struct Deleted<'a> {
 /// Deletes a group without members.
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> anyhow::Result<ExitCode> {
     let group = &args.group;
-    let question = format!("Delete group {group:?}, and forget how far it has read?");
+    let question = format!("Delete group {group:?} and its committed offsets?");
     consent(args.yes, &question, &format!("group {group:?} was not deleted"))?;
     broker.run(async |cluster| {
         let id = GroupId(StrBytes::from_string(group.clone()));

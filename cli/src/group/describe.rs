@@ -63,7 +63,8 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
     let committed = committed(cluster, group).await?;
     let found = members(cluster, group).await?;
     if found.is_none() && committed.is_empty() {
-        return Err(anyhow!("there is no group {group:?}")).hint("`thalweg group list` shows what there is");
+        return Err(anyhow!("there is no group {group:?}"))
+            .hint("`thalweg group list` shows the existing groups");
     }
     // A group may be nothing but offsets.
     let found =

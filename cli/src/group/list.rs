@@ -46,7 +46,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs) -> anyhow::Result<ExitCo
     if global.json {
         found.iter().try_for_each(|group| out.json(group))?;
     } else if found.is_empty() {
-        remark(format_args!("no consumer groups; a consumer with a group.id makes one"));
+        remark(format_args!("no consumer groups; a group is created when a consumer with a group.id joins"));
     } else {
         let rows: Vec<_> =
             found.into_iter().map(|group| [group.group, group.state, group.protocol]).collect();

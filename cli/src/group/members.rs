@@ -65,7 +65,8 @@ impl From<consumer_group_describe_response::Member> for Member {
 pub(super) async fn members(cluster: &mut Cluster, group: &str) -> anyhow::Result<Option<Members>> {
     let request = DescribeGroupsRequest::default().with_groups(vec![id(group)]);
     let answer = cluster.call(To::Coordinator(group), &request).await?;
-    let found = answer.groups.into_iter().next().context("the broker says nothing about the group")?;
+    let found =
+        answer.groups.into_iter().next().context("the broker's response does not mention the group")?;
     if !exists(found.error_code, found.error_message.as_ref(), &found.group_state, group)? {
         return newer(cluster, group).await;
     }

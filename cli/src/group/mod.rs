@@ -21,9 +21,9 @@ pub(crate) enum GroupCommand {
     /// List the consumer groups
     #[command(visible_alias = "ls")]
     List,
-    /// Show a group's members, and how far each partition is read
+    /// Show a group's members, and the committed offset and lag of each partition
     Describe(describe::DescribeArgs),
-    /// Have a group read again, or skip, from its next start on
+    /// Reset the committed offsets of a stopped group, to reread or skip records
     ResetOffsets(reset::ResetArgs),
     /// Delete a group and its committed offsets
     Delete(delete::DeleteArgs),

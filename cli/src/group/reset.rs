@@ -27,16 +27,17 @@ use crate::values::{number, time};
 pub(crate) struct ResetArgs {
     /// The group's name
     group: String,
-    /// Where to go on: earliest, latest, an offset, or a time such as 2026-05-17T08:30:00Z
+    /// The new position: earliest, latest, an offset, or a time such as 2026-05-17T08:30:00Z
     #[arg(long, value_name = "WHERE", value_parser = parse_target)]
     to: Target,
-    /// Only this topic, of which the group may have read nothing yet [default: all that it has read]
+    /// Reset only this topic, which the group need not have consumed; repeatable [default: all topics with
+    /// committed offsets]
     #[arg(long, value_name = "NAME")]
     topic: Vec<String>,
-    /// Only show what would change
+    /// Print the new offsets and change nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -113,7 +114,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ResetArgs) -> any
         }
         if !args.dry_run {
             let otherwise = format!("the offsets of group {group:?} were not changed");
-            consent(args.yes, &format!("Have group {group:?} go on there?"), &otherwise)?;
+            consent(args.yes, &format!("Reset the offsets of group {group:?} as shown?"), &otherwise)?;
             commit(cluster, group, &changes).await?;
         }
         if global.json {
@@ -133,7 +134,8 @@ async fn require_no_members(cluster: &mut Cluster, group: &str) -> anyhow::Resul
     if clients.is_empty() {
         return Ok(());
     }
-    Err(anyhow!("group {group:?} has members: {}", clients.join(", "))).hint("end them first, then try again")
+    Err(anyhow!("group {group:?} has active members: {}", clients.join(", ")))
+        .hint("stop the group's consumers, then retry")
 }
 
 /// The new offset of each partition. An offset outside a partition's log becomes its start or its end.
@@ -147,7 +149,8 @@ async fn plan(cluster: &mut Cluster, args: &ResetArgs) -> anyhow::Result<Vec<Cha
         partitions(&topics(cluster, Some(&args.topic)).await?)
     };
     if places.is_empty() {
-        return Err(anyhow!("group {group:?} has read nothing")).hint("--topic says what it is to read");
+        return Err(anyhow!("group {group:?} has no committed offsets"))
+            .hint("name the topics to reset with --topic");
     }
     let ends = offsets(cluster, &places, At::End).await?;
     let wanted = match args.to {

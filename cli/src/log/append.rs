@@ -28,7 +28,7 @@ const LINES_BATCH_BYTES: u64 = 64 << 10;
 pub(crate) struct AppendArgs {
     /// The partition's name
     name: String,
-    /// The values, each one record; without any, or with -, each line of stdin is one
+    /// The values to append, one record each; with none, or with -, each line of stdin is a record
     #[arg(value_name = "VALUE")]
     values: Vec<OsString>,
     /// The key of every record
@@ -37,13 +37,14 @@ pub(crate) struct AppendArgs {
     /// A header of every record; may be given more than once
     #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<Header>,
-    /// The timestamp of every record: milliseconds since 1970, or RFC 3339 [default: now]
+    /// The timestamp of every record: RFC 3339, the output of `date`, @SECONDS, or milliseconds since 1970
+    /// [default: now]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::timestamp_ms)]
     timestamp: Option<i64>,
-    /// Append one record without a value: it deletes the key in a compacted partition
+    /// Append a tombstone: a record without a value, which deletes its key in a compacted partition
     #[arg(long, requires = "key", conflicts_with = "values")]
     tombstone: bool,
-    /// Make the partition if it does not exist
+    /// Create the partition if it does not exist
     #[arg(long)]
     create: bool,
 }
@@ -87,7 +88,7 @@ pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode>
     let acked = appending.window.acked();
     match appending.printer.failed {
         Some(error) if !is_reader_gone(&error) => Err(error.context(format!(
-            "offsets {}..{} are appended and on the disk, but not all could be printed",
+            "offsets {}..{} are appended and durable, but not all of them could be printed",
             acked.base, acked.end
         ))),
         _ => {
@@ -185,14 +186,17 @@ pub(crate) fn explain(error: AppendError, acked: &Acked) -> anyhow::Error {
         AppendError::BatchTooLarge { .. } => {
             Some("raise limits.batch_bytes_max in the --config file, or append smaller values")
         }
-        AppendError::OutOfSpace { .. } => Some("nothing is damaged: make room and append the rest again"),
-        AppendError::Halted { .. } => {
-            Some("check the disk and its log (dmesg); open again to see what survived")
+        AppendError::OutOfSpace { .. } => {
+            Some("the log is intact: free some disk space, then append the remaining records")
         }
+        AppendError::Halted { .. } => Some(
+            "check the disk and the kernel log (dmesg), then read the partition to see which records \
+             were stored",
+        ),
         _ => None,
     };
     let done = match acked.last() {
-        Some(last) => format!("records up to offset {last} are appended, then"),
+        Some(last) => format!("records up to offset {last} are appended, but the next append failed"),
         None => "nothing was appended".to_owned(),
     };
     match hint {

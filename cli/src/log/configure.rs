@@ -18,15 +18,15 @@ use crate::values::{boolean, duration};
 pub(crate) struct ConfigureArgs {
     /// The partition's name
     name: String,
-    /// Keep at most about this much, such as 10GiB, or none for all
+    /// Approximate size limit, such as 10GiB, or none for no limit
     #[arg(long, value_name = "SIZE", allow_negative_numbers = true,
           value_parser = Bound::bytes, group = "change")]
     retention_bytes: Option<Bound>,
-    /// Keep records this long, such as 7d, or none for ever
+    /// Keep records this long, such as 7d, or none for no limit
     #[arg(long, value_name = "DURATION", allow_negative_numbers = true,
           value_parser = Bound::ms, group = "change")]
     retention_age: Option<Bound>,
-    /// Whether to keep only the last record of each key; records without a key stay
+    /// Whether to keep only the last record of each key; records without a key are kept
     #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
     compact: Option<bool>,
     /// Keep the tombstones of a compacted partition this long
@@ -55,7 +55,7 @@ pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitC
     let config = args.change(open::describe(&engine, &partition)?.config);
     ensure!(
         config.compact || args.tombstone_age.is_none(),
-        "{:?} is not compacted, so it has no --tombstone-age; add --compact true",
+        "{:?} is not compacted, so --tombstone-age does not apply; add --compact true",
         args.name
     );
     let configured = partition.configure(config).wait();

@@ -20,19 +20,19 @@ use crate::values::duration;
 pub(crate) struct CreateArgs {
     /// The partition's name
     name: String,
-    /// Keep at most about this much, such as 10GiB; the oldest records go first
+    /// Approximate size limit, such as 10GiB; the oldest records are deleted first
     #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = Bound::bytes)]
     retention_bytes: Option<Bound>,
     /// Keep records this long, such as 7d
     #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms)]
     retention_age: Option<Bound>,
-    /// Keep only the last record of each key; every record then needs one
+    /// Keep only the last record of each key; every record then needs a key
     #[arg(long)]
     compact: bool,
     /// Keep the tombstones of a compacted partition this long [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = duration::millis, requires = "compact")]
     tombstone_age: Option<u64>,
-    /// Succeed if there is a partition of that name already; its settings stay as they are
+    /// Succeed if the partition already exists, and leave its settings unchanged
     #[arg(long)]
     if_not_exists: bool,
 }
@@ -69,7 +69,7 @@ pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode
             (open::partition(&engine, &args.name)?, false)
         }
         Err(error @ ControlError::NameTaken(_)) => {
-            return Err(anyhow!(error)).hint("--if-not-exists accepts a partition that is there already");
+            return Err(anyhow!(error)).hint("add --if-not-exists to accept an existing partition");
         }
         Err(error) => return Err(error.into()),
     };
@@ -83,7 +83,10 @@ pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode
         out.line(format_args!("{:?} exists, partition {}", info.name, info.id))?;
     }
     if !made && info.config != args.config() {
-        remark(format_args!("warning: {:?} exists with other settings, which were left alone", info.name));
+        remark(format_args!(
+            "warning: {:?} exists with different settings, which were not changed",
+            info.name
+        ));
     }
     out.flush()?;
     engine.close()?;

@@ -16,7 +16,7 @@ use crate::output::Out;
 pub(crate) struct DeleteArgs {
     /// The partition's name
     name: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -36,7 +36,7 @@ pub(crate) fn run(global: &Global, args: &DeleteArgs) -> anyhow::Result<ExitCode
     let info = open::describe(&engine, &partition)?;
     let bytes = size(info.bytes);
     let what = format!("{:?} with offsets {}..{} ({bytes})", info.name, info.log_start, info.flushed);
-    consent(args.yes, &format!("Delete {what} for good?"), &format!("{:?} was not deleted", info.name))?;
+    consent(args.yes, &format!("Permanently delete {what}?"), &format!("{:?} was not deleted", info.name))?;
     engine.delete(&args.name)?;
     let mut out = Out::new()?;
     if global.json {

@@ -22,13 +22,14 @@ use crate::progress::{Progress, ProgressKind, Unit};
 
 /// Arguments of `thalweg log export`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "To stdout only records are written; with --json the summary then goes to stderr.")]
+#[command(after_help = "When exporting to stdout, only records are written there; with --json the summary \
+                  goes to stderr.")]
 pub(crate) struct ExportArgs {
     /// The partition's name
     name: String,
     /// The file, or - for stdout
     file: PathBuf,
-    /// How records are to lie in the file
+    /// How records are delimited in the file
     #[arg(long, value_enum, default_value_t)]
     format: Framing,
     /// The first offset, or -N for N offsets before the end
@@ -37,7 +38,7 @@ pub(crate) struct ExportArgs {
         value_parser = Place::parse
     )]
     from: Place,
-    /// The offset after the last one, or -N
+    /// The offset to stop before, or -N for N offsets before the end
     #[arg(
         long, value_name = "PLACE", default_value = "latest", allow_hyphen_values = true,
         value_parser = Place::parse
@@ -82,7 +83,7 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let partition = open::partition(&engine, &args.name)?;
     let info = open::describe(&engine, &partition)?;
     let (from, to) = (args.from.resolve(&info)?, args.to.resolve(&info)?);
-    ensure!(from <= to, "--from {from} is behind --to {to}");
+    ensure!(from <= to, "--from {from} is after --to {to}");
     let start = Instant::now();
     let mut sink = Sink::open(&args.file)?;
     // A stream may end anywhere; a file is taken away first.
@@ -115,8 +116,8 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let missing = to.0 - from.0 - written.records;
     if missing > 0 {
         remark(format_args!(
-            "warning: {missing} of the offsets {from}..{to} have no record: compacted, trimmed meanwhile, \
-             or lost in a repair"
+            "warning: {missing} of the offsets {from}..{to} have no record: they were compacted, trimmed \
+             during the export, or lost in a repair"
         ));
     }
     let seconds = start.elapsed().as_secs_f64();
@@ -138,7 +139,7 @@ fn failed(done: io::Result<()>, file: &Path) -> anyhow::Result<()> {
     if file == Path::new("-") {
         return Ok(done?);
     }
-    done.with_context(|| format!("can't write {}", file.display()))
+    done.with_context(|| format!("cannot write {}", file.display()))
 }
 
 fn progress_line(written: &Written) -> String {
@@ -193,7 +194,8 @@ impl Written {
     fn warn(&self) {
         if self.with_newlines > 0 {
             remark(format_args!(
-                "warning: {} values have newlines in them; --format length-prefixed keeps records apart",
+                "warning: {} values contain newlines; use --format length-prefixed to preserve \
+                 record boundaries",
                 self.with_newlines
             ));
         }

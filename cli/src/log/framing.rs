@@ -17,7 +17,7 @@ pub(crate) enum Framing {
     /// Each line is a record, without its newline; a carriage return belongs to the record
     #[default]
     Lines,
-    /// Each record has its length before it, 4 bytes, big-endian
+    /// Each record is preceded by its length as 4 bytes, big-endian
     LengthPrefixed,
 }
 

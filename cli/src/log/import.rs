@@ -28,23 +28,23 @@ const IDLE_TICK: Duration = Duration::from_millis(500);
 /// Arguments of `thalweg log import`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportArgs {
-    /// The partition's name; it is made if it does not exist and there is something to import
+    /// The partition's name; it is created if it does not exist and the file has records
     name: String,
     /// The file, or - for stdin
     file: PathBuf,
-    /// How records lie in the file
+    /// How records are delimited in the file
     #[arg(long, value_enum, default_value_t)]
     format: Framing,
-    /// Most records in one append [default: as many as --batch-bytes holds]
+    /// Maximum number of records in one append [default: as many as fit into --batch-bytes]
     #[arg(long, value_name = "N", value_parser = number::count_in(1..=u32::MAX))]
     batch: Option<u32>,
-    /// Bytes in one append; a larger record goes alone
+    /// Maximum size of one append; a larger record is appended on its own
     #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = size::bytes)]
     batch_bytes: u64,
     /// How to show progress
     #[arg(long, value_enum, default_value_t)]
     progress: ProgressKind,
-    /// Append the last acknowledged offset to this file, a line each time it grows
+    /// Append a line with the last acknowledged offset to this file each time that offset advances
     #[arg(long, value_name = "FILE")]
     acks: Option<PathBuf>,
 }
@@ -137,7 +137,7 @@ fn store(
 
 fn open_acks(path: &PathBuf) -> anyhow::Result<File> {
     let opened = OpenOptions::new().create(true).append(true).open(path);
-    opened.with_context(|| format!("can't write {}", path.display()))
+    opened.with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn say(global: &Global, summary: &Summary<'_>) -> anyhow::Result<()> {
@@ -232,7 +232,7 @@ impl Import<'_> {
             && self.written < acked.end.0
         {
             // One write, so that a kill leaves whole lines.
-            acks.write_all(format!("{last}\n").as_bytes()).context("can't write the file of --acks")?;
+            acks.write_all(format!("{last}\n").as_bytes()).context("cannot write the --acks file")?;
             self.written = acked.end.0;
         }
         self.progress.show(acked.source_bytes, || progress_line(&acked));

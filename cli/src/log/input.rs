@@ -33,8 +33,8 @@ pub(crate) enum InputError {
     Read { path: String, position: u64, source: io::Error },
     /// A record is larger than the log takes.
     #[error(
-        "{path}: {record}, at byte {position}, has {at_least}{size} B; a record here may have {room} B \
-         (limits.batch_bytes_max={limit})"
+        "{path}: {record}, at byte {position}, has {at_least}{size} B; the largest allowed record has \
+         {room} B (limits.batch_bytes_max={limit})"
     )]
     TooLong {
         path: String,
@@ -46,7 +46,7 @@ pub(crate) enum InputError {
         limit: u32,
     },
     /// A length-prefixed file ends inside a record.
-    #[error("{path}: ends inside {record}, at byte {position}: {found} of {wanted} B are there")]
+    #[error("{path}: ends inside {record}, at byte {position}: only {found} of {wanted} B are present")]
     CutOff { path: String, record: String, position: u64, found: u64, wanted: u64 },
 }
 
@@ -65,7 +65,7 @@ impl Source {
         if path == Path::new("-") {
             return Source::stdin();
         }
-        let file = File::open(path).with_context(|| format!("can't read {}", path.display()))?;
+        let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
         Source::new(file, path.to_owned())
     }
 
@@ -78,7 +78,7 @@ impl Source {
     fn new(file: File, path: PathBuf) -> anyhow::Result<Source> {
         let path = path.display().to_string();
         let found = file.metadata().with_context(|| path.clone())?;
-        anyhow::ensure!(!found.is_dir(), "can't import {path}: it is a directory");
+        anyhow::ensure!(!found.is_dir(), "cannot import {path}: it is a directory");
         let len = found.is_file().then_some(found.len());
         Ok(Source { file, path, len })
     }

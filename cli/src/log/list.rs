@@ -22,7 +22,7 @@ pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
     if global.json {
         found.iter().try_for_each(|info| out.json(&JsonPartition::from(info)))?;
     } else if found.is_empty() {
-        remark(format_args!("no partitions yet; `thalweg log create NAME` makes one"));
+        remark(format_args!("no partitions yet; create one with `thalweg log create NAME`"));
     } else {
         let rows: Vec<_> = found.iter().map(row).collect();
         let heads = ["NAME", "ID", "LOG START", "FLUSHED END", "BYTES", "SEGMENTS", "KEEPS"];

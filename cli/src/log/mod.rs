@@ -29,14 +29,14 @@ use crate::Global;
 /// The commands under `thalweg log`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
-    /// Make a partition
+    /// Create a partition
     Create(create::CreateArgs),
     /// List the partitions
     #[command(visible_alias = "ls")]
     List,
     /// Show a partition with its settings
     Describe(describe::DescribeArgs),
-    /// Change what a partition keeps
+    /// Change a partition's retention and compaction settings
     Configure(configure::ConfigureArgs),
     /// Append records, and print the offset of each
     Append(append::AppendArgs),
@@ -44,11 +44,11 @@ pub(crate) enum LogCommand {
     Read(read::ReadArgs),
     /// Print the last records
     Tail(tail::TailArgs),
-    /// Append the lines of a file, each one record
+    /// Append each line of a file as one record
     Import(import::ImportArgs),
     /// Write the values of records to a file
     Export(export::ExportArgs),
-    /// Drop the oldest records
+    /// Delete the records before an offset
     Trim(trim::TrimArgs),
     /// Delete a partition and its records
     Delete(delete::DeleteArgs),

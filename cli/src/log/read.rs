@@ -18,13 +18,14 @@ pub(crate) struct ReadArgs {
         value_parser = Place::parse
     )]
     from: Place,
-    /// Start at the first record of this time or later: milliseconds since 1970, or RFC 3339
+    /// Start at the first record with this time or later: RFC 3339, the output of `date`, @SECONDS, "2h ago",
+    /// or milliseconds since 1970
     #[arg(
         long, value_name = "TIME", allow_hyphen_values = true,
         value_parser = time::timestamp_ms, conflicts_with = "from"
     )]
     from_timestamp: Option<i64>,
-    /// Stop after so many records
+    /// Stop after this many records
     #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
     max: Option<u64>,
     /// How to print a record [default: value, or json with --json]

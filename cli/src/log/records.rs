@@ -18,7 +18,7 @@ pub(crate) enum RecordFormat {
     Value,
     /// An object per line: offset, timestamp, key, value and headers
     Json,
-    /// The value, with nothing behind it
+    /// The value, without a separator
     Raw,
 }
 
@@ -157,7 +157,7 @@ impl Start {
     ) -> anyhow::Result<()> {
         let mut reader = self.reader(partition).to_end();
         for batch in reader.by_ref() {
-            let batch = batch.with_context(|| format!("can't read {:?}", partition.name()))?;
+            let batch = batch.with_context(|| format!("cannot read {:?}", partition.name()))?;
             if self.visit_batch(&batch, visit)?.is_break() {
                 break;
             }

@@ -29,7 +29,7 @@ impl Sink {
         }
         // Behind a symbolic link it is the file that is replaced.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let what = || format!("can't write {}", path.display());
+        let what = || format!("cannot write {}", path.display());
         match fs::metadata(&path) {
             Ok(found) if !found.is_file() => {
                 let stream = OpenOptions::new().write(true).open(&path).with_context(what)?;

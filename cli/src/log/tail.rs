@@ -13,18 +13,16 @@ use crate::values::number;
 
 /// Arguments of `thalweg log tail`.
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "It does not follow the log: while a process has a data directory open no other can, \
-                        so there is nobody whose appends it could show. A program follows its own log with \
-                        the library's reader."
-)]
+#[command(after_help = "This command does not follow the log: only one process at a time can open a data \
+                        directory, so no appends can arrive while it runs. To follow a log, use the \
+                        library's reader or a Kafka consumer.")]
 pub(crate) struct TailArgs {
     /// The partition's name
     name: String,
-    /// So many of the last records
+    /// Start this many records before the end
     #[arg(short = 'n', long, value_name = "N", default_value_t = 10, value_parser = number::count::<usize>)]
     lines: usize,
-    /// Stop after so many of them
+    /// Stop after this many records
     #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
     max: Option<u64>,
     /// How to print a record [default: value, or json with --json]

@@ -19,7 +19,7 @@ use crate::values::number;
 pub(crate) struct TrimArgs {
     /// The partition's name
     name: String,
-    /// Drop the records before this offset, which becomes the log start offset
+    /// Delete the records before this offset, which becomes the log start offset
     #[arg(long, value_name = "OFFSET", value_parser = number::count::<u64>)]
     before: u64,
 }
@@ -39,7 +39,7 @@ pub(crate) fn run(global: &Global, args: &TrimArgs) -> anyhow::Result<ExitCode> 
     let partition = open::partition(&engine, &args.name)?;
     let before = open::describe(&engine, &partition)?;
     if let Err(error) = partition.trim(Offset(args.before)).wait() {
-        let hint = format!("give an offset up to {}, which drops all records", before.flushed);
+        let hint = format!("give an offset up to {}, which deletes all records", before.flushed);
         let beyond_end = matches!(error, ControlError::BeyondEnd { .. });
         let error = anyhow!(error).context(format!("{:?} was not trimmed", args.name));
         return if beyond_end { Err(error).hint(hint) } else { Err(error) };

@@ -25,13 +25,13 @@ const UNSET: i8 = 1;
 pub(crate) struct AlterArgs {
     /// The topic's name
     name: String,
-    /// Partitions that it shall have; records with a key may then go to other ones than before
+    /// The new total number of partitions; keyed records may then map to different partitions
     #[arg(long, value_name = "N", value_parser = number::count_in(1..=i32::MAX), group = "change")]
     partitions: Option<i32>,
     /// Change a setting, such as retention.ms=7d or retention.bytes=10GiB
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse, group = "change")]
     set: Vec<(String, String)>,
-    /// Give a setting its default back
+    /// Reset a setting to its default
     #[arg(long, value_name = "KEY", group = "change")]
     unset: Vec<String>,
 }

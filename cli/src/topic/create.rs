@@ -23,13 +23,13 @@ use crate::values::number;
 pub(crate) struct CreateArgs {
     /// The topic's name
     name: String,
-    /// Partitions [default: what the broker gives a new topic]
+    /// Number of partitions [default: the broker's `topics.partitions`]
     #[arg(long, value_name = "N", value_parser = number::count_in(1..=i32::MAX))]
     partitions: Option<i32>,
     /// A setting of the topic, such as retention.ms=7d or retention.bytes=10GiB
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse)]
     set: Vec<(String, String)>,
-    /// Succeed if there is a topic of that name already; it stays as it is
+    /// Succeed if the topic already exists, and leave it unchanged
     #[arg(long)]
     if_not_exists: bool,
 }
@@ -63,14 +63,15 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &CreateArgs) -> an
     let name = &args.name;
     let (partitions, created) = broker.run(async |cluster| {
         let answer = cluster.call(To::Controller, &args.request()).await?;
-        let result = answer.topics.into_iter().next().context("the broker says nothing about the topic")?;
+        let result =
+            answer.topics.into_iter().next().context("the broker's response does not mention the topic")?;
         let exists =
             ResponseError::try_from_code(result.error_code) == Some(ResponseError::TopicAlreadyExists);
         if !(exists && args.if_not_exists) {
             let made = Checked(result.error_code, result.error_message.as_ref())
                 .or_say(|| format!("topic {name:?} was not created"));
             match exists {
-                true => made.hint("--if-not-exists accepts a topic that is there already")?,
+                true => made.hint("add --if-not-exists to accept an existing topic")?,
                 false => made?,
             }
             if result.num_partitions > 0 {

@@ -19,7 +19,7 @@ use crate::output::Out;
 pub(crate) struct DeleteArgs {
     /// The topic's name
     name: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -44,7 +44,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> an
             offsets.into_values().flatten().sum::<i64>()
         };
         let count = sum(ends) - sum(starts);
-        let question = format!("Delete {} for good?", what(name, places.len(), count));
+        let question = format!("Permanently delete {}?", what(name, places.len(), count));
         consent(args.yes, &question, &format!("{name:?} was not deleted"))?;
         delete(cluster, name).await?;
         Ok((places.len(), count))

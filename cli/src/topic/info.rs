@@ -46,8 +46,10 @@ impl TopicInfo {
     pub(super) async fn ask(cluster: &mut Cluster, name: &str) -> anyhow::Result<TopicInfo> {
         let found = topics(cluster, Some(&[name.to_owned()])).await?;
         let places = partitions(&found);
-        let topic =
-            found.into_iter().next().with_context(|| format!("topic {name:?}: the broker says nothing"))?;
+        let topic = found
+            .into_iter()
+            .next()
+            .with_context(|| format!("topic {name:?}: the broker's response does not mention it"))?;
         let starts = offsets(cluster, &places, At::Start).await?;
         let ends = offsets(cluster, &places, At::End).await?;
         let settings = changed(cluster, name).await?;
@@ -106,11 +108,14 @@ impl TopicInfo {
         let on_disk = self.partitions.iter().filter_map(|one| Some((one.partition, one.disk_start?)));
         for (partition, start) in on_disk {
             out.line(format_args!(
-                "partition {partition} is on disk from {start} on, and in the object store"
+                "partition {partition} is on local disk from offset {start}; older records are in the \
+                 object store"
             ))?;
         }
         let Some(settings) = &self.settings else {
-            out.paragraph("its settings are not for us to see")?;
+            out.paragraph(
+                "settings not shown: this user may not describe them, or the broker does not support that",
+            )?;
             return Ok(out.flush()?);
         };
         let row = |setting: &Setting| {

@@ -38,7 +38,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs) -> anyhow::Result<ExitCo
     if global.json {
         found.iter().try_for_each(|topic| out.json(topic))?;
     } else if found.is_empty() {
-        remark(format_args!("no topics yet; `thalweg topic create NAME` makes one"));
+        remark(format_args!("no topics yet; create one with `thalweg topic create NAME`"));
     } else {
         let rows: Vec<_> =
             found.into_iter().map(|topic| [topic.topic, topic.partitions.to_string()]).collect();

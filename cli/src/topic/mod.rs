@@ -18,14 +18,14 @@ use crate::broker::BrokerArgs;
 /// The commands under `thalweg topic`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicCommand {
-    /// Make a topic
+    /// Create a topic
     Create(create::CreateArgs),
     /// List the topics
     #[command(visible_alias = "ls")]
     List,
-    /// Show a topic's partitions, and the settings that are no defaults
+    /// Show a topic's partitions and the settings that differ from the defaults
     Describe(describe::DescribeArgs),
-    /// Change a topic's settings, or give it more partitions
+    /// Change a topic's settings, or add partitions
     Alter(alter::AlterArgs),
     /// Delete a topic and its records
     Delete(delete::DeleteArgs),

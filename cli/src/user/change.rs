@@ -23,7 +23,7 @@ use crate::user::list::users;
 pub(crate) struct PasswordArgs {
     /// The user's name
     name: String,
-    /// A file with his new password [default: that of THALWEG_NEW_PASSWORD, or a question]
+    /// A file that contains the new password [default: THALWEG_NEW_PASSWORD, or a prompt]
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
 }
@@ -33,7 +33,7 @@ impl PasswordArgs {
     fn credentials(&self) -> anyhow::Result<Vec<Credential>> {
         let file = self.new_password_file.as_deref();
         let asked = Asked { variable: "THALWEG_NEW_PASSWORD", file, twice: true };
-        let password = asked.password(&format!("New password of {}: ", self.name))?;
+        let password = asked.password(&format!("New password for {}: ", self.name))?;
         Ok([Hash::Sha256, Hash::Sha512].map(|hash| Credential::new(hash, &password)).into())
     }
 }
@@ -65,12 +65,12 @@ fn run(global: &Global, broker: &BrokerArgs, args: &PasswordArgs, new: bool) -> 
         // Kafka has one request for both; a mistyped name should not make or change another user.
         match (users(cluster).await?.contains_key(name), new) {
             (true, true) => {
-                return Err(anyhow!("there is a user {name:?} already"))
-                    .hint("`thalweg user password` gives him another password");
+                return Err(anyhow!("user {name:?} already exists"))
+                    .hint("`thalweg user password` changes an existing user's password");
             }
             (false, false) => {
                 return Err(anyhow!("there is no user {name:?}"))
-                    .hint("`thalweg user list` shows who there is");
+                    .hint("`thalweg user list` shows the existing users");
             }
             _ => {}
         }
@@ -82,7 +82,7 @@ fn run(global: &Global, broker: &BrokerArgs, args: &PasswordArgs, new: bool) -> 
     } else if new {
         out.line(format_args!("created user {name:?}"))?;
     } else {
-        out.line(format_args!("user {name:?} has a new password; who is logged in stays so"))?;
+        out.line(format_args!("user {name:?} has a new password; open connections stay authenticated"))?;
     }
     out.flush()?;
     Ok(ExitCode::SUCCESS)

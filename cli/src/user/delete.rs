@@ -22,7 +22,7 @@ use crate::user::list::{Way, users};
 pub(crate) struct DeleteArgs {
     /// The user's name
     name: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -39,7 +39,8 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> an
     let name = &args.name;
     broker.run(async |cluster| {
         let Some(ways) = users(cluster).await?.remove(name) else {
-            return Err(anyhow!("there is no user {name:?}")).hint("`thalweg user list` shows who there is");
+            return Err(anyhow!("there is no user {name:?}"))
+                .hint("`thalweg user list` shows the existing users");
         };
         consent(args.yes, &format!("Delete user {name:?}?"), &format!("user {name:?} was not deleted"))?;
         let deletion = |way: Way| {

@@ -59,7 +59,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs) -> anyhow::Result<ExitCo
     if global.json {
         found.iter().try_for_each(|(user, ways)| out.json(&JsonUser { user, credentials: ways }))?;
     } else if found.is_empty() {
-        remark(format_args!("no users yet; `thalweg user create NAME` makes one"));
+        remark(format_args!("no users yet; create one with `thalweg user create NAME`"));
     } else {
         let ways = |ways: &[Way]| ways.iter().map(|way| way.mechanism).collect::<Vec<_>>().join(", ");
         let rows: Vec<_> = found.iter().map(|(user, found)| [user.clone(), ways(found)]).collect();

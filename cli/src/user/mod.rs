@@ -14,14 +14,14 @@ use crate::broker::BrokerArgs;
 /// The commands under `thalweg user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Make a user with a password, for SCRAM-SHA-256 and SCRAM-SHA-512
+    /// Create a user with a password, for SCRAM-SHA-256 and SCRAM-SHA-512
     Create(change::PasswordArgs),
     /// List the users
     #[command(visible_alias = "ls")]
     List,
-    /// Give a user another password
+    /// Change a user's password
     Password(change::PasswordArgs),
-    /// Delete a user: he can't log in any more
+    /// Delete a user's credentials; the user's ACLs remain
     Delete(delete::DeleteArgs),
 }
 

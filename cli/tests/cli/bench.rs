@@ -27,10 +27,10 @@ fn a_run_leaves_its_reports_and_nothing_else_and_can_be_compared() {
 fn what_can_not_be_measured_is_refused() {
     let home = Home::new();
     home.run("bench append --on nowhere").fails(2, &["--on=nowhere", "no such directory"]);
-    home.run("bench append --rounds 0").fails(2, &["--rounds=0", "at least one round"]);
+    home.run("bench append --rounds 0").fails(2, &["--rounds=0", "--rounds must be at least 1"]);
     home.run("bench").fails(2, &["Usage"]);
     home.run("bench everything").fails(2, &["everything", "possible values: append, read, tail"]);
-    home.run("bench tail --store memory:").fails(2, &["--store", "only `tier`"]);
+    home.run("bench tail --store memory:").fails(2, &["--store", "only to the `tier`"]);
     std::fs::create_dir(home.path("bucket")).unwrap();
     home.write("bucket/precious", "");
     let store = format!("file://{}", home.path("bucket").display());
@@ -38,7 +38,7 @@ fn what_can_not_be_measured_is_refused() {
         .fails(2, &["precious", "a prefix that is empty"]);
     assert!(home.path("bucket/precious").exists());
     home.write("taken", "");
-    home.run("bench tail --report taken").fails(2, &["--report=taken", "needs a folder"]);
+    home.run("bench tail --report taken").fails(2, &["--report=taken", "give a directory"]);
     home.write("report.json", "{\"version\": 99}");
     home.run("bench compare report.json report.json").fails(2, &["report.json", "version", "99"]);
     home.run("bench compare here there").fails(2, &["here", "No such file"]);

@@ -131,7 +131,7 @@ fn an_end_that_nobody_knows_is_said_to_be_unknown() {
     }
     let plan = home.run("repair --dry-run");
     assert!(plan.text().contains("MAY BE LOST: \"p\" (partition 0), everything from offset"), "{plan:?}");
-    home.run("repair").fails(2, &["give up what may be lost"]);
+    home.run("repair").fails(2, &["give up the records that may be lost"]);
     let done = home.run("repair --yes --json").json().remove(0);
     assert_eq!(done["lost"][0]["end"], Value::Null, "{done}");
     let next = done["lost"][0]["next_offset"].as_u64().unwrap();

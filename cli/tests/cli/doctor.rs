@@ -95,10 +95,7 @@ fn what_is_set_is_what_was_printed_and_is_taken_back_to_the_byte() {
     assert_eq!(home.read(RECLAIM), b"0\n");
     assert_eq!(home.read(HUGE), b"always [madvise] never\n");
     assert_eq!(home.read(SYSCTL), b"# no end\nvm.zone_reclaim_mode = 0\n");
-    assert_eq!(
-        home.run("doctor --root host --fix").quiet().lines().next(),
-        Some("nothing that could be set")
-    );
+    assert_eq!(home.run("doctor --root host --fix").quiet().lines().next(), Some("no settings to change"));
 
     let shell = Command::new("sh").args(["-ec", script.quiet()]).current_dir(by_hand.path("")).status();
     assert!(shell.unwrap().success());
@@ -107,7 +104,7 @@ fn what_is_set_is_what_was_printed_and_is_taken_back_to_the_byte() {
 
     assert_eq!(home.run("doctor undo --root host").quiet().matches("\nrestored ").count(), 4);
     assert_eq!(files(&home), before);
-    assert_eq!(home.run("doctor undo --root host").quiet(), "nothing to take back\n");
+    assert_eq!(home.run("doctor undo --root host").quiet(), "nothing to revert\n");
     assert_eq!(home.run("doctor --json undo --root host").quiet(), "[]\n");
 }
 

@@ -29,7 +29,7 @@ fn a_missing_partition_is_named() {
 #[test]
 fn a_missing_file_makes_no_partition() {
     let home = Home::new();
-    home.run("log import p nowhere").fails(1, &["can't read nowhere", "No such file"]);
+    home.run("log import p nowhere").fails(1, &["cannot read nowhere", "No such file"]);
     assert!(!home.path("data").exists());
 }
 
@@ -53,7 +53,11 @@ fn a_line_that_is_too_long_is_named_and_what_was_before_it_stays() {
     let ran = home.run("log import p in");
     ran.fails(
         1,
-        &["in: line 3, at byte 8, has 2000000 B", "may have 10484", "limits.batch_bytes_max=1048576"],
+        &[
+            "in: line 3, at byte 8, has 2000000 B",
+            "allowed record has 10484",
+            "limits.batch_bytes_max=1048576",
+        ],
     );
     assert!(
         ran.text().starts_with("imported 2 records, 8 bytes; last acknowledged offset 1; "),
@@ -71,7 +75,7 @@ fn the_longest_line_that_fits_is_the_one_the_message_names() {
     let ran = home.feed("log import p -", &[b'x'; 1 << 20]);
     ran.fails(1, &["line 1"]);
     let room: usize =
-        ran.stderr.split("may have ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
+        ran.stderr.split("allowed record has ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
     let mut line = vec![b'x'; room + 1];
     line.push(b'\n');
     home.feed("log import p -", &line).fails(1, &["line 1"]);
@@ -83,7 +87,7 @@ fn the_longest_line_that_fits_is_the_one_the_message_names() {
 fn a_file_that_ends_inside_a_record_is_named() {
     let home = Home::new();
     let ran = home.feed("log import p - --format length-prefixed", b"\0\0\0\x01a\0\0\0\x05bcd");
-    ran.fails(1, &["stdin: ends inside record 2, at byte 5: 7 of 9 B are there"]);
+    ran.fails(1, &["stdin: ends inside record 2, at byte 5: only 7 of 9 B are present"]);
     assert_eq!(home.run("log read p").quiet(), "a\n");
 }
 
@@ -100,7 +104,7 @@ fn a_compacted_partition_wants_keys() {
 fn a_file_that_does_not_say_where_it_is_from_is_refused() {
     let home = Home::new();
     home.write("stray.log", "x");
-    home.run("dump stray.log").fails(1, &["stray.log is in no data directory", "SUPERBLOCK"]);
+    home.run("dump stray.log").fails(1, &["stray.log is not inside a data directory", "SUPERBLOCK"]);
 }
 
 #[test]
@@ -161,7 +165,7 @@ fn an_output_that_takes_nothing_is_named() {
         Ran::from(home.command(args.split(' ')).stdout(full).output().unwrap())
     };
     for args in ["log read p", "log read p --json", "log list", "log export p -"] {
-        full(args).fails(1, &["error: can't write standard output: No space left on device"]);
+        full(args).fails(1, &["error: cannot write to standard output: No space left on device"]);
     }
     full("log append p d e").fails(1, &["offsets 3..5 are appended", "standard output: No space left"]);
     home.write("in", "f\n");

@@ -151,7 +151,7 @@ fn a_host_is_judged_without_what_an_experiment_has_set_that_was_killed_with_its_
     let home = rehearsal();
     kill_with_its_guard(&home);
     let fixed = home.run("doctor --root host --fix --only huge-pages");
-    assert!(fixed.quiet().starts_with("nothing that could be set"), "{fixed:?}");
+    assert!(fixed.quiet().starts_with("no settings to change"), "{fixed:?}");
     nothing_is_changed(&home);
 }
 
@@ -169,10 +169,10 @@ fn what_an_experiment_has_set_that_was_killed_with_its_guard_is_taken_back_by_un
 fn what_can_not_be_tried_is_said() {
     let home = rehearsal();
     home.run("doctor experiment").fails(2, &["KNOB"]);
-    home.run("doctor experiment sheduler").fails(2, &["no such knob", "scheduler"]);
-    home.run("doctor experiment polling --on absent").fails(2, &["absent", "make the directory first"]);
+    home.run("doctor experiment sheduler").fails(2, &["no such setting", "scheduler"]);
+    home.run("doctor experiment polling --on absent").fails(2, &["absent", "create the directory first"]);
     home.run("doctor experiment polling --on disk --rounds 5").fails(2, &["6..=1000"]);
-    home.run("doctor experiment scheduler --root host --on disk").fails(2, &["scheduler can't be tried"]);
+    home.run("doctor experiment scheduler --root host --on disk").fails(2, &["scheduler cannot be tested"]);
     home.run("log create a").quiet();
     let mut owner = home.spawn("log append a", Stdio::piped());
     wait_until("the log is open", || !home.run("verify").stderr.is_empty());

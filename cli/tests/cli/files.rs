@@ -98,7 +98,7 @@ fn an_export_in_lines_says_what_it_lost() {
     home.write("in", prefixed(&[b"a\nb"]));
     home.run("log import p in --format length-prefixed").quiet();
     let ran = home.run("log export p out");
-    assert!(ran.stderr.contains("1 values have newlines"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("1 values contain newlines"), "{}", ran.stderr);
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn a_slow_pipe_is_acknowledged_as_it_comes() {
 fn an_export_that_can_not_be_written_leaves_nothing() {
     let home = Home::new();
     home.feed("log import p -", b"a\n").quiet();
-    home.run("log export p no/such/dir").fails(1, &["can't write", "no/such/dir"]);
+    home.run("log export p no/such/dir").fails(1, &["cannot write", "no/such/dir"]);
     home.run("log export p out --from 2").fails(1, &["offset 2 is beyond the end of the log, 1"]);
     let left: Vec<_> =
         std::fs::read_dir(home.path(".")).unwrap().map(|entry| entry.unwrap().file_name()).collect();

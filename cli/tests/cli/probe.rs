@@ -119,7 +119,7 @@ fn a_probe_of_any_directory_shows_every_strategy_and_leaves_nothing() {
         assert!(figure.as_f64().is_some_and(|figure| figure > 0.0), "{reading}");
     }
     let text = home.run("probe disk --seconds 1 --sizes");
-    assert!(text.quiet().contains("no data directory yet"), "{}", text.text());
+    assert!(text.quiet().contains("not a data directory yet"), "{}", text.text());
     assert!(text.text().contains("\nSTRATEGY "), "{}", text.text());
     assert!(text.text().contains("\nreads    a commit beside reads"), "{}", text.text());
     assert!(
@@ -160,7 +160,7 @@ fn without_room_a_probe_says_so_and_an_engine_does_without() {
     let created = limited("log append a --create one");
     assert_eq!(created.code, Some(0), "{}", created.stderr);
     assert!(created.stderr.contains("the device can't be measured; commits are dsync"), "{}", created.stderr);
-    limited("probe --seconds 1").fails(1, &["can't measure the device", "PROBE.tmp", "File too large"]);
+    limited("probe --seconds 1").fails(1, &["cannot measure the device", "PROBE.tmp", "File too large"]);
     assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
-    home.run("probe absent").fails(1, &["absent", "make the directory first"]);
+    home.run("probe absent").fails(1, &["absent", "create the directory first"]);
 }

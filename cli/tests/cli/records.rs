@@ -176,7 +176,7 @@ fn a_partition_is_made_once() {
     assert_eq!(home.run("log create p --compact --if-not-exists").quiet(), "\"p\" exists, partition 0\n");
     let ran = home.run("log create p --if-not-exists");
     assert_eq!(ran.code, Some(0));
-    assert!(ran.stderr.contains("other settings"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("different settings"), "{}", ran.stderr);
 }
 
 #[test]

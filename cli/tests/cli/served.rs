@@ -19,6 +19,11 @@ impl Served {
         let engine =
             "[engine]\nwal.file_bytes = 4194304\ncache.bytes = 33554432\ncommit.strategy = \"dsync\"\n";
         home.write("config.toml", format!("admin.enabled = false\n{settings}\n{engine}"));
+        Served::in_home(home)
+    }
+
+    /// Starts a broker on a directory and a configuration that are already there.
+    pub(crate) fn in_home(home: Home) -> Served {
         let mut process = home.spawn("serve --json --listen 127.0.0.1:0", Stdio::null());
         let mut ready = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut ready).unwrap();
@@ -78,7 +83,9 @@ fn a_group_goes_on_where_it_is_told() {
     let broker = Served::new("");
     broker.run("topic create orders --partitions 2").quiet();
     broker.run("group describe billing").fails(1, &["there is no group \"billing\"", "thalweg group list"]);
-    broker.run("group reset-offsets billing --to earliest").fails(1, &["has read nothing", "--topic"]);
+    broker
+        .run("group reset-offsets billing --to earliest")
+        .fails(1, &["has no committed offsets", "--topic"]);
     let reset = "group reset-offsets billing --to 5 --topic orders";
     assert!(broker.run(&format!("{reset} --dry-run")).quiet().ends_with("nothing was changed\n"));
     broker.run(reset).fails(1, &["--yes"]);
@@ -97,7 +104,7 @@ fn who_may_do_what_is_changed_while_the_broker_runs() {
     let broker = Served::new(settings);
     let new = [("THALWEG_NEW_PASSWORD", "pencil")];
     broker.run_with("user create alice", &new).quiet();
-    broker.run_with("user create alice", &new).fails(1, &["there is a user \"alice\" already"]);
+    broker.run_with("user create alice", &new).fails(1, &["user \"alice\" already exists"]);
     broker.run_with("user password bob", &new).fails(1, &["there is no user \"bob\""]);
     broker.run("user password alice").fails(1, &["THALWEG_NEW_PASSWORD"]);
     broker.run("topic create orders").quiet();

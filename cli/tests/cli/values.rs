@@ -128,6 +128,18 @@ fn commands_adopt_what_a_directory_was_created_with() {
 }
 
 #[test]
+fn a_directory_with_small_wal_files_can_be_served() {
+    let home = Home::new();
+    home.write("config.toml", "wal.file_bytes = \"2MiB\"\ncommit.strategy = \"dsync\"\n");
+    home.run("log append p x --create").quiet();
+    home.write("config.toml", "admin.enabled = false\nengine.commit.strategy = \"dsync\"\n");
+    let broker = Served::in_home(home);
+    broker.run("topic create orders").quiet();
+    broker.run("group reset-offsets g --topic orders --to latest --yes").quiet();
+    assert_eq!(broker.run("group describe g --json").json()[0]["offsets"][0]["committed"], 0);
+}
+
+#[test]
 fn broker_commands_take_units_and_host_names() {
     let broker = Served::new("security.authorization = true\nsecurity.super_users = \"User:ANONYMOUS\"");
     let port = broker.address.rsplit(':').next().unwrap();

@@ -130,11 +130,11 @@ impl Knob {
         match ways.needs {
             Needs::Nothing => {}
             Needs::Ring => {
-                boot::try_ring().map_err(|why| format!("io_uring can't be used: {why}"))?;
+                boot::try_ring().map_err(|why| format!("io_uring is not available: {why}"))?;
             }
             Needs::TwoCores => {
                 if pin::allowed_cores().map_err(|error| error.to_string())?.len() < 2 {
-                    return Err("this process may use one core only".to_owned());
+                    return Err("this process is restricted to one core".to_owned());
                 }
             }
         }

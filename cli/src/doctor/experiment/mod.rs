@@ -41,34 +41,36 @@ const PIECE: Duration = Duration::from_millis(500);
 
 /// Arguments of `thalweg doctor experiment`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "What was set is set back however it ends: also after Ctrl-C or a SIGKILL.")]
+#[command(
+    after_help = "Every changed setting is restored when the experiment ends, even after Ctrl-C or SIGKILL."
+)]
 pub(super) struct ExperimentArgs {
-    /// What to try; --list shows what there is
+    /// The settings to test; --list shows them all
     #[arg(value_name = "KNOB", value_parser = known, required_unless_present_any = ["all", "list"])]
     knobs: Vec<Knob>,
-    /// Try all that can be tried here
+    /// Test every setting that this host supports
     #[arg(long, conflicts_with = "knobs")]
     all: bool,
-    /// Show what there is, whether it can be tried here, and why not
+    /// List the settings, and whether each can be tested on this host
     #[arg(long, conflicts_with_all = ["knobs", "all"])]
     list: bool,
     /// Commit in this directory instead of the data directory
     #[arg(long, value_name = "DIR")]
     on: Option<PathBuf>,
-    /// How often both sides are measured
+    /// Number of trials; each measures both values
     #[arg(long, value_name = "N", default_value_t = 12,
           value_parser = number::count_in(ROUNDS_MIN..=1000))]
     rounds: u16,
-    /// How long to measure each side in each round
+    /// How long to measure each value in a trial, in seconds
     #[arg(long, value_name = "S", default_value_t = 0.5, value_parser = seconds)]
     seconds: f64,
-    /// Print a table for the guide
+    /// Print the results as a Markdown table
     #[arg(long)]
     markdown: bool,
     /// How to show progress
     #[arg(long, value_enum, default_value_t)]
     progress: ProgressKind,
-    /// Rehearse: set the files of a host that was copied into this directory
+    /// Change the copy of a host's /proc and /sys in this directory instead of the real settings
     #[arg(long, value_name = "DIR")]
     root: Option<PathBuf>,
 }
@@ -76,13 +78,17 @@ pub(super) struct ExperimentArgs {
 fn known(id: &str) -> Result<Knob, String> {
     Knob::all().find(|knob| knob.id.eq_ignore_ascii_case(id.trim())).ok_or_else(|| {
         let all: Vec<_> = Knob::all().map(|knob| knob.id).collect();
-        format!("no such knob; there are {}", all.join(", "))
+        format!("no such setting; the settings are {}", all.join(", "))
     })
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     let seconds = duration::real_of(duration::SECOND, text)?;
-    if (0.001..=600.0).contains(&seconds) { Ok(seconds) } else { Err("not in 0.001..=600".to_owned()) }
+    if (0.001..=600.0).contains(&seconds) {
+        Ok(seconds)
+    } else {
+        Err("must be 0.001 to 600 seconds".to_owned())
+    }
 }
 
 /// Lists, or tries one knob after the other.
@@ -118,7 +124,7 @@ pub(super) fn run(global: &Global, args: &ExperimentArgs) -> anyhow::Result<Exit
             Attempt::Refused(why) if args.all => {
                 left.push(NotTried { knob: knob.id, why: format!("{why:#}") })
             }
-            Attempt::Refused(why) => return Err(why.context(format!("{} can't be tried", knob.id))),
+            Attempt::Refused(why) => return Err(why.context(format!("{} cannot be tested", knob.id))),
         }
     }
     let Bench { interrupt, progress, .. } = bench;
@@ -203,7 +209,7 @@ impl Bench<'_> {
                 let percent = self.turn * 100 / self.turns.max(1);
                 let of = self.args.rounds;
                 self.progress.show(percent, || format!("{}: round {} of {of}", knob.id, round + 1));
-                trial.map_or(Ok(()), |trial| trial.set(side)).context("the kernel refuses a setting")?;
+                trial.map_or(Ok(()), |trial| trial.set(side)).context("the kernel rejected a setting")?;
                 let sample = self.measure(|time| match &mut pausing {
                     Some(pausing) => Ok(pausing.measure(time)?),
                     None => self.sampler.measure(&setups[side], time).map_err(explain),
@@ -242,13 +248,13 @@ impl Bench<'_> {
 
 /// Ends a trial, and says so if a file refused.
 fn set_back(trial: Trial<'_>) -> anyhow::Result<()> {
-    let again = "`thalweg doctor undo` tries again";
-    for outcome in trial.end().context("can't set back what was set").hint(again)? {
+    let again = "run `thalweg doctor undo` to retry";
+    for outcome in trial.end().context("cannot restore the original settings").hint(again)? {
         let path = outcome.path.display();
         match outcome.done {
-            Done::Failed(why) => return Err(anyhow!("{path} is not set back: {why}")).hint(again),
+            Done::Failed(why) => return Err(anyhow!("{path} was not restored: {why}")).hint(again),
             Done::ChangedSince => {
-                tracing::warn!("somebody else changed {path} meanwhile, so it was left alone")
+                tracing::warn!("{path} was not restored: another process changed it during the experiment")
             }
             _ => {}
         }

@@ -48,7 +48,7 @@ impl Pausing {
             });
             pinned.join()
         });
-        measured.unwrap_or_else(|_| Err(io::Error::other("the measuring thread ended in a panic")))
+        measured.unwrap_or_else(|_| Err(io::Error::other("the measuring thread panicked")))
     }
 
     fn commits(&mut self, time: Duration) -> io::Result<Sample> {

@@ -86,7 +86,7 @@ impl Conditions<'_> {
         let waits = if way.polls { "polling" } else { "asleep" };
         format!(
             "{} rounds of {} s for each side; commits of {} KiB one at a time, by {} ({backend}, {waits}) \
-             where that is not what is tried",
+             unless the setting under test changes that",
             self.rounds,
             self.seconds,
             load.bytes / 1024,
@@ -96,7 +96,7 @@ impl Conditions<'_> {
 }
 
 /// What a reader has to know of the figures.
-const READING: &str = "Over 1 takes longer. In brackets: where the median would be in 95 of 100 runs.";
+const READING: &str = "A ratio above 1 is slower. In brackets: the 95% confidence interval of the median.";
 
 /// A table for people.
 pub(super) fn print(
@@ -128,7 +128,7 @@ pub(super) fn print(
         out.paragraph(format_args!("not tried: {knob}: {why}"))?;
     }
     if found.iter().any(|found| found.p50.says == Says::TooNoisy) {
-        out.paragraph("this machine is too noisy to tell some of it: stop what else runs, or add --rounds")?;
+        out.paragraph("some results are too noisy to tell: stop other workloads, or raise --rounds")?;
     }
     Ok(())
 }
