@@ -1,12 +1,17 @@
 //! The history of topics in an object store: those with `remote.storage.enable` leave the disk when they are
 //! old. The broker's own metadata goes with them, so that the store alone is enough to begin again.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
-use thalweg_cluster::store::{self, Folder, ObjectStore, Patient, StoreOptions};
+#[cfg(feature = "etcd")]
+use thalweg_cluster::metadata::{Etcd, EtcdOptions};
+use thalweg_cluster::store::{
+    self, Folder, ObjectStore, OperationFigures, Patient, StoreFigures, StoreOptions,
+};
 use thalweg_cluster::tier::{StartError, Tier, TierConfig, TierError, TierStatus};
 
 use crate::config::{BrokerConfig, ConfigError};
@@ -62,16 +67,21 @@ impl Places {
     /// # Errors
     /// [`HistoryError`]. The store is not asked yet.
     pub fn open(config: &BrokerConfig) -> Result<Option<Places>, HistoryError> {
-        let Some(url) = &config.store.url else { return Ok(None) };
-        let refused = |rule: String| ConfigError::new("store.url", url, rule);
-        let store = store::open(url, &StoreOptions::default()).map_err(|error| refused(error.to_string()))?;
-        let patient = Patient::new(store, config.store.requests.clone());
-        let patient = patient.map_err(|error| {
-            ConfigError::new(format!("store.requests.{}", error.key), error.value, error.rule)
-        })?;
-        let copy = copy(&config.engine.data_dir)?;
-        Ok(Some(Places { store: Arc::new(patient), copy }))
+        let Some(store) = open_store(config)? else { return Ok(None) };
+        Ok(Some(Places { store, copy: copy(&config.engine.data_dir)? }))
     }
+}
+
+/// The store that `store.url` names, with retries; none if it is not set.
+fn open_store(config: &BrokerConfig) -> Result<Option<Arc<Patient>>, ConfigError> {
+    let Some(url) = &config.store.url else { return Ok(None) };
+    let refused = |rule: String| ConfigError::new("store.url", url, rule);
+    let store = store::open(url, &StoreOptions::default()).map_err(|error| refused(error.to_string()))?;
+    let patient = Patient::new(store, config.store.requests.clone());
+    let patient = patient.map_err(|error| {
+        ConfigError::new(format!("store.requests.{}", error.key), error.value, error.rule)
+    })?;
+    Ok(Some(Arc::new(patient)))
 }
 
 /// The copy of the history's catalog that a data directory has.
@@ -88,28 +98,60 @@ pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
 /// The history of an open log.
 pub struct History {
     tier: Tier,
+    store: Arc<Patient>,
+    #[cfg(feature = "etcd")]
+    etcd: Option<Etcd>,
     warned: std::sync::atomic::AtomicBool,
 }
 
+/// The requests to the object store and to etcd so far.
+#[derive(Debug)]
+pub(crate) struct RemoteStats {
+    pub(crate) store: StoreFigures,
+    /// By operation; none without `store.etcd`.
+    pub(crate) etcd: Option<BTreeMap<&'static str, OperationFigures>>,
+}
+
 impl History {
+    fn new(tier: Tier, store: Arc<Patient>) -> History {
+        History {
+            tier,
+            store,
+            #[cfg(feature = "etcd")]
+            etcd: None,
+            warned: false.into(),
+        }
+    }
+
     /// Starts it, before anybody reads from the log: until then old records seem to be gone.
     ///
     /// # Errors
     /// [`HistoryError`].
     pub fn start(log: &Log, config: &BrokerConfig) -> Result<Option<Arc<History>>, HistoryError> {
-        let Some(Places { store, copy }) = Places::open(config)? else {
+        let Some(store) = open_store(config)? else {
             leave_metadata(log)?;
             return Ok(None);
         };
-        let tier = match &config.store.etcd[..] {
+        let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
+        let history = match &config.store.etcd[..] {
             #[cfg(feature = "etcd")]
             members @ [_, ..] => {
-                Tier::start_leased(log, store, copy, config.tier.clone(), in_etcd(members)?)?
+                let (etcd, terms) = in_etcd(members)?;
+                let tier = Tier::start_leased(log, store.clone(), copy, settings, terms)?;
+                History { etcd: Some(etcd), ..History::new(tier, store) }
             }
-            _ => Tier::start(log, store, copy, config.tier.clone(), false)?,
+            _ => History::new(Tier::start(log, store.clone(), copy, settings, false)?, store),
         };
         keep_metadata(log)?;
-        Ok(Some(Arc::new(History { tier, warned: false.into() })))
+        Ok(Some(Arc::new(history)))
+    }
+
+    pub(crate) fn remote_stats(&self) -> RemoteStats {
+        #[cfg(feature = "etcd")]
+        let etcd = self.etcd.as_ref().map(Etcd::stats);
+        #[cfg(not(feature = "etcd"))]
+        let etcd = None;
+        RemoteStats { store: self.store.figures(), etcd }
     }
 
     /// How it is doing.
@@ -162,14 +204,16 @@ impl History {
 
 /// A lease in this etcd, which is not asked yet. For a thread of tokio's that may block.
 #[cfg(feature = "etcd")]
-fn in_etcd(members: &[String]) -> Result<thalweg_cluster::tier::LeaseTerms, ConfigError> {
+fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_cluster::tier::LeaseTerms), ConfigError> {
     /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
     const TTL: Duration = Duration::from_secs(10);
-    let refused = |rule: String| ConfigError::new("store.etcd", members.join(", "), rule);
+    // Without a password that was put into a URL by mistake.
+    let shown: Vec<_> = members.iter().filter_map(|member| member.rsplit('@').next()).collect();
+    let refused = |rule: String| ConfigError::new("store.etcd", shown.join(", "), rule);
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
-    let etcd = runtime.block_on(thalweg_cluster::metadata::Etcd::connect(members));
-    let metadata = Arc::new(etcd.map_err(|error| refused(error.to_string()))?);
-    Ok(thalweg_cluster::tier::LeaseTerms { metadata, ttl: TTL })
+    let etcd = runtime.block_on(Etcd::connect_with(members, &EtcdOptions::from_env()));
+    let etcd = etcd.map_err(|error| refused(error.to_string()))?;
+    Ok((etcd.clone(), thalweg_cluster::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
 }
 
 /// None below the bound; from there on the longer the fuller.

@@ -54,7 +54,7 @@ impl DumpArgs {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let etcd = metadata::Etcd::connect(&self.etcd).await?;
+            let etcd = metadata::Etcd::connect_with(&self.etcd, &metadata::EtcdOptions::from_env()).await?;
             Ok(metadata::Metadata::list(&etcd, metadata::keys::ROOT).await?)
         })
     }

@@ -6,4 +6,5 @@ mod memory;
 pub mod metadata;
 pub mod store;
 mod stretches;
+mod throttle;
 pub mod tier;

@@ -7,6 +7,7 @@ use thalweg::{Latency, ShardStats};
 use thalweg_cluster::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
+use crate::admin::remote;
 use crate::admin::survey::{GroupFigures, Survey, TopicFigures};
 use crate::metrics::{ANSWER_BOUNDS_NS, ApiFigures, Metrics};
 
@@ -24,10 +25,11 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(topics(&survey.topics));
     families.extend(groups(&survey.groups));
     families.extend(survey.history.as_ref().map(history).into_iter().flatten());
+    families.extend(survey.remote.iter().flat_map(remote::families));
     families
 }
 
-fn counter(
+pub(super) fn counter(
     name: &'static str,
     help: &'static str,
     unit: Option<Unit>,
@@ -37,7 +39,7 @@ fn counter(
     Family { name, help, unit, kind: MetricType::Counter, series: series.collect() }
 }
 
-fn gauge(
+pub(super) fn gauge(
     name: &'static str,
     help: &'static str,
     unit: Option<Unit>,
@@ -48,7 +50,7 @@ fn gauge(
 }
 
 /// The only series of a metric.
-fn one(value: u64) -> [(Labels, u64); 1] {
+pub(super) fn one(value: u64) -> [(Labels, u64); 1] {
     [(Labels::new(), value)]
 }
 

@@ -9,6 +9,7 @@ mod health;
 mod latencies;
 mod overview;
 mod page;
+mod remote;
 mod server;
 mod survey;
 

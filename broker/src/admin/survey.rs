@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::broker::Broker;
 use crate::groups::GroupSummary;
+use crate::history::RemoteStats;
 use crate::topics::{Topic, TopicPartition};
 
 /// A look at the broker is good for so long, whoever asks: many pages cost no more than one.
@@ -27,6 +28,7 @@ pub(super) struct Survey {
     pub topics: Vec<TopicFigures>,
     pub groups: Vec<GroupFigures>,
     pub history: Option<TierStatus>,
+    pub remote: Option<RemoteStats>,
 }
 
 #[derive(Debug)]
@@ -123,7 +125,8 @@ impl Survey {
         // There may be very many, and clients are not to wait for that.
         let groups = tokio::task::spawn_blocking(move || groups(&asked)).await.unwrap_or_default();
         let history = broker.history.as_ref().map(|history| history.status());
-        Survey { shards, topics, groups, history }
+        let remote = broker.history.as_ref().map(|history| history.remote_stats());
+        Survey { shards, topics, groups, history, remote }
     }
 }
 

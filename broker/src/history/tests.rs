@@ -150,8 +150,8 @@ async fn two_hours_without_the_store_slow_producers_down_and_lose_nothing() {
         object_bytes_max: 1 << 20,
         ..TierConfig::default()
     };
-    let starting = Tier::start_within(&log, patient, Arc::new(Memory::default()), config, false);
-    let history = History { tier: world.until_done(starting).await.unwrap(), warned: false.into() };
+    let starting = Tier::start_within(&log, patient.clone(), Arc::new(Memory::default()), config, false);
+    let history = History::new(world.until_done(starting).await.unwrap(), patient);
     let mut next = 0;
     while next < 100 {
         world.produce(&p, &history, next).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use thalweg_cluster::metadata::keys::RACES;
-use thalweg_cluster::metadata::{Etcd, Metadata, MetadataError, Put, race};
+use thalweg_cluster::metadata::{Etcd, EtcdOptions, Metadata, MetadataError, Put, race};
 use thalweg_tuning::{Examined, Finding, Verdict};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -27,14 +27,16 @@ pub(super) fn examine(endpoints: &[String]) -> anyhow::Result<Vec<Examined>> {
     runtime()?.block_on(async {
         let silent = silent(endpoints).await;
         if silent.len() == endpoints.len() {
-            let advice = "see that etcd runs, and give the addresses at which it serves clients";
+            let advice = "check that etcd runs and that these are its client URLs; TLS and login are set by \
+                          ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER and ETCDCTL_PASSWORD";
             let fails = finding(Verdict::Fail, "no answer".into(), silent.join("; "), Some(advice));
             return Ok(vec![examined("etcd-answers", "etcd", fails)]);
         }
-        let etcd: Arc<dyn Metadata> = Arc::new(Etcd::connect(endpoints).await?);
+        let etcd: Arc<dyn Metadata> =
+            Arc::new(Etcd::connect_with(endpoints, &EtcdOptions::from_env()).await?);
         let answers = ask(&etcd, &silent, endpoints.len()).await;
         let answers = answers.unwrap_or_else(|error| {
-            let advice = "it answers reads, so look at its own log: a full database, no quorum, no rights";
+            let advice = "etcd serves reads but no writes: check its quota, its quorum and the user's role";
             finding(Verdict::Fail, "no write".into(), error.to_string(), Some(advice))
         });
         let writes = answers.verdict != Verdict::Fail;
@@ -53,7 +55,8 @@ async fn silent(endpoints: &[String]) -> Vec<String> {
 }
 
 async fn answers(endpoint: String) -> Result<(), String> {
-    let etcd = Etcd::connect(std::slice::from_ref(&endpoint)).await.map_err(|error| error.to_string())?;
+    let etcd = Etcd::connect_with(std::slice::from_ref(&endpoint), &EtcdOptions::from_env()).await;
+    let etcd = etcd.map_err(|error| error.to_string())?;
     match timeout(ANSWERS_WITHIN, etcd.get(RACES)).await {
         Ok(answer) => answer.map(drop).map_err(|error| error.to_string()),
         Err(_) => Err(format!("{endpoint} has not answered within {} s", ANSWERS_WITHIN.as_secs())),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thalweg_cluster::store::{ObjectStore, Operation, Patient, PatientConfig, StoreError, race};
+use thalweg_cluster::store::{Failure, ObjectStore, Operation, Patient, PatientConfig, StoreError, race};
 use thalweg_tuning::{Cost, Examined, Finding, Fix, Verdict};
 use tokio::time::timeout;
 
@@ -88,17 +88,22 @@ async fn ask(store: &Patient) -> Finding {
 }
 
 async fn write_and_read(store: &dyn ObjectStore) -> Result<(), StoreError> {
-    let folder = format!("doctor/{}", std::process::id());
+    let folder = format!("doctor/{}/", std::process::id());
     let bytes = Bytes::from(vec![b'x'; BYTES]);
     for at in 0..TRIES {
-        let name = format!("{folder}/{at}");
+        let name = format!("{folder}{at}");
         // One that an earlier process of this number has left is as good.
         store.create(&name, bytes.clone()).await?;
         let read = store.get_range(&name, 0..BYTES as u64).await;
-        let listed = store.list(&folder, "", 1).await;
+        let listed = store.list(&folder, "", usize::MAX).await;
         store.delete(&name).await?;
         read?;
-        listed?;
+        if listed?.iter().all(|object| object.name != name) {
+            let (store, reason) =
+                (store.url().to_owned(), format!("the listing lacks the new object {name}"));
+            let (operation, failure) = (Operation::List, Failure::Other);
+            return Err(StoreError { store, operation, name: folder, failure, reason });
+        }
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ pub(crate) fn advice(failure: Failure) -> &'static str {
             "check the bucket's name, and the keys in the environment: they need the right to read, write, \
              list and delete"
         }
-        Failure::Unreachable => "check the endpoint and the region in the URL, and the way to it",
+        Failure::Unreachable => "check the endpoint, the region, the proxy (HTTPS_PROXY) and the network",
         Failure::Throttled => "the store asks for fewer requests: try again later, or ask for a higher limit",
         Failure::NotFound => "give the URL that the log was given, with its prefix",
         Failure::Short | Failure::Damaged | Failure::Other => {

@@ -91,3 +91,12 @@ fn a_broker_uploads_under_a_lease_and_says_how_far_it_is() {
     }
     assert!(dump().text().contains("/thalweg/storage/owners/shard/file:"));
 }
+
+#[test]
+fn the_latency_of_etcd_requests_is_a_metric() {
+    let home = Home::new();
+    let Some(Server { address, .. }) = &Server::start(&home) else { return };
+    let broker = crate::store::Observed::start(&home, &format!("etcd = [{address:?}]"));
+    let writes = r#"thalweg_etcd_request_duration_seconds_count{operation="txn"}"#;
+    crate::home::wait_until("a write is counted", || broker.metric(writes) >= 1.0);
+}

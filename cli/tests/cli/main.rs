@@ -20,6 +20,7 @@ mod probe;
 mod records;
 mod served;
 mod soak;
+mod store;
 mod tail;
 mod this_host;
 mod tier;

@@ -23,7 +23,7 @@ pub use embedded::{Embedded, OpenError, PARTITION, read};
 pub use entry::{Change, Condition, Entry, Lease, LeaseId, Listing, News, Put, Revision, VALUE_BYTES_MAX};
 pub use error::MetadataError;
 #[cfg(feature = "etcd")]
-pub use etcd::Etcd;
+pub use etcd::{Etcd, EtcdOptions};
 pub use race::race;
 
 /// An answer on its way from a store.

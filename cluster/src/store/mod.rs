@@ -6,6 +6,7 @@
 mod claim;
 mod error;
 mod fs;
+mod listing;
 mod memory;
 mod multipart;
 mod name;
@@ -24,13 +25,17 @@ use bytes::Bytes;
 pub use self::claim::{Claim, claim};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
+pub use self::listing::Page;
+pub(crate) use self::listing::{CONCURRENT_REQUESTS, delete_all};
 pub use self::memory::Memory;
 pub(crate) use self::multipart::parts_of;
 pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
+#[cfg(feature = "etcd")]
+pub(crate) use self::patient::Gathered;
 pub use self::patient::{OperationFigures, Patient, PatientConfig, PatientConfigError, StoreFigures};
 pub use self::race::{RaceReport, race};
-pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open};
+pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open, open_with_environment};
 use crate::stretches::checksum;
 
 /// An answer on its way from a store.
@@ -118,9 +123,29 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// The objects whose names begin with `prefix` and come after `after`, in order of name, at most `max`
     /// of them. Fewer than `max` are all there are.
     ///
+    /// A remote store reads every name with the prefix, whatever `after` and `max` are. To get all objects,
+    /// call this once with `usize::MAX` instead of paging through them.
+    ///
     /// # Errors
     /// [`StoreError`].
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>>;
+
+    /// One request of [`list`](Self::list): its first page, or the page that `token` continues with.
+    ///
+    /// All pages together contain what `list` returns, in any order and possibly with other objects.
+    /// [`Patient`] applies its timeout and retries to each page. The default implementation calls `list`.
+    ///
+    /// # Errors
+    /// [`StoreError`]. The same page may be requested again.
+    fn list_page<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+        max: usize,
+        token: Option<&'a str>,
+    ) -> Answer<'a, Page> {
+        listing::page_of_list(self, prefix, token.unwrap_or(after), max)
+    }
 
     /// Removes an object; one that is not there is no error.
     ///

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{ObjectStore, StoreError};
+use super::{ObjectStore, StoreError, delete_all};
 
 /// Bytes of each part but the last, which may have fewer. S3 wants 5 MiB at least, and some services want all
 /// of one size.
@@ -61,9 +61,7 @@ pub(super) async fn staged<'a, F: Future<Output = Result<(), StoreError>>>(
         }
         Multipart::Complete { receipts, .. } => compose(receipts).await?,
         Multipart::Close { .. } => {
-            for part in store.list(&parts_of(name), "", usize::MAX).await? {
-                store.delete(&part.name).await?;
-            }
+            delete_all(store, &store.list(&parts_of(name), "", usize::MAX).await?).await?;
         }
     }
     Ok(String::new())

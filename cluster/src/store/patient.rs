@@ -13,13 +13,15 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::config::{PatientConfig, PatientConfigError};
-use self::figures::Gathered;
+pub(crate) use self::figures::Gathered;
 pub use self::figures::{OperationFigures, StoreFigures};
 use super::claim::{Claim, whose};
+use super::listing::list_of_pages;
 use super::name::{OBJECT_BYTES_MAX, USUAL_BYTES_MAX};
 use super::{
-    Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, PART_BYTES, StoreError,
+    Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, PART_BYTES, Page, StoreError,
 };
+use crate::throttle::LogThrottle;
 
 /// A store puts parts together so many times faster than the slowest way to it is.
 const COMPOSED_FASTER: usize = 8;
@@ -31,7 +33,8 @@ pub struct Patient {
     store: Arc<dyn ObjectStore>,
     config: PatientConfig,
     places: Semaphore,
-    gathered: Gathered,
+    gathered: Gathered<Operation>,
+    warnings: LogThrottle,
     /// What we created a moment ago, with the end of that moment: the store may not show it yet.
     fresh: Mutex<BTreeMap<String, Instant>>,
 }
@@ -61,7 +64,8 @@ impl Patient {
     pub fn new(store: Arc<dyn ObjectStore>, config: PatientConfig) -> Result<Self, PatientConfigError> {
         config.validate()?;
         let places = Semaphore::new(config.requests_max as usize);
-        Ok(Self { store, config, places, gathered: Gathered::default(), fresh: Mutex::default() })
+        let (gathered, warnings) = (Gathered::default(), LogThrottle::default());
+        Ok(Self { store, config, places, gathered, warnings, fresh: Mutex::default() })
     }
 
     /// What was asked so far, and how it went.
@@ -78,7 +82,8 @@ impl Patient {
         request: Request<'_>,
         ask: impl Fn(bool) -> Answer<'a, T>,
     ) -> Result<T, StoreError> {
-        let end = Instant::now() + self.config.all_tries_max(request.bytes(0));
+        let began = Instant::now();
+        let end = began + self.config.all_tries_max(request.bytes(0));
         let mut failed = 0;
         loop {
             let error = match self.one_try(&request, failed, end, ask(failed == 0)).await {
@@ -91,7 +96,12 @@ impl Patient {
                 let reason = format!("{} (tried {failed} times)", error.reason);
                 return Err(StoreError { reason, ..error });
             }
-            tracing::debug!(%error, failed, "an object store is asked again");
+            // The caller hears of it only at the deadline, which may be minutes away.
+            if began.elapsed() >= Duration::from_millis(self.config.answer_ms) && self.warnings.allows() {
+                tracing::warn!(%error, attempts = failed, "an object store request keeps failing; retrying");
+            } else {
+                tracing::debug!(%error, attempts = failed, "an object store request failed; retrying");
+            }
             sleep(pause).await;
         }
     }
@@ -230,11 +240,18 @@ impl ObjectStore for Patient {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
-        Box::pin(
-            self.persist(Request { operation: Operation::List, name: prefix, bytes: Some(0) }, move |_| {
-                self.store.list(prefix, after, max)
-            }),
-        )
+        Box::pin(list_of_pages(self, prefix, after, max))
+    }
+
+    fn list_page<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+        max: usize,
+        token: Option<&'a str>,
+    ) -> Answer<'a, Page> {
+        let request = Request { operation: Operation::List, name: prefix, bytes: Some(0) };
+        Box::pin(self.persist(request, move |_| self.store.list_page(prefix, after, max, token)))
     }
 
     fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {

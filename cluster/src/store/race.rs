@@ -70,11 +70,11 @@ impl fmt::Display for RaceReport {
 /// # Errors
 /// [`StoreError`]: the store did not answer, which says nothing about its promise.
 pub async fn race(store: Arc<dyn ObjectStore>, rounds: u32, writers: u32) -> Result<RaceReport, StoreError> {
-    let folder = format!("race/{:016x}", fastrand::u64(..));
+    let folder = format!("race/{:016x}/", fastrand::u64(..));
     let mut report = RaceReport { writers, ..RaceReport::default() };
     let mut raced = Ok(());
     for round in 0..rounds {
-        raced = one_round(&store, &format!("{folder}/{round:06}"), &mut report).await;
+        raced = one_round(&store, &format!("{folder}{round:06}"), &mut report).await;
         if raced.is_err() {
             break;
         }

@@ -6,29 +6,41 @@
 
 mod address;
 mod attest;
+mod aws;
+mod azure;
+mod client;
+mod command;
+mod credentials;
+mod environment;
+mod google;
+mod pages;
 mod parts;
+mod requests;
 mod services;
-mod signed;
 mod transport;
 
 use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures_util::{TryFutureExt, TryStreamExt};
-use opendal::options::{ListOptions, WriteOptions};
+use futures_util::TryFutureExt;
+use opendal::options::WriteOptions;
 use opendal::{Builder, ErrorKind, HttpTransporter, Metadata, OperationContext, Operator};
 
 use self::attest::Checksums;
+pub(super) use self::environment::Environment;
 use self::parts::{Dialect, S3Uploads, compose};
 pub(super) use self::services::open;
 use self::transport::{CHECKSUM, NoAnswer, Transport};
+use super::listing::list_of_pages;
 use super::multipart::staged;
-use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use super::{
+    Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Page, StoreError, name,
+};
 use crate::stretches;
 
-/// Most objects that a service lists at once.
-const PAGE_MAX: usize = 1000;
+/// Most characters of a reason. A proxy may respond with a whole web page.
+const REASON_CHARS_MAX: usize = 1000;
 
 /// A bucket or container, or what is below a prefix of it.
 pub(super) struct Remote {
@@ -43,10 +55,10 @@ impl Remote {
     ///
     /// # Errors
     /// What is missing to reach it. Nothing is asked of the service yet.
-    fn new(url: String, (service, dialect): (impl Builder, Dialect)) -> Result<Self, String> {
-        let transport = Transport::new(url.contains("endpoint=http://")).map_err(|error| {
-            format!("install ca-certificates, or name a file of them in SSL_CERT_FILE: {error}")
-        })?;
+    fn new(
+        url: String,
+        (service, dialect, transport): (impl Builder, Dialect, Transport),
+    ) -> Result<Self, String> {
         let context = OperationContext::new().with_http_transport(HttpTransporter::new(transport));
         let operator = Operator::new(service).map_err(|error| error.message().to_owned())?;
         Ok(Self { url, operator: operator.with_context(context), dialect, checksums: Checksums::default() })
@@ -65,7 +77,7 @@ impl Remote {
             operation,
             name: name.to_owned(),
             failure: classify(error),
-            reason,
+            reason: one_line(&reason),
         }
     }
 
@@ -87,58 +99,40 @@ impl Remote {
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         const OPERATION: Operation = Operation::GetRange;
         name::check(&self.url, OPERATION, name, 0)?;
-        let mut failed = None;
+        let failed = |error: &opendal::Error| self.error(OPERATION, name, error);
+        let mut refused = None;
         // No service can be asked for nothing.
         if !range.is_empty() {
             match self.operator.read_with(name).range(range.clone()).await {
                 Ok(bytes) => return Ok(bytes.to_bytes()),
-                Err(error) if !may_be_short(&error) => return Err(self.error(OPERATION, name, &error)),
-                Err(error) => failed = Some(error),
+                Err(error) if !may_be_short(&error) => return Err(failed(&error)),
+                Err(error) => refused = Some(error),
             }
         }
-        let metadata = self.operator.stat(name).await.map_err(|error| self.error(OPERATION, name, &error))?;
-        let length = metadata.content_length();
-        let (failure, reason) = match failed {
-            _ if range.end > length => {
-                (Failure::Short, format!("{length} B, asked for {}..{}", range.start, range.end))
+        // Only the object's length shows that data is missing. An error response alone does not.
+        let length = self.operator.stat(name).await.map(|metadata| metadata.content_length());
+        match (length, refused) {
+            (Ok(length), _) if range.end > length => Err(StoreError {
+                store: self.url.clone(),
+                operation: OPERATION,
+                name: name.to_owned(),
+                failure: Failure::Short,
+                reason: format!("{length} B, asked for {}..{}", range.start, range.end),
+            }),
+            (Ok(_), None) => Ok(Bytes::new()),
+            (Ok(_), Some(error)) if is_partial(&error) => {
+                Err(StoreError { failure: Failure::Damaged, ..failed(&error) })
             }
-            Some(error) => (Failure::Damaged, error.message().to_owned()),
-            None => return Ok(Bytes::new()),
-        };
-        Err(StoreError {
-            store: self.url.clone(),
-            operation: OPERATION,
-            name: name.to_owned(),
-            failure,
-            reason,
-        })
+            (Err(error), Some(refused)) if is_partial(&refused) => Err(failed(&error)),
+            (_, Some(error)) | (Err(error), None) => Err(failed(&error)),
+        }
     }
+}
 
-    async fn list_now(&self, prefix: &str, after: &str, max: usize) -> Result<Vec<ObjectInfo>, StoreError> {
-        if !name::can_begin(prefix) || max == 0 {
-            return Ok(Vec::new());
-        }
-        // Azure can't begin in the middle; there all names of the prefix go by.
-        let begins = self.operator.info().capability().list_with_start_after && !after.is_empty();
-        let options = ListOptions {
-            recursive: true,
-            limit: Some(max.min(PAGE_MAX)),
-            start_after: begins.then(|| after.to_owned()),
-            ..ListOptions::default()
-        };
-        let failed = |error| self.error(Operation::List, prefix, &error);
-        let mut entries = self.operator.lister_options(prefix, options).await.map_err(failed)?;
-        let mut found = Vec::new();
-        while found.len() < max
-            && let Some(entry) = entries.try_next().await.map_err(failed)?
-        {
-            let (name, metadata) = entry.into_parts();
-            if metadata.is_file() && name.starts_with(prefix) && name.as_str() > after {
-                found.push(describe(name, &metadata));
-            }
-        }
-        Ok(found)
-    }
+/// Text from a server or a program, made safe for a log line or a terminal.
+fn one_line(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
+    words.collect::<Vec<_>>().join(" ").chars().take(REASON_CHARS_MAX).collect()
 }
 
 fn describe(name: String, metadata: &Metadata) -> ObjectInfo {
@@ -153,13 +147,17 @@ fn may_be_short(error: &opendal::Error) -> bool {
         || (error.kind() == ErrorKind::Unexpected && !error.is_temporary())
 }
 
+/// Whether the service reported success and sent fewer bytes than the range has. Only the message tells.
+fn is_partial(error: &opendal::Error) -> bool {
+    error.message() == "reader got too little data"
+}
+
 fn classify(error: &opendal::Error) -> Failure {
     let source = std::error::Error::source(error);
     match (error.kind(), source.and_then(|source| source.downcast_ref())) {
-        (_, Some(NoAnswer::Broken)) => Failure::Unreachable,
+        (_, Some(NoAnswer::Broken | NoAnswer::Unsigned)) => Failure::Unreachable,
         (_, Some(NoAnswer::Damaged)) => Failure::Damaged,
         (ErrorKind::NotFound, _) => Failure::NotFound,
-        (ErrorKind::RangeNotSatisfied, _) => Failure::Short,
         (ErrorKind::RateLimited, _) => Failure::Throttled,
         (ErrorKind::PermissionDenied | ErrorKind::ConfigInvalid | ErrorKind::Unsupported, _) => {
             Failure::Refused
@@ -191,8 +189,8 @@ impl ObjectStore for Remote {
     fn attest<'a>(&'a self, name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
         Box::pin(async move {
             name::check(&self.url, Operation::Info, name, 0)?;
-            let Dialect::S3(S3Uploads(s3)) = &self.dialect else { return Ok(None) };
-            let attested = self.checksums.of(s3, &self.operator, name).await;
+            let Dialect::S3 = &self.dialect else { return Ok(None) };
+            let attested = self.checksums.of(&self.operator, name).await;
             attested.map_err(|error| self.error(Operation::Info, name, &error))
         })
     }
@@ -213,7 +211,23 @@ impl ObjectStore for Remote {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
-        Box::pin(self.list_now(prefix, after, max))
+        Box::pin(list_of_pages(self, prefix, after, max))
+    }
+
+    fn list_page<'a>(
+        &'a self,
+        prefix: &'a str,
+        _: &'a str,
+        max: usize,
+        token: Option<&'a str>,
+    ) -> Answer<'a, Page> {
+        Box::pin(async move {
+            if !name::can_begin(prefix) || max == 0 {
+                return Ok(Page::default());
+            }
+            let page = pages::page(&self.operator, &self.dialect, prefix, token).await;
+            page.map_err(|error| self.error(Operation::List, prefix, &error))
+        })
     }
 
     fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
@@ -221,9 +235,9 @@ impl ObjectStore for Remote {
             name::check(&self.url, Operation::Multipart, name, 0)?;
             let (operator, failed) = (&self.operator, |error| self.error(Operation::Multipart, name, &error));
             match &self.dialect {
-                Dialect::S3(uploads) => uploads.step(operator, name, step).await.map_err(failed),
+                Dialect::S3 => S3Uploads::step(operator, name, step).await.map_err(failed),
                 Dialect::Azure(blocks) => blocks.step(operator, name, step).await.map_err(failed),
-                Dialect::Google => {
+                Dialect::Google { .. } => {
                     staged(self, name, step, |all| compose(operator, name, all.to_vec()).map_err(failed))
                         .await
                 }

@@ -90,6 +90,24 @@ pub(super) const KEYS: &str =
 /// # Errors
 /// [`OpenError`] says what to change. A remote store is not asked yet: see [`race`](super::race()).
 pub fn open(url: &str, options: &StoreOptions) -> Result<Arc<dyn ObjectStore>, OpenError> {
+    // A service may have a home directory and no variable for it.
+    let home = std::env::home_dir().map(|home| ("HOME".into(), home.into_os_string()));
+    let variables = std::env::vars_os().chain(home);
+    let variables =
+        variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    open_with_environment(url, options, &variables.collect::<Vec<_>>())
+}
+
+/// Like [`open`], with these variables instead of the process's environment. They select the endpoint, proxy,
+/// CA bundle and credentials. The system's CA certificates are trusted in either case.
+///
+/// # Errors
+/// As [`open`].
+pub fn open_with_environment(
+    url: &str,
+    options: &StoreOptions,
+    variables: &[(String, String)],
+) -> Result<Arc<dyn ObjectStore>, OpenError> {
     if url == "memory:" {
         return Ok(Arc::new(Memory::default()));
     }
@@ -98,9 +116,9 @@ pub fn open(url: &str, options: &StoreOptions) -> Result<Arc<dyn ObjectStore>, O
     };
     match scheme {
         "file" => open_folder(rest),
-        "s3" => open_remote("s3", rest, options),
-        "gs" => open_remote("gs", rest, options),
-        "azblob" => open_remote("azblob", rest, options),
+        "s3" => open_remote("s3", rest, options, variables),
+        "gs" => open_remote("gs", rest, options, variables),
+        "azblob" => open_remote("azblob", rest, options, variables),
         other => Err(OpenError::Scheme(format!(", not with {other}://"))),
     }
 }
@@ -135,7 +153,12 @@ pub(super) fn decode(scheme: &'static str, text: &str) -> Result<String, OpenErr
 }
 
 #[cfg(not(feature = "remote"))]
-fn open_remote(scheme: &'static str, _: &str, _: &StoreOptions) -> Result<Arc<dyn ObjectStore>, OpenError> {
+fn open_remote(
+    scheme: &'static str,
+    _: &str,
+    _: &StoreOptions,
+    _: &[(String, String)],
+) -> Result<Arc<dyn ObjectStore>, OpenError> {
     Err(OpenError::Feature { scheme })
 }
 
@@ -144,8 +167,10 @@ fn open_remote(
     scheme: &'static str,
     rest: &str,
     options: &StoreOptions,
+    variables: &[(String, String)],
 ) -> Result<Arc<dyn ObjectStore>, OpenError> {
-    Ok(Arc::new(super::remote::open(scheme, rest, options.keys.as_ref())?))
+    let env = super::remote::Environment::new(variables);
+    Ok(Arc::new(super::remote::open(scheme, rest, options.keys.as_ref(), &env)?))
 }
 
 #[cfg(test)]

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::catalog::Catalog;
 use super::edit::edit_name;
 use super::error::TierError;
-use super::lineage::{LIST_MAX, STEPS, last_number, load, read_step};
-use crate::store::{Claim, ObjectStore, StoreError, claim};
+use super::lineage::{STEPS, last_number, load, read_step};
+use crate::store::{CONCURRENT_REQUESTS, Claim, ObjectStore, StoreError, claim, delete_all};
 
 /// Says which store it is a copy of.
 const PLACE: &str = "store";
@@ -92,16 +93,22 @@ impl CatalogCopy {
         }
         let anew = self.last < snapshot;
         let from = if anew { snapshot } else { self.last + 1 };
-        for step in from..=number {
+        let read = |step| async move {
             let name = edit_name(step);
             let bytes = if newest.0 == step { newest.1.clone() } else { store.get(&name).await? };
             read_step(store, &name, &bytes)?;
-            if let Claim::Theirs(_) = claim(&*self.folder, &name, bytes.clone()).await? {
-                // Of another history, or damaged.
-                self.folder.delete(&name).await?;
-                claim(&*self.folder, &name, bytes).await?;
+            Ok::<_, TierError>((step, name, bytes))
+        };
+        for first in (from..=number).step_by(CONCURRENT_REQUESTS) {
+            let steps = try_join_all((first..=number).take(CONCURRENT_REQUESTS).map(read)).await?;
+            for (step, name, bytes) in steps {
+                if let Claim::Theirs(_) = claim(&*self.folder, &name, bytes.clone()).await? {
+                    // Of another history, or damaged.
+                    self.folder.delete(&name).await?;
+                    claim(&*self.folder, &name, bytes).await?;
+                }
+                self.last = step;
             }
-            self.last = step;
         }
         if anew {
             forget_steps(&*self.folder, snapshot).await?;
@@ -115,10 +122,7 @@ impl CatalogCopy {
 /// # Errors
 /// [`StoreError`].
 pub(super) async fn forget_steps(store: &dyn ObjectStore, first: u64) -> Result<(), StoreError> {
-    for old in store.list(STEPS, "", LIST_MAX).await? {
-        if old.name < edit_name(first) {
-            store.delete(&old.name).await?;
-        }
-    }
-    Ok(())
+    let (mut old, first) = (store.list(STEPS, "", usize::MAX).await?, edit_name(first));
+    old.retain(|step| step.name < first);
+    delete_all(store, &old).await
 }

@@ -6,13 +6,14 @@
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::catalog::{Catalog, Conflict};
 use super::copy::{CatalogCopy, forget_steps};
 use super::edit::{Change, Edit, edit_name};
 use super::error::TierError;
 use super::lease::{UploadLease, head};
-use crate::store::{Claim, Failure, ObjectStore, StoreError, claim};
+use crate::store::{CONCURRENT_REQUESTS, Claim, Failure, ObjectStore, StoreError, claim};
 
 /// Steps that are read one by one before the next one says everything anew.
 const STEPS_MAX: u64 = 256;
@@ -20,8 +21,6 @@ const STEPS_MAX: u64 = 256;
 const STEP_BYTES_MIN: usize = 1 << 20;
 /// Times that a new owner finds steps that he does not know yet: of his last life, or of whoever he follows.
 const CATCH_UPS_MAX: u32 = 8;
-/// Names listed at a time.
-pub(super) const LIST_MAX: usize = 1000;
 /// The folder of steps.
 pub(super) const STEPS: &str = "catalog/";
 
@@ -364,19 +363,8 @@ pub(super) fn read_step(store: &dyn ObjectStore, name: &str, bytes: &[u8]) -> Re
 /// # Errors
 /// [`StoreError`].
 pub(super) async fn last_number(store: &dyn ObjectStore) -> Result<Option<u64>, StoreError> {
-    let mut last = None;
-    let mut after = String::new();
-    loop {
-        let some = store.list(STEPS, &after, LIST_MAX).await?;
-        let ends = some.len() < LIST_MAX;
-        if let Some(info) = some.last() {
-            last = info.name.strip_prefix(STEPS).and_then(|number| number.parse().ok()).or(last);
-            after.clone_from(&info.name);
-        }
-        if ends {
-            return Ok(last);
-        }
-    }
+    let steps = store.list(STEPS, "", usize::MAX).await?;
+    Ok(steps.iter().filter_map(|step| step.name.strip_prefix(STEPS)?.parse().ok()).max())
 }
 
 /// Loads the catalog that a store has. An empty store has an empty one.
@@ -399,15 +387,17 @@ pub(super) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> 
 }
 
 async fn load_to(store: &dyn ObjectStore, last: u64) -> Result<Catalog, TierError> {
-    let read = async |number| {
+    let read = |number| async move {
         let name = edit_name(number);
         read_step(store, &name, &store.get(&name).await?)
     };
     let (newest, crc) = read(last).await?;
     let mut catalog = Catalog::default();
-    for number in newest.snapshot..last {
-        let (edit, crc) = read(number).await?;
-        catalog.apply(&edit, crc)?;
+    // There may be hundreds, and each takes a round trip.
+    for first in (newest.snapshot..last).step_by(CONCURRENT_REQUESTS) {
+        for (edit, crc) in try_join_all((first..last).take(CONCURRENT_REQUESTS).map(read)).await? {
+            catalog.apply(&edit, crc)?;
+        }
     }
     catalog.apply(&newest, crc)?;
     Ok(catalog)

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thalweg::FileNumber;
@@ -15,12 +14,10 @@ use tokio::task::JoinSet;
 
 use super::edit::{object_file, object_name};
 use super::error::TierError;
-use crate::store::{Failure, Multipart, ObjectStore, PART_BYTES, StoreError, UPLOADS, parts_of};
+use crate::store::{Failure, Multipart, ObjectStore, PART_BYTES, StoreError, UPLOADS, delete_all, parts_of};
 use crate::stretches;
 
 const VERSION: u32 = 1;
-/// Notes or parts that are deleted at once: there may be thousands.
-const DELETES_MAX: usize = 16;
 
 /// What an object is made of: noted before the upload begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,10 +97,7 @@ impl Notes {
     }
 
     async fn delete_below(&self, prefix: &str) -> Result<(), StoreError> {
-        for some in self.store.list(prefix, "", usize::MAX).await?.chunks(DELETES_MAX) {
-            try_join_all(some.iter().map(|object| self.store.delete(&object.name))).await?;
-        }
-        Ok(())
+        delete_all(&*self.store, &self.store.list(prefix, "", usize::MAX).await?).await
     }
 
     /// Sends a part, unless an earlier life has. Returns its number and receipt.

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::config::TierConfig;
 use super::lineage::Shown;
 use super::upload::Uploaded;
+use crate::throttle::LogThrottle;
 
 /// The history at the moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -72,6 +73,9 @@ struct Counted {
     measured: Option<Instant>,
     /// How much of partitions is to be kept in all.
     retentions: BTreeMap<PartitionId, Retention>,
+    warnings: LogThrottle,
+    /// Whether a failure was logged, and no upload has succeeded since.
+    has_warned: bool,
 }
 
 impl Counted {
@@ -127,7 +131,10 @@ impl Shared {
     }
 
     pub(super) fn uploaded(&self, uploaded: &[Uploaded]) {
-        let status = &mut self.lock().status;
+        let Counted { status, has_warned, .. } = &mut *self.lock();
+        if std::mem::take(has_warned) {
+            tracing::info!("uploads to the object store succeed again");
+        }
         status.uploaded_objects += uploaded.len() as u64;
         status.uploaded_bytes += uploaded.iter().map(|each| each.object.bytes).sum::<u64>();
         status.last_failure = None;
@@ -165,9 +172,19 @@ impl Shared {
         status.damaged_segments += u64::from(!is_whole);
     }
 
+    /// Counts a failure and logs it, rate-limited.
     pub(super) fn failed(&self, error: &dyn std::error::Error) {
-        let status = &mut self.lock().status;
+        let Counted { status, warnings, has_warned, .. } = &mut *self.lock();
         status.failures += 1;
+        if warnings.allows() {
+            *has_warned = true;
+            tracing::warn!(
+                %error,
+                failures = status.failures,
+                backlog_bytes = status.backlog_bytes,
+                "an upload or other tiered storage work failed; records stay on disk until they are uploaded"
+            );
+        }
         status.last_failure = Some(error.to_string());
     }
 

@@ -17,9 +17,8 @@ use super::ranges;
 use super::session::close_all;
 use super::upload::{damaged, empty_image, send};
 use super::worker::Worker;
+use crate::store::{CONCURRENT_REQUESTS, delete_all};
 
-/// Objects listed at a time.
-const LIST_MAX: usize = 1000;
 /// Merges one behind the other before uploads have their turn again.
 const MERGES_MAX: u32 = 8;
 
@@ -183,32 +182,25 @@ impl Worker {
         // What another owner has uploaded is in no catalog of ours.
         self.lineage.check_owner().await?;
         let linger = Duration::from_millis(self.config.linger_ms);
-        let mut after = String::new();
-        let mut unwanted = std::collections::BTreeMap::new();
-        loop {
-            let some = self.store.list("segment/", &after, LIST_MAX).await?;
-            let ends = some.len() < LIST_MAX;
-            for info in some {
-                after.clone_from(&info.name);
-                let Some(file) = object_file(&info.name) else { continue };
-                // Who took over since has a higher epoch, and is asked no more: we may have slept for long.
-                if file.0 >> 32 > u64::from(epoch)
-                    || self.lineage.catalog().look().objects.contains_key(&file)
-                {
-                    continue;
-                }
-                let since = self.unwanted.get(&info.name).copied().unwrap_or_else(Instant::now);
-                if since.elapsed() >= linger {
-                    self.store.delete(&info.name).await?;
-                    self.shared.collected(info.bytes);
-                } else {
-                    unwanted.insert(info.name, since);
-                }
+        let (mut unwanted, mut due) = (std::collections::BTreeMap::new(), Vec::new());
+        for info in self.store.list("segment/", "", usize::MAX).await? {
+            let Some(file) = object_file(&info.name) else { continue };
+            // Who took over since has a higher epoch, and is asked no more: we may have slept for long.
+            if file.0 >> 32 > u64::from(epoch) || self.lineage.catalog().look().objects.contains_key(&file) {
+                continue;
             }
-            if ends {
-                self.unwanted = unwanted;
-                return Ok(());
+            let since = self.unwanted.get(&info.name).copied().unwrap_or_else(Instant::now);
+            if since.elapsed() >= linger {
+                due.push(info);
+            } else {
+                unwanted.insert(info.name, since);
             }
         }
+        for some in due.chunks(CONCURRENT_REQUESTS) {
+            delete_all(&*self.store, some).await?;
+            self.shared.collected(some.iter().map(|info| info.bytes).sum());
+        }
+        self.unwanted = unwanted;
+        Ok(())
     }
 }

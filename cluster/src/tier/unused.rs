@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use thalweg::{FileNumber, Log};
 
 use super::catalog::Catalog;
@@ -9,10 +10,7 @@ use super::edit::{Change, object_file, object_name};
 use super::error::TierError;
 use super::lineage::Lineage;
 use super::session::{close_all, unfinished};
-use crate::store::ObjectStore;
-
-/// Objects listed at a time.
-const LIST_MAX: usize = 1000;
+use crate::store::{CONCURRENT_REQUESTS, ObjectStore};
 
 /// An object that no partition refers to: replaced, trimmed, or left by an upload that ended in the middle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,22 +26,14 @@ pub struct UnusedObject {
 /// # Errors
 /// [`TierError`].
 pub async fn find_unused(store: &dyn ObjectStore, catalog: &Catalog) -> Result<Vec<UnusedObject>, TierError> {
-    let (mut unused, mut after) = (Vec::new(), String::new());
-    loop {
-        let some = store.list("segment/", &after, LIST_MAX).await?;
-        let ends = some.len() < LIST_MAX;
-        for info in some {
-            let file = object_file(&info.name);
-            let is_unused = |file: &FileNumber| {
-                let is_old = file.0 >> 32 <= u64::from(catalog.epoch);
-                is_old && catalog.objects.get(file).is_none_or(|object| object.live_runs == 0)
-            };
-            unused.extend(file.filter(is_unused).map(|file| UnusedObject { file, bytes: info.bytes }));
-            after = info.name;
-        }
-        if ends {
-            break;
-        }
+    let is_unused = |file: &FileNumber| {
+        let is_old = file.0 >> 32 <= u64::from(catalog.epoch);
+        is_old && catalog.objects.get(file).is_none_or(|object| object.live_runs == 0)
+    };
+    let mut unused = Vec::new();
+    for info in store.list("segment/", "", usize::MAX).await? {
+        let file = object_file(&info.name).filter(is_unused);
+        unused.extend(file.map(|file| UnusedObject { file, bytes: info.bytes }));
     }
     let mut begun = unfinished(store, catalog.epoch).await?;
     begun.retain(|file| unused.iter().all(|each| each.file != *file));
@@ -78,13 +68,13 @@ pub async fn delete_unused(
     if !known.is_empty() {
         lineage.commit(known).await?;
     }
+    let is_unknown = |file: &FileNumber| !lineage.catalog().look().objects.contains_key(file);
+    let names: Vec<_> = unused.iter().map(|each| each.file).filter(is_unknown).map(object_name).collect();
     let mut deleted = 0;
-    for UnusedObject { file, .. } in unused {
-        if !lineage.catalog().look().objects.contains_key(file) {
-            store.delete(&object_name(*file)).await?;
-            deleted += 1;
-            progress(deleted);
-        }
+    for some in names.chunks(CONCURRENT_REQUESTS) {
+        try_join_all(some.iter().map(|name| store.delete(name))).await?;
+        deleted += some.len() as u64;
+        progress(deleted);
     }
     Ok(deleted)
 }

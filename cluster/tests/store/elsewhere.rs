@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use thalweg_cluster::store::{Keys, ObjectStore, StoreOptions, open};
+use thalweg_cluster::store::{Keys, ObjectStore, StoreOptions, open_with_environment};
 
 /// The longest that one of them may take to start.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// The key of the account that every Azurite has: Microsoft's documentation gives it.
-const AZURITE: (&str, &str) = (
+pub(crate) const AZURITE: (&str, &str) = (
     "devstoreaccount1",
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==",
 );
@@ -42,7 +42,7 @@ impl Drop for Elsewhere {
 /// Opens a store on this machine with the keys that it wants.
 pub(crate) fn with_keys(url: &str, (id, secret): (&str, &str)) -> Arc<dyn ObjectStore> {
     let keys = Some(Keys { id: id.to_owned(), secret: secret.to_owned() });
-    open(url, &StoreOptions { keys }).unwrap_or_else(|error| panic!("{error}"))
+    open_with_environment(url, &StoreOptions { keys }, &[]).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// An S3 as people run it themselves.

@@ -12,7 +12,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use s3s::Body;
-use thalweg_cluster::store::{ObjectStore, StoreOptions, open};
+use thalweg_cluster::store::{ObjectStore, StoreOptions, open_with_environment};
 
 use super::elsewhere::{self, Elsewhere};
 use super::server::{self, respond};
@@ -37,7 +37,10 @@ pub(crate) async fn start() -> Option<(Elsewhere, Arc<dyn ObjectStore>)> {
         Arc::new(Proxy { emulator: emulator.address(), client, making: tokio::sync::Mutex::default() });
     let address = server::serve(move |request| proxy.clone().answer(request)).await;
     let url = format!("gs://bucket/prefix?endpoint={address}");
-    Some((emulator, open(&url, &StoreOptions::default()).unwrap_or_else(|error| panic!("{error}"))))
+    Some((
+        emulator,
+        open_with_environment(&url, &StoreOptions::default(), &[]).unwrap_or_else(|error| panic!("{error}")),
+    ))
 }
 
 impl Proxy {

@@ -3,10 +3,16 @@
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "remote")]
+mod access;
+#[cfg(feature = "remote")]
+mod distant;
+#[cfg(feature = "remote")]
 mod elsewhere;
 mod files;
 #[cfg(feature = "remote")]
 mod google;
+#[cfg(feature = "remote")]
+mod listing;
 #[cfg(feature = "remote")]
 mod remote;
 #[cfg(feature = "remote")]

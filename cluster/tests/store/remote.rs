@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 use thalweg_cluster::store::{
-    Claim, Failure, Multipart, ObjectStore, Operation, Patient, PatientConfig, StoreOptions, claim, open,
-    race,
+    Claim, Failure, Multipart, ObjectStore, Operation, Patient, PatientConfig, StoreOptions, claim,
+    open_with_environment, race,
 };
 
 use super::elsewhere::{self, with_keys};
@@ -144,7 +144,8 @@ async fn google_is_an_object_store() {
 #[test]
 fn no_token_is_sent_without_tls() {
     let url = "azblob://container?endpoint=http://127.0.0.1:1/account";
-    let error = open(url, &StoreOptions::default()).err().expect("this machine has no key").to_string();
+    let error =
+        open_with_environment(url, &StoreOptions::default(), &[]).err().expect("there is no key").to_string();
     assert!(error.contains("AZURE_STORAGE_ACCOUNT_KEY"), "{error}");
 }
 

@@ -111,6 +111,11 @@ where
 }
 
 impl Server {
+    /// The folder that has the objects.
+    pub(crate) fn bucket(&self) -> std::path::PathBuf {
+        self.root.path().join("bucket")
+    }
+
     /// Opens one more address to it, where each of `faults` happens to about one of `one_in` requests, as
     /// `seed` says.
     pub(crate) async fn listen(self: &Arc<Self>, faults: &[Fault], one_in: u8, seed: u64) -> String {

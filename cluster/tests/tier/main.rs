@@ -4,6 +4,11 @@
 
 mod away;
 #[cfg(feature = "remote")]
+mod distant;
+#[cfg(feature = "remote")]
+#[path = "../store/distant.rs"]
+mod distant_store;
+#[cfg(feature = "remote")]
 #[path = "../store/elsewhere.rs"]
 mod elsewhere;
 mod faults;

@@ -6,7 +6,10 @@
 
 mod asking;
 mod attempt;
+mod member;
+mod options;
 mod store;
 mod watch;
 
+pub use options::EtcdOptions;
 pub use store::Etcd;

@@ -1,5 +1,6 @@
 //! The store of metadata that many machines share.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -8,10 +9,12 @@ use etcd_client::{DeleteOptions, GetOptions, KeyValue, PutOptions, TxnOp};
 
 use super::asking::{Failure, Members};
 use super::attempt::{Decided, MARK_TTL, Mark, MarkLease, Marks};
+use super::options::EtcdOptions;
 use super::watch::Following;
 use crate::metadata::{
     Answer, Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, Put, Revision, Watch,
 };
+use crate::store::OperationFigures;
 
 /// How often a write begins anew that lost to somebody whom it can't name any more.
 const ROUNDS_MAX: usize = 8;
@@ -36,9 +39,29 @@ impl Etcd {
     /// # Errors
     /// [`MetadataError::Refused`] if an endpoint is none.
     pub async fn connect(endpoints: &[String]) -> Result<Etcd, MetadataError> {
+        Etcd::connect_with(endpoints, &EtcdOptions::default()).await
+    }
+
+    /// Like [`connect`](Self::connect), with certificates for `https://` endpoints and a login. The login
+    /// happens with the first request, and again whenever the token has expired.
+    ///
+    /// # Errors
+    /// [`MetadataError::Refused`] if an endpoint or an option is invalid.
+    pub async fn connect_with(endpoints: &[String], options: &EtcdOptions) -> Result<Etcd, MetadataError> {
+        if endpoints.iter().any(|endpoint| endpoint.contains('@')) {
+            let reason = "an endpoint must not contain a login: set ETCDCTL_USER and ETCDCTL_PASSWORD";
+            return Err(Failure::Refused(reason.to_owned()).at("etcd", None));
+        }
         let name = format!("etcd at {}", endpoints.join(", "));
-        let members = Members::at(endpoints).await.map_err(|failure| failure.at(&name, None))?;
+        let members = Members::at(endpoints, options).await.map_err(|failure| failure.at(&name, None))?;
         Ok(Etcd { shared: Arc::new(Shared { members, name, marks: Marks::default() }) })
+    }
+
+    /// The latency, retries and errors of the requests so far, by operation: `get`, `list`, `txn`, `watch`,
+    /// and those that start with `lease_`.
+    #[must_use]
+    pub fn stats(&self) -> BTreeMap<&'static str, OperationFigures> {
+        self.shared.members.stats.operations()
     }
 }
 
@@ -46,7 +69,7 @@ impl Shared {
     /// Everything below `prefix`.
     pub(super) async fn list(&self, prefix: &str) -> Result<Listing, MetadataError> {
         let options = GetOptions::new().with_prefix();
-        let found = self.members.ask(|member| {
+        let found = self.members.ask("list", |member| {
             let (mut kv, options) = (member.kv.clone(), options.clone());
             async move { kv.get(prefix, Some(options)).await }
         });
@@ -66,7 +89,7 @@ impl Shared {
             let mut mark = self.mark().await?;
             let txn = mark.once(conditions, write.clone());
             let asked = AtomicU64::new(0);
-            let answer = self.members.ask(|member| {
+            let answer = self.members.ask("txn", |member| {
                 asked.fetch_add(1, Ordering::Relaxed);
                 let (mut kv, txn) = (member.kv.clone(), txn.clone());
                 async move { kv.txn(txn).await }
@@ -120,7 +143,7 @@ impl Shared {
     /// A lost answer leaves a lease that ends by itself.
     async fn grant(&self, ttl: Duration) -> Result<Lease, MetadataError> {
         let seconds = ttl.as_millis().div_ceil(1000).max(1) as i64;
-        let granted = self.members.ask(|member| {
+        let granted = self.members.ask("lease_grant", |member| {
             let mut lease = member.lease.clone();
             async move { lease.grant(seconds, None).await }
         });
@@ -129,7 +152,7 @@ impl Shared {
     }
 
     async fn check_lease(&self, id: LeaseId) -> Result<(), MetadataError> {
-        let left = self.members.ask(|member| {
+        let left = self.members.ask("lease_time_to_live", |member| {
             let mut lease = member.lease.clone();
             async move { lease.time_to_live(id.0 as i64, None).await }
         });
@@ -141,7 +164,7 @@ impl Shared {
 impl Metadata for Etcd {
     fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Entry>> {
         Box::pin(async move {
-            let found = self.shared.members.ask(|member| {
+            let found = self.shared.members.ask("get", |member| {
                 let mut kv = member.kv.clone();
                 async move { kv.get(key, None).await }
             });
@@ -177,7 +200,7 @@ impl Metadata for Etcd {
 
     fn keep_alive(&self, id: LeaseId) -> Answer<'_, ()> {
         Box::pin(async move {
-            let kept = self.shared.members.ask(|member| {
+            let kept = self.shared.members.ask("lease_keep_alive", |member| {
                 let mut lease = member.lease.clone();
                 // The stream is for this one answer: nothing of it has to survive a change of leaders.
                 async move { lease.keep_alive(id.0 as i64).await.map(drop) }
@@ -188,7 +211,7 @@ impl Metadata for Etcd {
 
     fn revoke(&self, id: LeaseId) -> Answer<'_, ()> {
         Box::pin(async move {
-            let revoked = self.shared.members.ask(|member| {
+            let revoked = self.shared.members.ask("lease_revoke", |member| {
                 let mut lease = member.lease.clone();
                 async move { lease.revoke(id.0 as i64).await }
             });

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use etcd_client::{Event, EventType, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{Event, EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
 use tokio::time::sleep;
 
 use super::asking::{Failure, PAUSE_MAX};
@@ -46,7 +46,7 @@ impl Following {
             // No progress notifications: before 3.4.25 they may overtake changes, which would be left out.
             let options = WatchOptions::new().with_prefix().with_start_revision(after.0 as i64 + 1);
             let prefix = self.prefix.as_str();
-            let opened = self.shared.members.ask(|member| {
+            let opened = self.shared.members.ask("watch", |member| {
                 let (mut watch, options) = (member.watch.clone(), options.clone());
                 async move { watch.watch(prefix, Some(options)).await }
             });
@@ -59,15 +59,33 @@ impl Following {
             };
         };
         match stream.message().await {
+            Ok(Some(answer)) if answer.canceled() && answer.compact_revision() == 0 => {
+                self.cancelled(answer.cancel_reason()).await
+            }
             Ok(Some(answer)) => Ok(read(&answer)),
             Ok(None) => Ok(Told::Ended("the stream has ended".to_owned())),
             Err(error) => self.ended(Failure::of(&error)),
         }
     }
 
+    /// etcd cancels a watch alike for an expired token and for a missing permission. A read of the same keys
+    /// renews the token, or fails with the reason.
+    async fn cancelled(&mut self, reason: &str) -> Result<Told, MetadataError> {
+        self.stream = None;
+        let (prefix, options) = (self.prefix.as_str(), GetOptions::new().with_prefix().with_count_only());
+        let counted = self.shared.members.ask("list", |member| {
+            let (mut kv, options) = (member.kv.clone(), options.clone());
+            async move { kv.get(prefix, Some(options)).await }
+        });
+        match counted.await {
+            Ok(_) => Ok(Told::Ended(reason.to_owned())),
+            Err(failure) => self.ended(failure),
+        }
+    }
+
     fn ended(&self, failure: Failure) -> Result<Told, MetadataError> {
         match failure {
-            Failure::Silent(reason) => Ok(Told::Ended(reason)),
+            Failure::Silent(reason) | Failure::Untrusted(reason) => Ok(Told::Ended(reason)),
             other => Err(other.at(&self.shared.name, None)),
         }
     }
@@ -76,9 +94,6 @@ impl Following {
 fn read(answer: &WatchResponse) -> Told {
     if answer.compact_revision() != 0 {
         return Told::TooFarBehind;
-    }
-    if answer.canceled() {
-        return Told::Ended(answer.cancel_reason().to_owned());
     }
     let changes: Vec<_> = answer.events().iter().filter_map(change).collect();
     if changes.is_empty() { Told::Nothing } else { Told::News(News::Changes(changes)) }

@@ -36,23 +36,22 @@ pub struct StoreFigures {
     pub under_way: u32,
 }
 
-/// Where they are gathered.
-#[derive(Default)]
-pub(super) struct Gathered(Mutex<BTreeMap<Operation, OperationFigures>>);
+/// Where they are gathered, for each kind of request `K`.
+pub(crate) struct Gathered<K>(Mutex<BTreeMap<K, OperationFigures>>);
 
-impl Gathered {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Operation, OperationFigures>> {
+impl<K> Default for Gathered<K> {
+    fn default() -> Self {
+        Gathered(Mutex::default())
+    }
+}
+
+impl<K: Copy + Ord> Gathered<K> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, OperationFigures>> {
         self.0.lock().expect("no holder of this lock panics")
     }
 
     /// Notes a try that ended after `took`.
-    pub(super) fn note(
-        &self,
-        operation: Operation,
-        is_retry: bool,
-        took: Duration,
-        failure: Option<Failure>,
-    ) {
+    pub(crate) fn note(&self, operation: K, is_retry: bool, took: Duration, failure: Option<Failure>) {
         let mut operations = self.lock();
         let figures = operations.entry(operation).or_default();
         figures.retries += u64::from(is_retry);
@@ -63,7 +62,7 @@ impl Gathered {
         }
     }
 
-    pub(super) fn operations(&self) -> BTreeMap<Operation, OperationFigures> {
+    pub(crate) fn operations(&self) -> BTreeMap<K, OperationFigures> {
         self.lock().clone()
     }
 }

@@ -14,6 +14,27 @@ pub(super) struct Parts {
     pub(super) parameters: BTreeMap<String, String>,
 }
 
+impl Parts {
+    /// The value of a parameter.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.parameters.get(name).map(String::as_str)
+    }
+}
+
+/// The endpoint that a setting outside the URL names, without a slash at its end. `scheme` is the default.
+///
+/// # Errors
+/// It is no endpoint. The value is not repeated, because it may hold a key.
+pub(super) fn endpoint_of(setting: &str, value: &str, scheme: &str) -> Result<String, String> {
+    let value = value.trim().trim_end_matches('/');
+    let endpoint = if value.contains("://") { value.to_owned() } else { format!("{scheme}://{value}") };
+    if is_endpoint(&endpoint) && endpoint.parse::<http::Uri>().is_ok() {
+        Ok(endpoint)
+    } else {
+        Err(format!("{setting} must be http://host:port or https://host:port"))
+    }
+}
+
 pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, OpenError> {
     let known: &[&str] = match scheme {
         "s3" => &["endpoint", "region", "style"],

@@ -7,12 +7,12 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use hyper::Request;
-use hyper::header::{CONTENT_LENGTH, HeaderMap};
+use http::Request;
+use http::header::{CONTENT_LENGTH, HeaderMap};
 use opendal::{Error, ErrorKind, Operator, Result};
 use tokio::sync::OnceCell;
 
-use super::signed::S3Signer;
+use super::requests::{s3_url, send};
 
 const CHECKSUM: &str = "x-amz-checksum-crc32c";
 /// What a service is tried with. One name for all tries: a crash leaves one byte at most.
@@ -28,24 +28,19 @@ pub(super) struct Checksums {
 
 impl Checksums {
     /// See [`ObjectStore::attest`](crate::store::ObjectStore::attest).
-    pub(super) async fn of(
-        &self,
-        s3: &S3Signer,
-        operator: &Operator,
-        name: &str,
-    ) -> Result<Option<(u64, u32)>> {
+    pub(super) async fn of(&self, operator: &Operator, name: &str) -> Result<Option<(u64, u32)>> {
         if self.are_checked.get() == Some(&false) {
             return Ok(None);
         }
-        let request = Request::head(S3Signer::url(operator, name).await?);
-        let found =
-            match s3.send(operator, request.header("x-amz-checksum-mode", "ENABLED"), Bytes::new()).await {
-                Ok(answer) => stated(answer.headers()),
-                Err(error) if is_for_good(&error) => None,
-                Err(error) => return Err(error),
-            };
+        let request = Request::head(s3_url(operator, name).await?);
+        let found = match send(operator, request.header("x-amz-checksum-mode", "ENABLED"), Bytes::new()).await
+        {
+            Ok(answer) => stated(answer.headers()),
+            Err(error) if is_for_good(&error) => None,
+            Err(error) => return Err(error),
+        };
         let Some(found) = found else { return Ok(None) };
-        let are_checked = self.are_checked.get_or_try_init(|| refuses_a_wrong_one(s3, operator)).await?;
+        let are_checked = self.are_checked.get_or_try_init(|| refuses_a_wrong_one(operator)).await?;
         Ok(are_checked.then_some(found))
     }
 }
@@ -62,11 +57,11 @@ fn stated(headers: &HeaderMap) -> Option<(u64, u32)> {
     Some((bytes, u32::from_be_bytes(crc.try_into().ok()?)))
 }
 
-async fn refuses_a_wrong_one(s3: &S3Signer, operator: &Operator) -> Result<bool> {
+async fn refuses_a_wrong_one(operator: &Operator) -> Result<bool> {
     let body = Bytes::from_static(b"?");
     let wrong = BASE64_STANDARD.encode((!crc32c::crc32c(&body)).to_be_bytes());
-    let request = Request::put(S3Signer::url(operator, TRIAL).await?).header(CHECKSUM, wrong);
-    let refuses = match s3.send(operator, request, body).await {
+    let request = Request::put(s3_url(operator, TRIAL).await?).header(CHECKSUM, wrong);
+    let refuses = match send(operator, request, body).await {
         Err(error) if MISMATCHES.iter().any(|code| error.message().contains(code)) => true,
         Err(error) if !is_for_good(&error) => return Err(error),
         _ => false,

@@ -4,41 +4,37 @@
 //! API, "Put Block" and "Put Block List"; Google Cloud Storage, "Composite objects".
 
 use bytes::Bytes;
-use hyper::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
-use hyper::{Request, Response};
+use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use http::{Request, Response};
 use opendal::ErrorKind::{ConditionNotMatch, NotFound, RateLimited, Unsupported};
 use opendal::raw::format_content_md5_iter;
 use opendal::{Operator, Result};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quick_xml::escape::escape;
-use reqsign_azure_storage as azure;
-use reqsign_core::{Context, Signer};
 use serde::Deserialize;
 use thalweg_io::priority::stretches;
 
-use super::signed::{S3Signer, parse, send, unexpected, unless};
-use crate::store::Keys;
+use super::requests::{encode, parse, s3_bucket_url, s3_url, send, unexpected, unless};
 use crate::store::multipart::{Multipart, new_id, new_part};
 
-/// All but what RFC 3986 calls unreserved.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The version of Azure's API that opendal speaks too.
-const AZURE_VERSION: &str = "2022-11-02";
+pub(super) const AZURE_VERSION: &str = "2022-11-02";
 /// Most objects that Google makes one of.
 const COMPOSED_MAX: usize = 32;
 
-/// How a service takes parts.
+/// Which service it is, with what is needed for requests that opendal has no call for.
 pub(super) enum Dialect {
-    S3(S3Uploads),
+    S3,
     Azure(AzureBlocks),
-    /// As objects: see [`compose`].
-    Google,
+    /// Takes parts as objects: see [`compose`].
+    Google {
+        bucket_url: String,
+    },
 }
 
 /// S3's multipart uploads.
-pub(super) struct S3Uploads(pub S3Signer);
+pub(super) struct S3Uploads;
 
-#[derive(Deserialize)]
+#[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Upload {
     #[serde(default)]
@@ -46,17 +42,22 @@ struct Upload {
     upload_id: String,
 }
 
-#[derive(Deserialize)]
+/// One page of the uploads that are not complete.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
 struct Uploads {
-    #[serde(default, rename = "Upload")]
+    #[serde(rename = "Upload")]
     all: Vec<Upload>,
+    is_truncated: bool,
+    next_key_marker: String,
+    next_upload_id_marker: String,
 }
 
 impl S3Uploads {
-    pub(super) async fn step(&self, operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
-        let url = &S3Signer::url(operator, name).await?;
-        let upload = |id: &str| format!("{url}?uploadId={}", utf8_percent_encode(id, RESERVED));
-        let ask = |request, body| self.0.send(operator, request, body);
+    pub(super) async fn step(operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
+        let url = &s3_url(operator, name).await?;
+        let upload = |id: &str| format!("{url}?uploadId={}", encode(id));
+        let ask = |request, body| send(operator, request, body);
         match step {
             Multipart::Begin => {
                 let answer = ask(Request::post(format!("{url}?uploads")), Bytes::new()).await?;
@@ -81,7 +82,7 @@ impl S3Uploads {
                 unless(&[ConditionNotMatch], ask(request.header(IF_NONE_MATCH, "*"), body.into()).await)?;
             }
             Multipart::Close { id } => {
-                let mut ids = self.begun(operator, name, url).await?;
+                let mut ids = S3Uploads::begun(operator, name).await?;
                 ids.extend(id.map(str::to_owned).filter(|id| !ids.contains(id)));
                 for id in ids {
                     unless(&[NotFound], ask(Request::delete(upload(&id)), Bytes::new()).await)?;
@@ -91,45 +92,52 @@ impl S3Uploads {
         Ok(String::new())
     }
 
-    /// The ids of all uploads for the object at `url`, if the service tells: some may never have reached us.
-    async fn begun(&self, operator: &Operator, name: &str, url: &str) -> Result<Vec<String>> {
+    /// The ids of all uploads for an object, if the service tells: some may never have reached us.
+    async fn begun(operator: &Operator, name: &str) -> Result<Vec<String>> {
         let key = format!("{}{name}", operator.info().root().trim_start_matches('/'));
-        let bucket = url.rsplitn(key.split('/').count() + 1, '/').last().unwrap_or_default();
-        let request =
-            Request::get(format!("{bucket}/?uploads&prefix={}", utf8_percent_encode(&key, RESERVED)));
-        uploads_of(&key, self.0.send(operator, request, Bytes::new()).await)
+        // MinIO only takes the whole key as a prefix, and S3 Express only one that ends with a slash.
+        let folder = &key[..key.rfind('/').map_or(0, |slash| slash + 1)];
+        let uploads = match S3Uploads::below(operator, &key).await? {
+            Some(uploads) => uploads,
+            None => S3Uploads::below(operator, folder).await?.unwrap_or_default(),
+        };
+        Ok(uploads.into_iter().filter(|upload| upload.key == key).map(|upload| upload.upload_id).collect())
+    }
+
+    /// The uploads of all pages; none if the service refuses to list this prefix.
+    async fn below(operator: &Operator, prefix: &str) -> Result<Option<Vec<Upload>>> {
+        let url = format!("{}/?uploads&prefix={}", s3_bucket_url(operator).await?, encode(prefix));
+        let (mut all, mut markers) = (Vec::new(), String::new());
+        loop {
+            let answer = send(operator, Request::get(format!("{url}{markers}")), Bytes::new()).await;
+            let Some(page) = uploads_in(answer)? else { return Ok(None) };
+            all.extend(page.all);
+            let next =
+                [("key-marker", page.next_key_marker), ("upload-id-marker", page.next_upload_id_marker)];
+            let next = next.iter().filter(|(_, marker)| !marker.is_empty());
+            let next: String = next.map(|(name, marker)| format!("&{name}={}", encode(marker))).collect();
+            if !page.is_truncated || next.is_empty() || next == markers {
+                return Ok(Some(all));
+            }
+            markers = next;
+        }
     }
 }
 
-/// The ids of uploads for `key` in a list of them. Services that have none say so in many ways.
-fn uploads_of(key: &str, answer: Result<Response<Bytes>>) -> Result<Vec<String>> {
-    let answer = match unless(&[Unsupported], answer) {
-        Err(error) if error.is_temporary() || error.kind() == RateLimited => return Err(error),
-        answer => answer.ok().flatten(),
-    };
-    let all = answer.and_then(|answer| parse::<Uploads>(&answer).ok()).into_iter().flat_map(|list| list.all);
-    Ok(all.filter(|upload| upload.key == key).map(|upload| upload.upload_id).collect())
+/// A page of uploads. Services that have no such listing say so in many ways.
+fn uploads_in(answer: Result<Response<Bytes>>) -> Result<Option<Uploads>> {
+    match unless(&[Unsupported], answer) {
+        Err(error) if error.is_temporary() || error.kind() == RateLimited => Err(error),
+        answer => Ok(answer.ok().flatten().and_then(|answer| parse(&answer).ok())),
+    }
 }
 
 /// Azure's blocks, which belong to a name until something is written there.
 pub(super) struct AzureBlocks {
-    signer: Signer<azure::Credential>,
-    container_url: String,
+    pub(super) container_url: String,
 }
 
 impl AzureBlocks {
-    /// With these keys, or with those that this host has.
-    pub(super) fn new(container_url: String, keys: Option<&Keys>) -> AzureBlocks {
-        let (context, signer) = (Context::new(), azure::RequestSigner::new());
-        let signer = match keys {
-            Some(Keys { id, secret }) => {
-                Signer::new(context, azure::StaticCredentialProvider::new_shared_key(id, secret), signer)
-            }
-            None => Signer::new(context, azure::DefaultCredentialProvider::new(), signer),
-        };
-        AzureBlocks { signer, container_url }
-    }
-
     pub(super) async fn step(&self, operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
         let url = format!("{}{}{name}", self.container_url, operator.info().root());
         let put = |query: &str| Request::put(format!("{url}?{query}")).header("x-ms-version", AZURE_VERSION);
@@ -139,14 +147,14 @@ impl AzureBlocks {
                 put("comp=blocklist").header(IF_NONE_MATCH, "*"),
                 format!("<BlockList>{blocks}</BlockList>"),
             );
-            unless(&[ConditionNotMatch], send(operator, &self.signer, request, body.into()).await)
+            unless(&[ConditionNotMatch], send(operator, request, body.into()).await)
         };
         match step {
             Multipart::Begin => return Ok(new_id()),
             Multipart::Part { id, number, bytes } => {
                 // Base64, as any 40 digits are.
                 let block = format!("{id}{number:08x}");
-                send(operator, &self.signer, put(&format!("comp=block&blockid={block}")), bytes).await?;
+                send(operator, put(&format!("comp=block&blockid={block}")), bytes).await?;
                 return Ok(block);
             }
             Multipart::Complete { receipts, .. } => {
@@ -186,11 +194,11 @@ mod tests {
     fn a_service_that_lists_no_uploads_has_none_unless_it_may_do_so_later() {
         let error = |kind| Error::new(kind, "");
         for never in [error(NotFound), error(ErrorKind::Unexpected), error(Unsupported).set_temporary()] {
-            assert!(uploads_of("a", Err(never)).unwrap().is_empty());
+            assert!(uploads_in(Err(never)).unwrap().is_none());
         }
-        assert!(uploads_of("a", Ok(Response::new("<no list".into()))).unwrap().is_empty());
+        assert!(uploads_in(Ok(Response::new("<no list".into()))).unwrap().is_none());
         for later in [error(RateLimited), error(ErrorKind::Unexpected).set_temporary()] {
-            uploads_of("a", Err(later)).unwrap_err();
+            uploads_in(Err(later)).unwrap_err();
         }
     }
 }

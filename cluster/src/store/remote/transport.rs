@@ -1,29 +1,23 @@
-//! HTTP for opendal, by the client and the TLS that this program has anyway.
+//! Connects opendal to the HTTP client: signs each request, and verifies the checksum of each whole object.
 //!
-//! opendal's own transport brings another HTTP client and another TLS library, compiled from C. This one
-//! follows no redirect: a signed request is not valid elsewhere, and the store's answer says where to go.
+//! opendal's own signing is turned off, because it hides why credentials are missing (`credentials.rs`).
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::stream;
-use http_body_util::BodyExt;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::header::HeaderMap;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use http::header::HeaderMap;
+use http::{Method, Request, Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
 use opendal::{Buffer, Error, ErrorKind, HttpBody, HttpTransport};
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::{ClientConfig, RootCertStore};
+use reqsign_core::Signer;
 use thalweg_io::priority::{STRETCH_BYTES, make_way};
 
+use super::client::{Clients, describe};
+use super::credentials::{is_retryable, reason};
+use super::requests::refusal;
 use crate::{memory, stretches};
 
 /// Where an object's checksum is kept beside it: a name that all three services take.
@@ -32,9 +26,6 @@ pub(super) const CHECKSUM: &str = "thalwegcrc32c";
 /// How each service calls that in its answers.
 const CHECKSUM_HEADERS: [&str; 3] =
     ["x-amz-meta-thalwegcrc32c", "x-goog-meta-thalwegcrc32c", "x-ms-meta-thalwegcrc32c"];
-
-/// Longest wait for a connection. Who asks has a limit of his own for the whole request.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// Most memory that is taken for an answer before its bytes have come: a usual object at its largest.
 const ANNOUNCED_BYTES_MAX: usize = 64 << 20;
@@ -46,62 +37,69 @@ pub(super) enum NoAnswer {
     Broken,
     #[error("the object does not have the checksum it was written with")]
     Damaged,
+    #[error("the request was not sent")]
+    Unsigned,
 }
 
-/// The HTTP client. Clones share its connections.
-#[derive(Clone)]
+/// How requests are signed.
+pub(super) enum Signing {
+    None,
+    Aws(Signer<reqsign_aws_v4::Credential>),
+    Azure(Signer<reqsign_azure_storage::Credential>),
+    Google(Signer<reqsign_google::Credential>),
+}
+
+/// Signs and sends the requests of one store.
 pub(super) struct Transport {
-    client: Client<HttpsConnector<HttpConnector>, Sent>,
+    client: reqwest::Client,
+    signing: Signing,
 }
 
 impl Transport {
-    /// `is_plain` if the store has no TLS, for which a host needs no certificates.
-    ///
-    /// # Errors
-    /// This host has no certificates to believe in.
-    pub(super) fn new(is_plain: bool) -> std::io::Result<Self> {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_MAX));
-        let builder = match HttpsConnectorBuilder::new().with_provider_and_native_roots(provider()) {
-            Err(_) if is_plain => HttpsConnectorBuilder::new().with_tls_config(believing_nobody()?),
-            builder => builder?,
-        };
-        let connector = builder.https_or_http().enable_http1().wrap_connector(tcp);
-        // No more than a stretch goes to the socket or comes from it at a time.
-        let client = Client::builder(TokioExecutor::new()).http1_max_buf_size(STRETCH_BYTES).build(connector);
-        Ok(Self { client })
+    pub(super) fn new(clients: Clients, signing: Signing) -> Transport {
+        Transport { client: clients.proxied, signing }
     }
-}
 
-/// The cryptography below TLS, by name: another part of the program may bring a second one.
-#[expect(deprecated, reason = "it lacks post-quantum key exchange; what has it is a large build in C")]
-fn provider() -> CryptoProvider {
-    ring::default_provider()
-}
-
-fn believing_nobody() -> std::io::Result<ClientConfig> {
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions();
-    let builder = builder.map_err(std::io::Error::other)?;
-    Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
+    async fn sign(&self, head: &mut http::request::Parts) -> opendal::Result<()> {
+        let signed = match &self.signing {
+            Signing::None => Ok(()),
+            Signing::Aws(signer) => signer.sign(head, None).await,
+            Signing::Azure(signer) => signer.sign(head, None).await,
+            Signing::Google(signer) => signer.sign(head, None).await,
+        };
+        signed.map_err(|error| match is_retryable(&error) {
+            true => no_answer(NoAnswer::Unsigned, reason(&error)),
+            false => Error::new(ErrorKind::PermissionDenied, reason(&error)),
+        })
+    }
 }
 
 impl HttpTransport for Transport {
     async fn fetch(&self, request: Request<Buffer>) -> opendal::Result<Response<HttpBody>> {
-        let is_get = request.method() == Method::GET;
-        let answer = self.client.request(request.map(Sent)).await.map_err(broken)?;
-        let (parts, body) = answer.into_parts();
+        let (mut head, body) = request.into_parts();
+        self.sign(&mut head).await?;
+        let method = head.method.clone();
+        let request =
+            Request::from_parts(head, reqwest::Body::wrap(Sent(body))).try_into().map_err(broken)?;
         // Whole objects are wanted in one piece anyway, and only then can they be checked.
-        let bytes = collect(body).await?;
-        if is_get && parts.status == StatusCode::OK && !has_checksum(&parts.headers, &bytes) {
+        let answer = collect(self.client.execute(request).await.map_err(broken)?).await?;
+        let status = answer.status();
+        if method == Method::GET && status == StatusCode::OK && !has_checksum(answer.headers(), answer.body())
+        {
             return Err(no_answer(NoAnswer::Damaged, "the answer was damaged".to_owned()));
         }
-        let length = bytes.len() as u64;
-        let buffer = Buffer::from(bytes);
-        let pieces = (!buffer.is_empty()).then_some(Ok(buffer));
-        Ok(Response::from_parts(parts, HttpBody::new(stream::iter(pieces), Some(length))))
+        // opendal drops the status of a failed read, and treats a timeout as permanent.
+        let is_failed_read = matches!(method, Method::GET | Method::HEAD) && !status.is_success();
+        if (is_failed_read || status.is_redirection() || status == StatusCode::REQUEST_TIMEOUT)
+            && let Some(error) = refusal(&answer)
+        {
+            return Err(error);
+        }
+        Ok(answer.map(|bytes| {
+            let length = bytes.len() as u64;
+            let pieces = (!bytes.is_empty()).then(|| Ok(Buffer::from(bytes)));
+            HttpBody::new(stream::iter(pieces), Some(length))
+        }))
     }
 }
 
@@ -134,15 +132,13 @@ impl Body for Sent {
     }
 }
 
-async fn collect(mut body: Incoming) -> opendal::Result<Bytes> {
-    let announced = body.size_hint().lower() as usize;
+async fn collect(mut response: reqwest::Response) -> opendal::Result<Response<Bytes>> {
+    let announced = response.content_length().unwrap_or(0) as usize;
     let mut bytes = memory::take(announced.min(ANNOUNCED_BYTES_MAX));
-    while let Some(frame) = body.frame().await {
-        if let Ok(data) = frame.map_err(broken)?.into_data() {
-            stretches::append(&mut bytes, &data);
-        }
+    while let Some(chunk) = response.chunk().await.map_err(broken)? {
+        stretches::append(&mut bytes, &chunk);
     }
-    Ok(memory::share(bytes))
+    Ok(Response::<reqwest::Body>::from(response).map(|_| memory::share(bytes)))
 }
 
 /// Whether the body is what was written, as far as one can tell.
@@ -152,15 +148,8 @@ fn has_checksum(headers: &HeaderMap, bytes: &[u8]) -> bool {
     wanted.is_none_or(|wanted| wanted.as_bytes() == format!("{found:08x}").as_bytes())
 }
 
-fn broken(error: impl std::error::Error) -> Error {
-    // The outer error says only that there was one.
-    let mut words = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        words = format!("{words}: {inner}");
-        cause = inner.source();
-    }
-    no_answer(NoAnswer::Broken, words)
+fn broken(error: reqwest::Error) -> Error {
+    no_answer(NoAnswer::Broken, describe(error))
 }
 
 fn no_answer(kind: NoAnswer, words: String) -> Error {

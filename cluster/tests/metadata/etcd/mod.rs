@@ -3,6 +3,7 @@
 mod interruptions;
 mod paused;
 mod proxy;
+mod secured;
 mod servers;
 
 use std::sync::Arc;

@@ -28,6 +28,13 @@ struct Member {
 impl Servers {
     /// Starts so many members, and waits until they answer. None, said loudly, where there is no etcd.
     pub(crate) async fn start(count: usize) -> Option<Servers> {
+        let servers = Servers::launch(count, "http", &[])?;
+        servers.client().await.get("/").await.expect("they answer");
+        Some(servers)
+    }
+
+    /// Starts members with further flags, whose client URLs have this scheme. Does not wait for them.
+    pub(crate) fn launch(count: usize, scheme: &str, flags: &[String]) -> Option<Servers> {
         if let Err(error) = Command::new("etcd").arg("--version").stdout(Stdio::null()).status() {
             assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
             // Past the capture of the tests' output.
@@ -44,9 +51,9 @@ impl Servers {
         let cluster: Vec<_> =
             peers.iter().enumerate().map(|(index, url)| format!("m{index}={url}")).collect();
         let members = clients.iter().zip(peers).enumerate().map(|(index, (client, peer))| {
-            let name = format!("m{index}");
+            let (name, client) = (format!("m{index}"), &client.replace("http", scheme));
             let mut command = Command::new("etcd");
-            command.args(["--name", &name, "--data-dir"]).arg(dir.path().join(&name)).args(TIMES);
+            command.args(["--name", &name, "--data-dir"]).arg(dir.path().join(&name)).args(TIMES).args(flags);
             command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
             command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
             command.args(["--initial-cluster", &cluster.join(","), "--log-level", "error"]);
@@ -55,7 +62,6 @@ impl Servers {
         });
         let mut servers = Servers { members: members.collect(), _dir: dir };
         (0..count).for_each(|index| servers.restart(index));
-        servers.client().await.get("/").await.expect("they answer");
         Some(servers)
     }
 

@@ -1,0 +1,90 @@
+//! How to secure the connection to etcd: TLS and login.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use etcd_client::{Certificate, Identity, TlsOptions};
+
+/// TLS and login for [`Etcd::connect_with`](super::Etcd::connect_with). TLS is used for `https://` endpoints.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct EtcdOptions {
+    /// A PEM file with the CA certificates to trust. Without it the system's are trusted.
+    pub ca_file: Option<PathBuf>,
+    /// A PEM file with the client certificate. Needs `key_file`.
+    pub cert_file: Option<PathBuf>,
+    /// A PEM file with the private key of the client certificate.
+    pub key_file: Option<PathBuf>,
+    /// The user to log in as. Needs `password`.
+    pub user: Option<String>,
+    /// The password of the user.
+    pub password: Option<String>,
+}
+
+impl EtcdOptions {
+    /// The options in `etcdctl`'s environment variables: `ETCDCTL_CACERT`, `ETCDCTL_CERT`, `ETCDCTL_KEY`,
+    /// `ETCDCTL_USER` (a name, or `name:password`) and `ETCDCTL_PASSWORD`.
+    #[must_use]
+    pub fn from_env() -> EtcdOptions {
+        let get = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let (mut user, mut password) = (get("ETCDCTL_USER"), get("ETCDCTL_PASSWORD"));
+        if password.is_none()
+            && let Some((name, secret)) = user.clone().as_deref().and_then(|user| user.split_once(':'))
+        {
+            (user, password) = (Some(name.to_owned()), Some(secret.to_owned()));
+        }
+        let [ca_file, cert_file, key_file] =
+            ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"].map(|name| get(name).map(PathBuf::from));
+        EtcdOptions { ca_file, cert_file, key_file, user, password }
+    }
+
+    /// The user and the password, if there is a login.
+    pub(super) fn login(&self) -> Result<Option<(String, String)>, String> {
+        match (&self.user, &self.password) {
+            (None, None) => Ok(None),
+            (Some(user), Some(password)) => Ok(Some((user.clone(), password.clone()))),
+            _ => Err("a login needs a user and a password: set ETCDCTL_USER and ETCDCTL_PASSWORD".to_owned()),
+        }
+    }
+
+    /// The TLS settings for an endpoint, if it has TLS. Without a scheme, a certificate file means TLS.
+    pub(super) fn tls(&self, endpoint: &str) -> Result<Option<TlsOptions>, String> {
+        let has_files = self.ca_file.is_some() || self.cert_file.is_some();
+        if endpoint.starts_with("http://") || !(endpoint.starts_with("https://") || has_files) {
+            return Ok(None);
+        }
+        let tls = match &self.ca_file {
+            Some(path) => TlsOptions::new().ca_certificate(Certificate::from_pem(read(path, "CERTIFICATE")?)),
+            None => TlsOptions::new().with_native_roots(),
+        };
+        match (&self.cert_file, &self.key_file) {
+            (None, None) => Ok(Some(tls)),
+            (Some(cert), Some(key)) => Ok(Some(
+                tls.identity(Identity::from_pem(read(cert, "CERTIFICATE")?, read(key, "PRIVATE KEY")?)),
+            )),
+            _ => Err("a client certificate needs its key: set both ETCDCTL_CERT and ETCDCTL_KEY".to_owned()),
+        }
+    }
+}
+
+/// Reads a PEM file that must contain a section with this label.
+fn read(path: &Path, label: &str) -> Result<String, String> {
+    let text =
+        std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    if text.contains(&format!("{label}-----")) {
+        Ok(text)
+    } else {
+        Err(format!("{} contains no {label} in PEM format", path.display()))
+    }
+}
+
+impl fmt::Debug for EtcdOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EtcdOptions")
+            .field("ca_file", &self.ca_file)
+            .field("cert_file", &self.cert_file)
+            .field("key_file", &self.key_file)
+            .field("user", &self.user)
+            .finish_non_exhaustive()
+    }
+}

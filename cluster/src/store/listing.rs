@@ -1,0 +1,97 @@
+//! Listings, page by page.
+//!
+//! Stores differ: Azure cannot start a listing after a name, and S3 Express returns names in no particular
+//! order. So nothing is assumed about the pages, and they are filtered and sorted here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+
+use super::{Answer, Failure, ObjectInfo, ObjectStore, Operation, StoreError};
+
+/// Most objects requested in one page: the largest page of S3 and Google Cloud Storage.
+pub(super) const PAGE_OBJECTS_MAX: usize = 1000;
+
+/// Small requests that one task sends concurrently. Fewer than the default of `requests_max`, which leaves
+/// room for readers.
+pub(crate) const CONCURRENT_REQUESTS: usize = 16;
+
+/// The response to one request of a listing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page {
+    /// Objects in any order, possibly with some that were not requested. May be empty before the last page.
+    pub objects: Vec<ObjectInfo>,
+    /// The continuation token for the next page; none on the last page.
+    pub next: Option<String>,
+}
+
+impl Page {
+    /// A page with these objects, followed by the page that `next` continues with.
+    #[must_use]
+    pub fn new(objects: Vec<ObjectInfo>, next: Option<String>) -> Page {
+        Page { objects, next }
+    }
+}
+
+/// Implements [`ObjectStore::list_page`] for a store that implements [`ObjectStore::list`] itself.
+pub(super) fn page_of_list<'a, S: ObjectStore + ?Sized>(
+    store: &'a S,
+    prefix: &'a str,
+    after: &'a str,
+    max: usize,
+) -> Answer<'a, Page> {
+    Box::pin(async move {
+        let objects = store.list(prefix, after, max.min(PAGE_OBJECTS_MAX)).await?;
+        let has_more = objects.len() >= PAGE_OBJECTS_MAX && max > PAGE_OBJECTS_MAX;
+        let next = objects.last().filter(|_| has_more).map(|last| last.name.clone());
+        Ok(Page { objects, next })
+    })
+}
+
+/// Implements [`ObjectStore::list`] for a store that implements [`ObjectStore::list_page`] itself.
+///
+/// # Errors
+/// The error of the first page that fails.
+pub(super) async fn list_of_pages(
+    store: &dyn ObjectStore,
+    prefix: &str,
+    after: &str,
+    max: usize,
+) -> Result<Vec<ObjectInfo>, StoreError> {
+    let (mut found, mut tokens) = (BTreeMap::new(), BTreeSet::new());
+    let mut token = None;
+    loop {
+        let Page { objects, next } = store.list_page(prefix, after, max, token.as_deref()).await?;
+        for object in objects {
+            if object.name.starts_with(prefix) && object.name.as_str() > after {
+                found.insert(object.name.clone(), object);
+            }
+            if found.len() > max {
+                found.pop_last();
+            }
+        }
+        let Some(next) = next else { return Ok(found.into_values().collect()) };
+        if !tokens.insert(next.clone()) {
+            return Err(StoreError {
+                store: store.url().to_owned(),
+                operation: Operation::List,
+                name: prefix.to_owned(),
+                failure: Failure::Other,
+                reason: "the store repeated a continuation token, so the listing would never end".to_owned(),
+            });
+        }
+        token = Some(next);
+    }
+}
+
+/// Deletes objects, several at a time.
+///
+/// # Errors
+/// The first error. Some of the objects may be deleted.
+pub(crate) async fn delete_all(store: &dyn ObjectStore, objects: &[ObjectInfo]) -> Result<(), StoreError> {
+    for some in objects.chunks(CONCURRENT_REQUESTS) {
+        try_join_all(some.iter().map(|object| store.delete(&object.name))).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! S3: the endpoint, region and credentials, from the URL or from where the AWS CLI finds them.
+//!
+//! Source: AWS SDKs and Tools Reference Guide, "Service-specific endpoints" and "Dual-stack and FIPS
+//! endpoints".
+
+mod identity;
+mod profiles;
+
+use bytes::Bytes;
+use http::{Request, Response, Uri};
+use opendal::services::S3;
+use reqsign_aws_v4 as aws;
+use reqsign_core::{Error, HttpSend, Signer};
+
+use self::identity::Selector;
+use self::profiles::{Profile, Profiles};
+use super::address::{Parts, endpoint_of};
+use super::client::Clients;
+use super::credentials::{Source, context};
+use super::environment::Environment;
+use super::parts::Dialect;
+use super::transport::{Signing, Transport};
+use crate::store::Keys;
+
+/// The region of a store that has none: every such store takes it.
+const REGION: &str = "us-east-1";
+
+/// With `keys`, the AWS configuration files and endpoint variables are not used.
+///
+/// # Errors
+/// What is missing or invalid in the URL or the environment.
+pub(super) fn open(
+    parts: &Parts,
+    keys: Option<&Keys>,
+    env: &Environment,
+) -> Result<(S3, Dialect, Transport), String> {
+    let profiles = if keys.is_some() { Profiles::default() } else { Profiles::load(env)? };
+    let named = env.any(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
+    let settings = Settings { env, profile: profiles.profile(named.unwrap_or("default")) };
+    let Location { endpoint, region, is_virtual } = settings.locate(parts, keys.is_none())?;
+    let ca_bundle = env.first(&["AWS_CA_BUNDLE"]);
+    let ca_bundle = ca_bundle.or_else(|| Some(("ca_bundle", settings.profile.get("ca_bundle")?)));
+    let needs_tls = endpoint.as_ref().is_none_or(|endpoint| endpoint.starts_with("https://"));
+    let clients = Clients::new(env, ca_bundle, needs_tls)?;
+    let context = context(env, Sts { clients: clients.clone(), endpoint: settings.endpoint("sts")? });
+    let source = match keys {
+        Some(Keys { id, secret }) => {
+            Source::new("the caller", aws::StaticCredentialProvider::new(id, secret))
+        }
+        None => {
+            Selector { env, region: &region, context: &context }.select(settings.profile, named.is_some())?
+        }
+    };
+    let signer = if is_directory_bucket(&parts.bucket, endpoint.as_deref()) {
+        let session = aws::S3ExpressSessionProvider::new(&parts.bucket, source).with_region(&region);
+        Signer::new(context, session, aws::RequestSigner::new("s3express", &region))
+    } else {
+        Signer::new(context, source, aws::RequestSigner::new("s3", &region))
+    };
+    // The service checks what it was sent before it keeps it.
+    let service = S3::default().bucket(&parts.bucket).root(&parts.prefix).checksum_algorithm("crc32c");
+    let mut service = service.region(&region).disable_config_load().skip_signature();
+    if let Some(endpoint) = &endpoint {
+        service = service.endpoint(endpoint);
+    }
+    if is_virtual {
+        service = service.enable_virtual_host_style();
+    }
+    Ok((service, Dialect::S3, Transport::new(clients, Signing::Aws(signer))))
+}
+
+/// Whether the bucket is in S3 Express, which takes session credentials.
+fn is_directory_bucket(bucket: &str, endpoint: Option<&str>) -> bool {
+    let is_aws =
+        |endpoint: &str| [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|s| endpoint.ends_with(s));
+    bucket.ends_with("--x-s3") && endpoint.is_none_or(is_aws)
+}
+
+/// Where a bucket is.
+#[derive(Debug, PartialEq, Eq)]
+struct Location {
+    /// None for the usual endpoint of the region.
+    endpoint: Option<String>,
+    region: String,
+    /// Whether the bucket is a part of the host name.
+    is_virtual: bool,
+}
+
+/// Settings that are a variable or else a key of the profile.
+struct Settings<'a> {
+    env: &'a Environment,
+    profile: Profile<'a>,
+}
+
+impl Settings<'_> {
+    fn is_true(&self, key: &str) -> bool {
+        let value = self.env.get(&format!("AWS_{}", key.to_uppercase()));
+        let value = value.or_else(|| self.profile.get(key)).or_else(|| self.profile.s3(key));
+        value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// The configured endpoint of `s3` or `sts`.
+    fn endpoint(&self, service: &str) -> Result<Option<String>, String> {
+        if self.is_true("ignore_configured_endpoint_urls") {
+            return Ok(None);
+        }
+        let specific = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase());
+        // The last two are not AWS's own, and have always been accepted for S3.
+        let names = [specific.as_str(), "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_S3_ENDPOINT"];
+        let of_profile = self.profile.service_endpoint(service).or_else(|| self.profile.get("endpoint_url"));
+        let found = self.env.first(if service == "s3" { &names } else { &names[..2] });
+        let found = found.or(of_profile.map(|url| ("endpoint_url in the AWS profile", url)));
+        found.map(|(setting, url)| endpoint_of(setting, url, "https")).transpose()
+    }
+
+    fn locate(&self, parts: &Parts, uses_configured_endpoint: bool) -> Result<Location, String> {
+        let mut endpoint = parts.get("endpoint").map(|endpoint| endpoint.trim_end_matches('/').to_owned());
+        if endpoint.is_none() && uses_configured_endpoint {
+            endpoint = self.endpoint("s3")?;
+        }
+        let region = parts.get("region").or_else(|| self.env.any(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
+        let region = region.or_else(|| self.profile.get("region")).or(endpoint.as_ref().map(|_| REGION));
+        let region = region.ok_or("the region is missing: add ?region=NAME, or set AWS_REGION")?.to_owned();
+        let is_fips = endpoint.is_none() && self.is_true("use_fips_endpoint");
+        let is_virtual = match parts.get("style") {
+            Some("path") => false,
+            Some("virtual") => true,
+            Some(_) => {
+                return Err("style is path, or virtual for the bucket as a part of the host".to_owned());
+            }
+            // FIPS endpoints do not support path style.
+            None => is_fips || self.profile.s3("addressing_style") == Some("virtual"),
+        };
+        let (is_dual_stack, is_china) = (self.is_true("use_dualstack_endpoint"), region.starts_with("cn-"));
+        if endpoint.is_none() && (is_fips || is_dual_stack || is_china) {
+            let part = |is_set, text| if is_set { text } else { "" };
+            let (fips, dual_stack) = (part(is_fips, "-fips"), part(is_dual_stack, ".dualstack"));
+            let china = part(is_china, ".cn");
+            endpoint = Some(format!("https://s3{fips}{dual_stack}.{region}.amazonaws.com{china}"));
+        }
+        Ok(Location { endpoint, region, is_virtual })
+    }
+}
+
+/// Sends the providers' requests for STS to the configured endpoint, which reqsign has no setting for.
+#[derive(Debug)]
+struct Sts<H> {
+    clients: H,
+    endpoint: Option<String>,
+}
+
+impl<H: HttpSend> HttpSend for Sts<H> {
+    async fn http_send(&self, mut request: Request<Bytes>) -> reqsign_core::Result<Response<Bytes>> {
+        let is_for_sts = |host: &str| host.starts_with("sts.") && host.contains(".amazonaws.com");
+        if let Some(endpoint) = &self.endpoint
+            && request.uri().host().is_some_and(is_for_sts)
+        {
+            let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+            let uri = format!("{endpoint}{path}").parse::<Uri>();
+            *request.uri_mut() = uri.map_err(|error| Error::config_invalid(error.to_string()))?;
+        }
+        self.clients.http_send(request).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,241 @@
+//! Selects the source of AWS credentials, in the order of the AWS CLI.
+//!
+//! Source: AWS CLI User Guide, "Configuration and credentials precedence" and "Sourcing credentials with an
+//! external process".
+
+use reqsign_aws_v4 as aws;
+use reqsign_core::{Context, Error, ProvideCredential, Signer};
+use serde::Deserialize;
+
+use super::super::credentials::Source;
+use super::super::environment::Environment;
+use super::profiles::Profile;
+
+/// Most profiles in a chain of roles. A longer chain is a cycle.
+const ROLES_MAX: u32 = 16;
+/// The session name of an assumed role, unless one is configured.
+const SESSION_NAME: &str = "thalweg";
+
+type Selected = Result<Option<Source<aws::Credential>>, String>;
+
+/// What the selection depends on.
+pub(super) struct Selector<'a> {
+    pub(super) env: &'a Environment,
+    pub(super) region: &'a str,
+    pub(super) context: &'a Context,
+}
+
+impl Selector<'_> {
+    /// The first source that is configured. `is_named`: a variable names the profile, so it must exist.
+    ///
+    /// # Errors
+    /// That source is configured incompletely, or there is none.
+    pub(super) fn select(
+        &self,
+        profile: Profile<'_>,
+        is_named: bool,
+    ) -> Result<Source<aws::Credential>, String> {
+        if let Some(source) = self.environment_keys()? {
+            return Ok(source);
+        }
+        if is_named && !profile.exists() {
+            let name = profile.name;
+            return Err(format!("the AWS profile {name:?} is not in the config or credentials file"));
+        }
+        if profile.get("role_arn").is_none()
+            && let Some(file) = self.env.get("AWS_WEB_IDENTITY_TOKEN_FILE")
+        {
+            let role = self.env.get("AWS_ROLE_ARN");
+            let role = role.ok_or("AWS_WEB_IDENTITY_TOKEN_FILE is set, but AWS_ROLE_ARN is not")?;
+            return Ok(web_identity(role, file, self.env.get("AWS_ROLE_SESSION_NAME")));
+        }
+        let found = self.of_profile(profile, 0)?.or_else(|| self.container()).or_else(|| self.instance());
+        found.ok_or_else(|| {
+            "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
+                .to_owned()
+        })
+    }
+
+    fn environment_keys(&self) -> Selected {
+        let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+        keys("the environment", names, |name| self.env.get(name))
+    }
+
+    fn container(&self) -> Option<Source<aws::Credential>> {
+        let names = ["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"];
+        self.env.first(&names).map(|(name, _)| Source::new(name, aws::ECSCredentialProvider::new()))
+    }
+
+    fn instance(&self) -> Option<Source<aws::Credential>> {
+        let name = "the EC2 instance metadata service (no other source is configured)";
+        let is_enabled = !self.env.is_true("AWS_EC2_METADATA_DISABLED");
+        is_enabled.then(|| Source::of_machine(name, aws::IMDSv2CredentialProvider::new()))
+    }
+
+    fn of_profile(&self, profile: Profile<'_>, depth: u32) -> Selected {
+        let name = format!("the AWS profile {:?}", profile.name);
+        let names = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
+        let own_keys = || keys(&name, names, |key| profile.get(key));
+        // A source profile that has keys ends the chain: this lets a profile be its own source.
+        if let Some(role) = profile.get("role_arn").filter(|_| depth == 0 || profile.get(names[0]).is_none())
+        {
+            return self.role(profile, role, depth).map(Some);
+        }
+        if profile.get("sso_session").or_else(|| profile.get("sso_start_url")).is_some() {
+            let provider = aws::SSOCredentialProvider::new().with_profile(profile.name);
+            return Ok(Some(Source::new(format!("the SSO login of {name}"), provider)));
+        }
+        match profile.get("credential_process").filter(|_| !profile.is_in_credentials_file(names[0])) {
+            Some(command) => {
+                Ok(Some(Source::new(format!("credential_process of {name}"), Process(command.to_owned()))))
+            }
+            None => own_keys(),
+        }
+    }
+
+    fn role(&self, profile: Profile<'_>, role: &str, depth: u32) -> Result<Source<aws::Credential>, String> {
+        let invalid = |why: &str| format!("the AWS profile {:?} {why}", profile.name);
+        let session = profile.get("role_session_name");
+        if let Some(file) = profile.get("web_identity_token_file") {
+            return Ok(web_identity(role, file, session));
+        }
+        let base = match (profile.get("source_profile"), profile.get("credential_source")) {
+            _ if depth >= ROLES_MAX => return Err(invalid("is part of a cycle of source_profile settings")),
+            _ if profile.get("mfa_serial").is_some() => {
+                return Err(invalid("needs an MFA code: use credential_process, or temporary keys"));
+            }
+            (Some(source), None) => self.of_profile(profile.other(source), depth + 1)?,
+            (None, Some("Environment")) => self.environment_keys()?,
+            (None, Some("EcsContainer")) => self.container(),
+            (None, Some("Ec2InstanceMetadata")) => self.instance(),
+            _ => return Err(invalid("has role_arn, and needs either source_profile or credential_source")),
+        };
+        let base = base.ok_or_else(|| invalid("has role_arn, but its source provides no credentials"))?;
+        let signer = Signer::new(self.context.clone(), base, aws::RequestSigner::new("sts", self.region));
+        let mut provider = aws::AssumeRoleCredentialProvider::new(role.to_owned(), signer)
+            .with_region(self.region.to_owned())
+            .with_regional_sts_endpoint()
+            .with_role_session_name(session.unwrap_or(SESSION_NAME).to_owned());
+        if let Some(id) = profile.get("external_id") {
+            provider = provider.with_external_id(id.to_owned());
+        }
+        if let Some(seconds) = profile.get("duration_seconds") {
+            let seconds = seconds.parse().map_err(|_| invalid("has a duration_seconds that is no number"))?;
+            provider = provider.with_duration_seconds(seconds);
+        }
+        Ok(Source::new(format!("the role {role}"), provider))
+    }
+}
+
+/// Static keys, under the names of the id, the secret and the session token.
+fn keys<'a>(place: &str, names: [&str; 3], get: impl Fn(&str) -> Option<&'a str>) -> Selected {
+    let provider = match names.map(get) {
+        [None, None, _] => return Ok(None),
+        [Some(id), Some(secret), None] => aws::StaticCredentialProvider::new(id, secret),
+        [Some(id), Some(secret), Some(token)] => {
+            aws::StaticCredentialProvider::new(id, secret).with_session_token(token)
+        }
+        _ => return Err(format!("{place} has only one of {} and {}: set both", names[0], names[1])),
+    };
+    Ok(Some(Source::new(place, provider)))
+}
+
+fn web_identity(role: &str, file: &str, session: Option<&str>) -> Source<aws::Credential> {
+    let provider =
+        aws::AssumeRoleWithWebIdentityCredentialProvider::with_config(role.to_owned(), file.into());
+    let provider = provider.with_role_session_name(session.unwrap_or(SESSION_NAME).to_owned());
+    Source::new(format!("the web identity token {file}"), provider)
+}
+
+/// A `credential_process`. The shell runs it, because reqsign's provider does not understand single quotes.
+#[derive(Debug)]
+struct Process(String);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ProcessOutput {
+    version: u32,
+    access_key_id: String,
+    secret_access_key: String,
+    session_token: Option<String>,
+    expiration: Option<String>,
+}
+
+impl ProvideCredential for Process {
+    type Credential = aws::Credential;
+
+    async fn provide_credential(&self, context: &Context) -> reqsign_core::Result<Option<aws::Credential>> {
+        let output = context.command_execute("/bin/sh", &["-c", &self.0]).await?;
+        if !output.success() {
+            let (status, stderr) = (output.status, String::from_utf8_lossy(&output.stderr));
+            return Err(Error::credential_invalid(format!("exit status {status}: {}", stderr.trim())));
+        }
+        // The parser's own message may quote a secret.
+        let printed = serde_json::from_slice::<ProcessOutput>(&output.stdout).ok();
+        let printed = printed.filter(|printed| printed.version == 1).ok_or_else(|| {
+            Error::credential_invalid(
+                "its output is not JSON with Version 1, AccessKeyId and SecretAccessKey",
+            )
+        })?;
+        Ok(Some(aws::Credential {
+            access_key_id: printed.access_key_id,
+            secret_access_key: printed.secret_access_key,
+            session_token: printed.session_token,
+            expires_in: printed.expiration.map(|time| time.parse()).transpose()?,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::profiles::Profiles;
+    use super::*;
+
+    /// The name of the selected source, or the error. Nothing is fetched, and the context has no network.
+    fn selected(variables: &str, config: &str) -> String {
+        let (env, profiles) = (Environment::parse(variables), Profiles::of_config(config));
+        let selector = Selector { env: &env, region: "us-east-1", context: &Context::new() };
+        let named = env.get("AWS_PROFILE");
+        let source = selector.select(profiles.profile(named.unwrap_or("default")), named.is_some());
+        source.map_or_else(|error| format!("error: {error}"), |source| source.name().to_owned())
+    }
+
+    #[test]
+    fn the_first_configured_source_is_selected() {
+        let keys = "[default]\naws_access_key_id=a\naws_secret_access_key=b\n";
+        let own_source = format!("{keys}role_arn=R\nsource_profile=default");
+        let of_process = "[default]\nrole_arn=R\nsource_profile=p\n[profile p]\ncredential_process=x";
+        for (variables, config, want) in [
+            ("AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b", keys, "the environment"),
+            ("AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY=", keys, "the AWS profile"),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE=t AWS_ROLE_ARN=R", keys, "the web identity token t"),
+            ("", "[default]\nrole_arn=R\nweb_identity_token_file=t", "the web identity token t"),
+            ("", &own_source, "the role R"),
+            ("", of_process, "the role R"),
+            ("AWS_PROFILE=p", of_process, "credential_process of the AWS profile \"p\""),
+            ("", "[default]\nsso_session=s", "the SSO login"),
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI=x", "[default]\nregion=r", "AWS_CONTAINER"),
+            ("", "", "the EC2 instance metadata service"),
+        ] {
+            let found = selected(variables, config);
+            assert!(found.starts_with(want), "{variables} {config}: {found}");
+        }
+    }
+
+    #[test]
+    fn an_incomplete_source_is_an_error_and_is_not_skipped() {
+        for (variables, config, want) in [
+            ("AWS_ACCESS_KEY_ID=a", "", "only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+            ("", "[default]\naws_access_key_id=a", "only one of aws_access_key_id"),
+            ("AWS_PROFILE=typo", "[default]\nregion=r", "\"typo\" is not in the config"),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE=t", "", "AWS_ROLE_ARN is not"),
+            ("", "[default]\nrole_arn=R", "needs either source_profile or credential_source"),
+            ("", "[default]\nrole_arn=R\nsource_profile=gone", "provides no credentials"),
+            ("", "[default]\nrole_arn=R\nsource_profile=default", "cycle"),
+            ("AWS_EC2_METADATA_DISABLED=true", "", "no AWS credentials found"),
+        ] {
+            let found = selected(variables, config);
+            assert!(found.starts_with("error") && found.contains(want), "{variables} {config}: {found}");
+        }
+    }
+}

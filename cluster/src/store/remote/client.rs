@@ -1,0 +1,133 @@
+//! The HTTP clients of a store: which certificates they trust and which proxy they use.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy, redirect, retry};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
+
+use super::environment::Environment;
+
+/// Longest wait for a connection. The caller has its own timeout for the whole request.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a metadata service, which is on this machine's link or does not exist.
+const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The variables that name a CA bundle for the command line tools of all three clouds.
+const CA_BUNDLES: [&str; 2] = ["REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
+
+/// Two connection pools. Clones share them.
+#[derive(Clone, Debug)]
+pub(super) struct Clients {
+    /// Goes through the proxy that the environment names.
+    pub(super) proxied: Client,
+    /// For metadata services: behind a proxy they would return the identity of the proxy's machine.
+    pub(super) direct: Client,
+}
+
+impl Clients {
+    /// `ca_bundle` is the cloud's own setting for additional CA certificates: its name and its value.
+    ///
+    /// # Errors
+    /// A setting is invalid, or `needs_tls` and no certificate is trusted.
+    pub(super) fn new(
+        env: &Environment,
+        ca_bundle: Option<(&str, &str)>,
+        needs_tls: bool,
+    ) -> Result<Clients, String> {
+        let roots = roots(env, ca_bundle.or_else(|| env.first(&CA_BUNDLES)), needs_tls)?;
+        let tls = ClientConfig::builder_with_provider(Arc::new(provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let builder = |timeout| {
+            // A signed request is not valid elsewhere, and retries are counted by the caller.
+            let builder = Client::builder().redirect(redirect::Policy::none()).retry(retry::never());
+            builder.tls_backend_preconfigured(tls.clone()).http1_only().connect_timeout(timeout).no_proxy()
+        };
+        let proxied = proxies(env)?.into_iter().fold(builder(CONNECT_TIMEOUT), ClientBuilder::proxy);
+        let build = |builder: ClientBuilder| builder.build().map_err(|error| with_causes(&error));
+        Ok(Clients { proxied: build(proxied)?, direct: build(builder(DIRECT_CONNECT_TIMEOUT))? })
+    }
+}
+
+/// The cryptography below TLS, by name: another part of the program may bring a second one.
+#[expect(deprecated, reason = "it lacks post-quantum key exchange; what has it is a large build in C")]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
+/// The system's CA certificates, and those of the bundle.
+fn roots(env: &Environment, bundle: Option<(&str, &str)>, needs_tls: bool) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if let Some((setting, path)) = bundle {
+        let file = env.path(path).unwrap_or_else(|| path.into());
+        let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let problem = match read.map(|certificates| roots.add_parsable_certificates(certificates)) {
+            Ok((0, _)) => Some("it contains no PEM certificate".to_owned()),
+            Ok(_) => None,
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(problem) = problem.filter(|_| needs_tls) {
+            return Err(format!("cannot load CA certificates from {setting}={path}: {problem}"));
+        }
+    }
+    if needs_tls && roots.is_empty() {
+        return Err("no CA certificates found: install ca-certificates, or set SSL_CERT_FILE".to_owned());
+    }
+    Ok(roots)
+}
+
+/// The proxies, in order of precedence. A variable in lower case wins, as in curl and Python.
+fn proxies(env: &Environment) -> Result<Vec<Proxy>, String> {
+    let exempt: Vec<_> =
+        env.any(&["no_proxy", "NO_PROXY"]).unwrap_or_default().split(',').map(exempt_host).collect();
+    if exempt.contains(&"*") {
+        return Ok(Vec::new());
+    }
+    let mut proxies = Vec::new();
+    let mut add = |names: [&str; 2], make: fn(String) -> reqwest::Result<Proxy>| {
+        let Some((name, url)) = env.first(&names) else { return Ok(()) };
+        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+        // The value is not repeated: it may hold a password.
+        let proxy = make(url).map_err(|_| format!("{name} is not a proxy URL such as http://host:3128"))?;
+        proxies.push(proxy.no_proxy(NoProxy::from_string(&exempt.join(","))));
+        Ok::<(), String>(())
+    };
+    add(["https_proxy", "HTTPS_PROXY"], Proxy::https)?;
+    add(["http_proxy", "HTTP_PROXY"], Proxy::http)?;
+    add(["all_proxy", "ALL_PROXY"], Proxy::all)?;
+    Ok(proxies)
+}
+
+/// An entry of `NO_PROXY` without what reqwest does not understand: a leading `*.` and a port.
+fn exempt_host(entry: &str) -> &str {
+    let entry = entry.trim();
+    let entry = entry.strip_prefix("*.").unwrap_or(entry);
+    match entry.split_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => entry,
+    }
+}
+
+/// An error with all its causes: the outermost one often says only that a request failed.
+pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut words = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string) {
+        if !words.contains(&cause) {
+            words = format!("{words}: {cause}");
+        }
+    }
+    words
+}
+
+/// Why a request got no response. The query is left out, because it may hold a token.
+pub(super) fn describe(error: reqwest::Error) -> String {
+    let origin = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization()));
+    origin.unwrap_or_default() + &with_causes(&error.without_url())
+}

@@ -1,0 +1,121 @@
+//! The one source that a store's credentials come from.
+//!
+//! reqsign's default chains skip a source that fails and go on with the next one, which hides the reason and
+//! may sign as another identity. Here the source is selected once, when the store is opened, from what is
+//! configured. Its failures are the failures of the requests.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use reqsign_core::{Context, Error, HttpSend, ProvideCredential, ProvideCredentialDyn, Result};
+use reqsign_file_read_tokio::TokioFileRead;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+
+use super::client::{Clients, describe, with_causes};
+use super::command::Commands;
+use super::environment::Environment;
+
+/// Longest time that a source may take. A helper program may wait for a person to confirm a login.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A credential provider, with the name by which messages refer to it.
+pub(super) struct Source<K> {
+    name: String,
+    provider: Arc<dyn ProvideCredentialDyn<Credential = K>>,
+    always_retry: bool,
+    /// A fetch outlives the request that started it, which may time out first. The retry takes its result.
+    fetching: Mutex<Option<JoinHandle<Result<Option<K>>>>>,
+}
+
+impl<K: Send + Sync + Unpin + 'static> Source<K> {
+    pub(super) fn new(name: impl Into<String>, provider: impl ProvideCredential<Credential = K>) -> Self {
+        let (name, provider) = (name.into(), Arc::new(provider));
+        Source { name, provider, always_retry: false, fetching: Mutex::new(None) }
+    }
+
+    /// A metadata service. Any of its failures may be transient, for example while the machine boots.
+    pub(super) fn of_machine(name: &str, provider: impl ProvideCredential<Credential = K>) -> Self {
+        Source { always_retry: true, ..Source::new(name, provider) }
+    }
+
+    #[cfg(test)]
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    async fn fetch(&self, context: &Context) -> Result<K> {
+        let mut fetching = self.fetching.lock().await;
+        let task = fetching.get_or_insert_with(|| {
+            let (provider, context) = (self.provider.clone(), context.clone());
+            tokio::spawn(async move {
+                let fetched = tokio::time::timeout(FETCH_TIMEOUT, provider.provide_credential_dyn(&context));
+                let late = || transient(format!("no result within {} s", FETCH_TIMEOUT.as_secs()));
+                fetched.await.unwrap_or_else(|_| Err(late()))
+            })
+        });
+        let fetched = task.await;
+        *fetching = None;
+        let fetched = fetched.map_err(|error| transient(error.to_string()))??;
+        fetched.ok_or_else(|| Error::credential_invalid("it returned none"))
+    }
+}
+
+impl<K> fmt::Debug for Source<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Source").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl<K: Send + Sync + Unpin + 'static> ProvideCredential for Source<K> {
+    type Credential = K;
+
+    async fn provide_credential(&self, context: &Context) -> Result<Option<K>> {
+        self.fetch(context).await.map(Some).map_err(|error| {
+            let message = format!("cannot get credentials from {}: {}", self.name, reason(&error));
+            Error::new(error.kind(), message).set_retryable(self.always_retry || is_retryable(&error))
+        })
+    }
+}
+
+fn transient(message: String) -> Error {
+    Error::unexpected(message).set_retryable(true)
+}
+
+/// Whether the error or one of its causes is transient.
+pub(super) fn is_retryable(error: &Error) -> bool {
+    let first: &(dyn std::error::Error + 'static) = error;
+    let mut causes = std::iter::successors(Some(first), |cause| cause.source());
+    causes.any(|cause| cause.downcast_ref::<Error>().is_some_and(Error::is_retryable))
+}
+
+/// The message of an error with its causes and its details, such as the HTTP status.
+pub(super) fn reason(error: &Error) -> String {
+    match error.context() {
+        [] => with_causes(error),
+        details => format!("{} ({})", with_causes(error), details.join(", ")),
+    }
+}
+
+/// What providers may use: files, programs, the environment and HTTP.
+pub(super) fn context(env: &Environment, http: impl HttpSend) -> Context {
+    let variables = env.for_providers();
+    let context = Context::new().with_command_execute(Commands(variables.envs.clone()));
+    context.with_env(variables).with_file_read(TokioFileRead).with_http_send(http)
+}
+
+impl HttpSend for Clients {
+    async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
+        // Metadata services use plain HTTP, and token services on the internet never do.
+        let client = if request.uri().scheme_str() == Some("http") { &self.direct } else { &self.proxied };
+        let failed = |error| transient(describe(error));
+        let response = client.execute(request.try_into().map_err(failed)?).await.map_err(failed)?;
+        let mut head = Response::new(());
+        (*head.status_mut(), *head.headers_mut()) = (response.status(), response.headers().clone());
+        let body = response.bytes().await.map_err(failed)?;
+        Ok(head.map(|()| body))
+    }
+}

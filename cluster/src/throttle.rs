@@ -1,0 +1,25 @@
+//! A rate limit for log lines about failures that repeat.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Shortest time between two lines.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+/// Lets the first line through at once, then one for each [`INTERVAL`].
+#[derive(Default)]
+pub(crate) struct LogThrottle(Mutex<Option<Instant>>);
+
+impl LogThrottle {
+    /// Whether a line may be logged now.
+    pub(crate) fn allows(&self) -> bool {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.is_none_or(|last| last.elapsed() >= INTERVAL);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+}
