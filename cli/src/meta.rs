@@ -66,7 +66,7 @@ impl DumpArgs {
 }
 
 fn in_directory(global: &Global) -> anyhow::Result<Listing> {
-    let engine = open::open_existing(open::config(global)?)?;
+    let engine = open::open_read_only(open::config(global)?)?;
     let found = metadata::read(&engine)?;
     engine.close()?;
     Ok(found)

@@ -49,8 +49,18 @@ pub(crate) fn open_existing(config: Config) -> anyhow::Result<Engine> {
     open_or_make(config)
 }
 
+/// Opens a data directory for a command that only reads: nothing in it is created or changed.
+pub(crate) fn open_read_only(config: Config) -> anyhow::Result<Engine> {
+    require_data_dir(&config.data_dir)?;
+    open_with(config, Engine::open_read_only)
+}
+
 /// Opens a data directory, making it if there is none.
 pub(crate) fn open_or_make(config: Config) -> anyhow::Result<Engine> {
+    open_with(config, Engine::open)
+}
+
+fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> anyhow::Result<Engine> {
     let data_dir = config.data_dir.clone();
     let (opened_to, opened) = mpsc::channel::<()>();
     let message = format!("opening {}", data_dir.display());
@@ -62,7 +72,7 @@ pub(crate) fn open_or_make(config: Config) -> anyhow::Result<Engine> {
             spinner.finish_and_clear();
         }
     });
-    let engine = Engine::open(config);
+    let engine = open(config);
     drop(opened_to);
     // A spinner that panicked has nothing to say about the engine.
     let _ = spinner.join();

@@ -7,14 +7,16 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use thalweg_io::boot::{self, Chosen};
-use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, Reactor, pin};
+use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pin};
 
 use crate::append::AppendError;
 use crate::config::Config;
 use crate::governor::Pace;
 use crate::ids::{GroupNumber, ShardId};
 use crate::log::Log;
-use crate::open::{JointsOfShard, OpenError, decide_joints, fixed_config, next_joint, superblock};
+use crate::open::{
+    JointsOfShard, OpenError, decide_joints, existing_superblock, fixed_config, next_joint, superblock,
+};
 use crate::partition::ShardLink;
 use crate::probe::{CommitChoice, Settled, first_core, settle};
 use crate::read::ahead::AheadBudget;
@@ -68,12 +70,34 @@ impl Engine {
     ///
     /// # Errors
     /// [`OpenError`]. Damage to acknowledged records is refused, with the place.
-    pub fn open(mut config: Config) -> Result<Engine, OpenError> {
+    pub fn open(config: Config) -> Result<Engine, OpenError> {
+        Engine::open_as(config, OpenMode::ReadWrite)
+    }
+
+    /// Opens an existing data directory for reading, and writes nothing to it: it may be a read-only copy, or
+    /// another user's. Readers see what [`open`](Self::open) would recover, also after a crash. Appends and
+    /// changes are refused with [`AppendError::ReadOnly`], and neither retention nor compaction runs.
+    ///
+    /// Any number of processes can have a directory open this way, but none while a writer has it open.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open); [`OpenError::Io`] if there is no data directory.
+    pub fn open_read_only(config: Config) -> Result<Engine, OpenError> {
+        Engine::open_as(config, OpenMode::Read)
+    }
+
+    fn open_as(mut config: Config, mode: OpenMode) -> Result<Engine, OpenError> {
         config.validate()?;
         let root = config.data_dir.clone();
         let io = |source| OpenError::Io { path: root.clone(), source };
-        boot::create_data_dir(&root).map_err(io)?;
-        let lock = Arc::new(DirLock::acquire(&root, LOCK_PATIENCE)?);
+        let writes = mode != OpenMode::Read;
+        let lock = Arc::new(if writes {
+            boot::create_data_dir(&root).map_err(io)?;
+            DirLock::acquire(&root, LOCK_PATIENCE)?
+        } else {
+            boot::device_of(&root).map_err(io)?; // names a missing directory, rather than its lock
+            DirLock::acquire_shared(&root, LOCK_PATIENCE)?
+        });
         let chosen = boot::choose(config.threads.backend.into())?;
         if let Some(reason) = &chosen.reason {
             tracing::warn!(reason, "io_uring can't be used; shards use blocking I/O");
@@ -81,9 +105,13 @@ impl Engine {
         let superblock = {
             let backend = BlockingBackend::open(&root, CommitStrategy::Dsync).map_err(io)?;
             let reactor = Reactor::new(backend);
-            reactor.block_on(superblock(&reactor, &config))?
+            match writes {
+                true => reactor.block_on(superblock(&reactor, &config))?,
+                false => reactor.block_on(existing_superblock(&reactor, &config))?,
+            }
         };
-        let settled = settle(&config, chosen.kind, first_core(&config));
+        let settled =
+            if writes { settle(&config, chosen.kind, first_core(&config)) } else { Settled::read_only() };
         if !settled.choice.polls {
             config.threads.poll_us = 0;
         }
@@ -100,6 +128,7 @@ impl Engine {
                 shard: ShardId(shard),
                 superblock,
                 config: config.clone(),
+                mode,
                 kind: chosen.kind,
                 strategy: settled.choice.strategy,
                 lock: lock.clone(),
@@ -174,6 +203,8 @@ impl Engine {
     ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: what was accepted there may not be stored.
+    /// [`AppendError::EarlierAppendLost`] if an append whose ticket was dropped was refused, and no caller
+    /// has been told. [`AppendError::BackgroundFailed`] if a background job is failing.
     pub fn close(self) -> Result<(), AppendError> {
         let log = self.log.clone();
         drop(self);

@@ -10,6 +10,7 @@ use thalweg_io::{pin, priority};
 
 use crate::append::admit::check_batch_shape;
 use crate::append::joint::{Joint, JointPart};
+use crate::append::loss::{Refusal, RefusedBy};
 use crate::append::request::{AppendReply, AppendRequest, ControlError, Part};
 use crate::append::{Ack, AppendError, Appended};
 use crate::config::{LimitsConfig, PartitionConfig};
@@ -45,6 +46,15 @@ struct Inner {
     turned_by: OnceLock<ThreadId>,
     /// The cores that shards are pinned to.
     cores: OnceLock<Vec<usize>>,
+}
+
+/// One shard's batches of an atomic append.
+struct ShardParts {
+    shard: ShardId,
+    /// For each batch, its index in the append as the caller gave it.
+    indexes: Vec<usize>,
+    parts: SmallVec<[Part; 1]>,
+    loss_epoch: u64,
 }
 
 /// The answer to a joint append: where each batch went, in the order given.
@@ -217,100 +227,109 @@ impl Log {
     /// until the slowest shard has it on disk. If one of them has stopped already, or has no room, it is
     /// refused at once and takes no offset; the other shards go on.
     pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<JointResult> {
-        if let Some(gone) = self.find_deleted(&batches) {
-            return Ticket::ready(Err(AppendError::NoSuchPartition(gone)));
+        let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
+        // Ids begin at 0 in each log, so a partition of another log must not count as one of this.
+        let ours = || partitions.iter().filter(|partition| self.owns(partition));
+        let all = || ours().map(|partition| (partition.link.mailbox.losses(), partition.id));
+        let refuse = |error| Ticket::refused(Refusal::new(error, RefusedBy::Caller, all()));
+        let by_shard = match self.split_by_shard(&partitions, batches) {
+            Ok(by_shard) if by_shard.is_empty() => return Ticket::ready(Ok(Vec::new())),
+            Ok(by_shard) => by_shard,
+            Err(error) => return refuse(error),
+        };
+        if let Err(refusal) = all().try_for_each(|(losses, id)| losses.check_new(id)) {
+            return Ticket::refused(refusal.also_for(RefusedBy::Caller, all()));
         }
-        let mut total = 0;
-        let mut by_shard: Vec<(ShardId, Vec<usize>, SmallVec<[Part; 1]>)> = Vec::new();
-        let count = batches.len();
-        for (index, (partition, batch)) in batches.into_iter().enumerate() {
-            let bytes_max = match check_batch_shape(&self.inner.limits, partition.id, &batch) {
-                Ok(bytes_max) => bytes_max,
-                Err(error) => return Ticket::ready(Err(error)),
-            };
+        self.send_joint(partitions.len(), by_shard).unwrap_or_else(refuse)
+    }
+
+    fn owns(&self, partition: &Partition) -> bool {
+        let ours = self.inner.links.get(usize::from(partition.link.mailbox.shard().0));
+        ours.is_some_and(|link| Arc::ptr_eq(&link.mailbox, &partition.link.mailbox))
+    }
+
+    /// Checks the batches of an atomic append, and sorts them by shard.
+    fn split_by_shard(
+        &self,
+        partitions: &[Partition],
+        batches: Vec<Batch>,
+    ) -> Result<Vec<ShardParts>, AppendError> {
+        if let Some(gone) = self.find_deleted(partitions) {
+            return Err(AppendError::NoSuchPartition(gone));
+        }
+        let (mut total, limit) = (0, self.inner.limits.batch_bytes_max);
+        let mut by_shard: Vec<ShardParts> = Vec::new();
+        for (index, (partition, batch)) in partitions.iter().zip(batches).enumerate() {
+            let bytes_max = check_batch_shape(&self.inner.limits, partition.id, &batch)?;
             total += bytes_max;
-            if total > u64::from(self.inner.limits.batch_bytes_max) {
-                let limit = self.inner.limits.batch_bytes_max;
-                let error = AppendError::BatchTooLarge { partition: partition.id, size: total, limit };
-                return Ticket::ready(Err(error));
+            if total > u64::from(limit) {
+                return Err(AppendError::BatchTooLarge { partition: partition.id, size: total, limit });
             }
-            let shard = partition.link.mailbox.shard();
-            let ours = self.inner.links.get(usize::from(shard.0));
-            if !ours.is_some_and(|link| Arc::ptr_eq(&link.mailbox, &partition.link.mailbox)) {
-                // Another log's: ids begin at 0 in each.
-                return Ticket::ready(Err(AppendError::NoSuchPartition(partition.id)));
+            if !self.owns(partition) {
+                return Err(AppendError::NoSuchPartition(partition.id));
             }
+            let mailbox = &partition.link.mailbox;
             let part = Part { partition: partition.id, batch, expected: None, bytes_max };
-            match by_shard.iter_mut().find(|(known, ..)| *known == shard) {
-                Some((_, indexes, parts)) => {
-                    indexes.push(index);
-                    parts.push(part);
+            match by_shard.iter_mut().find(|known| known.shard == mailbox.shard()) {
+                Some(known) => {
+                    known.indexes.push(index);
+                    known.parts.push(part);
                 }
-                None => by_shard.push((shard, vec![index], smallvec::smallvec![part])),
+                None => by_shard.push(ShardParts {
+                    shard: mailbox.shard(),
+                    indexes: vec![index],
+                    parts: smallvec::smallvec![part],
+                    loss_epoch: mailbox.losses().epoch(),
+                }),
             }
         }
-        if by_shard.is_empty() {
-            return Ticket::ready(Ok(Vec::new()));
-        }
-        self.send_joint(count, by_shard)
+        Ok(by_shard)
     }
 
     /// A partition of a joint append that was deleted. Over several shards nobody can refuse any
     /// more once the first part is sent.
-    fn find_deleted(&self, batches: &[(Partition, Batch)]) -> Option<PartitionId> {
+    fn find_deleted(&self, partitions: &[Partition]) -> Option<PartitionId> {
         let known = |partition: &Partition| {
             let found = self.inner.directory.find(&partition.name);
             found.is_some_and(|(_, id)| id == partition.id)
         };
         let spans =
-            batches.windows(2).any(|pair| pair[0].0.link.mailbox.shard() != pair[1].0.link.mailbox.shard());
-        let gone = batches.iter().find(|(partition, _)| spans && !known(partition));
-        gone.map(|(partition, _)| partition.id)
+            partitions.windows(2).any(|pair| pair[0].link.mailbox.shard() != pair[1].link.mailbox.shard());
+        partitions.iter().find(|partition| spans && !known(partition)).map(|partition| partition.id)
     }
 
     fn send_joint(
         &self,
         count: usize,
-        mut by_shard: Vec<(ShardId, Vec<usize>, SmallVec<[Part; 1]>)>,
-    ) -> Ticket<JointResult> {
+        by_shard: Vec<ShardParts>,
+    ) -> Result<Ticket<JointResult>, AppendError> {
         let slot = Arc::new(Slot::new());
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
-        let mailboxes: Vec<_> = by_shard.iter().map(|(shard, ..)| link(*shard).mailbox.clone()).collect();
+        let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
         let _one_order = self.inner.joint.lock().unwrap_or_else(PoisonError::into_inner);
         // Once a part is sent all of them must be.
         if let Some(error) = mailboxes.iter().find_map(|mailbox| mailbox.refusal()) {
-            return Ticket::ready(Err(error));
+            return Err(error);
         }
+        mailboxes.iter().try_for_each(|mailbox| mailbox.check_backlog())?;
         let spans = by_shard.len() > 1;
         // What is stored on one shard would hold up everything behind it until another has room.
         if let Some(error) = mailboxes.iter().filter(|_| spans).find_map(|mailbox| mailbox.full()) {
-            return Ticket::ready(Err(error));
+            return Err(error);
         }
         let transaction = if spans { self.inner.next_joint.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let joint = Joint::new(transaction, mailboxes, count, slot.clone());
-        let request = |indexes: Vec<usize>, parts: SmallVec<[Part; 1]>| {
-            let budget = parts.iter().map(|part| part.bytes_max).sum();
-            let part = JointPart { joint: joint.clone(), indexes: indexes.into() };
-            let reply = AppendReply::Joint(part);
-            Request::Append(AppendRequest { parts, ack: Ack::Flushed, reply, budget })
-        };
-        if !spans && let Some((shard, indexes, parts)) = by_shard.pop() {
-            return Ticket::send(&link(shard).mailbox, slot, None, request(indexes, parts));
-        }
-        let count = by_shard.len();
         let mut waiting = Vec::new();
-        for (shard, indexes, parts) in by_shard {
-            match link(shard).mailbox.send(request(indexes, parts)) {
+        for ShardParts { shard, indexes, parts, loss_epoch } in by_shard {
+            let budget = parts.iter().map(|part| part.bytes_max).sum();
+            let reply = AppendReply::Joint(JointPart { joint: joint.clone(), indexes: indexes.into() });
+            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
+            match link(shard).mailbox.send(Request::Append(request)) {
                 Ok(in_line) => waiting.extend(in_line),
-                Err((Request::Append(back), error)) => back.refuse(error),
-                Err(_) => {}
+                Err((request, error)) => request.refuse(error),
             }
         }
-        // Every part must be sent once one is.
-        if waiting.len() < count {
-            waiting.clear();
-        }
-        Ticket::sent_in_parts(slot, waiting)
+        Ok(Ticket::sent_in_parts(slot, waiting))
     }
 
     /// A snapshot of a shard's counters and latencies; none if it has ended.
@@ -339,10 +358,12 @@ impl Log {
         Ticket::send(&link.mailbox, slot, None, request)
     }
 
-    /// Whether every shard ended by being closed.
+    /// What `close` returns: a halted shard first, then a lost append or a failing background job.
     pub(crate) fn how_it_ended(&self) -> Result<(), AppendError> {
-        let ends = self.inner.links.iter().filter_map(|link| link.mailbox.ended());
-        ends.filter(|end| **end != AppendError::Closed).map(|end| Err(end.clone())).next().unwrap_or(Ok(()))
+        let mailboxes = || self.inner.links.iter().map(|link| &link.mailbox);
+        let halted =
+            mailboxes().filter_map(|mailbox| mailbox.ended()).find(|end| **end != AppendError::Closed);
+        halted.cloned().or_else(|| mailboxes().find_map(|mailbox| mailbox.close_error())).map_or(Ok(()), Err)
     }
 
     /// Why a shard has ended, if any has.
@@ -352,8 +373,8 @@ impl Log {
     }
 }
 
-/// A partition in the making: a future, or something to wait for. Dropping it forgets the answer, and takes
-/// back a request that still stands in line.
+/// A partition in the making: a future, or something to wait for. Dropping it forgets the answer: the
+/// partition is made all the same.
 #[must_use = "the partition exists when this resolves"]
 pub struct Creating {
     log: Log,

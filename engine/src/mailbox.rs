@@ -8,9 +8,10 @@ use crossbeam_queue::ArrayQueue;
 use thalweg_io::Wake;
 
 use crate::append::AppendError;
+use crate::append::loss::Losses;
 use crate::append::request::{AppendRequest, Arrival, ControlRequest};
 use crate::ids::ShardId;
-use crate::read::request::FetchRequest;
+use crate::read::request::{FetchRequest, ReadFrom};
 use crate::shard::query::QueryRequest;
 
 /// What callers ask of a shard.
@@ -41,18 +42,39 @@ pub(crate) enum Refused {
     Ended(Request, AppendError),
 }
 
-/// A request that found no room and stands in line. It is its ticket's, and goes with it.
-pub(crate) struct Waiting(Mutex<Option<Request>>);
+/// Most memory that appends whose tickets were dropped may hold in line, bytes. Their callers no longer feel
+/// backpressure, so beyond it new appends are refused.
+const ABANDONED_BYTES_MAX: u64 = 1 << 30;
+/// What a request in line takes besides its records, bytes.
+const WAITING_BYTES: u64 = (size_of::<Waiting>() + 128) as u64;
+
+/// A request that found the queue full, and waits in line.
+pub(crate) struct Waiting {
+    request: Mutex<Option<Request>>,
+    /// The mailbox's count, and what this request has added to it.
+    abandoned_bytes: Arc<AtomicU64>,
+    charged: AtomicU64,
+}
 
 impl Waiting {
-    /// Takes the parts of one request back, if all of them still wait.
-    pub(crate) fn take_back(parts: &[Arc<Waiting>]) {
-        let mut held: Vec<_> = parts.iter().map(|part| lock(&part.0)).collect();
-        if held.iter().all(|part| part.is_some()) {
-            let taken: Vec<_> = held.iter_mut().map(|part| part.take()).collect();
-            drop(held);
-            drop(taken);
+    /// Its ticket was dropped. A request that only reads is cancelled; any other stays in line.
+    pub(crate) fn abandon(&self) {
+        let mut request = lock(&self.request);
+        match &*request {
+            Some(Request::Append(append)) => {
+                let bytes = append.budget + WAITING_BYTES;
+                self.charged.fetch_add(bytes, Ordering::Relaxed);
+                self.abandoned_bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
+            None | Some(Request::Control(_) | Request::Query(QueryRequest::Kept(..))) => {}
+            Some(Request::Fetch(_) | Request::Query(_)) => *request = None,
         }
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.abandoned_bytes.fetch_sub(*self.charged.get_mut(), Ordering::Relaxed);
     }
 }
 
@@ -97,6 +119,11 @@ pub(crate) struct Mailbox {
     full: Mutex<Option<AppendError>>,
     /// Whether the engine is being closed: what is queued is still done.
     closing: AtomicBool,
+    /// Bytes of appends in line whose tickets were dropped.
+    abandoned_bytes: Arc<AtomicU64>,
+    losses: Arc<Losses>,
+    /// The background job that was failing when the shard closed.
+    failed_at_close: OnceLock<AppendError>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -117,11 +144,27 @@ impl Mailbox {
             ended: OnceLock::new(),
             full: Mutex::new(None),
             closing: AtomicBool::new(false),
+            abandoned_bytes: Arc::default(),
+            losses: Arc::default(),
+            failed_at_close: OnceLock::new(),
         }
     }
 
     pub(crate) fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    /// The shard's lost appends.
+    pub(crate) fn losses(&self) -> &Arc<Losses> {
+        &self.losses
+    }
+
+    /// Refuses a new append while too many whose tickets were dropped wait in line.
+    pub(crate) fn check_backlog(&self) -> Result<(), AppendError> {
+        match self.abandoned_bytes.load(Ordering::Relaxed) > ABANDONED_BYTES_MAX {
+            true => Err(AppendError::Backlog { shard: self.shard, limit: ABANDONED_BYTES_MAX }),
+            false => Ok(()),
+        }
     }
 
     /// Queues a request if there is room and nobody stands in line for it; gives it back if not.
@@ -149,7 +192,11 @@ impl Mailbox {
             Err(Refused::Full(request)) => request,
         };
         let lane = self.lane(&request);
-        let waiting = Arc::new(Waiting(Mutex::new(Some(request))));
+        let waiting = Arc::new(Waiting {
+            request: Mutex::new(Some(request)),
+            abandoned_bytes: self.abandoned_bytes.clone(),
+            charged: AtomicU64::new(0),
+        });
         {
             let mut line = lock(&lane.line);
             line.push_back(waiting.clone());
@@ -170,6 +217,8 @@ impl Mailbox {
     fn lane(&self, request: &Request) -> &Lane {
         match request {
             Request::Append(_) | Request::Control(_) => &self.arrivals,
+            // Its place among the appends is where the reader starts.
+            Request::Fetch(fetch) if fetch.from == ReadFrom::Latest => &self.arrivals,
             Request::Fetch(_) | Request::Query(_) => &self.reads,
         }
     }
@@ -205,7 +254,7 @@ impl Mailbox {
         }
         let mut line = lock(&lane.line);
         while let Some(first) = line.front() {
-            let mut request = lock(&first.0);
+            let mut request = lock(&first.request);
             if let Some(waiting) = request.take()
                 && let Err(back) = self.push(lane, waiting)
             {
@@ -290,6 +339,16 @@ impl Mailbox {
         self.ended.get()
     }
 
+    /// Keeps the failure of a background job for the caller of `close`.
+    pub(crate) fn fail_close(&self, error: AppendError) {
+        self.failed_at_close.get_or_init(|| error);
+    }
+
+    /// What the caller of `close` has to know of a shard that did not halt.
+    pub(crate) fn close_error(&self) -> Option<AppendError> {
+        self.losses.unreported().or_else(|| self.failed_at_close.get().cloned())
+    }
+
     fn refuse_all(&self, error: &AppendError) {
         for lane in [&self.arrivals, &self.reads] {
             while let Some(request) = lane.queue.pop() {
@@ -297,7 +356,7 @@ impl Mailbox {
             }
             let line = std::mem::take(&mut *lock(&lane.line));
             lane.in_line.fetch_sub(line.len(), Ordering::Release);
-            for request in line.iter().filter_map(|waiting| lock(&waiting.0).take()) {
+            for request in line.iter().filter_map(|waiting| lock(&waiting.request).take()) {
                 request.refuse(error.clone());
             }
         }

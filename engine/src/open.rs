@@ -10,7 +10,9 @@ use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
 use crate::config::{Config, ConfigError, WalConfig};
 use crate::ids::{GroupNumber, ShardId};
+use crate::manifest::generation_of;
 use crate::planted::{Planted, planted};
+use crate::shard::core::{file_number, is_temporary};
 use crate::shard::format::{WAL_FILES_FIRST, format};
 use crate::shard::recover::{FoundJoint, RecoverError, ShardPlace};
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
@@ -99,6 +101,41 @@ pub enum OpenError {
 /// Marks a directory whose making has not finished.
 const FORMATTING: &str = "FORMATTING";
 
+/// Reads the superblock, if there is one, and checks the settings against it. Changes nothing.
+async fn read_superblock<B: Backend>(
+    reactor: &Reactor<B>,
+    config: &Config,
+) -> Result<Option<Superblock>, OpenError> {
+    let root = &config.data_dir;
+    let named = |source| OpenError::Io { path: root.join(SUPERBLOCK_NAME), source };
+    let Some(found) = superblock::read(reactor).await.map_err(named)? else { return Ok(None) };
+    if let Some(wanted) = config.shards
+        && wanted != found.shards
+    {
+        return Err(OpenError::Shards { path: root.clone(), wanted, found: found.shards });
+    }
+    let (wanted, made) = (config.wal.file_bytes, found.wal_file_bytes);
+    // Nobody can tell the default from a setting left out: it takes what the directory has.
+    if wanted != made && wanted != WalConfig::default().file_bytes {
+        return Err(OpenError::WalFileBytes { path: root.clone(), wanted, found: made });
+    }
+    Ok(Some(found))
+}
+
+/// Reads the superblock of a directory that must have one. Changes nothing.
+pub(crate) async fn existing_superblock<B: Backend>(
+    reactor: &Reactor<B>,
+    config: &Config,
+) -> Result<Superblock, OpenError> {
+    read_superblock(reactor, config).await?.ok_or_else(|| OpenError::Io {
+        path: config.data_dir.clone(),
+        source: io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("not a data directory: no {SUPERBLOCK_NAME}"),
+        ),
+    })
+}
+
 /// Reads the superblock, or makes the directory if it is new.
 pub(crate) async fn superblock<B: Backend>(
     reactor: &Reactor<B>,
@@ -106,18 +143,7 @@ pub(crate) async fn superblock<B: Backend>(
 ) -> Result<Superblock, OpenError> {
     let root = &config.data_dir;
     let io = |source| OpenError::Io { path: root.clone(), source };
-    let named = |source| OpenError::Io { path: root.join(SUPERBLOCK_NAME), source };
-    if let Some(found) = superblock::read(reactor).await.map_err(named)? {
-        if let Some(wanted) = config.shards
-            && wanted != found.shards
-        {
-            return Err(OpenError::Shards { path: root.clone(), wanted, found: found.shards });
-        }
-        let (wanted, made) = (config.wal.file_bytes, found.wal_file_bytes);
-        // Nobody can tell the default from a setting left out: it takes what the directory has.
-        if wanted != made && wanted != WalConfig::default().file_bytes {
-            return Err(OpenError::WalFileBytes { path: root.clone(), wanted, found: made });
-        }
+    if let Some(found) = read_superblock(reactor, config).await? {
         remove_mark(reactor).await.map_err(io)?;
         return Ok(found);
     }
@@ -152,7 +178,11 @@ fn is_full(error: &io::Error) -> bool {
 async fn remove_files<B: Backend>(reactor: &Reactor<B>, config: &Config) -> io::Result<()> {
     for shard in 0..config.shards.unwrap_or(1) {
         let dir = PathBuf::from(format!("shard-{shard}"));
-        for entry in reactor.list(&dir).await?.into_iter().filter(|entry| !entry.is_dir) {
+        let is_ours =
+            |name: &str| is_temporary(name) || file_number(name).is_some() || generation_of(name).is_some();
+        for entry in
+            reactor.list(&dir).await?.into_iter().filter(|entry| !entry.is_dir && is_ours(&entry.name))
+        {
             reactor.run(Op::Remove { path: dir.join(entry.name) }).await?;
         }
     }
@@ -202,7 +232,7 @@ async fn remove_mark<B: Backend>(reactor: &Reactor<B>) -> io::Result<()> {
 /// What an unfinished making left: none of it was ever used.
 async fn remove_manifests<B: Backend>(reactor: &Reactor<B>, dir: &Path) -> io::Result<()> {
     for entry in reactor.list(dir).await? {
-        if entry.name.starts_with("MANIFEST-") {
+        if generation_of(&entry.name).is_some() {
             reactor.run(Op::Remove { path: dir.join(entry.name) }).await?;
         }
     }

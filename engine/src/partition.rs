@@ -6,6 +6,7 @@ use std::sync::Arc;
 use smallvec::smallvec;
 
 use crate::append::admit::check_batch_shape;
+use crate::append::loss::{Refusal, RefusedBy};
 use crate::append::request::{
     AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part,
 };
@@ -86,7 +87,8 @@ impl Partition {
     ///
     /// Appends of one thread keep their order. One that finds the queue full stands in line until
     /// there is room; see [`Ticket`]. One that is refused takes no offset, and those behind it may be stored
-    /// all the same: where they must not be, use [`append_if`](Partition::append_if).
+    /// all the same: where they must not be, use [`append_if`](Partition::append_if). If its ticket was
+    /// dropped, they are not: see [`AppendError::EarlierAppendLost`].
     ///
     /// # Errors
     /// The ticket's: see [`AppendError`].
@@ -102,12 +104,14 @@ impl Partition {
 
     /// Appends with every choice spelled out.
     pub fn append_with(&self, batch: impl Into<Batch>, options: AppendOptions) -> Ticket<AppendResult> {
-        match self.request(batch.into(), options) {
+        let backlog = |made| self.link.mailbox.check_backlog().map(|()| made);
+        let made = self.request(batch.into(), options);
+        match made.and_then(|made| backlog(made).map_err(|error| self.refusal(error))) {
             Ok((request, slot)) => {
                 let pool = Some(self.link.pool.clone());
                 Ticket::send(&self.link.mailbox, slot, pool, Request::Append(request))
             }
-            Err(error) => Ticket::ready(Err(error)),
+            Err(refusal) => Ticket::refused(refusal),
         }
     }
 
@@ -120,7 +124,7 @@ impl Partition {
         batch: impl Into<Batch>,
         options: AppendOptions,
     ) -> Result<Ticket<AppendResult>, TryAppendError> {
-        let (request, slot) = self.request(batch.into(), options)?;
+        let (request, slot) = self.request(batch.into(), options).map_err(Refusal::received)?;
         let sent = slot.clone();
         match self.link.mailbox.try_send(Request::Append(request)) {
             Ok(()) => Ok(Ticket::sent(sent, self.link.pool.clone())),
@@ -133,12 +137,12 @@ impl Partition {
         }
     }
 
-    fn request(
-        &self,
-        batch: Batch,
-        options: AppendOptions,
-    ) -> Result<(AppendRequest, AppendSlot), AppendError> {
-        let bytes_max = check_batch_shape(&self.link.limits, self.id, &batch)?;
+    fn request(&self, batch: Batch, options: AppendOptions) -> Result<(AppendRequest, AppendSlot), Refusal> {
+        let losses = self.link.mailbox.losses();
+        let loss_epoch = losses.epoch();
+        losses.check_new(self.id)?;
+        let checked = check_batch_shape(&self.link.limits, self.id, &batch);
+        let bytes_max = checked.map_err(|error| self.refusal(error))?;
         let slot = self.link.pool.take();
         let part = Part { partition: self.id, batch, expected: options.expected_offset, bytes_max };
         let request = AppendRequest {
@@ -146,8 +150,13 @@ impl Partition {
             ack: options.ack,
             reply: AppendReply::One(slot.clone()),
             budget: bytes_max,
+            loss_epoch,
         };
         Ok((request, slot))
+    }
+
+    fn refusal(&self, error: AppendError) -> Refusal {
+        Refusal::new(error, RefusedBy::Caller, [(self.link.mailbox.losses(), self.id)])
     }
 
     /// Reads from `from` on: records that survive a power cut, waiting at the end for more.

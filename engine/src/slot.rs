@@ -11,8 +11,18 @@ use std::thread::ThreadId;
 
 use crossbeam_queue::ArrayQueue;
 
+/// Learns whether a caller took an answer: if none did, it is dropped with the slot and was never called.
+pub(crate) trait Receipt: Send {
+    /// The caller has the answer.
+    fn received(&mut self);
+}
+
+/// The receipts of one answer. Only refusals have any.
+pub(crate) type Receipts = Vec<Box<dyn Receipt>>;
+
 struct Inside<T> {
     value: Option<T>,
+    receipts: Receipts,
     waker: Option<Waker>,
 }
 
@@ -24,12 +34,18 @@ pub(crate) struct Slot<T> {
 
 impl<T> Slot<T> {
     pub(crate) fn new() -> Slot<T> {
-        Slot { ready: AtomicBool::new(false), inside: Mutex::new(Inside { value: None, waker: None }) }
+        let inside = Inside { value: None, receipts: Vec::new(), waker: None };
+        Slot { ready: AtomicBool::new(false), inside: Mutex::new(inside) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inside<T>> {
         // Nothing panics while it holds the lock, and what is inside is whole at any time.
         self.inside.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Attaches receipts to the answer that is about to be given.
+    pub(crate) fn attach(&self, receipts: Receipts) {
+        self.lock().receipts.extend(receipts);
     }
 
     /// Gives the answer. Called once per life.
@@ -54,7 +70,10 @@ impl<T> Slot<T> {
     pub(crate) fn poll(&self, context: &mut Context<'_>) -> Poll<T> {
         let mut inside = self.lock();
         match inside.value.take() {
-            Some(value) => Poll::Ready(value),
+            Some(value) => {
+                inside.receipts.drain(..).for_each(|mut receipt| receipt.received());
+                Poll::Ready(value)
+            }
             None => {
                 inside.waker = Some(context.waker().clone());
                 Poll::Pending

@@ -82,7 +82,13 @@ impl Letter {
         let part = part(PartitionId(0), batch.into());
         let budget = part.bytes_max;
         let reply = AppendReply::One(Arc::new(Slot::new()));
-        Letter(Request::Append(AppendRequest { parts: smallvec![part], ack: Ack::Flushed, reply, budget }))
+        Letter(Request::Append(AppendRequest {
+            parts: smallvec![part],
+            ack: Ack::Flushed,
+            reply,
+            budget,
+            loss_epoch: 0,
+        }))
     }
 }
 

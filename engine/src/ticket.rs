@@ -5,19 +5,25 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use crate::append::AppendError;
+use crate::append::loss::Refusal;
 use crate::mailbox::{Mailbox, Request, Waiting};
 use crate::slot::{Slot, SlotPool, block_on};
 
 /// An answer on its way. Resolves once; dropping it forgets the answer, not the request.
 ///
-/// A request that finds the queue full stands in line, and is queued when its turn comes: requests
-/// keep the order in which they were made. While it stands there it belongs to its ticket, and
-/// dropping the ticket takes it back. `try_append` refuses instead.
+/// A request that finds the queue full waits in line, and is queued when its turn comes: requests keep the
+/// order in which they were made. `try_append` refuses instead.
+///
+/// An append whose ticket is dropped is stored all the same. If it is refused, so are later appends to its
+/// partition, with [`AppendError::EarlierAppendLost`], until a caller has received that error; `close`
+/// returns it if none has. Such appends may hold 1 GiB for each shard while they wait
+/// ([`AppendError::Backlog`]).
 #[must_use = "what was asked for is done when the ticket resolves"]
 pub struct Ticket<T> {
     slot: Option<Arc<Slot<T>>>,
     pool: Option<Arc<SlotPool<T>>>,
-    /// The parts of the request, if none of them was queued at once.
+    /// The parts of the request that found the queue full.
     waiting: Vec<Arc<Waiting>>,
 }
 
@@ -41,7 +47,7 @@ impl<T> Ticket<T> {
         Ticket { slot: Some(slot), pool: Some(pool), waiting: Vec::new() }
     }
 
-    /// A ticket for a request in several parts; `waiting` is empty, or all of them.
+    /// A ticket for a request in several parts, of which `waiting` found the queue full.
     pub(crate) fn sent_in_parts(slot: Arc<Slot<T>>, waiting: Vec<Arc<Waiting>>) -> Ticket<T> {
         Ticket { slot: Some(slot), pool: None, waiting }
     }
@@ -80,6 +86,16 @@ impl<T> Ticket<T> {
     }
 }
 
+impl<T> Ticket<Result<T, AppendError>> {
+    /// A ticket for an append that was refused before it was queued.
+    pub(crate) fn refused(refusal: Refusal) -> Self {
+        let slot = Arc::new(Slot::new());
+        slot.attach(refusal.receipts);
+        slot.fill(Err(refusal.error));
+        Ticket { slot: Some(slot), pool: None, waiting: Vec::new() }
+    }
+}
+
 impl<T> Future for Ticket<T> {
     type Output = T;
 
@@ -97,9 +113,7 @@ impl<T> Future for Ticket<T> {
 
 impl<T> Drop for Ticket<T> {
     fn drop(&mut self) {
-        if !self.waiting.is_empty() {
-            Waiting::take_back(&self.waiting);
-        }
+        self.waiting.iter().for_each(|waiting| waiting.abandon());
     }
 }
 

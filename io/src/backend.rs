@@ -23,8 +23,9 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::memory::{AlignedBuf, ChunkView, Region};
@@ -240,6 +241,23 @@ pub struct Entry {
     pub is_dir: bool,
 }
 
+/// What a name in the data directory leads to now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Presence {
+    /// The expected file or directory.
+    Present {
+        /// Its length in bytes.
+        len: u64,
+    },
+    /// Nothing: it was removed or renamed.
+    Missing,
+    /// Another file or directory.
+    Replaced,
+    /// The host does not say, for example for lack of permission.
+    Unknown,
+}
+
 /// What a successful operation answers.
 #[derive(Debug)]
 pub enum Reply {
@@ -337,4 +355,18 @@ pub trait Backend: 'static {
 
     /// Bytes free for this data directory, if the host can tell.
     fn free_bytes(&self) -> Option<u64>;
+
+    /// Whether `path` still exists and, if `file` is given, is that open file. The empty path asks whether
+    /// the path that the backend was opened on still leads to its data directory. Costs two `stat` calls on
+    /// this thread. `None` from a backend whose files no other program can touch.
+    fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
+        let _ = (path, file);
+        None
+    }
+
+    /// The whole blocks of a sparse file that have no space on the disk. Empty if the host can't tell.
+    fn holes(&self, file: FileId) -> Vec<Range<u64>> {
+        let _ = file;
+        Vec::new()
+    }
 }

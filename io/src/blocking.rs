@@ -8,12 +8,13 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::backend::{
-    Backend, Buffer, CommitStrategy, Completion, Durability, FileId, Nanos, Op, Reply, Tag,
+    Backend, Buffer, CommitStrategy, Completion, Durability, FileId, Nanos, Op, Presence, Reply, Tag,
 };
 use crate::memory::{AlignedBuf, Region};
 use crate::pwrite;
@@ -157,5 +158,13 @@ impl Backend for BlockingBackend {
 
     fn free_bytes(&self) -> Option<u64> {
         self.files.free_bytes()
+    }
+
+    fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
+        Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
+    }
+
+    fn holes(&self, file: FileId) -> Vec<Range<u64>> {
+        self.files.get(file).map(crate::stat::holes).unwrap_or_default()
     }
 }

@@ -28,6 +28,7 @@ pub mod extents;
 pub mod glommio;
 pub mod lock;
 pub mod memory;
+mod owner;
 pub mod pin;
 #[cfg(not(feature = "planted"))]
 mod planted;
@@ -40,6 +41,7 @@ mod pwrite;
 pub mod reactor;
 mod real_files;
 pub mod sim;
+mod stat;
 pub mod time_sync;
 mod transfer;
 pub mod uring;
@@ -49,7 +51,7 @@ pub mod wake;
 pub use crate::glommio::GlommioBackend;
 pub use backend::{
     BLOCK, Backend, Buffer, CommitStrategy, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode,
-    Reply, Tag,
+    Presence, Reply, Tag,
 };
 pub use blocking::BlockingBackend;
 pub use device::{Device, WriteCache};

@@ -1,8 +1,11 @@
-//! One process at a time in a data directory.
+//! One writer at a time in a data directory, or any number of readers.
 //!
 //! The lock is a `flock` on the file `LOCK`. It belongs to the open file, so it ends with the last
 //! descriptor of it: a ring that [holds](crate::Backend::hold) the file keeps the lock after a
 //! `kill -9` until the ring's writes have landed. A new owner therefore waits a little.
+//!
+//! The directory itself is locked too. That keeps a second writer out when `LOCK` is removed, and lets a
+//! reader lock a copy that has no `LOCK` without creating one.
 
 use std::fmt;
 use std::io;
@@ -10,10 +13,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{FlockOperation, OFlags};
+use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, getpid, test_kill_process};
 
+use crate::owner::Owner;
 use crate::real_files::{self, FILE_MODE};
 
 /// Name of the lock file in a data directory.
@@ -28,7 +32,9 @@ const HOLDER_BYTES_MAX: usize = 256;
 /// The lock on a data directory, until dropped.
 #[derive(Debug)]
 pub struct DirLock {
-    file: OwnedFd,
+    /// A reader may have none.
+    file: Option<OwnedFd>,
+    dir: OwnedFd,
 }
 
 /// Why a data directory was not locked.
@@ -151,35 +157,89 @@ impl DirLock {
     /// [`LockError::Held`] names the holder; [`LockError::Io`] is anything else.
     pub fn acquire(root: &Path, patience: Duration) -> Result<DirLock, LockError> {
         let fail = |source| LockError::Io { root: root.to_owned(), source };
-        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
-        let open = || rustix::fs::open(root.join(LOCK_FILE), flags, FILE_MODE);
-        let file = retry_on_intr(open).map_err(|errno| fail(errno.into()))?;
-        let start = Instant::now();
-        while !try_lock(&file).map_err(fail)? {
-            let waited = start.elapsed();
-            if waited >= patience {
-                return Err(LockError::Held { root: root.to_owned(), holder: read_holder(&file), waited });
-            }
-            std::thread::sleep(RETRY_PAUSE.min(patience - waited));
-        }
-        if let Err(error) = write_holder(&file, &Holder::this_process()) {
+        let dir = open_dir(root).map_err(fail)?;
+        let file = open_or_create(dir.as_fd()).map_err(fail)?;
+        let lock = DirLock { file: Some(file), dir };
+        lock.wait(root, FlockOperation::NonBlockingLockExclusive, patience)?;
+        if let Err(error) = write_holder(lock.as_fd(), &Holder::this_process()) {
             // A full disk must not keep its owner out.
             tracing::warn!(%error, "the lock is taken, but who took it could not be written down");
         }
-        Ok(DirLock { file })
+        Ok(lock)
+    }
+
+    /// Locks `root` for reading: keeps writers out, and admits other readers. Creates and writes nothing, so
+    /// it works on a read-only copy, also on one without `LOCK`.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    pub fn acquire_shared(root: &Path, patience: Duration) -> Result<DirLock, LockError> {
+        let fail = |source| LockError::Io { root: root.to_owned(), source };
+        let dir = open_dir(root).map_err(fail)?;
+        let file = match open_lock(dir.as_fd(), OFlags::RDONLY) {
+            Ok(file) => Some(file),
+            Err(Errno::NOENT | Errno::ACCESS) => None,
+            Err(errno) => return Err(fail(errno.into())),
+        };
+        let lock = DirLock { file, dir };
+        lock.wait(root, FlockOperation::NonBlockingLockShared, patience)?;
+        Ok(lock)
+    }
+
+    fn wait(&self, root: &Path, how: FlockOperation, patience: Duration) -> Result<(), LockError> {
+        let start = Instant::now();
+        while !self.try_lock(how).map_err(|source| LockError::Io { root: root.to_owned(), source })? {
+            let waited = start.elapsed();
+            if waited >= patience {
+                // If a reader could get in, `LOCK` names an earlier writer and not the holder.
+                let is_writer = |file: &&OwnedFd| flock(file, FlockOperation::NonBlockingLockShared).is_err();
+                let holder = self.file.as_ref().filter(is_writer).and_then(read_holder);
+                return Err(LockError::Held { root: root.to_owned(), holder, waited });
+            }
+            std::thread::sleep(RETRY_PAUSE.min(patience - waited));
+        }
+        Ok(())
+    }
+
+    fn try_lock(&self, how: FlockOperation) -> io::Result<bool> {
+        match self.file.as_ref().map_or(Ok(()), |file| flock(file, how)) {
+            // Some file systems can't lock a directory: there `LOCK` alone counts.
+            Ok(()) => Ok(flock(&self.dir, how) != Err(Errno::WOULDBLOCK)),
+            Err(Errno::WOULDBLOCK) => Ok(false),
+            Err(errno) => Err(errno.into()),
+        }
     }
 }
 
 impl AsFd for DirLock {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.file.as_fd()
+        self.file.as_ref().unwrap_or(&self.dir).as_fd()
     }
 }
 
-fn try_lock(file: &OwnedFd) -> io::Result<bool> {
-    match retry_on_intr(|| rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)) {
-        Ok(()) => Ok(true),
-        Err(Errno::WOULDBLOCK) => Ok(false),
+fn flock(file: &OwnedFd, how: FlockOperation) -> Result<(), Errno> {
+    retry_on_intr(|| rustix::fs::flock(file, how))
+}
+
+fn open_dir(root: &Path) -> io::Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?)
+}
+
+fn open_lock(dir: BorrowedFd<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
+    retry_on_intr(|| rustix::fs::openat(dir, LOCK_FILE, flags | OFlags::CLOEXEC, FILE_MODE))
+}
+
+fn open_or_create(dir: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let owner = Owner::of(dir);
+    match open_lock(dir, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL) {
+        Ok(file) => {
+            if let Some(owner) = owner {
+                owner.give(file.as_fd());
+            }
+            Ok(file)
+        }
+        Err(Errno::EXIST) => Ok(open_lock(dir, OFlags::RDWR)?),
         Err(errno) => Err(errno.into()),
     }
 }
@@ -191,7 +251,7 @@ fn read_holder(file: &OwnedFd) -> Option<Holder> {
 }
 
 /// What is written is for people only and needs no sync: the lock is the kernel's.
-fn write_holder(file: &OwnedFd, holder: &Holder) -> io::Result<()> {
+fn write_holder(file: BorrowedFd<'_>, holder: &Holder) -> io::Result<()> {
     rustix::fs::ftruncate(file, 0)?;
     let text = holder.encode();
     retry_on_intr(|| rustix::io::pwrite(file, text.as_bytes(), 0))?;
@@ -214,6 +274,30 @@ mod tests {
         assert!(waited >= Duration::from_millis(60));
         drop(first);
         DirLock::acquire(dir.path(), Duration::ZERO).unwrap();
+    }
+
+    #[test]
+    fn readers_share_the_lock_keep_writers_out_and_create_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        for has_lock_file in [false, true] {
+            let readers = [(); 2].map(|()| DirLock::acquire_shared(dir.path(), Duration::ZERO).unwrap());
+            assert_eq!(dir.path().join(LOCK_FILE).exists(), has_lock_file);
+            let refused = DirLock::acquire(dir.path(), Duration::ZERO).unwrap_err();
+            assert!(matches!(refused, LockError::Held { holder: None, .. }), "{refused}");
+            drop(readers);
+            let _writer = DirLock::acquire(dir.path(), Duration::from_secs(10)).unwrap();
+            let refused = DirLock::acquire_shared(dir.path(), Duration::ZERO).unwrap_err();
+            assert!(matches!(refused, LockError::Held { holder: Some(_), .. }), "{refused}");
+        }
+    }
+
+    #[test]
+    fn removing_the_lock_file_admits_no_second_writer() {
+        let dir = tempfile::tempdir().unwrap();
+        let _first = DirLock::acquire(dir.path(), Duration::ZERO).unwrap();
+        std::fs::remove_file(dir.path().join(LOCK_FILE)).unwrap();
+        let refused = DirLock::acquire(dir.path(), Duration::ZERO).unwrap_err();
+        assert!(matches!(refused, LockError::Held { .. }), "{refused}");
     }
 
     #[test]

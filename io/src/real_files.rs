@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +16,9 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::time::ClockId;
 use slab::Slab;
 
-use crate::backend::{Entry, FileId, Nanos, Op, OpenMode, Reply};
+use crate::backend::{Entry, FileId, Nanos, Op, OpenMode, Presence, Reply};
+use crate::owner::Owner;
+use crate::stat;
 use crate::wake::Wake;
 
 /// Permissions of new files, before the process's umask.
@@ -27,6 +29,9 @@ pub(crate) const DIR_MODE: Mode = Mode::from_raw_mode(0o750);
 /// The data directory and its open files.
 pub(crate) struct RealFiles {
     root: OwnedFd,
+    /// Absolute, so that it means the same after a change of the working directory.
+    root_path: PathBuf,
+    owner: Option<Owner>,
     files: Slab<OwnedFd>,
 }
 
@@ -34,8 +39,33 @@ impl RealFiles {
     /// Opens the data directory, which must exist.
     pub(crate) fn open_root(root: &Path) -> io::Result<RealFiles> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let root = retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?;
-        Ok(RealFiles { root, files: Slab::new() })
+        let fd = retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?;
+        let (root_path, owner) = (std::path::absolute(root)?, Owner::of(fd.as_fd()));
+        Ok(RealFiles { root: fd, root_path, owner, files: Slab::new() })
+    }
+
+    /// See [`Backend::presence`](crate::Backend::presence).
+    pub(crate) fn presence(&self, path: &Path, open: Option<BorrowedFd<'_>>) -> Presence {
+        match path.as_os_str().is_empty() {
+            true => stat::presence(rustix::fs::stat(&self.root_path), Some(self.root())),
+            false => stat::presence(rustix::fs::statat(&self.root, path, AtFlags::empty()), open),
+        }
+    }
+
+    /// Gives a file that was just created to the data directory's owner.
+    pub(crate) fn created(&self, file: BorrowedFd<'_>) {
+        if let Some(owner) = self.owner {
+            owner.give(file);
+        }
+    }
+
+    /// As [`created`](Self::created), for a directory.
+    pub(crate) fn created_dir(&self, path: &CString) -> io::Result<()> {
+        if let Some(owner) = self.owner {
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            owner.give(rustix::fs::openat(&self.root, path.as_c_str(), flags, Mode::empty())?.as_fd());
+        }
+        Ok(())
     }
 
     /// The data directory.
@@ -79,11 +109,14 @@ impl RealFiles {
         let path = file_path(path)?;
         let flags = open_flags(mode);
         let fd = retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, FILE_MODE))?;
-        self.adopt(fd)
+        self.adopt(fd, mode)
     }
 
     /// Makes a file that was opened with [`open_flags`] one of the table's. Returns its length.
-    pub(crate) fn adopt(&mut self, fd: OwnedFd) -> io::Result<(FileId, u64)> {
+    pub(crate) fn adopt(&mut self, fd: OwnedFd, mode: OpenMode) -> io::Result<(FileId, u64)> {
+        if mode == OpenMode::CreateNew {
+            self.created(fd.as_fd());
+        }
         let stat = rustix::fs::fstat(&fd)?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
@@ -136,7 +169,8 @@ impl RealFiles {
         let path = file_path(path)?;
         match retry_on_intr(|| rustix::fs::mkdirat(&self.root, path.as_c_str(), DIR_MODE)) {
             Err(Errno::EXIST) => self.is_dir(&path),
-            result => Ok(result?),
+            Err(errno) => Err(errno.into()),
+            Ok(()) => self.created_dir(&path),
         }
     }
 
@@ -172,7 +206,14 @@ impl RealFiles {
             if matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
-            let stat = match rustix::fs::statat(&dir, name, AtFlags::empty()) {
+            // A link that can't be followed must not hide the rest of the directory.
+            let followed = match rustix::fs::statat(&dir, name, AtFlags::empty()) {
+                Err(Errno::LOOP | Errno::ACCESS | Errno::NOTDIR) => {
+                    rustix::fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW)
+                }
+                followed => followed,
+            };
+            let stat = match followed {
                 // Removed since the directory was read.
                 Err(Errno::NOENT) => continue,
                 stat => stat?,

@@ -145,11 +145,11 @@ pub(crate) async fn joint_appends_past_a_full_queue_keep_their_order(mut host: i
         let places = host.drive(ticket).await.unwrap();
         assert_eq!((places[0].base_offset.0, places[1].base_offset.0), (n, n / 2 * 2));
     }
-    // Whoever loses interest takes all parts back, or none.
+    // Appends whose tickets are dropped are stored all the same.
     for _ in 0..300 {
         drop(log.append_atomic(vec![(b.clone(), batch("dropped", 1)), (c.clone(), batch("dropped", 1))]));
     }
     let end = host.append(&b, "end").await;
     assert_eq!(host.append(&c, "end").await, end);
-    assert!((300..=600).contains(&end));
+    assert_eq!(end, 600);
 }

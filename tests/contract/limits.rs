@@ -100,33 +100,6 @@ pub(crate) async fn appends_past_a_full_queue_keep_their_order(mut host: impl Ho
     assert!(values.iter().enumerate().all(|(at, value)| *value == (at * 3).to_string()));
 }
 
-pub(crate) async fn a_ticket_dropped_in_line_takes_its_append_back(mut host: impl Host) {
-    host.config().limits.queue_requests_max = 16;
-    host.open().await;
-    let p = host.create("p").await;
-    let mut kept = Vec::new();
-    for n in 0..600 {
-        let ticket = p.append(n.to_string());
-        if n % 2 == 0 {
-            kept.push((n, ticket));
-        }
-    }
-    let mut previous = None;
-    let mut offsets = Vec::new();
-    for (n, ticket) in kept {
-        let offset = host.drive(ticket).await.unwrap().base_offset;
-        assert!(previous < Some(offset), "{n}");
-        previous = Some(offset);
-        offsets.push((n, offset.0));
-    }
-    let (first, values) = host.values(&p).await;
-    assert_eq!(first, 0);
-    assert!(offsets.iter().all(|(n, offset)| values[*offset as usize] == n.to_string()));
-    assert!((300..=600).contains(&values.len()), "{} of 600", values.len());
-    let order: Vec<u64> = values.iter().map(|value| value.parse().unwrap()).collect();
-    assert!(order.is_sorted());
-}
-
 pub(crate) async fn there_are_only_so_many_partitions(mut host: impl Host) {
     host.config().limits.partitions_max = 5;
     host.open().await;

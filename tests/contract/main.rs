@@ -7,11 +7,13 @@ mod blocking;
 mod catalog;
 mod compacting;
 mod cutting;
+mod dropping;
 mod elsewhere;
 mod fetching;
 mod holding;
 mod joint;
 mod keeping;
+mod latest;
 mod limits;
 mod reading;
 mod sealing;
@@ -119,7 +121,13 @@ macro_rules! contract {
                 limits::a_compacted_partition_wants_keys
                 limits::a_full_queue_gives_the_batch_back_and_then_goes_on
                 limits::appends_past_a_full_queue_keep_their_order
-                limits::a_ticket_dropped_in_line_takes_its_append_back
+                dropping::requests_whose_tickets_are_dropped_in_line_are_carried_out
+                dropping::a_dropped_refusal_is_reported_and_leaves_no_gap
+                dropping::one_report_covers_all_tickets_refused_before_it
+                dropping::a_dropped_atomic_append_fences_all_its_partitions
+                dropping::a_failed_condition_is_no_loss
+                latest::latest_is_the_moment_of_read
+                latest::latest_keeps_its_place_among_queued_appends
                 limits::a_batch_at_the_limit_is_taken
                 limits::there_are_only_so_many_partitions
             );

@@ -3,11 +3,13 @@
 
 #![forbid(unsafe_code)]
 
+mod copies;
 mod crash;
 mod damage;
 mod flips;
 mod points;
 mod real;
+mod removed;
 mod repair;
 mod seeds;
 mod torn;

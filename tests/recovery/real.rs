@@ -11,7 +11,7 @@ use thalweg::wal::group::{GROUP_HEADER_BYTES, GroupHeader, check_batches};
 use thalweg::{Batch, Config, Engine, OpenError, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_io::BLOCK;
 
-fn config(dir: &Path, shards: u16) -> Config {
+pub(crate) fn config(dir: &Path, shards: u16) -> Config {
     let mut config = Config::new(dir);
     config.shards = Some(shards);
     config.threads.pin = false;
@@ -23,7 +23,7 @@ fn config(dir: &Path, shards: u16) -> Config {
     config
 }
 
-fn values(partition: &Partition) -> Vec<String> {
+pub(crate) fn values(partition: &Partition) -> Vec<String> {
     let records = partition.read(ReadFrom::Earliest).to_end().records();
     records.map(|record| String::from_utf8(record.unwrap().1.value.unwrap().to_vec()).unwrap()).collect()
 }

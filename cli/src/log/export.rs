@@ -79,7 +79,7 @@ struct Summary<'a> {
 
 /// Writes the values of a partition to a file.
 pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_existing(open::config(global)?)?;
+    let engine = open::open_read_only(open::config(global)?)?;
     let partition = open::partition(&engine, &args.name)?;
     let info = open::describe(&engine, &partition)?;
     let (from, to) = (args.from.resolve(&info)?, args.to.resolve(&info)?);

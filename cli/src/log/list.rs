@@ -15,7 +15,7 @@ const QUESTIONS_MAX: usize = 1024;
 
 /// Lists the partitions by name.
 pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
-    let engine = open::open_existing(open::config(global)?)?;
+    let engine = open::open_read_only(open::config(global)?)?;
     let found = describe_all(&engine);
     engine.close()?;
     let mut out = Out::new()?;

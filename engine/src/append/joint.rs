@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::append::{AppendError, Appended};
 use crate::ids::ShardId;
 use crate::mailbox::Mailbox;
-use crate::slot::Slot;
+use crate::slot::{Receipts, Slot};
 
 /// Where the answer to a joint append goes.
 pub(crate) type JointSlot = Arc<Slot<Result<Vec<Appended>, AppendError>>>;
@@ -123,6 +123,13 @@ impl JointPart {
         self.joint.answer(&mut state);
         drop(state);
         self.joint.mailboxes.iter().for_each(|mailbox| mailbox.wake());
+    }
+
+    /// Attaches receipts to the caller's answer, unless another part has given it already.
+    pub(crate) fn attach(&self, receipts: Receipts) {
+        if let Some(slot) = &self.joint.state.lock().unwrap_or_else(PoisonError::into_inner).slot {
+            slot.attach(receipts);
+        }
     }
 
     /// The first error of any part.

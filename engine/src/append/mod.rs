@@ -5,6 +5,7 @@ pub(crate) mod admit;
 pub(crate) mod assign;
 pub(crate) mod group;
 pub(crate) mod joint;
+pub(crate) mod loss;
 pub(crate) mod persist;
 pub(crate) mod publish;
 pub(crate) mod request;
@@ -79,16 +80,17 @@ pub enum AppendError {
         /// The shard.
         shard: ShardId,
     },
-    /// The WAL is full and what is in it can't be moved to segments. Nothing was written; reads go on,
-    /// and appends resume when it can.
-    #[error("shard {shard}: the WAL is full, and its oldest file can't be sealed: {reason}")]
+    /// The WAL is full, and the shard can neither move its records to segments nor add a file to it. Nothing
+    /// was written; reads go on, and appends resume when the cause is gone.
+    #[error("shard {shard}: the WAL is full, and {reason}")]
     WalFull {
         /// The shard.
         shard: ShardId,
-        /// What sealing fails with.
+        /// The background job that fails, and its error.
         reason: Arc<str>,
     },
-    /// A write or sync failed. The shard has stopped; whether this append survives is not known.
+    /// A write or sync failed, or the shard's files were removed or replaced. The shard has stopped; whether
+    /// this append survives is not known.
     #[error("shard {shard} has stopped: {reason}")]
     Halted {
         /// The shard.
@@ -99,13 +101,54 @@ pub enum AppendError {
     /// The engine was closed before the append was durable.
     #[error("the engine is closed")]
     Closed,
+    /// An append whose ticket was dropped was refused. To leave no gap, this append and all others to the
+    /// partition since then were refused too. Appends made after this error was received are accepted again.
+    #[error(
+        "partition {partition}: an append whose ticket was dropped was not stored, nor were the appends \
+         after it: {cause}"
+    )]
+    EarlierAppendLost {
+        /// The partition.
+        partition: PartitionId,
+        /// Why the first of them was refused.
+        cause: Arc<AppendError>,
+    },
+    /// Too many appends whose tickets were dropped are waiting for room in the shard's queue.
+    #[error(
+        "shard {shard}: appends whose tickets were dropped hold more than {limit} B while they wait for the \
+         disk; wait for a ticket now and then, or use try_append"
+    )]
+    Backlog {
+        /// The shard.
+        shard: ShardId,
+        /// The limit, bytes.
+        limit: u64,
+    },
+    /// The log was opened with [`Engine::open_read_only`](crate::Engine::open_read_only).
+    #[error("the log is open read-only")]
+    ReadOnly,
+    /// Returned by `close`: a background job was failing when the log was closed. Every acknowledged record
+    /// is stored.
+    #[error("shard {shard}: acknowledged records are stored, but {reason}")]
+    BackgroundFailed {
+        /// The shard.
+        shard: ShardId,
+        /// The job, and its error.
+        reason: Arc<str>,
+    },
 }
 
 impl AppendError {
     /// Whether the same append may succeed later without anybody's doing.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, AppendError::OutOfSpace { .. } | AppendError::WalFull { .. })
+        match self {
+            AppendError::EarlierAppendLost { cause, .. } => cause.is_retryable(),
+            AppendError::OutOfSpace { .. } | AppendError::WalFull { .. } | AppendError::Backlog { .. } => {
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Whether the engine has to be reopened first. The append may or may not have survived.

@@ -215,7 +215,7 @@ impl<B: Backend> Shard<B> {
         assigned: &mut Vec<Assigned>,
         formed: &mut Formed,
     ) {
-        let AppendRequest { parts, ack, reply, budget } = request;
+        let AppendRequest { parts, ack, reply, budget, .. } = request;
         let mut places = AppendedParts::new();
         let mut state = self.core.state_mut();
         for part in parts {

@@ -6,9 +6,11 @@ use smallvec::SmallVec;
 use thalweg_io::Nanos;
 
 use crate::append::joint::JointPart;
+use crate::append::loss::{Losses, Refusal, RefusedBy};
 use crate::append::{Ack, AppendError, Appended};
 use crate::directory::Naming;
 use crate::ids::{Offset, PartitionId};
+use crate::read::request::FetchRequest;
 use crate::record::Batch;
 use crate::slot::Slot;
 use crate::wal::control::Control;
@@ -42,9 +44,32 @@ pub(crate) struct AppendRequest {
     pub reply: AppendReply,
     /// Bytes taken from the mailbox's budget, given back with the answer.
     pub budget: u64,
+    /// [`Losses::epoch`] when the caller made it.
+    pub loss_epoch: u64,
 }
 
 impl AppendRequest {
+    /// Refuses it if it was queued after a lost append to one of its partitions.
+    pub(crate) fn check_losses(&self, losses: &Arc<Losses>) -> Result<(), Refusal> {
+        let check = |part: &Part| losses.check_queued(part.partition, self.loss_epoch);
+        let all = self.parts.iter().map(|part| (losses, part.partition));
+        self.parts.iter().try_for_each(check).map_err(|refusal| refusal.also_for(RefusedBy::Shard, all))
+    }
+
+    /// A refusal by a shard that goes on taking appends.
+    pub(crate) fn refusal(&self, error: AppendError, losses: &Arc<Losses>) -> Refusal {
+        Refusal::new(error, RefusedBy::Shard, self.parts.iter().map(|part| (losses, part.partition)))
+    }
+
+    /// Ends the append with a refusal.
+    pub(crate) fn refuse_with(self, refusal: Refusal) {
+        match &self.reply {
+            AppendReply::One(slot) => slot.attach(refusal.receipts),
+            AppendReply::Joint(part) => part.attach(refusal.receipts),
+        }
+        self.refuse(refusal.error);
+    }
+
     /// Ends the append with an error.
     pub(crate) fn refuse(self, error: AppendError) {
         match self.reply {
@@ -171,7 +196,13 @@ pub enum ControlError {
 pub(crate) enum Arrival {
     Append(AppendRequest),
     Control(ControlRequest),
+    /// A reader from [`ReadFrom::Latest`](crate::ReadFrom::Latest) that asks where it starts. It keeps its
+    /// place among the appends, and writes nothing.
+    Latest(FetchRequest),
 }
+
+/// What such a reader counts for against the bound on waiting arrivals, bytes.
+const LATEST_BYTES: u64 = 128;
 
 /// An arrival and when it was taken from the mailbox.
 pub(crate) struct Queued {
@@ -188,6 +219,7 @@ impl Arrival {
                 request.parts.iter().map(|part| part.bytes_max).sum::<u64>() + u64::from(joint) * 4096
             }
             Arrival::Control(request) => request.control.encoded_len_max() as u64,
+            Arrival::Latest(_) => LATEST_BYTES,
         }
     }
 
@@ -205,7 +237,19 @@ impl Arrival {
                 }
                 0
             }
+            Arrival::Latest(request) => {
+                request.refuse(&error);
+                0
+            }
         }
+    }
+
+    /// As [`refuse`](Self::refuse), by a shard that goes on: an append is lost if its ticket was dropped.
+    pub(crate) fn reject(self, error: AppendError, losses: &Arc<Losses>) -> u64 {
+        let Arrival::Append(request) = self else { return self.refuse(error) };
+        let (budget, refusal) = (request.budget, request.refusal(error, losses));
+        request.refuse_with(refusal);
+        budget
     }
 }
 

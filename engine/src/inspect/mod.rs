@@ -2,9 +2,8 @@
 //! nothing, [`dump`] shows what is in the files, [`repair`] saves what can be saved and says what
 //! can't.
 //!
-//! All of them take the directory's lock, so they never look at a log in use. Where the host allows
-//! no writing, and so no lock, looking goes on without: whoever calls makes sure that no engine has
-//! it open.
+//! All of them take the directory's lock, so they never look at a log in use. Only a repair that is applied
+//! writes to the directory; the others share the lock with other readers, and work on a read-only copy.
 
 mod catalog;
 mod changes;
@@ -98,11 +97,8 @@ enum Access {
     Change,
 }
 
-/// A directory, locked if that can be, with a blocking backend on it.
-fn open(
-    data_dir: &Path,
-    access: Access,
-) -> Result<(Option<DirLock>, Reactor<BlockingBackend>), InspectError> {
+/// A locked directory, with a blocking backend on it.
+fn open(data_dir: &Path, access: Access) -> Result<(DirLock, Reactor<BlockingBackend>), InspectError> {
     let io = |source| InspectError::Io { path: data_dir.to_owned(), source };
     let found = SUPERBLOCK_NAME;
     if !data_dir.join(found).exists() {
@@ -111,17 +107,12 @@ fn open(
             reason: "there is none, so this is no data directory".into(),
         });
     }
-    let lock = match DirLock::acquire(data_dir, LOCK_PATIENCE) {
-        Ok(lock) => Some(lock),
-        Err(LockError::Io { source, .. }) if access == Access::Look && is_read_only(&source) => None,
-        Err(error) => return Err(error.into()),
+    let lock = match access {
+        Access::Look => DirLock::acquire_shared(data_dir, LOCK_PATIENCE)?,
+        Access::Change => DirLock::acquire(data_dir, LOCK_PATIENCE)?,
     };
     let backend = BlockingBackend::open(data_dir, CommitStrategy::Dsync).map_err(io)?;
     Ok((lock, Reactor::new(backend)))
-}
-
-fn is_read_only(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
 async fn read_superblock<B: Backend>(reactor: &Reactor<B>) -> Result<Superblock, InspectError> {

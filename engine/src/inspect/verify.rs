@@ -331,7 +331,7 @@ impl<B: Backend> Verifier<'_, B> {
         let known: BTreeSet<_> = manifest.wal_files.iter().chain(manifest.segments.keys()).copied().collect();
         for entry in self.reactor.list(&place.dir).await.unwrap_or_default() {
             let stranger = file_number(&entry.name).is_some_and(|number| !known.contains(&number));
-            if stranger || entry.name.ends_with(".tmp") {
+            if !entry.is_dir && (stranger || crate::shard::core::is_temporary(&entry.name)) {
                 let reason = "not in the manifest; opening moves or removes it".to_owned();
                 self.unfinished(place.dir.join(entry.name), 0, reason);
             }

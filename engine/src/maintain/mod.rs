@@ -7,6 +7,7 @@ mod choose;
 mod compact;
 mod copy;
 mod due;
+pub(crate) mod failures;
 pub(crate) mod grace;
 mod merge;
 mod pieces;
@@ -19,6 +20,7 @@ mod setbacks;
 pub(crate) mod source;
 pub(crate) mod trigger;
 pub(crate) mod walk;
+mod watch;
 
 use std::future::Future as _;
 use std::io;
@@ -28,6 +30,7 @@ use thalweg_io::Backend;
 
 use crate::ids::FileNumber;
 use crate::maintain::due::files_max;
+use crate::maintain::failures::{Cause, Job};
 use crate::maintain::prepare::Spare;
 use crate::maintain::setbacks::Setbacks;
 use crate::manifest::{ManifestError, is_full};
@@ -37,9 +40,6 @@ use crate::wal::ring::WalRing;
 
 /// How long to wait before trying again what the disk refused, µs.
 const RETRY_AFTER_US: u64 = 500_000;
-
-/// Sealing that fails so often in a row is not a passing trouble: callers are told when the WAL is full.
-const SEAL_FAILURES_MAX: u32 = 4;
 
 /// Why a step in the background did not happen.
 #[derive(Debug, thiserror::Error)]
@@ -56,13 +56,22 @@ pub(crate) enum MaintainError {
     Closing,
 }
 
+fn cause_of(error: &io::Error) -> Cause {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Cause::Denied,
+        _ if is_full(error) => Cause::NoSpace,
+        _ => Cause::Other,
+    }
+}
+
 impl MaintainError {
-    fn is_out_of_space(&self) -> bool {
-        let source = match self {
-            MaintainError::Io(source) | MaintainError::Manifest(ManifestError::Io { source, .. }) => source,
-            _ => return false,
-        };
-        is_full(source)
+    fn cause(&self) -> Cause {
+        match self {
+            MaintainError::Io(source) | MaintainError::Manifest(ManifestError::Io { source, .. }) => {
+                cause_of(source)
+            }
+            _ => Cause::Other,
+        }
     }
 
     /// Whether the manifest on disk may no longer be the one in memory: files that the edit named
@@ -81,6 +90,7 @@ impl<B: Backend> Core<B> {
         self.reactor.spawn(keep_sealed(self.clone()));
         self.reactor.spawn(keep_retention(self.clone()));
         self.reactor.spawn(merge(self.clone()));
+        self.start_watching();
     }
 
     fn ends(&self) -> bool {
@@ -97,17 +107,34 @@ impl<B: Backend> Core<B> {
     }
 
     /// Takes note of a failed step. Returns whether to go on.
-    fn failed(&self, what: &str, error: &MaintainError) -> bool {
+    fn failed(&self, job: Job, error: &MaintainError) -> bool {
+        let what = job.name();
         if error.is_fatal() {
             self.halt(&format!("{what}: {error}"));
             return false;
         }
+        if matches!(error, MaintainError::Closing) {
+            return false;
+        }
         self.metrics.borrow_mut().background_errors += 1;
-        // A full disk is said once.
-        if !(error.is_out_of_space() && self.state().out_of_space) {
+        let mut state = self.state_mut();
+        let before = state.failures.of(job);
+        state.failures.failed(job, error.cause(), error);
+        // A full disk, and a job that keeps failing in the same way, are logged once.
+        let known = before.is_some() && before == state.failures.of(job);
+        if !(known || error.cause() == Cause::NoSpace && state.out_of_space) {
             tracing::warn!(shard = self.shard.0, what, %error, "a background step failed; trying again");
         }
+        // Appends that wait for room may have to be refused now.
+        self.mailbox.wake();
         true
+    }
+
+    /// Takes note of a failure to make a WAL file while the shard opens.
+    pub(crate) fn failed_to_prepare(&self, error: &MaintainError) {
+        let mut state = self.state_mut();
+        state.out_of_space = error.cause() == Cause::NoSpace;
+        state.failures.failed(Job::Prepare, error.cause(), error);
     }
 
     /// Waits for a reason to look again, or `micros`.
@@ -134,11 +161,13 @@ async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
             Some(Spare::Recycled(dead)) => core.recycle(dead).await,
             Some(Spare::New) => core.prepare_spare(false).await,
             None => {
+                // Sealing has freed a file: none is missing any more.
+                core.state_mut().failures.succeeded(Job::Prepare);
                 core.rest(core.config.segment.check_interval_ms * 1000).await;
                 continue;
             }
         };
-        if !core.settle("preparing a WAL file", step).await {
+        if !core.settle(Job::Prepare, step).await {
             break;
         }
     }
@@ -147,24 +176,20 @@ async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
 
 /// Seals full WAL files.
 async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
-    let mut failures = 0u32;
     while !core.ends() {
         core.ask_for_roll_by_age();
         core.seal_memory.expire(core.reactor.now());
         // After a failure one by one: what is the matter with one file holds no other up.
-        match core.seal_due(failures > 0).await {
+        let alone = core.state().failures.is_retrying(Job::Seal);
+        match core.seal_due(alone).await {
             Ok(false) => core.rest(core.config.segment.check_interval_ms * 1000).await,
             sealed => {
                 if sealed.is_ok() {
                     // Retention may let go of something now.
                     core.maintain.notify(usize::MAX);
                 }
-                failures = if sealed.is_ok() { 0 } else { failures + 1 };
-                let lasting = failures >= SEAL_FAILURES_MAX;
-                let failure = sealed.as_ref().err().filter(|_| lasting).map(|error| error.to_string().into());
-                core.state_mut().seal_failure = failure;
                 core.mailbox.wake();
-                if !core.settle("sealing WAL files", sealed.map(drop)).await {
+                if !core.settle(Job::Seal, sealed.map(drop)).await {
                     break;
                 }
             }
@@ -178,10 +203,10 @@ async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
     while !core.ends() {
         core.remove_left_over().await;
         core.enforce_retention().await;
-        if let Err(error) = core.drop_dead_segments().await
-            && !core.failed("dropping segments", &error)
-        {
-            break;
+        match core.drop_dead_segments().await {
+            Ok(()) => core.state_mut().failures.succeeded(Job::Retain),
+            Err(error) if core.failed(Job::Retain, &error) => {}
+            Err(_) => break,
         }
         core.rest(core.config.segment.check_interval_ms * 1000).await;
     }
@@ -203,12 +228,13 @@ async fn merge<B: Backend>(core: Rc<Core<B>>) {
                     _ => &inputs,
                 };
                 setbacks.note(at_fault, core.reactor.now());
-                if !core.failed("merging segments", &error) {
+                if !core.failed(Job::Merge, &error) {
                     break;
                 }
                 core.rest(RETRY_AFTER_US).await;
             }
-            _ => {}
+            Ok(_) => core.state_mut().failures.succeeded(Job::Merge),
+            Err(_) => {}
         }
     }
     core.task_ended();
@@ -229,10 +255,11 @@ impl<B: Backend> Core<B> {
 
     /// A step of keeping the WAL went well, or is tried again a little later. Returns whether to
     /// go on.
-    async fn settle(&self, what: &str, step: Result<(), MaintainError>) -> bool {
+    async fn settle(&self, job: Job, step: Result<(), MaintainError>) -> bool {
         match step {
             Ok(()) => {
                 let mut state = self.state_mut();
+                state.failures.succeeded(job);
                 if !state.wal.spares.is_empty() {
                     state.out_of_space = false;
                 }
@@ -240,10 +267,10 @@ impl<B: Backend> Core<B> {
                 true
             }
             Err(error) => {
-                if error.is_out_of_space() {
-                    self.note_full_disk(what);
+                if error.cause() == Cause::NoSpace {
+                    self.note_full_disk(job.name());
                 }
-                let go_on = self.failed(what, &error);
+                let go_on = self.failed(job, &error);
                 if go_on {
                     self.rest(RETRY_AFTER_US).await;
                 }

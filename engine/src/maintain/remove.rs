@@ -6,6 +6,8 @@ use thalweg_io::{Backend, FileId, Op, OpenMode};
 
 use crate::governor::Work;
 use crate::ids::FileNumber;
+use crate::maintain::cause_of;
+use crate::maintain::failures::Job;
 use crate::shard::Core;
 
 /// Bytes of a file that are given back at once. With the mount option `discard` the device is told of them,
@@ -45,7 +47,7 @@ impl<B: Backend> Core<B> {
         let removed = self.try_remove(file).await;
         if let Err(error) = &removed {
             tracing::warn!(shard = self.shard.0, file = file.0, %error, "a file stays on disk for now");
-            self.state_mut().left_over.push(file);
+            self.leave(file, error);
         }
         removed.is_ok()
     }
@@ -54,10 +56,20 @@ impl<B: Backend> Core<B> {
     pub(super) async fn remove_left_over(&self) {
         let left = std::mem::take(&mut self.state_mut().left_over);
         for file in left {
-            if self.try_remove(file).await.is_err() {
-                self.state_mut().left_over.push(file);
+            if let Err(error) = self.try_remove(file).await {
+                self.leave(file, &error);
             }
         }
+        let mut state = self.state_mut();
+        if state.left_over.is_empty() {
+            state.failures.succeeded(Job::Remove);
+        }
+    }
+
+    fn leave(&self, file: FileNumber, error: &io::Error) {
+        let mut state = self.state_mut();
+        state.left_over.push(file);
+        state.failures.failed(Job::Remove, cause_of(error), error);
     }
 
     async fn try_remove(&self, file: FileNumber) -> io::Result<()> {

@@ -63,8 +63,10 @@ pub fn manifest_name(generation: u64) -> String {
     format!("MANIFEST-{generation:016x}")
 }
 
-fn generation_of(name: &str) -> Option<u64> {
-    u64::from_str_radix(name.strip_prefix("MANIFEST-")?, 16).ok()
+/// The generation in a name, if it is exactly one that the engine gives.
+pub(crate) fn generation_of(name: &str) -> Option<u64> {
+    let generation = u64::from_str_radix(name.strip_prefix("MANIFEST-")?, 16).ok()?;
+    (manifest_name(generation) == name).then_some(generation)
 }
 
 /// Smallest file that is worth rewriting, bytes.
@@ -398,7 +400,11 @@ impl<B: Backend> ManifestFile<B> {
         Ok(())
     }
 
-    fn path(&self) -> PathBuf {
+    pub(crate) fn id(&self) -> FileId {
+        self.file
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
         self.dir.join(manifest_name(self.generation))
     }
 

@@ -67,6 +67,12 @@ pub(crate) fn settle(config: &Config, kind: BackendKind, core: Option<usize>) ->
 }
 
 impl Settled {
+    /// For a log that makes no commits: nothing is measured, and nothing stored.
+    pub(crate) fn read_only() -> Settled {
+        let (strategy, why) = (CommitStrategy::Dsync, "the log is open read-only".to_owned());
+        Settled { choice: CommitChoice { strategy, polls: true, why, profile: None }, stored: true }
+    }
+
     /// Keeps a profile in the directory that has none, or another. Without it the next opening
     /// measures again, so a failure is only told.
     pub(crate) fn store(&self, root: &Path) {

@@ -32,7 +32,7 @@ enum Plan {
 /// What looking in memory came to.
 enum Look {
     Done(Result<Found, FetchError>),
-    Wait(Offset),
+    Wait,
     Disk(Plan, Bounds),
 }
 
@@ -46,7 +46,7 @@ impl<B: Backend> Core<B> {
         let Some(request) = self.fetch_elsewhere(request) else { return false };
         match self.look(&request) {
             Look::Done(answer) => request.slot.fill(answer),
-            Look::Wait(end) => self.wait_at_end(request, end),
+            Look::Wait => self.wait_at_end(request),
             Look::Disk(plan, bounds) => self.fetch_from_disk(request, plan, bounds),
         }
         true
@@ -70,7 +70,7 @@ impl<B: Backend> Core<B> {
         };
         let bounds = Bounds { partition: id, from, end };
         match located {
-            Located::End if request.wait => Look::Wait(end),
+            Located::End if request.wait => Look::Wait,
             Located::End => {
                 let log_start = partition.log_start;
                 Look::Done(Ok(Found { next: end, log_start, end, ..Found::default() }))
@@ -96,7 +96,7 @@ impl<B: Backend> Core<B> {
                 // Accepted, let go of by the cache, and not on the disk yet: wait until it is.
                 let flushed = partition.flushed;
                 if first.end_offset() > flushed {
-                    return Look::Wait(end);
+                    return Look::Wait;
                 }
                 let entries = entries.take_while(|entry| entry.end_offset() <= flushed);
                 let file_bytes = state.wal.file_bytes;
@@ -180,7 +180,7 @@ impl<B: Backend> Core<B> {
             // now, read them there; if they should still be here, they are damaged.
             match self.look(request) {
                 Look::Done(answer) => return answer.map(Some),
-                Look::Wait(_) => return Ok(None),
+                Look::Wait => return Ok(None),
                 Look::Disk(again, _) if again.is(&plan) => {
                     return Err(FetchError::Storage {
                         partition: request.partition,

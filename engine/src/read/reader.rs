@@ -74,7 +74,7 @@ impl Reader {
     pub(crate) fn new(partition: PartitionId, link: ShardLink, from: ReadFrom, level: ReadLevel) -> Reader {
         let start = if let ReadFrom::Offset(offset) = from { offset } else { Offset(0) };
         let seeking = if let ReadFrom::Timestamp(wanted) = from { Some(wanted) } else { None };
-        Reader {
+        let mut reader = Reader {
             partition,
             link,
             from,
@@ -92,7 +92,12 @@ impl Reader {
             skipped: 0,
             at_end: false,
             failed: false,
+        };
+        if from == ReadFrom::Latest {
+            // Now, not at the first poll: records appended in between belong to the reader.
+            reader.send(from);
         }
+        reader
     }
 
     /// Ends at the end of the log as it is when the reader gets there, instead of waiting.
@@ -186,6 +191,10 @@ impl Reader {
         loop {
             if let Some(batch) = self.buffered.pop_front() {
                 self.read_ahead();
+                // Appends that were in flight when a reader from `Latest` was made.
+                if batch.end_offset() <= self.start {
+                    continue;
+                }
                 return Poll::Ready(Some(Ok(batch.starting_at(self.start))));
             }
             if let Some(unchecked) = self.unchecked.pop_front() {
@@ -203,10 +212,13 @@ impl Reader {
             let Poll::Ready(answer) = Pin::new(&mut first.ticket).poll(context) else { return Poll::Pending };
             self.pending.pop_front();
             match answer {
+                Ok(found) if self.from == ReadFrom::Latest => {
+                    (self.from, self.start) = (ReadFrom::Offset(found.next), found.end);
+                }
                 Ok(fetched) => self.take(fetched),
                 Err(FetchError::BelowLogStart { log_start, wanted, .. }) => {
-                    self.skipped += log_start.0 - wanted.0;
-                    (self.from, self.start) = (ReadFrom::Offset(log_start), log_start);
+                    self.skipped += log_start.0.saturating_sub(wanted.max(self.start).0);
+                    (self.from, self.start) = (ReadFrom::Offset(log_start), log_start.max(self.start));
                     self.checked_to = log_start;
                     self.pending.clear();
                 }

@@ -18,7 +18,7 @@ use crate::slot::Slot;
 pub enum ReadFrom {
     /// At the log start offset, wherever it is by then.
     Earliest,
-    /// At the end: only what is appended from now on.
+    /// At the end as it is when the reader is made: every append made after `read` returns, and none before.
     Latest,
     /// At this offset.
     Offset(Offset),
@@ -131,7 +131,7 @@ pub(crate) struct Found {
     pub next: Offset,
     /// The first offset that is kept.
     pub log_start: Offset,
-    /// The end of what the reader's level shows.
+    /// The end of what the reader's level shows. For [`ReadFrom::Latest`], the first offset to show.
     pub end: Offset,
 }
 

@@ -5,14 +5,30 @@ use std::rc::Rc;
 use thalweg_io::Backend;
 
 use crate::append::group::Placed;
-use crate::ids::{Offset, PartitionId};
+use crate::ids::PartitionId;
 use crate::planted::{Planted, planted};
-use crate::read::request::{FetchError, FetchRequest, ReadFrom, ReadLevel};
+use crate::read::locate::visible_end;
+use crate::read::request::{FetchError, FetchRequest, Found, ReadLevel};
 use crate::shard::Core;
 
 impl<B: Backend> Core<B> {
-    /// Keeps a fetch until its partition has more than `end`.
-    pub(crate) fn wait_at_end(&self, mut request: FetchRequest, end: Offset) {
+    /// Tells a reader from `Latest` where it starts. Every append made before it has its offsets by now, and
+    /// none made after it.
+    pub(crate) fn answer_latest(&self, request: &FetchRequest) {
+        let state = self.state();
+        let found = state.partitions.get(request.partition).map(|partition| Found {
+            // Earlier appends may not be visible yet, and a fetch beyond the visible end is refused.
+            next: visible_end(partition, request.level),
+            log_start: partition.log_start,
+            end: partition.log_end,
+            ..Found::default()
+        });
+        drop(state);
+        request.slot.fill(found.ok_or(FetchError::NoSuchPartition(request.partition)));
+    }
+
+    /// Keeps a fetch until its partition has more records.
+    pub(crate) fn wait_at_end(&self, request: FetchRequest) {
         let mut state = self.state_mut();
         if let Some(error) = state.halt_error() {
             drop(state);
@@ -24,10 +40,6 @@ impl<B: Backend> Core<B> {
         if state.waiting_count >= self.config.read.waiting_max as usize {
             drop(state);
             return request.slot.fill(Err(FetchError::TooManyWaiting(self.shard)));
-        }
-        // "Latest" means the end as it was when the reader asked; a timestamp may still be ahead.
-        if request.from == ReadFrom::Latest {
-            request.from = ReadFrom::Offset(end);
         }
         let list = state.waiting.entry(request.partition).or_default();
         let before = list.len();

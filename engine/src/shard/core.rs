@@ -15,7 +15,7 @@ use crate::governor::Governor;
 use crate::ids::{FileNumber, GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
 use crate::maintain::source::SealMemory;
-use crate::manifest::{Change, Manifest, ManifestError, ManifestFile};
+use crate::manifest::{Change, Manifest, ManifestError, ManifestFile, generation_of};
 use crate::metrics::Metrics;
 use crate::segment::files::SegmentFiles;
 use crate::shard::state::State;
@@ -24,7 +24,8 @@ use crate::wal::lease::Leases;
 /// The manifest and its file; one task changes them at a time.
 pub(crate) struct ManifestPair<B: Backend> {
     pub manifest: Manifest,
-    pub file: ManifestFile<B>,
+    /// None if the log is open read-only.
+    pub file: Option<ManifestFile<B>>,
 }
 
 /// One shard's insides. Background tasks hold it; `Reactor::shutdown` lets go of them.
@@ -82,7 +83,8 @@ impl<B: Backend> Core<B> {
         all.extend(catalog.iter().cloned());
         all.extend(changes);
         let pair = &mut *pair;
-        let committed = pair.file.commit(&mut pair.manifest, all).await;
+        let Some(file) = &mut pair.file else { unreachable!("a read-only shard runs no maintenance") };
+        let committed = file.commit(&mut pair.manifest, all).await;
         if committed.is_ok() {
             self.revision.set(pair.manifest.revision);
         } else {
@@ -140,5 +142,13 @@ pub(crate) fn file_name(file: FileNumber) -> String {
 /// The number in a file's name, if it is one of a shard's files.
 pub(crate) fn file_number(name: &str) -> Option<FileNumber> {
     let digits = name.strip_suffix(".log")?;
-    (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok().map(FileNumber)).flatten()
+    let number = FileNumber(u64::from_str_radix(digits, 16).ok()?);
+    (file_name(number) == name).then_some(number)
+}
+
+/// Whether a name is one under which the engine writes a WAL file, a segment or a manifest before it is
+/// complete.
+pub(crate) fn is_temporary(name: &str) -> bool {
+    let is_ours = |stem: &str| generation_of(stem).is_some() || file_number(&format!("{stem}.log")).is_some();
+    name.strip_suffix(".tmp").is_some_and(is_ours)
 }

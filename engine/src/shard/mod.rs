@@ -3,12 +3,15 @@
 pub(crate) mod core;
 mod elsewhere;
 pub(crate) mod format;
+mod leftovers;
 pub(crate) mod owned;
 mod patience;
 pub(crate) mod polling;
 pub(crate) mod quarantine;
 pub(crate) mod query;
 pub(crate) mod recover;
+mod refill;
+mod refuse;
 pub(crate) mod replay;
 mod rest;
 pub(crate) mod state;

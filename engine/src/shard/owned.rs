@@ -315,10 +315,11 @@ impl OwnedShard {
         }
     }
 
-    /// Finishes what is queued and proves it durable.
+    /// Finishes what is queued and proves it durable. Dropping the shard does neither: it ends like a killed
+    /// process, and appends that were not acknowledged may be lost.
     ///
     /// # Errors
-    /// [`AppendError::Halted`] if the shard had stopped: what was accepted may not be stored.
+    /// As [`Engine::close`](crate::Engine::close).
     pub fn close(mut self) -> Result<(), AppendError> {
         self.log.links().iter().for_each(|link| link.mailbox.close());
         while !self.shard.wind_down() {

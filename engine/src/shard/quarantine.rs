@@ -1,10 +1,13 @@
 //! Quarantine: where opening and repair put bytes that they neither use nor want to lose. Bounded:
-//! the newest files stay, older ones as long as all of them together are small.
+//! the newest files stay, older ones as long as all of them together are small. Files that the engine did not
+//! write are never removed from it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use thalweg_io::{AlignedBuf, Backend, Durability, Op, OpenMode, Reactor};
+
+use crate::shard::core::file_number;
 
 /// So many of the newest files stay whatever their size.
 const KEPT_FILES_MIN: usize = 5;
@@ -41,6 +44,12 @@ impl<'a, B: Backend> Quarantine<'a, B> {
         Ok(())
     }
 
+    /// Moves a file of another data directory here, under a name that [`prune`](Self::prune) leaves alone.
+    pub(crate) async fn take_foreign(&self, name: &str) -> io::Result<()> {
+        let to = self.place(&format!("foreign-{name}"));
+        self.reactor.run(Op::Rename { from: self.shard_dir.join(name), to }).await
+    }
+
     /// Keeps a copy of `bytes`, durable when this returns.
     pub(crate) async fn keep(&self, name: &str, bytes: AlignedBuf) -> io::Result<()> {
         let (file, _) = self.reactor.open(&self.place(name), OpenMode::CreateNew).await?;
@@ -57,7 +66,7 @@ impl<'a, B: Backend> Quarantine<'a, B> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             entries => entries?,
         };
-        entries.retain(|entry| !entry.is_dir);
+        entries.retain(|entry| !entry.is_dir && is_ours(&entry.name));
         entries.sort_by(|a, b| b.name.cmp(&a.name));
         let mut bytes = 0;
         for (index, entry) in entries.iter().enumerate() {
@@ -69,4 +78,11 @@ impl<'a, B: Backend> Quarantine<'a, B> {
         }
         Ok(())
     }
+}
+
+/// Whether opening or repair gave a file this name.
+fn is_ours(name: &str) -> bool {
+    let Some((time, name)) = name.split_once('-') else { return false };
+    let is_copy = (name.starts_with("wal-") || name.starts_with("repair-")) && name.ends_with(".bin");
+    time.len() == 13 && time.parse::<u64>().is_ok() && (is_copy || file_number(name).is_some())
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, Entry, Op, OpenMode, Reactor, Region};
+use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor, Region};
 
 use crate::config::Config;
 use crate::governor::{Governor, Pace, Work};
@@ -21,7 +21,7 @@ use crate::planted::{Planted, planted};
 use crate::segment::files::SegmentFiles;
 use crate::segment::{SegmentReader, read_trailer};
 use crate::shard::Core;
-use crate::shard::core::{ManifestPair, file_number, file_path};
+use crate::shard::core::{ManifestPair, file_path};
 use crate::shard::quarantine::Quarantine;
 use crate::shard::replay::{Found, FoundSegment, check_revision};
 use crate::shard::state::State;
@@ -129,11 +129,13 @@ pub(crate) fn dropped_from(cut: GroupNumber) -> String {
 
 /// A shard that has read its files and changed nothing yet.
 pub(crate) struct Recovering<B: Backend> {
-    place: ShardPlace,
-    reactor: Reactor<B>,
+    pub(super) place: ShardPlace,
+    pub(super) reactor: Reactor<B>,
     config: Arc<Config>,
-    loaded: Loaded,
-    scan: Scan,
+    pub(super) loaded: Loaded,
+    pub(super) scan: Scan,
+    /// [`OpenMode::Read`] for a log that is opened read-only.
+    mode: OpenMode,
     decision: Decision,
     footers: Vec<FoundSegment>,
 }
@@ -145,8 +147,18 @@ impl<B: Backend> Recovering<B> {
         place: ShardPlace,
         config: Arc<Config>,
     ) -> Result<Self, RecoverError> {
+        Self::read_as(reactor, place, config, OpenMode::ReadWrite).await
+    }
+
+    /// As [`read`](Self::read); with [`OpenMode::Read`] the shard will never write.
+    pub(crate) async fn read_as(
+        reactor: &Reactor<B>,
+        place: ShardPlace,
+        config: Arc<Config>,
+        mode: OpenMode,
+    ) -> Result<Self, RecoverError> {
         let directory = place.superblock.directory;
-        let loaded = load(reactor, &place.dir, place.shard, directory, OpenMode::ReadWrite).await?;
+        let loaded = load(reactor, &place.dir, place.shard, directory, mode).await?;
         let footers = read_footers(reactor, &place, &loaded.manifest).await?;
         let identity = WalIdentity {
             shard: place.shard,
@@ -160,7 +172,6 @@ impl<B: Backend> Recovering<B> {
         let io = |source| RecoverError::Io { path: place.dir.clone(), source };
         let known = |file| loaded.manifest.knows(file);
         let strays = strays(reactor, &place.dir, known).await.map_err(io)?;
-        let mode = OpenMode::ReadWrite;
         let scan = scan(reactor, &place.dir, files, &strays, &identity, outside, mode).await.map_err(io)?;
         let decision = decide(&scan.tail);
         if let Decision::Refuse(reason) = &decision {
@@ -171,7 +182,7 @@ impl<B: Backend> Recovering<B> {
             });
         }
         check_revision(&place, &loaded, &scan)?;
-        Ok(Recovering { place, reactor: reactor.clone(), config, loaded, scan, decision, footers })
+        Ok(Recovering { place, reactor: reactor.clone(), config, loaded, scan, mode, decision, footers })
     }
 
     /// The shard.
@@ -207,6 +218,17 @@ impl<B: Backend> Recovering<B> {
         let io = |source| RecoverError::Io { path: self.place.dir.clone(), source };
         let (mut state, groups) = self.found().replay(region)?;
         self.found().check_coverage(&state)?;
+        let report = RecoveryReport {
+            shard: self.place.shard.0,
+            groups,
+            wal_bytes: self.scan.bytes,
+            segments: state.segments.len() as u64,
+            partitions: state.partitions.len() as u64,
+            dropped: self.describe_dropped(cut),
+        };
+        if self.mode == OpenMode::Read {
+            return Ok(self.finish_read_only(state, report, pace, mailbox).await);
+        }
         // Nothing was changed so far; from here on nothing can be refused.
         let entries = self.reactor.list(&self.place.dir).await.map_err(io)?;
         self.remove_unfinished(&entries).await.map_err(io)?;
@@ -219,26 +241,17 @@ impl<B: Backend> Recovering<B> {
         // Now what was read of the manifest is stored: an edit whose sync had failed may have been in the
         // page cache alone, and without it the log needs the files that it had replaced.
         self.set_aside_unknown(&entries).await.map_err(io)?;
-        let dropped = self.describe_dropped(cut);
-        if let Some(dropped) = &dropped {
+        if let Some(dropped) = &report.dropped {
             tracing::warn!(shard = self.place.shard.0, dropped, "dropped an unfinished write");
             self.keep_dropped().await.map_err(io)?;
         }
-        self.fill_spares(&state).await.map_err(io)?;
-        let report = RecoveryReport {
-            shard: self.place.shard.0,
-            groups,
-            wal_bytes: self.scan.bytes,
-            segments: state.segments.len() as u64,
-            partitions: state.partitions.len() as u64,
-            dropped,
-        };
+        self.refill(&state.wal).await.map_err(io)?;
         let marked = self.scan.groups.last().is_none_or(|group| group.header.is_marker());
         let fresh = self.decision == Decision::Cut { fresh_file: true };
         if fresh && let Some(active) = state.wal.active.take() {
             state.wal.full.push_back(active);
         }
-        let core = self.into_core(state, pace, mailbox, manifest_file);
+        let core = self.into_core(state, pace, mailbox, Some(manifest_file));
         if core.state().wal.active.is_none() {
             start_file(&core).await?;
         }
@@ -258,38 +271,23 @@ impl<B: Backend> Recovering<B> {
         Ok((shard, report))
     }
 
-    /// Removes what an earlier life left half made.
-    async fn remove_unfinished(&self, entries: &[Entry]) -> io::Result<()> {
-        for entry in entries.iter().filter(|entry| entry.name.ends_with(".tmp")) {
-            self.reactor.run(Op::Remove { path: self.place.dir.join(&entry.name) }).await?;
+    /// Serves what was read as it is. An unfinished write is left out, and stays on the disk.
+    async fn finish_read_only(
+        self,
+        state: State,
+        report: RecoveryReport,
+        pace: Arc<Pace>,
+        mailbox: Arc<Mailbox>,
+    ) -> (Shard<B>, RecoveryReport) {
+        // A killed writer's last group may not be durable yet, and what was read must not be lost later. A
+        // read-only file system may refuse the sync: it has nothing to flush.
+        for (_, file, _) in self.scan.live() {
+            let _ = self.reactor.run(Op::Sync { file: file.id }).await;
         }
-        Ok(())
-    }
-
-    /// Moves what nobody knows out of the way: a segment that was finished just before a crash, or a file
-    /// from elsewhere.
-    async fn set_aside_unknown(&self, entries: &[Entry]) -> io::Result<()> {
-        let manifest = &self.loaded.manifest;
-        let quarantine = Quarantine::new(&self.reactor, &self.place.dir);
-        let mut moved = false;
-        for entry in entries {
-            let path = self.place.dir.join(&entry.name);
-            if file_number(&entry.name).is_none_or(|number| manifest.knows(number)) {
-                continue;
-            }
-            let made = if moved { Ok(()) } else { quarantine.make().await };
-            match made {
-                Err(error) if is_full(&error) => {
-                    tracing::warn!(file = %path.display(), "not in the manifest; no space to move it");
-                    continue;
-                }
-                made => made?,
-            }
-            moved = true;
-            tracing::warn!(file = %path.display(), "not in the manifest; moved to quarantine");
-            quarantine.take(&entry.name).await?;
-        }
-        quarantine.prune().await
+        let mut shard = Shard::new(self.into_core(state, pace, mailbox, None));
+        shard.read_only = true;
+        tracing::info!(?report, "shard open read-only");
+        (shard, report)
     }
 
     fn describe_dropped(&self, cut: Option<GroupNumber>) -> Option<String> {
@@ -334,30 +332,13 @@ impl<B: Backend> Recovering<B> {
             cut: self.decision == Decision::Cut { fresh_file: true },
         }
     }
-    /// Spare files that somebody cut short get their zeros back.
-    async fn fill_spares(&self, state: &State) -> io::Result<()> {
-        let file_bytes = state.wal.file_bytes;
-        let governor = Governor::alone(self.reactor.clone());
-        for spare in &state.wal.spares {
-            let Some(found) = self.scan.files.iter().find(|found| found.number == spare.number) else {
-                continue;
-            };
-            if found.len != file_bytes {
-                let from = found.len.min(file_bytes) / BLOCK as u64 * BLOCK as u64;
-                crate::maintain::prepare::zero_fill(&governor, spare.id, from, file_bytes).await?;
-                self.reactor.run(Op::Truncate { file: spare.id, len: file_bytes }).await?;
-                self.reactor.run(Op::Sync { file: spare.id }).await?;
-            }
-        }
-        Ok(())
-    }
 
     fn into_core(
         self,
         state: State,
         pace: Arc<Pace>,
         mailbox: Arc<Mailbox>,
-        mut file: ManifestFile<B>,
+        mut file: Option<ManifestFile<B>>,
     ) -> Rc<Core<B>> {
         let Recovering { place, reactor, config, loaded, .. } = self;
         let target_bytes =
@@ -367,7 +348,9 @@ impl<B: Backend> Recovering<B> {
         let rate_max = config.segment.background_bytes_per_s;
         let governor = Governor::new(reactor.clone(), pace, rate_max);
         let governor = Rc::new(governor.with_upload_percent_min(config.segment.upload_percent_min));
-        file.govern(governor.clone());
+        if let Some(file) = &mut file {
+            file.govern(governor.clone());
+        }
         let files_max = config.read.open_files_max as usize;
         let revision = loaded.manifest.revision;
         Rc::new(Core {
@@ -400,7 +383,7 @@ async fn start_file<B: Backend>(core: &Rc<Core<B>>) -> Result<(), RecoverError> 
         if let Err(error) = prepared {
             // A full disk leaves the shard readable; appends are refused until there is room.
             tracing::warn!(shard = core.shard.0, %error, "no WAL file for new appends yet");
-            core.state_mut().out_of_space = true;
+            core.failed_to_prepare(&error);
             return Ok(());
         }
     }

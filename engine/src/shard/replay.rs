@@ -8,6 +8,7 @@ use thalweg_io::{BLOCK, Region};
 
 use crate::cache::TailCache;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
+use crate::maintain::failures::Failures;
 use crate::manifest::{Change, Loaded, manifest_name};
 use crate::partitions::{Partitions, RunRef, TailEntry};
 use crate::planted::{Planted, planted};
@@ -152,7 +153,7 @@ impl Found<'_> {
             left_over: Vec::new(),
             halted: None,
             out_of_space: false,
-            seal_failure: None,
+            failures: Failures::default(),
             roll_wanted: false,
             closing: false,
         }

@@ -13,6 +13,7 @@ use crate::cache::TailCache;
 use crate::config::PartitionConfig;
 use crate::history::Kept;
 use crate::ids::{FileNumber, PartitionId, ShardId};
+use crate::maintain::failures::{Failures, Job};
 use crate::maintain::grace::Grace;
 use crate::maintain::trigger::CompactionTrigger;
 use crate::manifest::{Change, SegmentKind, SegmentMeta};
@@ -87,8 +88,8 @@ pub(crate) struct State {
     pub halted: Option<Arc<str>>,
     /// The disk was full when the shard last needed room.
     pub out_of_space: bool,
-    /// Why the oldest WAL file can't be sealed, if it can't.
-    pub seal_failure: Option<Arc<str>>,
+    /// Background jobs that are failing.
+    pub failures: Failures,
     /// The active WAL file has been open for long enough.
     pub roll_wanted: bool,
     /// The engine is closing: nothing new is started in the background.
@@ -107,7 +108,10 @@ impl State {
         if self.out_of_space {
             return Some(AppendError::OutOfSpace { shard: self.shard });
         }
-        let reason = self.seal_failure.clone()?;
+        // Sealing frees a file without making one, if the log goes on in another.
+        let sealable = self.wal.full.len() + usize::from(self.wal.active.is_some()) > 1;
+        let no_file = || self.failures.of(Job::Prepare).filter(|_| !sealable);
+        let reason = self.failures.of(Job::Seal).or_else(no_file)?;
         Some(AppendError::WalFull { shard: self.shard, reason })
     }
 

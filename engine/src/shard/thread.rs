@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, Reactor, Region, UringBackend, pin};
+use thalweg_io::{
+    Backend, BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, Region, UringBackend, pin,
+};
 
 use crate::config::{BackendSetting, Config};
 use crate::governor::Pace;
@@ -41,6 +43,8 @@ pub(crate) struct ThreadStart {
     pub shard: ShardId,
     pub superblock: Superblock,
     pub config: Arc<Config>,
+    /// [`OpenMode::Read`] for a log that is opened read-only.
+    pub mode: OpenMode,
     pub kind: BackendKind,
     pub strategy: CommitStrategy,
     pub lock: Arc<DirLock>,
@@ -95,7 +99,7 @@ pub(crate) fn open_ring(root: &Path, strategy: CommitStrategy, lock: &DirLock) -
 fn run_on<B: Backend>(backend: B, start: ThreadStart) {
     let reactor = Reactor::new(backend);
     let place = ShardPlace::new(start.shard, start.superblock);
-    let read = reactor.block_on(Recovering::read(&reactor, place, start.config.clone()));
+    let read = reactor.block_on(Recovering::read_as(&reactor, place, start.config.clone(), start.mode));
     let recovering = match read {
         Ok(recovering) => recovering,
         Err(error) => return drop(start.channels.read.send(Err(error))),

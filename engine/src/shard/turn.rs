@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use thalweg_io::{Backend, Nanos};
 
-use crate::append::admit::admit;
 use crate::append::group::Assigned;
 use crate::append::persist::{Formed, InFlight};
-use crate::append::request::{AppendReply, Arrival, Queued};
+use crate::append::request::{Arrival, Queued};
 use crate::append::{AppendError, Appended};
 use crate::mailbox::{Mailbox, Request};
 use crate::planted::{Planted, planted};
+use crate::read::ReadFrom;
 use crate::shard::core::Core;
 use crate::shard::patience::{Look, Patience};
 use crate::shard::polling::Polling;
@@ -41,6 +41,8 @@ pub(crate) struct Shard<B: Backend> {
     pub(crate) held_up: bool,
     /// Whether there was none, and appends are refused.
     pub(crate) full: bool,
+    /// Whether the log was opened read-only: appends and changes of the catalog are refused.
+    pub(crate) read_only: bool,
     /// Whether the manifest has been told, or is being told, that the log is closed.
     pub(crate) closed_noted: bool,
     pub(crate) polling: RefCell<Polling>,
@@ -64,6 +66,7 @@ impl<B: Backend> Shard<B> {
             starved: false,
             held_up: false,
             full: false,
+            read_only: false,
             closed_noted: false,
             polling,
             patience,
@@ -151,6 +154,13 @@ impl<B: Backend> Shard<B> {
         match request {
             Request::Append(request) => self.arrive(Arrival::Append(request), now),
             Request::Control(request) => self.arrive(Arrival::Control(request), now),
+            Request::Fetch(request) if request.from == ReadFrom::Latest => {
+                let is_next = self.core.state().arrivals.is_empty();
+                match is_next {
+                    true => self.core.answer_latest(&request),
+                    false => self.arrive(Arrival::Latest(request), now),
+                }
+            }
             Request::Fetch(request) => {
                 let for_history = request.for_history;
                 return self.core.fetch(request) && !for_history;
@@ -166,6 +176,12 @@ impl<B: Backend> Shard<B> {
         if let Some(error) = state.halt_error() {
             drop(state);
             let budget = arrival.refuse(error);
+            self.core.mailbox.release(budget);
+            return;
+        }
+        if self.read_only {
+            drop(state);
+            let budget = arrival.reject(AppendError::ReadOnly, self.core.mailbox.losses());
             self.core.mailbox.release(budget);
             return;
         }
@@ -213,6 +229,13 @@ impl<B: Backend> Shard<B> {
             let is = |what: fn(&Arrival) -> bool| front.is_some_and(what);
             (front.map_or(0, Arrival::bytes_max), is(Arrival::has_reserve), is(Arrival::is_joint))
         };
+        if is_joint && let Some(error) = self.follows_a_loss() {
+            // Other shards may have stored their parts: only stopping takes those back. Earlier groups first.
+            if self.in_flight.is_empty() {
+                core.halt(&format!("an atomic append over several shards can't be stored: {error}"));
+            }
+            return self.in_flight.is_empty();
+        }
         let room = self.make_room(first, waiting, has_reserve);
         self.held_up = !matches!(room, Room::Yes);
         match room {
@@ -260,7 +283,9 @@ impl<B: Backend> Shard<B> {
             let second =
                 queued.arrival.is_joint() && formed.spans_shards() && !planted(Planted::PartsShareGroup);
             let room = if queued.arrival.has_reserve() { reserved_room } else { room };
-            if second || (taken > 0 && formed.bytes_max + bytes > room) {
+            let fenced =
+                taken > 0 && queued.arrival.is_joint() && self.loss_before(&queued.arrival).is_some();
+            if second || fenced || (taken > 0 && formed.bytes_max + bytes > room) {
                 break;
             }
             let Some(queued) = state.arrivals.pop_front() else { break };
@@ -273,26 +298,17 @@ impl<B: Backend> Shard<B> {
                     formed.bytes_max += bytes;
                     self.take_control(request, &mut formed);
                 }
-                Arrival::Append(request) => {
-                    // Other shards may have stored their parts already: this one can't refuse.
-                    let spans =
-                        matches!(&request.reply, AppendReply::Joint(part) if part.joint.spans_shards());
-                    let keyed_opaque = core.config.opaque.is_some();
-                    let admitted = match spans {
-                        true => Ok(()),
-                        false => admit(&core.state().partitions, &request, keyed_opaque),
-                    };
-                    match admitted {
-                        Ok(()) => {
-                            formed.bytes_max += bytes;
-                            self.take_append(request, &mut assigned, &mut formed);
-                        }
-                        Err(error) => {
-                            refused_budget += request.budget;
-                            request.refuse(error);
-                        }
+                Arrival::Append(request) => match self.admit(&request) {
+                    Ok(()) => {
+                        formed.bytes_max += bytes;
+                        self.take_append(request, &mut assigned, &mut formed);
                     }
-                }
+                    Err(refusal) => {
+                        refused_budget += request.budget;
+                        request.refuse_with(refusal);
+                    }
+                },
+                Arrival::Latest(request) => core.answer_latest(&request),
             }
         }
         if refused_budget > 0 {
@@ -306,48 +322,6 @@ impl<B: Backend> Shard<B> {
         assigned.clear();
         self.assigned = assigned;
         taken > 0
-    }
-
-    /// Says whether appends are refused for want of room. A joint append over several shards then does not
-    /// begin: it could not end before there is some.
-    fn set_full(&mut self, error: Option<AppendError>) {
-        self.full = error.is_some();
-        self.core.mailbox.set_full(error);
-    }
-
-    /// There is no room in the WAL, and none in sight: answer what waits, so that nobody hangs.
-    fn refuse_for_room(&mut self, error: &AppendError) -> bool {
-        if !self.full {
-            self.set_full(Some(error.clone()));
-        }
-        let core = self.core.clone();
-        let mut state = core.state_mut();
-        let mut budget = 0;
-        let before = state.arrivals.len();
-        let was_control = matches!(state.arrivals.front(), Some(Queued { arrival: Arrival::Control(_), .. }));
-        // Changes of the catalog have room of their own, and make more: they go first. A part of a
-        // joint append may be durable elsewhere already: it waits.
-        let (mut controls, mut joints) = (VecDeque::new(), VecDeque::new());
-        while let Some(queued) = state.arrivals.pop_front() {
-            match &queued.arrival {
-                Arrival::Control(_) if !was_control => controls.push_back(queued),
-                arrival if arrival.is_joint() => joints.push_back(queued),
-                _ => {
-                    state.arrival_bytes -= queued.arrival.bytes_max();
-                    budget += queued.arrival.refuse(error.clone());
-                }
-            }
-        }
-        let stuck = controls.is_empty() && !joints.is_empty() && core.mailbox.is_closing();
-        controls.append(&mut joints);
-        state.arrivals = controls;
-        let refused = before - state.arrivals.len();
-        drop(state);
-        core.mailbox.release(budget);
-        if stuck {
-            core.halt(&format!("closed while a part of a joint append had no room: {error}"));
-        }
-        refused > 0
     }
 
     /// Ends background work at its next step, and proves the last group durable. Returns whether
@@ -377,8 +351,12 @@ impl<B: Backend> Shard<B> {
     /// Notes in the manifest how far the log was durable, so that losing its end later is no torn
     /// write. Returns whether that is done.
     fn note_closed(&mut self) -> bool {
-        if std::mem::replace(&mut self.closed_noted, true) || planted(Planted::ClosedNoteSkipped) {
+        if std::mem::replace(&mut self.closed_noted, true) || self.read_only {
             return true; // no maintenance task is left, this one included
+        }
+        self.core.check_before_close();
+        if self.core.state().halted.is_some() || planted(Planted::ClosedNoteSkipped) {
+            return true;
         }
         self.note_durable();
         false
@@ -415,6 +393,7 @@ impl<B: Backend> Drop for Shard<B> {
             true => AppendError::Halted { shard: self.core.shard, reason: "its thread panicked".into() },
             false => AppendError::Closed,
         };
+        let unqueued = self.core.mailbox.has_arrivals();
         self.core.mailbox.end(error.clone());
         for formed in self.in_flight.drain(..).map(|flight| flight.formed).chain(self.durable.drain(..)) {
             formed.fail(&error);
@@ -424,6 +403,12 @@ impl<B: Backend> Drop for Shard<B> {
         let waiting = std::mem::take(&mut state.waiting);
         let queued = std::mem::take(&mut state.disk_queue);
         drop(state);
+        if arrivals.iter().any(|queued| matches!(queued.arrival, Arrival::Append(_))) || unqueued {
+            tracing::warn!(
+                shard = self.core.shard.0,
+                "dropped without `close`: queued requests are not stored"
+            );
+        }
         for queued in arrivals {
             queued.arrival.refuse(error.clone());
         }

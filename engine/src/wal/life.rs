@@ -86,7 +86,8 @@ pub async fn strays<B: Backend>(
     known: impl Fn(FileNumber) -> bool,
 ) -> io::Result<Vec<FileNumber>> {
     let entries = reactor.list(dir).await?;
-    Ok(entries.iter().filter_map(|entry| file_number(&entry.name)).filter(|file| !known(*file)).collect())
+    let files = entries.iter().filter(|entry| !entry.is_dir);
+    Ok(files.filter_map(|entry| file_number(&entry.name)).filter(|file| !known(*file)).collect())
 }
 
 /// The life of a file, and for one without a header why it may be more than that.

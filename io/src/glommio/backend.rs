@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -16,7 +17,9 @@ use glommio::timer::Timer;
 use rustix::io::Errno;
 use slab::Slab;
 
-use crate::backend::{Backend, Buffer, Completion, Durability, FileId, Nanos, Op, OpenMode, Reply, Tag};
+use crate::backend::{
+    Backend, Buffer, Completion, Durability, FileId, Nanos, Op, OpenMode, Presence, Reply, Tag,
+};
 use crate::memory::Region;
 use crate::real_files::{self, RealFiles};
 use crate::wake::Wake;
@@ -181,6 +184,9 @@ impl Shared {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
         let file = File::open(&path, mode, self.direct).await?;
+        if mode == OpenMode::CreateNew {
+            self.names.created(file.fd());
+        }
         let len = file.len().await?;
         let mut files = self.files.borrow_mut();
         let id = u32::try_from(files.vacant_key()).map_err(|_| Errno::MFILE)?;
@@ -308,5 +314,14 @@ impl Backend for GlommioBackend {
 
     fn free_bytes(&self) -> Option<u64> {
         self.shared.names.free_bytes()
+    }
+
+    fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
+        let file = file.and_then(|file| self.shared.file(file).ok());
+        Some(self.shared.names.presence(path, file.as_deref().map(File::fd)))
+    }
+
+    fn holes(&self, file: FileId) -> Vec<Range<u64>> {
+        self.shared.file(file).map(|file| crate::stat::holes(file.fd())).unwrap_or_default()
     }
 }

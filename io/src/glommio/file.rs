@@ -44,6 +44,16 @@ impl File {
         }
     }
 
+    /// The descriptor, for calls that glommio does not have.
+    pub(super) fn fd(&self) -> BorrowedFd<'_> {
+        let raw = match self {
+            File::Direct(file) => file.as_raw_fd(),
+            File::Cached(file) => file.as_raw_fd(),
+        };
+        // SAFETY: the descriptor stays open until `self` is closed or dropped, which the borrow rules out.
+        unsafe { BorrowedFd::borrow_raw(raw) }
+    }
+
     /// Length in bytes.
     pub(super) async fn len(&self) -> io::Result<u64> {
         retried(async || match self {

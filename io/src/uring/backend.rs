@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
 use std::mem;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use super::registered::{BufferTable, FileTable, advice};
 use super::ring::{Entered, Ring};
 use super::setup::{self, Built, Level, SQ_ENTRIES, Supported};
 use super::steps::{Fate, Step};
-use crate::backend::{Backend, Buffer, CommitStrategy, Completion, FileId, Nanos, Op, Reply, Tag};
+use crate::backend::{Backend, Buffer, CommitStrategy, Completion, FileId, Nanos, Op, Presence, Reply, Tag};
 use crate::memory::{AlignedBuf, Region};
 use crate::real_files::{self, RealFiles};
 use crate::wake::Wake;
@@ -364,6 +365,14 @@ impl Backend for UringBackend {
 
     fn free_bytes(&self) -> Option<u64> {
         self.files.free_bytes()
+    }
+
+    fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
+        Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
+    }
+
+    fn holes(&self, file: FileId) -> Vec<Range<u64>> {
+        self.files.get(file).map(crate::stat::holes).unwrap_or_default()
     }
 }
 

@@ -116,12 +116,15 @@ impl UringBackend {
                 }
             }
             (Work::Write { .. }, result) => self.judge_write(key, result),
-            (Work::Open { .. }, Ok(fd)) => Fate::Done(self.opened(fd)),
+            (&mut Work::Open { mode, .. }, Ok(fd)) => Fate::Done(self.opened(fd, mode)),
             (Work::Allocate { file, len }, Err(Errno::OPNOTSUPP | Errno::NOSYS)) => {
                 Fate::Done(self.files.get(*file).and_then(|fd| real_files::extend(fd, *len)))
             }
             (Work::CreateDir { path }, Err(Errno::EXIST)) => {
                 Fate::Done(self.files.is_dir(path).map(|()| Reply::Done))
+            }
+            (Work::CreateDir { path }, Ok(_)) => {
+                Fate::Done(self.files.created_dir(path).map(|()| Reply::Done))
             }
             (_, result) => done(result),
         }
@@ -192,8 +195,8 @@ impl UringBackend {
         real_files::say_dsync_is_refused(refused);
     }
 
-    fn opened(&mut self, fd: u32) -> io::Result<Reply> {
-        let (file, len) = self.files.adopt(ops::opened(fd)?)?;
+    fn opened(&mut self, fd: u32, mode: crate::OpenMode) -> io::Result<Reply> {
+        let (file, len) = self.files.adopt(ops::opened(fd)?, mode)?;
         self.table.add(&self.ring.submitter(), file, self.files.get(file)?);
         Ok(Reply::Opened { file, len })
     }

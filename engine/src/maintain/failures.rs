@@ -1,0 +1,88 @@
+//! Background jobs that keep failing: what appends and `close` are told.
+
+use std::sync::Arc;
+
+/// After so many failures in a row a job that makes room in the WAL counts as failing, whatever the error.
+const FAILURES_MAX: u32 = 4;
+
+/// A background job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Job {
+    Seal,
+    Prepare,
+    Retain,
+    Merge,
+    Remove,
+}
+
+impl Job {
+    /// What it does, for messages.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Job::Seal => "sealing WAL files",
+            Job::Prepare => "preparing a WAL file",
+            Job::Retain => "dropping segments",
+            Job::Merge => "merging segments",
+            Job::Remove => "removing files",
+        }
+    }
+}
+
+/// How a step failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// No permission, or a read-only file system: retries do not help until an operator acts.
+    Denied,
+    /// The disk is full, which has an error of its own.
+    NoSpace,
+    Other,
+}
+
+#[derive(Default)]
+struct Failure {
+    in_a_row: u32,
+    denied: bool,
+    /// Set while the job counts as failing.
+    reason: Option<Arc<str>>,
+}
+
+/// The failures of each job since its last success.
+#[derive(Default)]
+pub(crate) struct Failures([Failure; 5]);
+
+impl Failures {
+    pub(crate) fn succeeded(&mut self, job: Job) {
+        self.0[job as usize] = Failure::default();
+    }
+
+    pub(crate) fn failed(&mut self, job: Job, cause: Cause, error: &dyn std::fmt::Display) {
+        let failure = &mut self.0[job as usize];
+        failure.in_a_row = failure.in_a_row.saturating_add(1);
+        failure.denied = cause == Cause::Denied;
+        // The other jobs skip what they can't process, and no caller waits for them.
+        let makes_room = matches!(job, Job::Seal | Job::Prepare);
+        let repeats = makes_room && cause == Cause::Other && failure.in_a_row >= FAILURES_MAX;
+        let reason = || format!("{} fails: {error}", job.name()).into();
+        failure.reason = (failure.denied || repeats).then(reason);
+    }
+
+    /// Whether the job's last step failed.
+    pub(crate) fn is_retrying(&self, job: Job) -> bool {
+        self.0[job as usize].in_a_row > 0
+    }
+
+    /// Why the job counts as failing, if it does.
+    pub(crate) fn of(&self, job: Job) -> Option<Arc<str>> {
+        self.0[job as usize].reason.clone()
+    }
+
+    /// The reason of the first job that counts as failing.
+    pub(crate) fn any(&self) -> Option<Arc<str>> {
+        self.0.iter().find_map(|failure| failure.reason.clone())
+    }
+
+    /// Whether a job that makes room in the WAL is not allowed to write.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.0[Job::Seal as usize].denied || self.0[Job::Prepare as usize].denied
+    }
+}

@@ -1,0 +1,92 @@
+//! When a shard refuses what is queued: it is invalid, it follows a lost append, or the WAL has no room.
+
+use std::collections::VecDeque;
+
+use thalweg_io::Backend;
+
+use crate::append::AppendError;
+use crate::append::admit::admit;
+use crate::append::loss::Refusal;
+use crate::append::request::{AppendReply, AppendRequest, Arrival, Part, Queued};
+use crate::shard::turn::Shard;
+
+impl<B: Backend> Shard<B> {
+    /// The report of a lost append that the next arrival was queued after, if there is one.
+    pub(super) fn follows_a_loss(&self) -> Option<AppendError> {
+        self.loss_before(&self.core.state().arrivals.front()?.arrival)
+    }
+
+    pub(super) fn loss_before(&self, arrival: &Arrival) -> Option<AppendError> {
+        let Arrival::Append(request) = arrival else { return None };
+        let losses = self.core.mailbox.losses();
+        let check = |part: &Part| losses.check_queued(part.partition, request.loss_epoch).err();
+        request.parts.iter().find_map(check).map(|refusal| refusal.error)
+    }
+
+    /// Step 1 for an append whose turn has come.
+    pub(super) fn admit(&self, request: &AppendRequest) -> Result<(), Refusal> {
+        // Other shards may have stored their parts already: this one can't refuse.
+        if matches!(&request.reply, AppendReply::Joint(part) if part.joint.spans_shards()) {
+            return Ok(());
+        }
+        let (core, losses) = (&self.core, self.core.mailbox.losses());
+        request.check_losses(losses)?;
+        let admitted = admit(&core.state().partitions, request, core.config.opaque.is_some());
+        admitted.map_err(|error| request.refusal(error, losses))
+    }
+
+    /// Says whether appends are refused for want of room. A joint append over several shards then does not
+    /// begin: it could not end before there is some.
+    pub(super) fn set_full(&mut self, error: Option<AppendError>) {
+        self.full = error.is_some();
+        self.core.mailbox.set_full(error);
+    }
+
+    /// There is no room in the WAL, and none in sight: answer what waits, so that nobody hangs.
+    pub(super) fn refuse_for_room(&mut self, error: &AppendError) -> bool {
+        if !self.full {
+            self.set_full(Some(error.clone()));
+        }
+        let core = self.core.clone();
+        let mut state = core.state_mut();
+        let was_control = matches!(state.arrivals.front(), Some(Queued { arrival: Arrival::Control(_), .. }));
+        // Changes of the catalog have room of their own, and make more: they go first. A part of a
+        // joint append may be durable elsewhere already: it waits.
+        let (mut controls, mut joints, mut refused) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        while let Some(queued) = state.arrivals.pop_front() {
+            match &queued.arrival {
+                Arrival::Control(_) if !was_control => controls.push_back(queued),
+                arrival if arrival.is_joint() => joints.push_back(queued),
+                _ => {
+                    state.arrival_bytes -= queued.arrival.bytes_max();
+                    refused.push(queued.arrival);
+                }
+            }
+        }
+        // Such a part holds up the other shards too. A full disk may have room again at any time; a job that
+        // keeps failing gets as long as a device that does not answer.
+        let gives_up = |part: &Queued| {
+            let overdue =
+                core.reactor.now().since(part.since) / 1_000_000 >= core.config.commit.stuck_ms.into();
+            let hopeless =
+                matches!(error, AppendError::WalFull { .. }) && (overdue || state.failures.is_denied());
+            hopeless || core.mailbox.is_closing()
+        };
+        let stuck = controls.is_empty() && joints.front().is_some_and(gives_up);
+        controls.append(&mut joints);
+        state.arrivals = controls;
+        drop(state);
+        let (any, mut budget) = (!refused.is_empty(), 0);
+        for arrival in refused {
+            match arrival {
+                Arrival::Latest(request) => core.answer_latest(&request),
+                arrival => budget += arrival.reject(error.clone(), core.mailbox.losses()),
+            }
+        }
+        core.mailbox.release(budget);
+        if stuck {
+            core.halt(&format!("a part of an atomic append found no room: {error}"));
+        }
+        any
+    }
+}

@@ -1,0 +1,72 @@
+//! What other programs did to open files: removed them, replaced them, or copied them with holes.
+
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+
+use rustix::fs::{SeekFrom, Stat};
+use rustix::io::Errno;
+
+use crate::backend::{BLOCK, Presence};
+
+/// The unit of `st_blocks`, bytes.
+const STAT_BLOCK: u64 = 512;
+
+/// Compares what a name leads to with the file that was opened under it.
+pub(crate) fn presence(named: Result<Stat, Errno>, open: Option<BorrowedFd<'_>>) -> Presence {
+    let named = match named {
+        Ok(named) => named,
+        Err(Errno::NOENT | Errno::NOTDIR) => return Presence::Missing,
+        Err(_) => return Presence::Unknown,
+    };
+    match open.map(rustix::fs::fstat) {
+        Some(Ok(open)) if (open.st_dev, open.st_ino) != (named.st_dev, named.st_ino) => Presence::Replaced,
+        Some(Err(_)) => Presence::Unknown,
+        Some(Ok(_)) | None => Presence::Present { len: named.st_size.unsigned_abs() },
+    }
+}
+
+/// The whole blocks of `file` that lie in holes.
+pub(crate) fn holes(file: BorrowedFd<'_>) -> Vec<Range<u64>> {
+    let mut holes = Vec::new();
+    let Ok(stat) = rustix::fs::fstat(file) else { return holes };
+    let (len, block) = (stat.st_size.unsigned_abs(), BLOCK as u64);
+    // SEEK_HOLE also finds space that is reserved and not yet written, which is no hole.
+    if (stat.st_blocks as u64).saturating_mul(STAT_BLOCK) >= len {
+        return holes;
+    }
+    let mut at = 0;
+    while at < len {
+        let Ok(start) = rustix::fs::seek(file, SeekFrom::Hole(at)) else { break };
+        let end = match rustix::fs::seek(file, SeekFrom::Data(start)) {
+            Ok(end) if end > start => end,
+            Err(Errno::NXIO) => len,
+            _ => break,
+        };
+        let whole = start.next_multiple_of(block)..end / block * block;
+        if !whole.is_empty() {
+            holes.push(whole);
+        }
+        at = end;
+    }
+    holes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[test]
+    fn holes_lie_around_the_written_blocks() {
+        const MIB: u64 = 1 << 20;
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(8 * MIB).unwrap();
+        file.write_all_at(&vec![1; 2 << 20], 2 * MIB).unwrap();
+        file.sync_all().unwrap();
+        assert_eq!(holes(file.as_fd()), [0..2 * MIB, 4 * MIB..8 * MIB]);
+        file.write_all_at(&vec![1; 8 << 20], 0).unwrap();
+        assert_eq!(holes(file.as_fd()), []);
+    }
+}

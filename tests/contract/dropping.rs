@@ -1,0 +1,140 @@
+//! An append whose ticket is dropped is stored, or the loss is reported and nothing is stored after it.
+
+use thalweg::{AppendError, AppendOptions, Batch, Offset, PartitionConfig, Record, TryAppendError};
+use thalweg_io::sim::SimDisk;
+use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
+
+fn keyed(value: impl ToString) -> Record {
+    Record::new(value.to_string()).with_key(value.to_string())
+}
+
+fn too_large() -> Record {
+    Record::new(vec![0; small().limits.batch_bytes_max as usize]).with_key("large")
+}
+
+#[track_caller]
+fn cause(error: AppendError) -> AppendError {
+    let AppendError::EarlierAppendLost { cause, .. } = error else { panic!("{error}") };
+    AppendError::clone(&cause)
+}
+
+pub(crate) async fn requests_whose_tickets_are_dropped_in_line_are_carried_out(mut host: impl Host) {
+    host.config().limits.queue_requests_max = 16;
+    host.open().await;
+    let (p, log) = (host.create("p").await, host.log());
+    for n in 0..600 {
+        match n % 3 {
+            0 => drop(p.append(n.to_string())),
+            1 => drop(p.append(vec![Record::new(n.to_string())])),
+            _ => drop(log.append_atomic(vec![(p.clone(), n.to_string().into())])),
+        }
+    }
+    let config = PartitionConfig { segment_bytes_max: Some(1 << 20), ..PartitionConfig::default() };
+    drop(p.configure(config));
+    drop(log.start_create("q", PartitionConfig::default()));
+    host.reopen().await;
+    let p = host.partition("p");
+    assert_eq!(host.values(&p).await.1, (0..600).map(|n| n.to_string()).collect::<Vec<_>>());
+    assert_eq!(host.describe(&p).await.config, config);
+    assert!(host.log().partition("q").is_ok());
+}
+
+pub(crate) async fn a_dropped_refusal_is_reported_and_leaves_no_gap(mut host: impl Host) {
+    host.open().await;
+    let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let other = host.create("other").await;
+    // The caller's thread refuses the first, and the shard the second.
+    for (name, bad) in [("large", too_large()), ("keyless", Record::new("no key"))] {
+        let p = host.create_with(name, compacted).await.unwrap();
+        (0..50).for_each(|n| drop(p.append(keyed(n))));
+        drop(p.append(bad.clone()));
+        (51..100).for_each(|n| drop(p.append(keyed(n))));
+        host.append(&other, "not affected").await;
+        let reported = cause(host.try_append(&p, keyed("reports")).await.unwrap_err());
+        assert_eq!(host.try_append(&p, bad).await, Err(reported));
+        assert_eq!(host.values(&p).await.1, (0..50).map(|n| n.to_string()).collect::<Vec<_>>());
+        assert_eq!(host.append(&p, keyed("after the report")).await, 50);
+    }
+    host.close().await;
+}
+
+pub(crate) async fn one_report_covers_all_tickets_refused_before_it(mut host: impl Host) {
+    host.open().await;
+    let p = host.create("p").await;
+    drop(p.append(too_large()));
+    let tickets: Vec<_> = (0..10).map(|n| p.append(keyed(n))).collect();
+    let Err(TryAppendError::Append(error)) = p.try_append("reports", AppendOptions::default()) else {
+        panic!("the loss is not reported");
+    };
+    assert!(matches!(cause(error), AppendError::BatchTooLarge { .. }));
+    drop(tickets);
+    assert_eq!(host.append(&p, "after the report").await, 0);
+}
+
+pub(crate) async fn a_dropped_atomic_append_fences_all_its_partitions(mut host: impl Host) {
+    host.open().await;
+    let (a, b, c) = (host.create("a").await, host.create("b").await, host.create("c").await);
+    let log = host.log();
+    drop(log.append_atomic(vec![(a.clone(), "fits".into()), (b.clone(), too_large().into())]));
+    // Refused because of `b`, and so missing from `c` too.
+    drop(log.append_atomic(vec![(b.clone(), "fits".into()), (c.clone(), "fits".into())]));
+    for p in [a, b, c] {
+        let error = host.try_append(&p, "reports").await.unwrap_err();
+        assert!(matches!(cause(error), AppendError::BatchTooLarge { .. }));
+        assert_eq!(host.append(&p, "after the report").await, 0);
+    }
+}
+
+pub(crate) async fn a_failed_condition_is_no_loss(mut host: impl Host) {
+    host.open().await;
+    let p = host.create("p").await;
+    drop(p.append_if(Offset(7), "not at this offset"));
+    drop(p.append(Batch::Many(Vec::new())));
+    assert_eq!(host.append(&p, "first").await, 0);
+}
+
+#[test]
+fn close_reports_a_loss_that_no_append_has_reported() {
+    let mut shard = simulated::open(&SimDisk::new(1), &small()).unwrap();
+    let creating = shard.log().start_create("p", PartitionConfig::default());
+    let p = shard.block_on(creating).unwrap();
+    drop(p.append(too_large()));
+    assert!(matches!(cause(shard.close().unwrap_err()), AppendError::BatchTooLarge { .. }));
+}
+
+#[test]
+fn appends_whose_tickets_are_dropped_hold_bounded_memory() {
+    const VALUE: &[u8] = &[7; 30 << 10];
+    let mut shard = simulated::open(&SimDisk::new(1), &small()).unwrap();
+    let creating = shard.log().start_create("p", PartitionConfig::default());
+    let p = shard.block_on(creating).unwrap();
+    // The shard is not turned, so only a refusal is ready.
+    let (queued, refused) =
+        (0..40_000).map(|n| (n, p.append(VALUE))).find(|(_, ticket)| ticket.is_ready()).unwrap();
+    assert!(queued * VALUE.len() > 1000 << 20, "{queued}");
+    drop(refused);
+    let error = shard.block_on(p.append("reports")).unwrap_err();
+    assert!(matches!(cause(error), AppendError::Backlog { .. }));
+}
+
+#[test]
+fn an_atomic_append_over_shards_is_not_stored_after_a_lost_append() {
+    let mut config = small();
+    config.shards = Some(2);
+    let mut host = Sim::new(config, 1);
+    block_on(async {
+        host.open().await;
+        let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let (a, b) = (host.create_with("a", compacted).await.unwrap(), host.create("b").await);
+        let before = a.append(keyed("before"));
+        drop(a.append("no key"));
+        let both = host.log().append_atomic(vec![(a, keyed("after").into()), (b, "after".into())]);
+        host.drive(before).await.unwrap();
+        let error = host.drive(both).await.unwrap_err();
+        assert!(error.needs_reopen() && error.to_string().contains("ticket was dropped"), "{error}");
+        host.reopen().await;
+        let (a, b) = (host.partition("a"), host.partition("b"));
+        assert_eq!(host.values(&a).await.1, ["before"]);
+        assert!(host.values(&b).await.1.is_empty());
+    });
+}
