@@ -22,8 +22,23 @@ pub(crate) fn operations(access: &Access, resource: Resource<'_>) -> i32 {
             (Operation::Describe, 8),
             (Operation::DescribeConfigs, 10),
             (Operation::AlterConfigs, 11),
+            (Operation::IdempotentWrite, 12),
         ],
     };
     let allowed = possible.iter().filter(|(operation, _)| access.allows(*operation, resource));
-    allowed.fold(0, |bits, (_, number)| bits | 1 << number)
+    let cluster_action = resource == Resource::Cluster && access.allows_cluster_action();
+    allowed.fold(i32::from(cluster_action) << 9, |bits, (_, number)| bits | 1 << number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::Principal;
+
+    #[test]
+    fn the_cluster_has_kafkas_seven_operations() {
+        let bits: i32 = [5, 7, 8, 9, 10, 11, 12].iter().map(|number| 1 << number).sum();
+        assert_eq!(operations(&Access::everything(Principal::anonymous()), Resource::Cluster), bits);
+        assert_eq!(operations(&Access::nothing(Principal::anonymous()), Resource::Cluster), 0);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::acl::{Lists, ResourceKind};
+use super::acl::{Action, Lists, ResourceKind, UnusedOperation};
 use crate::session::Principal;
 
 /// What somebody wants to do, as Kafka's access lists name it.
@@ -98,6 +98,14 @@ impl Access {
         let (kind, name) = ResourceKind::of(resource);
         let Some(lists) = &self.lists else { return true };
         lists.read().allows(&self.principal.0, self.host, operation, kind, name)
+    }
+
+    /// Whether the client has ClusterAction on the cluster. It is only reported, as an authorized operation.
+    pub(crate) fn allows_cluster_action(&self) -> bool {
+        let (kind, name) = ResourceKind::of(Resource::Cluster);
+        let Some(lists) = &self.lists else { return true };
+        let action = Action::Unused(UnusedOperation::ClusterAction);
+        lists.read().allows(&self.principal.0, self.host, action, kind, name)
     }
 
     /// Whether there can be a topic that he may do this to. A producer asks for an id before it names a

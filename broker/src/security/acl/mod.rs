@@ -4,6 +4,8 @@ mod entry;
 mod filter;
 mod lists;
 
-pub(crate) use entry::{Action, Coded, Entry, EntryError, Matching, Permission, ResourceKind};
+pub(crate) use entry::{
+    Action, Coded, Entry, EntryError, Matching, Permission, ResourceKind, UnusedOperation,
+};
 pub(crate) use filter::Filter;
 pub(crate) use lists::{Acls, ENTRIES_MAX, Lists};
