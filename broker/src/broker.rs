@@ -224,6 +224,7 @@ impl Running {
         config.validate()?;
         config.engine = fit_batch_limit(config.engine);
         check_message_size(&config, &defaults).map_err(TopicError::from)?;
+        defaults.check_together().map_err(TopicError::from)?;
         // Ports first: opening may take a while, and a port that is taken is the commoner mistake.
         let mut listeners = Vec::new();
         for listener in &config.listeners {

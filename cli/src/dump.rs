@@ -18,7 +18,7 @@ use crate::escape::escaped;
 use crate::open;
 use crate::output::{Out, remark};
 use crate::times::rfc3339;
-use crate::verify::{explain, look};
+use crate::verify::explain;
 
 /// Arguments of `thalweg dump`.
 #[derive(Debug, clap::Args)]
@@ -42,7 +42,6 @@ pub(crate) fn run(global: &Global, args: &DumpArgs) -> anyhow::Result<ExitCode> 
         Some(path) => find(path)?,
         None => What { data_dir: open::existing_dir(global)?, files: None },
     };
-    let _lock = look(&what.data_dir)?;
     let mut printer = Printer { out: Out::new()?, json: global.json, file: PathBuf::new(), pieces: 0 };
     let mut failed: io::Result<()> = Ok(());
     let mut visit = |path: &Path, piece: &Dumped| {

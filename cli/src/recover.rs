@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use serde::Serialize;
 use thalweg::Engine;
-use thalweg_broker::config::BrokerConfig;
+use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
 use thalweg_broker::history::bring_metadata_home;
 use thalweg_cluster::store::ObjectStore;
 use thalweg_cluster::tier::{self, RecoverError, Recovered};
@@ -50,6 +50,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     limits.name_bytes_max = limits.name_bytes_max.max(broker.name_bytes_max);
     limits.batch_bytes_max = limits.batch_bytes_max.max(broker.batch_bytes_max);
     config.cache.bytes = config.cache.bytes.max(config.cache_bytes_min());
+    let config = fit_batch_limit(config);
     let data_dir = config.data_dir.clone();
     require_new(&data_dir)?;
     let (runtime, store) = (runtime()?, args.from.open()?);

@@ -12,7 +12,7 @@ use crate::Global;
 use crate::ask::consent;
 use crate::open;
 use crate::output::{Out, line};
-use crate::verify::{DAMAGED_EXIT_CODE, explain, look};
+use crate::verify::{DAMAGED_EXIT_CODE, explain};
 
 /// Arguments of `thalweg repair`.
 #[derive(Debug, clap::Args)]
@@ -39,10 +39,7 @@ struct JsonReport<'a> {
 /// Says what can be saved and what can't, asks, and does it.
 pub(crate) fn run(global: &Global, args: &RepairArgs) -> anyhow::Result<ExitCode> {
     let data_dir = open::existing_dir(global)?;
-    let plan = {
-        let _lock = look(&data_dir)?;
-        inspect::repair(&data_dir, false).map_err(explain)?
-    };
+    let plan = inspect::repair(&data_dir, false).map_err(explain)?;
     if plan.repairs.is_empty() || args.dry_run {
         report(global, &plan, &data_dir)?;
         let code = if plan.repairs.is_empty() { 0 } else { DAMAGED_EXIT_CODE };

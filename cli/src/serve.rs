@@ -8,7 +8,7 @@ use serde::Serialize;
 use thalweg_broker::broker::Running;
 
 use crate::Global;
-use crate::config::{ConfigArgs, load};
+use crate::config::{ConfigArgs, Effective, load};
 use crate::output::{Out, remark};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
@@ -38,7 +38,7 @@ struct Ready {
 pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let mut settings = args.config.clone();
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
-    let config = load(global, &settings)?.config;
+    let Effective { config, topic_defaults, .. } = load(global, &settings)?;
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
         return Ok(ExitCode::SUCCESS);
@@ -47,7 +47,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     runtime.block_on(async {
         // Taken over first: who asks for an end while the log opens gets a clean one.
         let asked = stop()?;
-        let running = Running::start(config).await?;
+        let running = Running::start_with(config, topic_defaults).await?;
         say(global, &Ready::of(&running))?;
         running.serve(asked).await?;
         anyhow::Ok(())

@@ -1,8 +1,6 @@
 //! `thalweg verify`.
 
-use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
@@ -12,9 +10,9 @@ use thalweg::LockError;
 use thalweg::inspect::{self, Damage, InspectError, VerifyReport};
 
 use crate::Global;
-use crate::errors::{Hint, WithHint};
+use crate::errors::Hint;
 use crate::open;
-use crate::output::{Out, remark};
+use crate::output::Out;
 use crate::progress::{Progress, ProgressKind, Unit};
 
 /// Exit code for a directory that is damaged; 2 is for one that could not be looked at.
@@ -41,7 +39,6 @@ struct JsonReport<'a> {
 /// Reads everything and says what is damaged.
 pub(crate) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode> {
     let data_dir = open::existing_dir(global)?;
-    let _lock = look(&data_dir)?;
     let mut progress = Progress::start(args.progress, Unit::Bytes, Some(0));
     let report = inspect::verify(&data_dir, &mut |at| {
         progress.set_total(at.bytes_total);
@@ -59,32 +56,6 @@ pub(crate) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode
     Ok(if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED_EXIT_CODE) })
 }
 
-/// Where `LOCK` can't be written, looking goes on without the lock of an owner, and says so. What is
-/// returned keeps others out as well as a reader can.
-pub(crate) fn look(data_dir: &Path) -> anyhow::Result<Option<File>> {
-    let path = data_dir.join(LOCK_FILE);
-    let refused = match OpenOptions::new().write(true).open(&path) {
-        Ok(_) => return Ok(None),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => error,
-    };
-    if !matches!(refused.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied) {
-        return Ok(None); // the engine says it with more words
-    }
-    let lock = File::open(&path).ok();
-    if let Some(lock) = &lock
-        && matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock))
-    {
-        return Err(anyhow!("{} is in use by another process", data_dir.display())).hint(IN_USE_HINT);
-    }
-    let path = path.display();
-    remark(format_args!(
-        "note: {path}: {refused}: reading without the lock; do not start a writer until this command ends"
-    ));
-    Ok(lock)
-}
-
-const LOCK_FILE: &str = "LOCK";
 const IN_USE_HINT: &str =
     "only one process at a time can open a data directory: stop the other process, or wait for it to exit";
 

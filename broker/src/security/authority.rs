@@ -223,7 +223,9 @@ fn first_user(first: &FirstUser) -> Result<User, SecurityError> {
             _ => error.to_string(),
         })
     })?;
-    let password = text.strip_suffix('\n').unwrap_or(&text);
+    // A Windows editor adds a byte order mark and a carriage return.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let password = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
     if password.is_empty() || password.contains(['\n', '\0']) {
         return Err(refused("must hold one line, the password".into()));
     }

@@ -56,6 +56,11 @@ pub fn all_settings() -> impl Iterator<Item = Setting> {
     DEFINITIONS.iter().map(Definition::setting)
 }
 
+/// The topic settings that can have a broker-wide default, each with Kafka's name for that default.
+pub fn defaultable_settings() -> impl Iterator<Item = (&'static str, &'static str)> {
+    DEFINITIONS.iter().filter_map(|setting| Some((setting.name, setting.broker_name?)))
+}
+
 /// The values that a setting takes.
 #[derive(Clone, Copy, Debug)]
 enum Values {

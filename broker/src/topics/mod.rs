@@ -14,7 +14,7 @@ pub(crate) use catalog::raise_leader_epochs;
 pub use catalog::{Catalog, TopicError};
 pub(crate) use configure::Scope;
 pub(crate) use definitions::{DEFINITIONS, Definition};
-pub use definitions::{Kind, SETTINGS, Setting, all_settings};
+pub use definitions::{Kind, SETTINGS, Setting, all_settings, defaultable_settings};
 pub(crate) use epochs::LeaderEpochs;
 pub(crate) use name::check as check_name;
 pub use partition::{Appending, Guarded, Placed, TopicPartition, now_ms};

@@ -5,7 +5,7 @@
 pub(super) enum Equivalent {
     /// A setting of the broker.
     Setting(&'static str),
-    /// A setting of each topic.
+    /// The default of this topic setting.
     Topic(&'static str),
     /// Nothing, for this reason.
     Nothing(&'static str),
@@ -47,18 +47,11 @@ const SETTINGS: [(&str, &str); 33] = [
     ("super.users", "security.super_users"),
 ];
 
-/// The broker-wide defaults whose names are not `log.` and the topic setting's.
-const TOPIC_DEFAULTS: [(&str, &str); 10] = [
-    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
-    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
-    ("log.cleaner.min.cleanable.ratio", "min.cleanable.dirty.ratio"),
-    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
+/// Kafka's broker-wide defaults in other units than the topic setting's.
+const TOPIC_DEFAULTS: [(&str, &str); 3] = [
     ("log.retention.hours", "retention.ms"),
     ("log.retention.minutes", "retention.ms"),
     ("log.roll.hours", "segment.ms"),
-    ("log.roll.ms", "segment.ms"),
-    ("message.max.bytes", "max.message.bytes"),
-    ("log.flush.interval.messages", "flush.messages"),
 ];
 
 /// Parts of the names of settings for a cluster.
@@ -69,8 +62,8 @@ pub(super) fn equivalent(name: &str) -> Option<Equivalent> {
     let name = name.to_lowercase().replace("__", ".").replace(['_', '-'], ".");
     let find = |table: &[(&str, &'static str)]| table.iter().find(|row| row.0 == name).map(|row| row.1);
     let topic_setting = || {
-        let mut names = thalweg_broker::topics::SETTINGS.iter().map(|setting| setting.name);
-        names.find(|topic| *topic == name.strip_prefix("log.").unwrap_or(&name))
+        let mut settings = thalweg_broker::topics::defaultable_settings();
+        settings.find(|(topic, broker)| name == *topic || name == *broker).map(|(topic, _)| topic)
     };
     let cluster = CLUSTER.iter().any(|part| name.contains(part));
     find(&SETTINGS)

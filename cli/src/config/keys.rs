@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use serde_json::Value;
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
 
-use crate::config::env;
 use crate::config::kafka::{self, Equivalent};
+use crate::config::{env, topic_defaults};
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
 const WRONG_LETTERS: usize = 3;
@@ -23,7 +23,9 @@ impl Keys {
         let listener = ListenerConfig { advertised, tls: Some(tls), ..ListenerConfig::default() };
         let mut config = BrokerConfig { listeners: vec![listener], ..BrokerConfig::default() };
         config.security.first_user = Some(FirstUser { name: "name".to_owned(), password_file: file() });
-        Keys(serde_json::to_value(config).expect("settings are a tree"))
+        let mut tree = serde_json::to_value(config).expect("settings are a tree");
+        tree[topic_defaults::TABLE] = topic_defaults::unset();
+        Keys(tree)
     }
 
     /// The engine's keys, without `engine.` before them.
@@ -52,7 +54,7 @@ impl Keys {
         match (kafka::equivalent(wrong), self.nearest(wrong)) {
             (Some(Equivalent::Setting(key)), _) => format!("that is Kafka's name; use {}", name(key)),
             (Some(Equivalent::Topic(key)), _) => {
-                format!("that is Kafka's name; use `thalweg topic alter NAME --set {key}=VALUE`")
+                format!("that is Kafka's name; use {}", name(&topic_defaults::key(key)))
             }
             (Some(Equivalent::Nothing(reason)), None) => format!("remove this Kafka setting: {reason}"),
             (_, Some(nearest)) if nearest == wrong => format!("write {nearest} without quotes around it"),

@@ -4,13 +4,14 @@ use std::ffi::OsString;
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
-use thalweg_broker::config::BrokerConfig;
+use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
+use thalweg_broker::topics::Settings;
 
 use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{env, stored};
+use crate::config::{env, stored, topic_defaults};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -28,6 +29,8 @@ pub(crate) struct ConfigArgs {
 pub(crate) struct Effective {
     /// The settings.
     pub(crate) config: BrokerConfig,
+    /// The defaults for topic settings.
+    pub(crate) topic_defaults: Settings,
     layers: Layers,
 }
 
@@ -83,12 +86,15 @@ fn load_from(
 
 /// Gives the values their types, fills in what follows from them, and validates the whole.
 fn check(mut layers: Layers) -> anyhow::Result<Effective> {
+    let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
+    config.engine = fit_batch_limit(config.engine);
     advertise_host_names(&mut config, &mut layers);
     stored::adopt(&mut config.engine, &mut layers, "engine.");
     config.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
     layers.tree = serde_json::to_value(&config)?;
-    Ok(Effective { config, layers })
+    layers.tree[topic_defaults::TABLE] = shown_defaults;
+    Ok(Effective { config, topic_defaults, layers })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.
@@ -201,6 +207,25 @@ mod tests {
         Given { set: vec!["log.retention.hours=1"], ..given("") }.refused(&["--set", "retention.ms"]);
         let variables = vec![("THALWEG_NUM__PARTITIONS", "3")];
         Given { variables, ..given("") }.refused(&["THALWEG_TOPICS__PARTITIONS"]);
+    }
+
+    #[test]
+    fn topic_defaults_come_from_every_source_and_are_validated() {
+        let mut given = given("[topic_defaults]\nretention_ms = \"1d\"\ncleanup_policy = [\"compact\"]\n");
+        given.variables = vec![("THALWEG_TOPIC_DEFAULTS__MAX_MESSAGE_BYTES", "10MiB")];
+        given.set = vec!["topic_defaults.min_cleanable_dirty_ratio=0.1"];
+        let wanted = [
+            ("retention.ms", "86400000"),
+            ("cleanup.policy", "compact"),
+            ("max.message.bytes", "10485760"),
+            ("min.cleanable.dirty.ratio", "0.1"),
+        ];
+        let wanted = Settings::new(wanted.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        assert_eq!(given.load().unwrap().topic_defaults, wanted.unwrap());
+        given.set = vec!["topic_defaults.compression_type=brotli"];
+        given.refused(&["--set: topic_defaults.compression_type", "zstd"]);
+        given.set = vec!["log.retention.hours=1"];
+        given.refused(&["topic_defaults.retention_ms"]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod layers;
 mod load;
 mod show;
 mod stored;
+mod topic_defaults;
 mod typed;
 
 use std::process::ExitCode;

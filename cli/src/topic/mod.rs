@@ -11,6 +11,7 @@ mod settings;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+pub(crate) use settings::parse as parse_setting;
 
 use crate::Global;
 use crate::broker::BrokerArgs;

@@ -14,7 +14,7 @@ use crate::values::{boolean, duration, number, size};
 pub(super) const TOPIC: i8 = 2;
 
 /// Parses `KEY=VALUE`. Kafka's protocol has no units, so `retention.ms=7d` becomes a plain number here.
-pub(super) fn parse(text: &str) -> Result<(String, String), String> {
+pub(crate) fn parse(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').map(|(key, value)| (key.trim(), value.trim()));
     let (key, value) =
         pair.filter(|(key, _)| !key.is_empty()).ok_or("expected KEY=VALUE, such as retention.ms=7d")?;

@@ -183,7 +183,7 @@ fn looking_needs_no_right_to_write() {
         }
         let output = command.output().unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
-        assert!(stderr.contains("note: ") && stderr.contains("without the lock"), "{args}: {stderr}");
+        assert_eq!(stderr, "", "{args}");
         assert_eq!(output.status.code(), Some(0), "{args}: {stderr}");
         String::from_utf8(output.stdout).unwrap()
     };

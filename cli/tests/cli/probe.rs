@@ -53,7 +53,7 @@ fn a_new_directory_is_measured_and_keeps_what_was_found() {
     // On a noisy machine another way may have become better by a lot: then it says so and measures again.
     let kept = (0..20).any(|_| {
         let before = measured_ms(&home);
-        let said = events(&home, "log list");
+        let said = events(&home, "log append a one");
         let (kept, again) = (said.contains("measured before"), said.contains("no longer the best"));
         assert_eq!((kept, again), (measured_ms(&home) == before, measured_ms(&home) > before), "{said}");
         kept
@@ -71,17 +71,17 @@ fn a_profile_that_is_damaged_or_of_another_device_is_measured_again() {
     let mut bad = good.clone();
     bad[100] ^= 1;
     fs::write(&path, bad).unwrap();
-    assert!(events(&home, "log list").contains("DEVICE can't be read"));
+    assert!(events(&home, "log append a one").contains("DEVICE can't be read"));
     let second = measured_ms(&home);
     assert!(second > first);
 
     fs::write(&path, b"").unwrap();
-    assert!(events(&home, "log list").contains("DEVICE can't be read"));
+    assert!(events(&home, "log append a one").contains("DEVICE can't be read"));
 
     // The golden profile is of a device that nobody has.
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/device_v1.bin");
     fs::copy(golden, &path).unwrap();
-    assert!(events(&home, "log list").contains("another device"));
+    assert!(events(&home, "log append a one").contains("another device"));
     assert!(measured_ms(&home) > second);
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -13,6 +13,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
 use s3s::Body;
+use s3s::dto::{Timestamp, TimestampFormat};
 use thalweg_cluster::store::{ObjectStore, Patient, PatientConfig};
 
 use super::elsewhere::{self, Elsewhere, with_keys};
@@ -105,8 +106,10 @@ fn unordered_page(bucket: &Path, request: &Request<Incoming>, page_size: usize) 
     all.sort();
     let page = &all[..if mark == "empty" { 0 } else { page_size.min(all.len()) }];
     let mut body = format!("<ListBucketResult><IsTruncated>{}</IsTruncated>", page.len() < all.len());
-    for (_, key, size) in page {
-        let modified = "<LastModified>2024-01-01T00:00:00.000Z</LastModified>";
+    for (_, key, size, modified) in page {
+        let mut time = Vec::new();
+        Timestamp::from(*modified).format(TimestampFormat::DateTime, &mut time).unwrap();
+        let modified = format!("<LastModified>{}</LastModified>", String::from_utf8(time).unwrap());
         body.push_str(&format!("<Contents><Key>{key}</Key><Size>{size}</Size>{modified}</Contents>"));
     }
     if page.len() < all.len() {
@@ -117,15 +120,20 @@ fn unordered_page(bucket: &Path, request: &Request<Incoming>, page_size: usize) 
     Some(Response::new(Body::from(body + "</ListBucketResult>")))
 }
 
-/// Adds the hash, key and size of each file below `folder`.
-fn walk(bucket: &Path, folder: &Path, found: &mut Vec<(String, String, u64)>) {
+/// Adds the hash, key, size and time of each file below `folder`.
+fn walk(bucket: &Path, folder: &Path, found: &mut Vec<(String, String, u64, SystemTime)>) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let (path, Ok(metadata)) = (entry.path(), entry.metadata()) else { continue };
         if metadata.is_dir() {
             walk(bucket, &path, found);
         } else {
             let key = path.strip_prefix(bucket).unwrap().to_str().unwrap().to_owned();
-            found.push((format!("{:08x}{key}", crc32c::crc32c(key.as_bytes())), key, metadata.len()));
+            found.push((
+                format!("{:08x}{key}", crc32c::crc32c(key.as_bytes())),
+                key,
+                metadata.len(),
+                metadata.modified().unwrap(),
+            ));
         }
     }
 }

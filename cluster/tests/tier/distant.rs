@@ -35,7 +35,7 @@ fn with_a_long_catalog(runtime: &Runtime, store: &Distant) -> World {
     world
 }
 
-/// Restart, upload, status, verify, gc and recover. A listing of the catalog takes `pages` requests.
+/// Restart, upload, status, verify, gc and recover. A listing of the catalog takes `pages` requests at most.
 fn every_command_sees_the_whole_catalog(runtime: &Runtime, store: &Distant, pages: u64) {
     let mut world = with_a_long_catalog(runtime, store);
     world.open();
@@ -43,7 +43,12 @@ fn every_command_sees_the_whole_catalog(runtime: &Runtime, store: &Distant, page
     world.flush();
     let before = store.requests();
     runtime.block_on(world.tier().trim(world.partition("a").id(), Offset(STEPS + 1))).unwrap();
-    assert_eq!(store.requests() - before, 1 + pages, "a step is one write and one listing");
+    let step = store.requests() - before;
+    // A snapshot may have let old steps go, so the listing may have become shorter.
+    runtime.block_on(store.far.list("catalog/", "", usize::MAX)).unwrap();
+    let listing = store.requests() - before - step;
+    assert!(listing <= pages, "{listing} requests for one listing");
+    assert_eq!(step, 1 + listing, "a step is one write and one listing");
     world.tidy();
     let catalog = runtime.block_on(read_catalog(&*store.far)).unwrap();
     assert_eq!(catalog, world.tier().catalog());

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::Response;
 use http::header::CONTENT_LENGTH;
 use http::request::Builder;
-use http::Response;
 use opendal::{Error, ErrorKind, Operator, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
