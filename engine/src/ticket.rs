@@ -17,8 +17,8 @@ use crate::slot::{Slot, SlotPool, block_on};
 ///
 /// An append whose ticket is dropped is stored all the same. If it is refused, so are later appends to its
 /// partition, with [`AppendError::EarlierAppendLost`], until a caller has received that error; `close`
-/// returns it if none has. Such appends may hold 1 GiB for each shard while they wait
-/// ([`AppendError::Backlog`]).
+/// returns it if none has. This starts with the drop: appends made while the ticket is still held may be
+/// stored. Such appends may hold 1 GiB for each shard while they wait ([`AppendError::Backlog`]).
 #[must_use = "what was asked for is done when the ticket resolves"]
 pub struct Ticket<T> {
     slot: Option<Arc<Slot<T>>>,

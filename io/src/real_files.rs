@@ -29,7 +29,7 @@ pub(crate) const DIR_MODE: Mode = Mode::from_raw_mode(0o750);
 /// The data directory and its open files.
 pub(crate) struct RealFiles {
     root: OwnedFd,
-    /// Absolute, so that it means the same after a change of the working directory.
+    /// Canonical, so that it means the same after a change of the working directory or of a symbolic link.
     root_path: PathBuf,
     owner: Option<Owner>,
     files: Slab<OwnedFd>,
@@ -40,7 +40,7 @@ impl RealFiles {
     pub(crate) fn open_root(root: &Path) -> io::Result<RealFiles> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let fd = retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?;
-        let (root_path, owner) = (std::path::absolute(root)?, Owner::of(fd.as_fd()));
+        let (root_path, owner) = (std::fs::canonicalize(root)?, Owner::of(fd.as_fd()));
         Ok(RealFiles { root: fd, root_path, owner, files: Slab::new() })
     }
 

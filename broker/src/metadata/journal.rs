@@ -105,9 +105,14 @@ impl Journal {
     /// # Errors
     /// [`JournalError::Append`].
     pub async fn write(&self, changes: Vec<Change>) -> Result<(), JournalError> {
-        if !changes.is_empty() {
-            self.append(changes).await?;
+        if changes.is_empty() {
+            return Ok(());
         }
+        match self.append(changes.clone()).await {
+            // A cancelled write was refused. No client was promised it, and this one is independent.
+            Err(AppendError::EarlierAppendLost { .. }) => self.append(changes).await?,
+            appended => appended?,
+        };
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use super::store::{FromArgs, catalog, explain, runtime};
 use crate::Global;
 use crate::ask::consent;
 use crate::log::size;
+use crate::open;
 use crate::output::Out;
 
 /// Arguments of `thalweg tier gc`.
@@ -38,7 +39,10 @@ pub(super) fn run(global: &Global, args: &GcArgs) -> anyhow::Result<ExitCode> {
     let (runtime, store) = (runtime()?, args.from.open()?);
     // What a running log has on its way looks unused too: so it is opened here before anything is listed.
     let catalog_before = runtime.block_on(catalog(&*store))?;
-    let (engine, copy) = owner::open(global, &*store, &catalog_before)?;
+    let config = open::config(global)?;
+    let data_dir = config.data_dir.clone();
+    let open = if args.dry_run { open::open_read_only } else { open::open_existing };
+    let engine = owner::open_as_owner(config, open, &*store, &catalog_before)?;
     let catalog = runtime.block_on(catalog(&*store))?;
     let unused = runtime.block_on(find_unused(&*store, &catalog)).map_err(explain)?;
     let (objects, bytes) = (unused.len() as u64, unused.iter().map(|each| each.bytes).sum());
@@ -46,6 +50,7 @@ pub(super) fn run(global: &Global, args: &GcArgs) -> anyhow::Result<ExitCode> {
     let deletes = objects > 0 && !args.dry_run;
     if deletes {
         consent(args.yes, &format!("Delete {what}, for good?"), "nothing was deleted")?;
+        let copy = owner::copy_in(&data_dir)?;
         let deleting = delete_unused(engine.log(), store.clone(), copy, &unused, |_| {});
         runtime.block_on(deleting).map_err(explain)?;
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use thalweg::Engine;
+use thalweg::{Config, Engine};
 use thalweg_cluster::store::ObjectStore;
 use thalweg_cluster::tier::catalog::Catalog;
 
@@ -25,11 +25,23 @@ pub(super) fn open(
 ) -> anyhow::Result<(Engine, Arc<dyn ObjectStore>)> {
     let config = open::config(global)?;
     let data_dir = config.data_dir.clone();
-    let engine = open::open_existing(config)?;
+    let engine = open_as_owner(config, open::open_existing, store, catalog)?;
+    Ok((engine, copy_in(&data_dir)?))
+}
+
+/// Opens the data directory with `open`, if it owns the tiered storage of `catalog`.
+pub(super) fn open_as_owner(
+    config: Config,
+    open: fn(Config) -> anyhow::Result<Engine>,
+    store: &dyn ObjectStore,
+    catalog: &Catalog,
+) -> anyhow::Result<Engine> {
+    let data_dir = config.data_dir.clone();
+    let engine = open(config)?;
     if engine.log().identity() != catalog.owner {
         let (data_dir, store, owner) = (data_dir.display(), store.url(), catalog.owner);
         return Err(anyhow!("the history in {store} is not that of {data_dir}, but of {owner:032x}"))
             .hint("give the --data-dir that it is of; `thalweg recover` makes a new one from the history");
     }
-    Ok((engine, copy_in(&data_dir)?))
+    Ok(engine)
 }

@@ -104,8 +104,8 @@ pub enum AppendError {
     /// An append whose ticket was dropped was refused. To leave no gap, this append and all others to the
     /// partition since then were refused too. Appends made after this error was received are accepted again.
     #[error(
-        "partition {partition}: an append whose ticket was dropped was not stored, nor were the appends \
-         after it: {cause}"
+        "partition {partition}: an append whose ticket was dropped was not stored, nor were those made \
+         since the drop: {cause}"
     )]
     EarlierAppendLost {
         /// The partition.

@@ -217,7 +217,12 @@ async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
 async fn merge<B: Backend>(core: Rc<Core<B>>) {
     let mut setbacks = Setbacks::default();
     while !core.ends() {
+        let retries_later = setbacks.any_rests(core.reactor.now());
         let Some(inputs) = core.pick_merge(&setbacks).await else {
+            if !retries_later {
+                // The segments that failed are gone, or need no merge any more.
+                core.state_mut().failures.succeeded(Job::Merge);
+            }
             core.rest(core.config.segment.check_interval_ms * 1000).await;
             continue;
         };

@@ -32,6 +32,11 @@ impl Setbacks {
         }
     }
 
+    /// Whether any segment waits for a retry.
+    pub(super) fn any_rests(&self, now: Nanos) -> bool {
+        self.0.values().any(|setback| setback.until > now)
+    }
+
     /// Whether `file` is to be left alone.
     pub(super) fn rests(&self, file: FileNumber, now: Nanos) -> bool {
         self.0.get(&file).is_some_and(|setback| setback.until > now)
