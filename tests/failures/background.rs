@@ -25,7 +25,7 @@ fn appends_and_close_say_why_no_wal_file_can_be_made() {
         (OpKind::Open, EACCES),
         (OpKind::Open, EROFS),
         (OpKind::Open, EMFILE),
-        (OpKind::Allocate, EIO),
+        (OpKind::Write, EIO),
         (OpKind::Rename, EIO),
     ];
     for (kind, errno) in faults {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::SystemTime;
 
 use thalweg::inspect::{repair, verify};
@@ -64,16 +65,28 @@ fn a_read_only_open_reads_everything_and_changes_nothing() {
 #[test]
 fn a_read_only_open_leaves_an_unfinished_write_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
+    let live = tempfile::tempdir().unwrap();
+    let mut writing = config(live.path(), 1);
+    writing.wal.witness_after_us = u32::MAX; // nothing proves that the last group was durable
+    let engine = Engine::open(writing).unwrap();
+    let p = engine.create("p", PartitionConfig::default()).unwrap();
+    let records = vec!["whole".to_owned()];
+    for record in ["whole".to_owned(), "torn".repeat(BLOCK)] {
+        p.append(record).wait().unwrap();
+    }
+    let copied = Command::new("cp").arg("-r").arg(live.path().join(".")).arg(dir.path()).status();
+    assert!(copied.unwrap().success());
+    engine.close().unwrap();
     let config = config(dir.path(), 1);
-    let records = write(&config, 10, 10);
     let wal = dir.path().join("shard-0/0000000000000000.log");
-    let end = groups(&fs::read(&wal).unwrap()).last().unwrap().end.next_multiple_of(BLOCK);
-    fs::File::options().write(true).open(&wal).unwrap().write_all_at(&[7; 512], end as u64).unwrap();
+    let end = groups(&fs::read(&wal).unwrap()).last().unwrap().end - 2 * BLOCK;
+    fs::File::options().write(true).open(&wal).unwrap().write_all_at(&[0; 512], end as u64).unwrap();
     fs::write(dir.path().join("shard-0/0000000000000009.tmp"), "half a segment").unwrap();
     let before = snapshot(dir.path());
     let engine = Engine::open_read_only(config.clone()).unwrap();
     let dropped = engine.recovery()[0].dropped.clone();
-    assert!(dropped.is_some() && read(&engine) == records);
+    assert!(dropped.is_some());
+    assert_eq!(read(&engine), records);
     engine.close().unwrap();
     assert_eq!(snapshot(dir.path()), before);
     let engine = Engine::open(config).unwrap();

@@ -204,7 +204,7 @@ mod tests {
         given("num.partitions=3\n").refused(&["broker.toml:1:1", "`num.partitions`", "`topics.partitions`"]);
         given("log.dirs=/var/kafka\n").refused(&["broker.toml:1:", "`engine.data_dir`"]);
         given("listeners = \"PLAINTEXT://:9092\"\n").refused(&["broker.toml:1:1", "`listeners.0.address`"]);
-        Given { set: vec!["log.retention.hours=1"], ..given("") }.refused(&["--set", "retention.ms"]);
+        Given { set: vec!["log.retention.hours=1"], ..given("") }.refused(&["--set", "retention_ms"]);
         let variables = vec![("THALWEG_NUM__PARTITIONS", "3")];
         Given { variables, ..given("") }.refused(&["THALWEG_TOPICS__PARTITIONS"]);
     }

@@ -156,7 +156,8 @@ fn what_only_a_copy_can_help_is_damage_and_not_sent_to_repair() {
         let text = home.run("verify");
         assert!(text.text().contains("must come from a copy"), "{text:?}");
         assert!(!text.text().contains("--dry-run"), "{text:?}");
-        home.run("repair --yes").fails(2, &["restore it from a copy", "hint: a copy"]);
+        home.run("repair --yes")
+            .fails(2, &["restore it from a copy", "hint: restore the directory from a backup"]);
     }
 }
 

@@ -171,7 +171,7 @@ fn what_can_not_be_tried_is_said() {
     home.run("doctor experiment").fails(2, &["KNOB"]);
     home.run("doctor experiment sheduler").fails(2, &["no such setting", "scheduler"]);
     home.run("doctor experiment polling --on absent").fails(2, &["absent", "create the directory first"]);
-    home.run("doctor experiment polling --on disk --rounds 5").fails(2, &["6..=1000"]);
+    home.run("doctor experiment polling --on disk --rounds 5").fails(2, &["must be 6 to 1000"]);
     home.run("doctor experiment scheduler --root host --on disk").fails(2, &["scheduler cannot be tested"]);
     home.run("log create a").quiet();
     let mut owner = home.spawn("log append a", Stdio::piped());

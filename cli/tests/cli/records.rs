@@ -139,7 +139,7 @@ fn trimmed_records_are_gone() {
 #[test]
 fn deleted_partitions_are_gone_and_their_names_are_free() {
     let home = three();
-    home.run("log delete p").fails(1, &["Delete \"p\"", "offsets 0..3", "--yes"]);
+    home.run("log delete p").fails(1, &["delete \"p\"", "offsets 0..3", "--yes"]);
     home.run("log delete p --yes").quiet();
     home.run("log read p").fails(1, &["there is no partition \"p\""]);
     home.run("log create p").quiet();

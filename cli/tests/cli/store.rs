@@ -27,7 +27,7 @@ impl Observed {
         let (mut process, mut ready) = (command.spawn().unwrap(), String::new());
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut ready).unwrap();
         let ready: serde_json::Value = serde_json::from_str(&ready).expect("it says that it is ready");
-        let broker = Observed { process, admin: ready["admin"].as_str().unwrap().to_owned() };
+        let broker = Observed { process, admin: ready["admin"].as_str().unwrap().replace("http://", "") };
         let mut create = home.command(["topic", "create", "orders"]);
         create.env("THALWEG_BROKER", ready["listeners"][0].as_str().unwrap());
         assert!(create.output().unwrap().status.success());

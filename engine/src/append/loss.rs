@@ -60,6 +60,8 @@ impl Refusal {
     ) -> Refusal {
         // No record is missing if there was none, or if the caller's own condition ruled it out.
         let harmless = matches!(error, AppendError::EmptyBatch(_) | AppendError::UnexpectedOffset { .. });
+        // A log that has ended stores nothing after it either.
+        let harmless = harmless || error.needs_reopen();
         let deleted = |id| error == AppendError::NoSuchPartition(id);
         let partitions = partitions.into_iter().filter(|(_, id)| !harmless && !deleted(*id));
         let partitions = partitions.map(|(losses, id)| (losses.clone(), id)).collect();

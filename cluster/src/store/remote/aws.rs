@@ -7,7 +7,7 @@ mod identity;
 mod profiles;
 
 use bytes::Bytes;
-use http::{Request, Response, Uri};
+use http::{Request, Response, StatusCode, Uri};
 use opendal::services::S3;
 use reqsign_aws_v4 as aws;
 use reqsign_core::{Error, HttpSend, Signer};
@@ -16,7 +16,7 @@ use self::identity::Selector;
 use self::profiles::{Profile, Profiles};
 use super::address::{Parts, endpoint_of};
 use super::client::Clients;
-use super::credentials::{Source, context};
+use super::credentials::{Source, context, reason};
 use super::environment::Environment;
 use super::parts::Dialect;
 use super::transport::{Signing, Transport};
@@ -152,14 +152,21 @@ struct Sts<H> {
 impl<H: HttpSend> HttpSend for Sts<H> {
     async fn http_send(&self, mut request: Request<Bytes>) -> reqsign_core::Result<Response<Bytes>> {
         let is_for_sts = |host: &str| host.starts_with("sts.") && host.contains(".amazonaws.com");
-        if let Some(endpoint) = &self.endpoint
-            && request.uri().host().is_some_and(is_for_sts)
-        {
+        if !request.uri().host().is_some_and(is_for_sts) {
+            return self.clients.http_send(request).await;
+        }
+        if let Some(endpoint) = &self.endpoint {
             let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
             let uri = format!("{endpoint}{path}").parse::<Uri>();
             *request.uri_mut() = uri.map_err(|error| Error::config_invalid(error.to_string()))?;
         }
-        self.clients.http_send(request).await
+        let sent = self.clients.http_send(request).await;
+        Ok(sent.unwrap_or_else(|error| {
+            // reqsign drops the cause of a failed request to STS, but reports the body of a response.
+            let mut response = Response::new(Bytes::from(reason(&error)));
+            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+            response
+        }))
     }
 }
 

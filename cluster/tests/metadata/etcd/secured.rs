@@ -107,16 +107,20 @@ async fn a_full_database_is_reported_as_that_and_counted() {
     };
     let etcd = servers.client().await;
     let mut written = 0;
-    let reason = loop {
+    let (operation, reason) = loop {
         match etcd.put_if(Put::new("/t/a", vec![0; VALUE_BYTES_MAX.min(100_000)]), &[]).await {
             Ok(_) => written += 1,
-            failed => break refusal(failed),
+            failed => break ("txn", refusal(failed)),
         }
-        assert!(written < 10_000, "the quota has no effect");
+        // Some releases of etcd do not count the puts of a nested transaction against the quota.
+        if let failed @ Err(_) = etcd.grant(Duration::from_secs(60)).await {
+            break ("lease_grant", refusal(failed));
+        }
+        assert!(written < 1000, "the quota has no effect");
     };
     assert!(reason.contains("database space exceeded") && reason.contains("auto-compaction"), "{reason}");
     assert!(etcd.get("/t/a").await.unwrap().is_some(), "reads go on");
     let stats = etcd.stats();
-    assert_eq!((stats["txn"].latency_us.len(), stats["txn"].failures[&Failure::Refused]), (written, 1));
+    assert_eq!((stats["txn"].latency_us.len(), stats[operation].failures[&Failure::Refused]), (written, 1));
     assert_eq!(stats["get"].latency_us.len(), 1);
 }
