@@ -15,6 +15,10 @@ use crate::output::warn;
 
 const VARIABLE: &str = "THALWEG_LOG";
 
+/// Warnings, and two events that are none but that an operator looks for: the broker closed an idle
+/// connection, and uploads succeed again.
+const DEFAULT: &str = "warn,thalweg_broker::server::disconnects=info,thalweg_cluster::tier::status=info";
+
 /// Logs warnings and errors, or what `THALWEG_LOG` asks for.
 pub(crate) fn start() {
     use tracing_subscriber::layer::SubscriberExt;
@@ -29,7 +33,10 @@ pub(crate) fn start() {
 /// the log off.
 fn directives(text: &str) -> String {
     let text = text.trim();
-    let is_word = !text.is_empty() && text.chars().all(char::is_alphabetic);
+    if text.is_empty() {
+        return DEFAULT.to_owned();
+    }
+    let is_word = text.chars().all(char::is_alphabetic);
     if !is_word || text == "thalweg" || text.parse::<LevelFilter>().is_ok() {
         return text.to_owned();
     }
@@ -88,6 +95,6 @@ mod tests {
     #[test]
     fn a_mistyped_level_leaves_warnings_on() {
         assert_eq!(["verbose", "WARNING"].map(directives), ["warn,verbose", "warn,WARNING"]);
-        assert_eq!(["INFO\r", "", "thalweg=debug"].map(directives), ["INFO", "", "thalweg=debug"]);
+        assert_eq!(["INFO\r", "", "thalweg=debug"].map(directives), ["INFO", DEFAULT, "thalweg=debug"]);
     }
 }
