@@ -52,8 +52,9 @@ pub(crate) async fn a_dropped_refusal_is_reported_and_leaves_no_gap(mut host: im
         host.append(&other, "not affected").await;
         let reported = cause(host.try_append(&p, keyed("reports")).await.unwrap_err());
         assert_eq!(host.try_append(&p, bad).await, Err(reported));
-        assert_eq!(host.values(&p).await.1, (0..50).map(|n| n.to_string()).collect::<Vec<_>>());
-        assert_eq!(host.append(&p, keyed("after the report")).await, 50);
+        // Only an acknowledgement shows that the appends before it are readable.
+        assert_eq!(host.append(&p, keyed(50)).await, 50);
+        assert_eq!(host.values(&p).await.1, (0..=50).map(|n| n.to_string()).collect::<Vec<_>>());
     }
     host.close().await;
 }
