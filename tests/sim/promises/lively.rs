@@ -32,7 +32,10 @@ pub(crate) fn all_goes_on(world: &mut World<'_>) {
     let acked = world.oracle.acked;
     let names: Vec<String> = world.oracle.there.keys().cloned().collect();
     let mut waiting: Vec<_> = names.iter().map(|name| Waiting::new(world, name)).collect();
-    world.pause(LOOK_MS);
+    // A reader from `Latest` first learns where it starts, and waits there from its next poll on.
+    world.pause(LOOK_MS / 2);
+    waiting.iter_mut().for_each(Waiting::take);
+    world.pause(LOOK_MS - LOOK_MS / 2);
     for name in &names {
         world.append_to(name, AppendOptions::default());
     }
