@@ -1,10 +1,11 @@
 //! The worlds are themselves tried: a bug planted in the engine is found, and nothing where there is none.
 //!
 //! Each bug is searched for in five series of worlds, each of its own seeds, until something complains:
-//! a promise, the simulator, or an assertion of the engine. Worlds of all series are lived in turn until
-//! three have found it: the median, which may be [`SEEDS_MAX`] at most. A bug may need troubles that not
-//! every world has; its worlds have them all, and each of them counts. Every world in which a bug was found
-//! is then lived without it, and nothing may complain.
+//! a promise, the simulator, or an assertion of the engine. The series take turns until enough of them
+//! have found it, each within [`SEEDS_MAX`] worlds. With three, the figure reported is the median.
+//!
+//! A bug may need faults that not every world has; its worlds have them all, and each of them counts. Every
+//! world in which a bug was found is then run without it, and nothing may complain.
 //!
 //! Bugs of appends over several shards show when a power cut leaves one part and takes another:
 //!
@@ -21,6 +22,7 @@
 //! |---|---|---|
 //! | `THALWEG_PLANTED` | bugs searched for, by name: `NoSalt,NoSync` | all |
 //! | `THALWEG_PLANTED_SEEDS` | most worlds of a series | 200 |
+//! | `THALWEG_PLANTED_FINDS` | series that must find each bug, 1 to 5 | 3 |
 //! | `THALWEG_PLANTED_SEED` | lives that world with the bugs named, and tells the end of it | |
 
 use std::io::Write;
@@ -33,7 +35,7 @@ use crate::run;
 use crate::shrink::{Failure, keep_panics, live};
 use crate::swarm::{Kind, Swarm};
 
-/// Most worlds of a series, and the most that the median may be.
+/// Most worlds of a series.
 const SEEDS_MAX: u64 = 200;
 const SERIES: usize = 5;
 
@@ -122,12 +124,12 @@ struct Hunt {
 }
 
 impl Hunt {
-    /// Lives worlds of all series in turn, until the median is known.
+    /// Lives worlds of all series in turn, until enough of them have found the bug.
     fn go(bug: Bug, most: u64) -> Hunt {
         let mut hunt = Hunt { bug, lived: 0, found: Default::default() };
         for nth in 0..most {
             for series in 0..SERIES {
-                if hunt.found[series].is_some() || hunt.median().is_some() {
+                if hunt.found[series].is_some() || hunt.worlds_needed().is_some() {
                     continue;
                 }
                 hunt.lived += 1;
@@ -138,11 +140,11 @@ impl Hunt {
         hunt
     }
 
-    /// The most worlds that the better half of the series took; none if more than half found nothing.
-    fn median(&self) -> Option<u64> {
+    /// The worlds that the last of the required series took; none if too few series found the bug.
+    fn worlds_needed(&self) -> Option<u64> {
         let mut worlds: Vec<_> = self.found.iter().flatten().map(|(worlds, _)| *worlds).collect();
         worlds.sort_unstable();
-        worlds.get(SERIES / 2).copied()
+        worlds.get(finds_min() - 1).copied()
     }
 
     /// Its line of the table.
@@ -151,7 +153,7 @@ impl Hunt {
         let each = self.found.iter().map(|found| number(found.as_ref().map(|(worlds, _)| *worlds)));
         let each: String = each.map(|worlds| format!("{worlds:>4}")).collect();
         let said = self.found.iter().flatten().next().map_or("-".to_owned(), |(_, failure)| said(failure));
-        format!("{:26} {:>4}  {each}  {said}", self.bug.name(), number(self.median()))
+        format!("{:26} {:>4}  {each}  {said}", self.bug.name(), number(self.worlds_needed()))
     }
 }
 
@@ -168,6 +170,13 @@ fn said(failure: &Failure) -> String {
 fn seeds_max() -> u64 {
     let given = std::env::var("THALWEG_PLANTED_SEEDS").ok();
     given.map_or(SEEDS_MAX, |given| given.parse().expect("THALWEG_PLANTED_SEEDS is a number"))
+}
+
+fn finds_min() -> usize {
+    let given = std::env::var("THALWEG_PLANTED_FINDS").ok();
+    let finds = given.map_or(SERIES / 2 + 1, |given| given.parse().unwrap_or(0));
+    assert!((1..=SERIES).contains(&finds), "THALWEG_PLANTED_FINDS is a number from 1 to {SERIES}");
+    finds
 }
 
 fn bugs() -> Vec<Bug> {
@@ -224,11 +233,11 @@ fn planted_bugs_are_found_and_nothing_where_there_is_none() {
             }
         });
     }
-    say("planted bug              median  each  found by");
+    say("planted bug              worlds  each  found by");
     let hunts = hunt(&bugs, most);
     let (lived, complaints) = clean(&hunts);
     let missed: Vec<_> =
-        hunts.iter().filter(|hunt| hunt.median().is_none()).map(|hunt| hunt.bug.name()).collect();
+        hunts.iter().filter(|hunt| hunt.worlds_needed().is_none()).map(|hunt| hunt.bug.name()).collect();
     let hunted: u64 = hunts.iter().map(|hunt| hunt.lived).sum();
     let found = bugs.len() - missed.len();
     say(&format!(
