@@ -32,16 +32,16 @@ ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's seco
     r"\.(?:(?:try_)?exists|is_file|is_dir|canonicalize|read_dir)\(\)",
 ])
 ENGINE_MAY = {  # file: what it may use, and why
-    "engine/src/engine.rs": ("std::thread::Builder::new std::thread::JoinHandle", "the pinned threads"),
+    "engine/src/api/engine.rs": ("std::thread::Builder::new std::thread::JoinHandle", "the pinned threads"),
     "engine/src/inspect/mod.rs": (".exists()", "no lock file may be made in a folder that is not ours"),
     "engine/src/probe/measure.rs": ("std::thread::scope", "measuring where a shard would run"),
     "engine/src/probe/slice.rs": ("std::thread::yield_now", "it waits as a shard's thread does"),
     "engine/src/shard/turn.rs": ("std::thread::panicking", "who waits hears why the shard is gone"),
-    "engine/src/slot.rs": (
+    "engine/src/mailbox/slot.rs": (
         "std::thread::Thread std::thread::ThreadId std::thread::current std::thread::park", "a caller waits"),
-    "engine/src/log.rs": ("std::thread::ThreadId", "who turns a shard must not wait for it"),
-    "engine/src/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
-    "engine/src/read/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
+    "engine/src/api/log.rs": ("std::thread::ThreadId", "who turns a shard must not wait for it"),
+    "engine/src/api/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
+    "engine/src/api/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
 }
 EXAMPLE_PATHS = {"quarantine/", "FORMATTING/", "broker/metadata"}  # in a data directory
 MACHINE = "|".join([  # paths, addresses and registries of one place
@@ -239,9 +239,9 @@ dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == cli/src/main.rs: // #![forbid(unsafe_code)] ~unsafe_forbidden
 == cli/src/utils.rs: // ~names
 == engine/src/v2/offsets.rs: // ~names
-== engine/src/ticket.rs: // does not need what the list allows ~engine_bans
+== engine/src/api/ticket.rs: // does not need what the list allows ~engine_bans
 == engine/src/inspect/mod.rs: fn a() { b.exists(); std::thread::sleep(a) } // ~engine_bans
-== engine/src/log.rs: // std::thread::ThreadId is not used ~engine_bans
+== engine/src/api/log.rs: // std::thread::ThreadId is not used ~engine_bans
 == engine/src/long.rs: // ~file_lines
 <500 lines>
 == engine/src/not_long.rs: <500 lines>
@@ -289,7 +289,7 @@ pub unsafe fn write() { // ~unsafe_explained
 == notes.txt: ~top_level
 == .ci/run: /tmp/x project/root/x registry+https://github.com/rust-lang/crates.io-index
 pip --index-url x; cd /root/x /home/me http://10.0.0.1 registry+https://x [source.x] # ~machine*6
-== README.md: `engine/src/log.rs` `log.rs` `engine/*/lo*.rs` `io/` `quarantine/` `/proc/stat` [a](https://b.c) [a](#b)
+== README.md: `engine/src/api/log.rs` `long.rs` `engine/*/lo*.rs` `io/` `quarantine/` `/proc/stat` [a](https://b.c) [a](#b)
 `engine/src/gone.rs` `gone.rs` `gone/` `engine/gone` `engine/*.py` ~named_paths*5
 [here](docs/end.txt#a) [gone](gone.md) ~links
 `not_long` `thalweg_background_errors_of_a_disk` `a_test_of_this_name_is_there` `a_test_that_is_gone` ~named_tests

@@ -2,6 +2,7 @@
 
 mod commit;
 mod partition;
+pub(crate) mod trigger;
 
 use std::path::PathBuf;
 
@@ -12,7 +13,7 @@ use thalweg_io::BLOCK;
 use thalweg_io::boot::BackendChoice;
 
 use crate::record::OpaqueFormat;
-use crate::share;
+use crate::scheduler::share;
 
 /// A setting that cannot work, named by its path in the tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

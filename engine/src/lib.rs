@@ -55,29 +55,16 @@
 
 #![forbid(unsafe_code)]
 
-mod allowance;
+mod api;
 mod append;
-mod baseline;
-mod cache;
 pub mod config;
-mod directory;
-mod engine;
-mod extent;
-mod governed;
-mod governor;
-mod history;
+mod files;
 mod ids;
 pub mod inspect;
-mod log;
 mod mailbox;
 mod maintain;
 pub mod manifest;
 mod metrics;
-mod names;
-mod open;
-mod pace;
-mod partition;
-mod partitions;
 #[cfg(not(feature = "planted"))]
 mod planted;
 #[cfg(feature = "planted")]
@@ -86,40 +73,39 @@ pub mod planted;
 pub mod probe;
 mod read;
 pub mod record;
-mod reread;
+mod recovery;
+mod scheduler;
 pub mod segment;
 mod shard;
-mod share;
-mod slot;
 #[cfg(feature = "stages")]
 #[doc(hidden)]
 pub mod stages;
+mod state;
 pub mod superblock;
-mod ticket;
 pub mod wal;
 pub mod wire;
 
-pub use append::request::ControlError;
-pub use append::{Ack, AppendError, Appended};
+pub use api::engine::Engine;
+pub use api::fetching::{FetchOptions, Fetched, Fetching};
+pub use api::log::{Creating, JointResult, Log};
+pub use api::owned::OwnedShard;
+pub use api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
+pub use api::reader::{Reader, Records, Streaming};
+pub use api::ticket::Ticket;
+pub use config::trigger::CompactionTrigger;
 pub use config::{Config, ConfigError, PartitionConfig, Retention};
-pub use engine::Engine;
-pub use extent::Extent;
-pub use history::{History, HistoryFetch, HistoryFrom, Untiered};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
-pub use log::{Creating, JointResult, Log};
+pub use mailbox::append::{Ack, AppendError, Appended};
+pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
+pub use mailbox::remote::{History, HistoryFetch, HistoryFrom, Untiered};
+pub use mailbox::request::ControlError;
+pub use mailbox::watermarks::Extent;
 pub use maintain::scrub::{CheckedSegment, DamagedSegment};
-pub use maintain::trigger::CompactionTrigger;
 pub use metrics::{Latency, ShardStats};
-pub use open::OpenError;
-pub use partition::{AppendOptions, AppendResult, Partition, TryAppendError};
-pub use read::{
-    FetchError, FetchOptions, Fetched, Fetching, ReadFrom, ReadLevel, Reader, Records, Streaming,
-};
 pub use record::{
     Batch, BatchView, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, Record, RecordView,
 };
-pub use shard::owned::OwnedShard;
+pub use recovery::open::OpenError;
+pub use recovery::recover::{RecoverError, RecoveryReport};
 pub use shard::query::PartitionInfo;
-pub use shard::recover::{RecoverError, RecoveryReport};
 pub use thalweg_io::lock::LockError;
-pub use ticket::Ticket;

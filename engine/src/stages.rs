@@ -9,18 +9,18 @@ use smallvec::smallvec;
 use thalweg_io::{BLOCK, Region, View, Wake};
 
 use crate::append::group::{Assigned, GroupBuilder, GroupStart, Placed};
-use crate::append::request::{AppendReply, AppendRequest, Part};
-use crate::append::{Ack, Appended};
-use crate::cache::TailCache;
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
+use crate::mailbox::append::{Ack, Appended};
+use crate::mailbox::fetch::{ReadFrom, ReadLevel};
+use crate::mailbox::request::{AppendReply, AppendRequest, Part};
+use crate::mailbox::slot::Slot;
 use crate::mailbox::{Mailbox, Refused, Request};
-use crate::partitions::{Partition, RunRef};
 use crate::read::locate::{Located, locate};
-use crate::read::{ReadFrom, ReadLevel};
 use crate::record::{Batch, BatchHeader, BatchView};
 use crate::segment::IndexEntry;
-use crate::slot::Slot;
+use crate::state::cache::TailCache;
+use crate::state::partitions::{Partition, RunRef};
 
 fn part(partition: PartitionId, batch: Batch) -> Part {
     let bytes_max = batch.encoded_len_max();

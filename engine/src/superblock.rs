@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, Op, OpenMode, Reactor};
 
-use crate::reread::read_settled;
+use crate::files::reread::read_settled;
 use crate::wire::{Fields, Malformed, Writer, check_crc};
 
 /// Name of the superblock's file.

@@ -1,12 +1,12 @@
 //! Step 1: refuse early. Nothing has been promised yet, so refusing costs nothing.
 
-use crate::append::AppendError;
-use crate::append::request::{AppendRequest, Part};
 use crate::config::LimitsConfig;
 use crate::ids::PartitionId;
-use crate::partitions::Partitions;
+use crate::mailbox::append::AppendError;
+use crate::mailbox::request::{AppendRequest, Part};
 use crate::planted::{Planted, planted};
 use crate::record::Batch;
+use crate::state::partitions::Partitions;
 
 /// What can be refused without knowing the shard: called on the caller's thread.
 pub(crate) fn check_batch_shape(

@@ -1,9 +1,9 @@
 //! Step 2: give offsets, in arrival order.
 
-use crate::append::Appended;
-use crate::append::request::Part;
 use crate::ids::Offset;
-use crate::partitions::Partitions;
+use crate::mailbox::append::Appended;
+use crate::mailbox::request::Part;
+use crate::state::partitions::Partitions;
 
 /// Gives `part` the next offsets of its partition, which exists: `admit` looked.
 pub(crate) fn assign(partitions: &mut Partitions, part: &Part) -> Option<Appended> {

@@ -4,9 +4,9 @@
 //! Appends to one partition that share a group become one batch, so a stream of small records
 //! costs one header a group, not one each.
 
-use crate::append::Appended;
-use crate::append::request::Part;
 use crate::ids::{GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
+use crate::mailbox::append::Appended;
+use crate::mailbox::request::Part;
 use crate::record::{BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, write_record};
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader};
 

@@ -4,13 +4,13 @@ use thalweg_io::{BLOCK, Backend, Buffer, Nanos, Op, Pending};
 
 use crate::append::assign::assign;
 use crate::append::group::{Assigned, GroupBuilder, GroupStart, Placed};
-use crate::append::joint::JointPart;
-use crate::append::request::{
-    AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest,
-};
-use crate::append::{Ack, AppendError, Appended};
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::{GroupNumber, WalPosition};
+use crate::mailbox::append::{Ack, AppendError, Appended};
+use crate::mailbox::atomic::JointPart;
+use crate::mailbox::request::{
+    AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest,
+};
 use crate::planted::{self, Planted, planted};
 use crate::shard::turn::{AppendedParts, Room, Shard};
 use crate::wal::control::Control;

@@ -26,8 +26,8 @@ use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, OpenMode, Re
 
 use crate::ids::FileNumber;
 use crate::manifest::{Manifest, ManifestError};
-use crate::shard::core::file_number;
-use crate::shard::recover::ShardPlace;
+use crate::recovery::recover::ShardPlace;
+use crate::state::core::file_number;
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
 use crate::wal::life::WalIdentity;
 use crate::wal::scan::{Scan, scan};

@@ -6,15 +6,15 @@ use std::path::PathBuf;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor};
 
-use crate::governor::Governor;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::inspect::InspectError;
 use crate::inspect::repair::Work;
 use crate::inspect::salvage::Saved;
 use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta};
+use crate::recovery::quarantine::Quarantine;
+use crate::scheduler::governor::Governor;
 use crate::segment::{SegmentIdentity, SegmentWriter};
-use crate::shard::core::{file_name, file_path};
-use crate::shard::quarantine::Quarantine;
+use crate::state::core::{file_name, file_path};
 use crate::wal::life::{Life, read_file};
 
 /// A run to be written: a gap in a partition, and what is left of its records.

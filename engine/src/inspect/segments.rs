@@ -2,13 +2,13 @@
 
 use thalweg_io::{BLOCK, Backend, FileId, Reactor};
 
-use crate::governor::{Governor, Work};
 use crate::ids::{Offset, PartitionId};
 use crate::inspect::salvage::Pool;
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::record::{BatchHeader, check_batch};
+use crate::recovery::recover::ShardPlace;
+use crate::scheduler::governor::{Governor, Work};
 use crate::segment::{Footer, IndexEntry, ReadError, Run, SegmentReader, Trailer, Window, read_trailer};
-use crate::shard::recover::ShardPlace;
 
 /// What reading a whole segment found.
 #[derive(Default)]

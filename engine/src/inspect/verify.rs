@@ -13,12 +13,12 @@ use crate::inspect::remains::Remains;
 use crate::inspect::segments::examine;
 use crate::inspect::{Access, InspectError, Progress, open, read_superblock, read_wal, wal_identity};
 use crate::manifest::{Change, Loaded, Manifest, ManifestError, SegmentMeta, load, manifest_name};
-use crate::open::{JointsOfShard, decide_joints};
 use crate::record::BatchKind;
+use crate::recovery::open::{JointsOfShard, decide_joints};
+use crate::recovery::recover::{RecoverError, ShardPlace, dropped_from, joints};
+use crate::recovery::replay::{FoundSegment, check_files};
 use crate::segment::{Run, read_trailer};
-use crate::shard::core::{file_number, file_path};
-use crate::shard::recover::{RecoverError, ShardPlace, dropped_from, joints};
-use crate::shard::replay::{FoundSegment, check_files};
+use crate::state::core::{file_number, file_path};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
@@ -331,7 +331,7 @@ impl<B: Backend> Verifier<'_, B> {
         let known: BTreeSet<_> = manifest.wal_files.iter().chain(manifest.segments.keys()).copied().collect();
         for entry in self.reactor.list(&place.dir).await.unwrap_or_default() {
             let stranger = file_number(&entry.name).is_some_and(|number| !known.contains(&number));
-            if !entry.is_dir && (stranger || crate::shard::core::is_temporary(&entry.name)) {
+            if !entry.is_dir && (stranger || crate::state::core::is_temporary(&entry.name)) {
                 let reason = "not in the manifest; opening moves or removes it".to_owned();
                 self.unfinished(place.dir.join(entry.name), 0, reason);
             }

@@ -8,10 +8,9 @@ use thalweg_io::Backend;
 
 use crate::ids::{FileNumber, PartitionId, WalPosition};
 use crate::maintain::walk::STEP_PARTITIONS;
-use crate::partitions::RunRef;
 use crate::segment::{Built, Run};
-use crate::shard::Core;
-use crate::shard::state::{SegmentState, State};
+use crate::state::partitions::RunRef;
+use crate::state::{Core, SegmentState, State};
 
 impl<B: Backend> Core<B> {
     /// Lets partitions refer to the runs of `built`, which the manifest has, and no longer to those

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 
 use thalweg_io::{Backend, Nanos};
 
+use crate::config::trigger::Backlog;
 use crate::config::{PartitionConfig, SegmentConfig};
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::setbacks::Setbacks;
-use crate::maintain::trigger::Backlog;
 use crate::manifest::{SegmentKind, SegmentMeta};
-use crate::partitions::{Partition, RunRef};
-use crate::shard::Core;
-use crate::shard::state::{SegmentState, State};
+use crate::state::partitions::{Partition, RunRef};
+use crate::state::{Core, SegmentState, State};
 
 /// Bytes of new runs that one compaction looks at, if no more are compacted already: what is behind the keys
 /// that it remembers is copied for nothing.

@@ -7,19 +7,19 @@ use std::rc::Rc;
 use thalweg_io::Backend;
 
 use crate::config::PartitionConfig;
-use crate::governor::Work;
 use crate::ids::{FileNumber, Offset};
 use crate::maintain::MaintainError;
 use crate::maintain::compact::{Keep, KeyMap, Rule, compact_batch};
-use crate::maintain::grace::Grace;
 use crate::maintain::merge::Stretch;
 use crate::maintain::pieces::piece_bytes;
-use crate::partitions::RunRef;
 use crate::planted::{Planted, planted};
-use crate::read::cut::{Bounds, Piece, cut_piece};
+use crate::record::cut::{Bounds, Piece, cut_piece};
 use crate::record::{BatchKind, BatchView, OpaqueFormat};
+use crate::scheduler::governor::Work;
 use crate::segment::{ENTRY_BYTES, IndexEntry, ReadError, SegmentReader, SegmentWriter, Window};
-use crate::shard::Core;
+use crate::state::Core;
+use crate::state::grace::Grace;
+use crate::state::partitions::RunRef;
 
 /// For each input what was read last of its index and of its batches: partitions follow each other
 /// in both.

@@ -7,17 +7,16 @@ use std::sync::Arc;
 use thalweg_io::Backend;
 
 use crate::config::{PartitionConfig, Retention};
-use crate::history::Kept;
 use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::mailbox::remote::Kept;
 use crate::maintain::MaintainError;
 use crate::maintain::choose::ripe_runs;
 use crate::maintain::copy::Windows;
 use crate::manifest::{Change, SegmentKind};
-use crate::partitions::{Partition, RunRef};
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, ReadError, Run, SegmentIdentity, SegmentWriter};
-use crate::shard::Core;
-use crate::shard::state::State;
+use crate::state::partitions::{Partition, RunRef};
+use crate::state::{Core, State};
 
 /// A partition's runs in the inputs that follow each other without another segment between.
 pub(super) struct Stretch {

@@ -7,8 +7,6 @@ mod choose;
 mod compact;
 mod copy;
 mod due;
-pub(crate) mod failures;
-pub(crate) mod grace;
 mod merge;
 mod pieces;
 pub(crate) mod prepare;
@@ -18,7 +16,6 @@ pub(crate) mod scrub;
 mod seal;
 mod setbacks;
 pub(crate) mod source;
-pub(crate) mod trigger;
 pub(crate) mod walk;
 mod watch;
 
@@ -30,12 +27,12 @@ use thalweg_io::Backend;
 
 use crate::ids::FileNumber;
 use crate::maintain::due::files_max;
-use crate::maintain::failures::{Cause, Job};
 use crate::maintain::prepare::Spare;
 use crate::maintain::setbacks::Setbacks;
 use crate::manifest::{ManifestError, is_full};
 use crate::segment::ReadError;
-use crate::shard::Core;
+use crate::state::Core;
+use crate::state::failures::{Cause, Job};
 use crate::wal::ring::WalRing;
 
 /// How long to wait before trying again what the disk refused, µs.

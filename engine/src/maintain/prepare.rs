@@ -10,12 +10,12 @@ use std::rc::Rc;
 
 use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reply};
 
-use crate::governor::{Governor, REQUEST_BYTES_MAX, Work};
 use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
-use crate::shard::Core;
+use crate::scheduler::governor::{Governor, REQUEST_BYTES_MAX, Work};
+use crate::state::Core;
 use crate::wal::ring::{Filling, SpareFile};
 
 /// Zeros for the largest request that writing `len` bytes of them takes.

@@ -4,11 +4,11 @@ use std::io;
 
 use thalweg_io::{Backend, FileId, Op, OpenMode};
 
-use crate::governor::Work;
 use crate::ids::FileNumber;
 use crate::maintain::cause_of;
-use crate::maintain::failures::Job;
-use crate::shard::Core;
+use crate::scheduler::governor::Work;
+use crate::state::Core;
+use crate::state::failures::Job;
 
 /// Bytes of a file that are given back at once. With the mount option `discard` the device is told of them,
 /// and a commit behind that waits: 17 ms for 32 MiB on a virtual disk, 1 ms for this.

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use thalweg_io::{Backend, Op, OpenMode};
 
-use crate::append::request::{Arrival, ControlError, ControlRequest, Queued};
 use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued};
+use crate::mailbox::slot::Slot;
 use crate::maintain::MaintainError;
 use crate::maintain::prepare::zero_fill;
 use crate::manifest::{Change, SegmentKind};
-use crate::partitions::{Partition, RunRef};
 use crate::planted::{Planted, planted};
-use crate::shard::Core;
-use crate::slot::Slot;
+use crate::state::Core;
+use crate::state::partitions::{Partition, RunRef};
 use crate::wal::control::Control;
 use crate::wal::ring::SpareFile;
 
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
     use crate::config::PartitionConfig;
     use crate::ids::WalPosition;
-    use crate::partitions::TailEntry;
+    use crate::state::partitions::TailEntry;
 
     fn runs(spec: &[(u64, u64, i64)]) -> Vec<RunRef> {
         let mut base = 0;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use thalweg_io::Backend;
 
-use crate::governor::Work;
 use crate::ids::{FileNumber, ShardId};
+use crate::mailbox::slot::Slot;
 use crate::manifest::SegmentMeta;
+use crate::scheduler::governor::Work;
 use crate::segment::{ReadError, SegmentReader, check_segment};
-use crate::shard::Core;
 use crate::shard::query::Asked;
-use crate::slot::Slot;
+use crate::state::Core;
 
 /// A read may come with a wrong bit: damage is what so many of them find.
 const READS: u32 = 2;

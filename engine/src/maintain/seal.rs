@@ -16,10 +16,10 @@ use crate::maintain::pieces::piece_bytes;
 use crate::maintain::source::Source;
 use crate::maintain::walk::STEP_PARTITIONS;
 use crate::manifest::{Change, SegmentKind};
-use crate::partitions::TailEntry;
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, IndexBuilder, SegmentIdentity, SegmentWriter, promote};
-use crate::shard::Core;
+use crate::state::Core;
+use crate::state::partitions::TailEntry;
 use crate::wal::ring::{SpareFile, WalFile};
 
 /// How long a file that is still being read waits to be closed before it is looked at again, µs.

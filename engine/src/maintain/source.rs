@@ -6,13 +6,13 @@ use std::rc::Rc;
 use thalweg_io::memory::Reserved;
 use thalweg_io::{Backend, Nanos, View};
 
-use crate::governor::Work;
 use crate::ids::{PartitionId, WalSequence};
 use crate::maintain::seal::JobFile;
-use crate::partitions::TailEntry;
 use crate::record::{BatchHeader, check_batch};
+use crate::scheduler::governor::Work;
 use crate::segment::{Pieces, ReadError, SegmentReader};
-use crate::shard::Core;
+use crate::state::Core;
+use crate::state::partitions::TailEntry;
 
 /// How long the memory of files that were read stays for the next, ns. Where they are further apart, the
 /// shard stands still for new memory in less than 0.2 % of the time.

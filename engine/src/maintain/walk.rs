@@ -3,8 +3,8 @@
 use thalweg_io::Backend;
 
 use crate::ids::PartitionId;
-use crate::partitions::Partition;
-use crate::shard::Core;
+use crate::state::Core;
+use crate::state::partitions::Partition;
 
 /// Partitions looked at in one step: some ten microseconds of work.
 pub(super) const STEP_PARTITIONS: usize = 64;

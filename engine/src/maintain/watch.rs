@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use thalweg_io::{Backend, FileId, Presence};
 
-use crate::append::AppendError;
-use crate::shard::Core;
+use crate::mailbox::append::AppendError;
+use crate::state::Core;
 use crate::superblock::SUPERBLOCK_NAME;
 
 /// Time between two checks, µs: about the longest that a shard acknowledges records into a removed file.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 
-use crate::governor::Governor;
+use crate::files::reread::{READS_MAX, read, read_settled, settle};
 use crate::ids::ShardId;
 use crate::manifest::codec::{decode_edit, encode_edit};
 use crate::manifest::edit::{Change, Edit};
@@ -18,7 +18,7 @@ use crate::manifest::predicate::Conflict;
 use crate::manifest::snapshot::{Named, write, write_snapshot};
 use crate::manifest::state::Manifest;
 use crate::planted::{Planted, planted};
-use crate::reread::{READS_MAX, read, read_settled, settle};
+use crate::scheduler::governor::Governor;
 
 /// Why the manifest could not be read or changed.
 #[derive(Debug, thiserror::Error)]

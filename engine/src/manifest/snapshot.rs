@@ -5,12 +5,12 @@ use std::path::Path;
 
 use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reactor};
 
-use crate::governor::{Governor, Work};
 use crate::ids::ShardId;
 use crate::manifest::codec::encode_edit;
 use crate::manifest::state::Manifest;
-use crate::names;
 use crate::planted::{Planted, planted};
+use crate::scheduler::governor::{Governor, Work};
+use crate::scheduler::names;
 
 /// Whether a failed snapshot may be found under its final name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

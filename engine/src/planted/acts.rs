@@ -3,11 +3,11 @@
 use thalweg_io::{BLOCK, Backend, Durability, Op};
 
 use super::{Planted, planted};
-use crate::append::AppendError;
 use crate::append::group::Assigned;
 use crate::append::persist::{Formed, InFlight};
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::{GroupNumber, WalPosition};
+use crate::mailbox::append::AppendError;
 use crate::shard::turn::Shard;
 
 /// What the write of a group is to be when it completes.

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use thalweg_io::{AlignedBuf, BLOCK, Backend, View};
 
 use crate::ids::{FileNumber, Offset};
-use crate::partitions::{RunRef, TailEntry};
-use crate::read::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
+use crate::mailbox::fetch::{FetchRequest, Unchecked};
 use crate::read::locate::{Target, may_reach};
-use crate::read::request::{FetchRequest, Unchecked};
 use crate::record::BatchView;
+use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
 use crate::segment::{IndexEntry, ReadError, SegmentReader};
-use crate::shard::Core;
+use crate::state::Core;
+use crate::state::partitions::{RunRef, TailEntry};
 
 /// Bytes between two entries that are worth reading over.
 const GAP_BYTES_MAX: u64 = 64 << 10;

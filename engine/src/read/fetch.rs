@@ -4,15 +4,15 @@ use std::rc::Rc;
 
 use thalweg_io::Backend;
 
-use crate::cache::TailCache;
 use crate::ids::Offset;
-use crate::partitions::{RunRef, TailEntry};
+use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, Unchecked};
 use crate::planted::{Planted, planted};
-use crate::read::cut::Bounds;
 use crate::read::locate::{Located, Target, locate, visible_end};
-use crate::read::request::{FetchError, FetchRequest, Found, ReadFrom, Unchecked};
 use crate::record::BatchView;
-use crate::shard::Core;
+use crate::record::cut::Bounds;
+use crate::state::Core;
+use crate::state::cache::TailCache;
+use crate::state::partitions::{RunRef, TailEntry};
 
 /// Times a disk fetch looks again because the WAL moved on while it read.
 const RETRIES_MAX: u32 = 8;

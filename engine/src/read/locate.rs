@@ -1,10 +1,10 @@
 //! Step 1: where is it?
 
 use crate::ids::{Offset, PartitionId};
-use crate::partitions::Partition;
+use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 use crate::planted::{Planted, planted};
-use crate::read::request::{FetchError, ReadFrom, ReadLevel};
 use crate::segment::IndexEntry;
+use crate::state::partitions::Partition;
 
 /// Where a fetch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use crate::config::PartitionConfig;
     use crate::ids::{FileNumber, WalPosition};
-    use crate::partitions::{RunRef, TailEntry};
+    use crate::state::partitions::{RunRef, TailEntry};
 
     /// Offsets 10..20 and 20..30 in segments, 25..30 and 30..40 in the WAL, up to 35 flushed.
     fn partition() -> Partition {

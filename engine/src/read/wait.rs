@@ -6,10 +6,10 @@ use thalweg_io::Backend;
 
 use crate::append::group::Placed;
 use crate::ids::PartitionId;
+use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadLevel};
 use crate::planted::{Planted, planted};
 use crate::read::locate::visible_end;
-use crate::read::request::{FetchError, FetchRequest, Found, ReadLevel};
-use crate::shard::Core;
+use crate::state::Core;
 
 impl<B: Backend> Core<B> {
     /// Tells a reader from `Latest` where it starts. Every append made before it has its offsets by now, and
@@ -66,7 +66,7 @@ impl<B: Backend> Core<B> {
     }
 }
 
-impl crate::shard::state::State {
+impl crate::state::State {
     /// Takes those who wait for these batches and don't want to wait until they are durable.
     pub(crate) fn take_early_readers(&mut self, placed: &[Placed]) -> Vec<FetchRequest> {
         let mut early = Vec::new();

@@ -2,6 +2,7 @@
 
 mod batch;
 mod body;
+pub(crate) mod cut;
 mod given;
 mod opaque;
 mod view;

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Op, OpenMode};
 
-use crate::governor::{Governor, Work};
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
-use crate::read::cut::{Bounds, Expected, Piece, cut_expected};
 use crate::record::BatchHeader;
+use crate::record::cut::{Bounds, Expected, Piece, cut_expected};
+use crate::scheduler::governor::{Governor, Work};
 use crate::segment::encode::Steps;
 use crate::segment::footer::{Footer, IndexEntry, Run, Trailer};
 use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};

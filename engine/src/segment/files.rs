@@ -8,10 +8,10 @@ use rustc_hash::FxHashMap;
 use thalweg_io::{Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::ids::FileNumber;
-use crate::partitions::RunRef;
 use crate::planted::{Planted, planted};
 use crate::segment::footer::{IndexEntry, Trailer};
 use crate::segment::read::{ReadError, SegmentReader, read_trailer};
+use crate::state::partitions::RunRef;
 
 /// Index entries kept with open files before all are let go: 40 B each.
 const INDEX_ENTRIES_MAX: usize = 100_000;

@@ -5,8 +5,8 @@ use thalweg_io::priority::stretches;
 use thalweg_io::{BLOCK, View};
 
 use crate::ids::{Offset, PartitionId};
-use crate::read::cut::{Bounds, Expected, Piece, cut_expected};
 use crate::record::BatchView;
+use crate::record::cut::{Bounds, Expected, Piece, cut_expected};
 use crate::segment::build::{IndexBuilder, SegmentIdentity};
 use crate::segment::encode::encode_footer;
 use crate::segment::footer::{Footer, IndexEntry, Trailer};

@@ -4,7 +4,7 @@ use std::io;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Reactor, View};
 
-use crate::governor::{Governor, Work};
+use crate::scheduler::governor::{Governor, Work};
 use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, TRAILER_BYTES, Trailer, decode_footer};
 
 /// A segment that can't be read as it should.

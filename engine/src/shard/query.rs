@@ -7,16 +7,16 @@ use serde::Serialize;
 use thalweg_io::Backend;
 
 use crate::config::PartitionConfig;
-use crate::extent::Extent;
-use crate::history::{Kept, Untiered};
+use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::mailbox::remote::{Kept, Untiered};
+use crate::mailbox::slot::Slot;
+use crate::mailbox::watermarks::Extent;
 use crate::maintain::scrub::CheckedSegment;
-use crate::maintain::trigger::CompactionTrigger;
 use crate::manifest::SegmentKind;
 use crate::metrics::ShardStats;
-use crate::partitions::Partition;
-use crate::shard::Core;
-use crate::slot::Slot;
+use crate::state::Core;
+use crate::state::partitions::Partition;
 
 /// A question, and where the answer goes. No answer comes from a shard that has ended.
 pub(crate) enum QueryRequest {

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use thalweg_io::Backend;
 
-use crate::append::AppendError;
 use crate::append::admit::admit;
-use crate::append::loss::Refusal;
-use crate::append::request::{AppendReply, AppendRequest, Arrival, Part, Queued};
+use crate::mailbox::append::AppendError;
+use crate::mailbox::loss::Refusal;
+use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Part, Queued};
 use crate::shard::turn::Shard;
 
 impl<B: Backend> Shard<B> {

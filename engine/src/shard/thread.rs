@@ -12,12 +12,12 @@ use thalweg_io::{
 };
 
 use crate::config::{BackendSetting, Config};
-use crate::governor::Pace;
 use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::mailbox::Mailbox;
-use crate::open::JointsOfShard;
 use crate::probe::keep_workers_off;
-use crate::shard::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
+use crate::recovery::open::JointsOfShard;
+use crate::recovery::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
+use crate::scheduler::governor::Pace;
 use crate::shard::turn::Shard;
 use crate::superblock::Superblock;
 

@@ -9,14 +9,14 @@ use thalweg_io::{Backend, Nanos};
 
 use crate::append::group::Assigned;
 use crate::append::persist::{Formed, InFlight};
-use crate::append::request::{Arrival, Queued};
-use crate::append::{AppendError, Appended};
+use crate::mailbox::append::{AppendError, Appended};
+use crate::mailbox::fetch::ReadFrom;
+use crate::mailbox::request::{Arrival, Queued};
 use crate::mailbox::{Mailbox, Request};
 use crate::planted::{Planted, planted};
-use crate::read::ReadFrom;
-use crate::shard::core::Core;
-use crate::shard::patience::{Look, Patience};
 use crate::shard::polling::Polling;
+use crate::shard::watchdog::{Look, Patience};
+use crate::state::Core;
 
 /// Requests taken from the mailbox in one turn.
 const DRAIN_MAX: usize = 1024;

@@ -10,7 +10,7 @@ use crate::append::group::Placed;
 use crate::ids::{FileNumber, GroupNumber, WalPosition, WalSequence};
 use crate::planted::{Planted, planted};
 use crate::record::BatchKind;
-use crate::shard::core::file_path;
+use crate::state::core::file_path;
 use crate::wal::control::Control;
 use crate::wal::decide::{Proof, Tail, TailState};
 use crate::wal::file_header::FileHeader;

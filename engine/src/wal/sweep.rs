@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Buffer, FileId, Op, Pending, Reactor, Reply};
 
-use crate::reread::settle;
+use crate::files::reread::settle;
 
 /// Bytes of one request: nothing else uses the disk yet.
 const REQUEST_BYTES: usize = 1 << 20;

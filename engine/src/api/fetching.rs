@@ -1,0 +1,175 @@
+//! One fetch by itself, for a server whose clients say where they go on.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use crate::api::partition::ShardLink;
+use crate::api::ticket::Ticket;
+use crate::ids::{Offset, PartitionId};
+use crate::mailbox::Request;
+use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
+use crate::mailbox::slot::{Slot, block_on};
+use crate::record::BatchView;
+
+/// What a fetch is to bring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchOptions {
+    /// Most bytes of all batches together, headers included. The first is given whatever its length. It
+    /// is also what is read from disk at a time. 1 MiB, as much as a batch may have.
+    pub bytes_max: u32,
+    /// At the end of the log: wait until there is something, instead of answering with nothing.
+    pub wait: bool,
+    /// Which records are shown.
+    pub level: ReadLevel,
+    /// Whether the records are to be kept elsewhere, by the [`History`](crate::History) of a `tiered`
+    /// partition: from disk they are then read faster than they come in, also if that makes appends slower.
+    /// Where keys are compacted they are as stored, and not as cached before that.
+    pub for_history: bool,
+}
+
+impl Default for FetchOptions {
+    fn default() -> FetchOptions {
+        FetchOptions { bytes_max: 1 << 20, wait: false, level: ReadLevel::Flushed, for_history: false }
+    }
+}
+
+/// What a fetch brought.
+#[derive(Clone, Debug, Default)]
+pub struct Fetched {
+    /// Whole batches, in offset order. The first may begin before the offset asked for:
+    /// [`BatchView::records`] leaves those records out, the batch's own offsets do not.
+    pub batches: Vec<BatchView>,
+    /// Where to go on: the offset after the last batch, or behind records that compaction removed.
+    pub next: Offset,
+    /// The partition's first offset.
+    pub log_start: Offset,
+    /// The end of what the level shows.
+    pub end: Offset,
+}
+
+/// A fetch under way: a future that needs no runtime, and can be waited for. Resolves once; dropping it
+/// takes the request back.
+#[must_use = "the batches come when this resolves"]
+pub struct Fetching {
+    partition: PartitionId,
+    link: ShardLink,
+    options: FetchOptions,
+    /// Records before it are not shown.
+    start: Offset,
+    /// Where the request under way begins: behind `start` once compaction has left nothing there.
+    from: Offset,
+    ticket: Ticket<Result<Found, FetchError>>,
+}
+
+impl Fetching {
+    pub(crate) fn new(
+        partition: PartitionId,
+        link: ShardLink,
+        start: Offset,
+        options: FetchOptions,
+    ) -> Fetching {
+        let ticket = send(partition, &link, start, options, false);
+        Fetching { partition, link, options, start, from: start, ticket }
+    }
+
+    /// Sleeps until the answer is there.
+    ///
+    /// # Errors
+    /// [`FetchError`].
+    pub fn wait(self) -> Result<Fetched, FetchError> {
+        block_on(self)
+    }
+
+    /// The answer, unless it takes another request.
+    fn take(&mut self, found: Found) -> Option<Fetched> {
+        let Found { log_start, end, next, .. } = found;
+        let Some(Gathered { batches, next }) = gather(found, next, self.options.bytes_max) else {
+            // The place may have been given to somebody else meanwhile: the shard is to look.
+            self.ask(self.from, true);
+            return None;
+        };
+        if batches.is_empty() && (self.options.wait || next < end) {
+            self.ask(next, false);
+            return None;
+        }
+        let batches = batches.into_iter().map(|batch| batch.starting_at(self.start)).collect();
+        Some(Fetched { batches, next, log_start, end })
+    }
+
+    fn ask(&mut self, from: Offset, check: bool) {
+        self.from = from;
+        self.ticket = send(self.partition, &self.link, from, self.options, check);
+    }
+}
+
+fn send(
+    partition: PartitionId,
+    link: &ShardLink,
+    from: Offset,
+    options: FetchOptions,
+    check: bool,
+) -> Ticket<Result<Found, FetchError>> {
+    let FetchOptions { bytes_max, wait, level, for_history } = options;
+    let slot = Arc::new(Slot::new());
+    let from = ReadFrom::Offset(from);
+    let request = FetchRequest {
+        partition,
+        from,
+        bytes_max,
+        level,
+        wait,
+        check,
+        past_history: false,
+        for_history,
+        promise: None,
+        slot: slot.clone(),
+    };
+    Ticket::send(&link.mailbox, slot, None, Request::Fetch(request))
+}
+
+/// Batches of an answer, and where the next one begins.
+struct Gathered {
+    batches: Vec<BatchView>,
+    next: Offset,
+}
+
+/// Takes whole batches up to `bytes_max`, the first whatever its length, and checks those that come from
+/// disk: on the caller's thread, which holds no commit up. None if the very first is not what it should be.
+fn gather(found: Found, next: Offset, bytes_max: u32) -> Option<Gathered> {
+    let mut taken: Vec<BatchView> = Vec::new();
+    let mut left = u64::from(bytes_max);
+    let lent = found.lent.into_iter().map(BatchView::of_cached).collect();
+    let cut = found.unchecked.iter().map(|piece| piece.cut().ok());
+    for piece in [Some(found.batches), lent].into_iter().chain(cut) {
+        let Some(piece) = piece else {
+            let next = taken.last()?.end_offset();
+            return Some(Gathered { batches: taken, next });
+        };
+        for batch in piece {
+            let len = batch.bytes().len() as u64;
+            if let Some(last) = taken.last()
+                && len > left
+            {
+                let next = last.end_offset();
+                return Some(Gathered { batches: taken, next });
+            }
+            left = left.saturating_sub(len);
+            taken.push(batch);
+        }
+    }
+    Some(Gathered { batches: taken, next })
+}
+
+impl Future for Fetching {
+    type Output = Result<Fetched, FetchError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        loop {
+            let Poll::Ready(answer) = Pin::new(&mut self.ticket).poll(context) else { return Poll::Pending };
+            if let Some(fetched) = self.take(answer?) {
+                return Poll::Ready(Ok(fetched));
+            }
+        }
+    }
+}

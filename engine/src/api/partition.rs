@@ -1,0 +1,277 @@
+//! The handle of a partition: append to it, read from it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use smallvec::smallvec;
+
+use crate::api::fetching::{FetchOptions, Fetching};
+use crate::api::reader::Reader;
+use crate::api::ticket::Ticket;
+use crate::append::admit::check_batch_shape;
+use crate::config::trigger::CompactionTrigger;
+use crate::config::{LimitsConfig, PartitionConfig};
+use crate::ids::{Offset, PartitionId};
+use crate::mailbox::ahead::AheadBudget;
+use crate::mailbox::append::{Ack, AppendError, Appended};
+use crate::mailbox::directory::Naming;
+use crate::mailbox::fetch::{ReadFrom, ReadLevel};
+use crate::mailbox::loss::{Refusal, RefusedBy};
+use crate::mailbox::remote::{History, Kept};
+use crate::mailbox::request::{
+    AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part,
+};
+use crate::mailbox::slot::{Slot, SlotPool};
+use crate::mailbox::watermarks::Extent;
+use crate::mailbox::{Mailbox, Refused, Request};
+use crate::record::Batch;
+use crate::shard::query::{PartitionInfo, QueryRequest};
+use crate::wal::control::Control;
+
+/// The answer to an append.
+pub type AppendResult = Result<Appended, AppendError>;
+
+/// Slots that a shard's callers share.
+pub(crate) type AppendPool = Arc<SlotPool<AppendResult>>;
+
+/// A way to a shard: what every handle holds.
+#[derive(Clone)]
+pub(crate) struct ShardLink {
+    pub mailbox: Arc<Mailbox>,
+    pub pool: AppendPool,
+    pub limits: Arc<LimitsConfig>,
+    pub fetch_bytes_max: u32,
+    pub ahead: Arc<AheadBudget>,
+}
+
+/// Why `try_append` did not take a batch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TryAppendError {
+    /// The shard's queue is full; the batch is given back.
+    #[error("the shard's queue is full")]
+    WouldBlock(Box<Batch>),
+    /// It would be refused at any time.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+}
+
+/// How to append.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AppendOptions {
+    /// When to acknowledge.
+    pub ack: Ack,
+    /// Append only if the batch gets this offset.
+    pub expected_offset: Option<Offset>,
+}
+
+/// A partition of an open engine. Cheap to clone; clones and threads share it freely.
+#[derive(Clone)]
+pub struct Partition {
+    pub(crate) id: PartitionId,
+    pub(crate) name: Arc<str>,
+    pub(crate) link: ShardLink,
+}
+
+impl Partition {
+    /// The partition's id.
+    #[must_use]
+    pub fn id(&self) -> PartitionId {
+        self.id
+    }
+
+    /// The partition's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Appends a record or a batch. The ticket resolves when it is on the disk.
+    ///
+    /// Appends of one thread keep their order. One that finds the queue full stands in line until
+    /// there is room; see [`Ticket`]. One that is refused takes no offset, and those behind it may be stored
+    /// all the same: where they must not be, use [`append_if`](Partition::append_if). If its ticket was
+    /// dropped, they are not: see [`AppendError::EarlierAppendLost`].
+    ///
+    /// # Errors
+    /// The ticket's: see [`AppendError`].
+    pub fn append(&self, batch: impl Into<Batch>) -> Ticket<AppendResult> {
+        self.append_with(batch, AppendOptions::default())
+    }
+
+    /// Appends if the batch gets exactly `expected`: optimistic concurrency between writers.
+    pub fn append_if(&self, expected: Offset, batch: impl Into<Batch>) -> Ticket<AppendResult> {
+        let options = AppendOptions { expected_offset: Some(expected), ..AppendOptions::default() };
+        self.append_with(batch, options)
+    }
+
+    /// Appends with every choice spelled out.
+    pub fn append_with(&self, batch: impl Into<Batch>, options: AppendOptions) -> Ticket<AppendResult> {
+        let backlog = |made| self.link.mailbox.check_backlog().map(|()| made);
+        let made = self.request(batch.into(), options);
+        match made.and_then(|made| backlog(made).map_err(|error| self.refusal(error))) {
+            Ok((request, slot)) => {
+                let pool = Some(self.link.pool.clone());
+                Ticket::send(&self.link.mailbox, slot, pool, Request::Append(request))
+            }
+            Err(refusal) => Ticket::refused(refusal),
+        }
+    }
+
+    /// As [`append_with`](Self::append_with), or gives the batch back at once if the queue is full.
+    ///
+    /// # Errors
+    /// [`TryAppendError`].
+    pub fn try_append(
+        &self,
+        batch: impl Into<Batch>,
+        options: AppendOptions,
+    ) -> Result<Ticket<AppendResult>, TryAppendError> {
+        let (request, slot) = self.request(batch.into(), options).map_err(Refusal::received)?;
+        let sent = slot.clone();
+        match self.link.mailbox.try_send(Request::Append(request)) {
+            Ok(()) => Ok(Ticket::sent(sent, self.link.pool.clone())),
+            Err(Refused::Ended(_, error)) => Err(error.into()),
+            Err(Refused::Full(Request::Append(mut request))) => {
+                let part = request.parts.pop().expect("a request has its batch");
+                Err(TryAppendError::WouldBlock(Box::new(part.batch)))
+            }
+            Err(Refused::Full(_)) => unreachable!("an append was sent"),
+        }
+    }
+
+    fn request(&self, batch: Batch, options: AppendOptions) -> Result<(AppendRequest, AppendSlot), Refusal> {
+        let losses = self.link.mailbox.losses();
+        let loss_epoch = losses.epoch();
+        losses.check_new(self.id)?;
+        let checked = check_batch_shape(&self.link.limits, self.id, &batch);
+        let bytes_max = checked.map_err(|error| self.refusal(error))?;
+        let slot = self.link.pool.take();
+        let part = Part { partition: self.id, batch, expected: options.expected_offset, bytes_max };
+        let request = AppendRequest {
+            parts: smallvec![part],
+            ack: options.ack,
+            reply: AppendReply::One(slot.clone()),
+            budget: bytes_max,
+            loss_epoch,
+        };
+        Ok((request, slot))
+    }
+
+    fn refusal(&self, error: AppendError) -> Refusal {
+        Refusal::new(error, RefusedBy::Caller, [(self.link.mailbox.losses(), self.id)])
+    }
+
+    /// Reads from `from` on: records that survive a power cut, waiting at the end for more.
+    #[must_use]
+    pub fn read(&self, from: ReadFrom) -> Reader {
+        self.read_with(from, ReadLevel::default())
+    }
+
+    /// Reads from `from` on what `level` shows.
+    #[must_use]
+    pub fn read_with(&self, from: ReadFrom, level: ReadLevel) -> Reader {
+        Reader::new(self.id, self.link.clone(), from, level)
+    }
+
+    /// Fetches once, from the batch that holds `from` on: for a server whose clients say where they go on.
+    ///
+    /// # Errors
+    /// The future's: see [`FetchError`](crate::FetchError).
+    pub fn fetch(&self, from: Offset, options: FetchOptions) -> Fetching {
+        Fetching::new(self.id, self.link.clone(), from, options)
+    }
+
+    /// Moves the log start offset forward: records below it go, for good.
+    ///
+    /// # Errors
+    /// [`ControlError::BeyondEnd`] if it is beyond what is flushed; [`ControlError::HistoryUnknown`] if
+    /// a tiered one that was compacted has to wait for [`kept_elsewhere`](Self::kept_elsewhere).
+    pub fn trim(&self, log_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
+        self.link.control(Control::Trim { partition: self.id, log_start })
+    }
+
+    /// Lets a partition that was never written to begin at `offset`: its older records are kept elsewhere.
+    ///
+    /// # Errors
+    /// [`ControlError::BeyondEnd`] if anything was appended to it; [`ControlError::BeginsTooLate`] above
+    /// [`Offset::BEGIN_MAX`].
+    pub fn begin_at(&self, offset: Offset) -> Ticket<Result<PartitionId, ControlError>> {
+        if offset > Offset::BEGIN_MAX {
+            let (partition, wanted, limit) = (self.id, offset, Offset::BEGIN_MAX);
+            return Ticket::ready(Err(ControlError::BeginsTooLate { partition, wanted, limit }));
+        }
+        let control = Control::Trim { partition: self.id, log_start: offset };
+        self.link.send_control(control, true, None)
+    }
+
+    /// Says that `range` of the partition is kept by `history`, and will be: retention may drop it from disk
+    /// if the partition is `tiered`, and readers that begin there get it from `history`. Is told anew after
+    /// each opening, and whenever the range changes. The answer is the first offset on disk; none if the
+    /// partition was deleted or the engine is closed.
+    pub fn kept_elsewhere(&self, range: Range<Offset>, history: Arc<dyn History>) -> Ticket<Option<Offset>> {
+        let slot = Arc::new(Slot::new());
+        let kept = Kept { range, by: history };
+        let request = Request::Query(QueryRequest::Kept(self.id, kept, slot.clone()));
+        Ticket::send(&self.link.mailbox, slot, None, request)
+    }
+
+    /// Changes the partition's settings.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub fn configure(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>> {
+        self.link.control(Control::Configure { partition: self.id, config })
+    }
+
+    /// Sets when the partition is compacted, until the engine closes. Resolves to none if the partition was
+    /// deleted or the engine is closed.
+    pub fn set_compaction_trigger(&self, trigger: CompactionTrigger) -> Ticket<Option<()>> {
+        let slot = Arc::new(Slot::new());
+        let request = Request::Query(QueryRequest::Trigger(self.id, trigger, slot.clone()));
+        Ticket::send(&self.link.mailbox, slot, None, request)
+    }
+
+    /// The partition as it is at the moment; none if it was deleted or the engine is closed.
+    pub fn describe(&self) -> Ticket<Option<PartitionInfo>> {
+        let slot = Arc::new(Slot::new());
+        let request = Request::Query(QueryRequest::Describe(self.id, slot.clone()));
+        Ticket::send(&self.link.mailbox, slot, None, request)
+    }
+
+    /// Where the log starts and ends, to be looked at as often as one likes without asking the shard
+    /// again; none if the partition was deleted or the engine is closed.
+    pub fn extent(&self) -> Ticket<Option<Extent>> {
+        let slot = Arc::new(Slot::new());
+        let request = Request::Query(QueryRequest::Extent(self.id, slot.clone()));
+        Ticket::send(&self.link.mailbox, slot, None, request)
+    }
+}
+
+impl std::fmt::Debug for Partition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Partition({}, {:?})", self.id, self.name)
+    }
+}
+
+impl ShardLink {
+    /// Asks for a change of the catalog.
+    fn control(&self, control: Control) -> Ticket<Result<PartitionId, ControlError>> {
+        self.send_control(control, false, None)
+    }
+
+    /// Asks for a change of the catalog that gives a name or takes it away.
+    pub(crate) fn name(&self, control: Control, naming: Naming) -> Ticket<Result<PartitionId, ControlError>> {
+        self.send_control(control, false, Some(naming))
+    }
+
+    fn send_control(
+        &self,
+        control: Control,
+        begins: bool,
+        naming: Option<Naming>,
+    ) -> Ticket<Result<PartitionId, ControlError>> {
+        let slot = Arc::new(Slot::new());
+        let reply = Some(ControlReply { slot: slot.clone(), naming });
+        Ticket::send(&self.mailbox, slot, None, Request::Control(ControlRequest { control, begins, reply }))
+    }
+}

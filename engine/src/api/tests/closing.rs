@@ -1,0 +1,38 @@
+//! The end of a shard in somebody's executor.
+
+use std::future::Future;
+use std::pin::pin;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use thalweg_io::DirLock;
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
+
+use crate::api::owned::OwnedShard;
+use crate::{AppendError, PartitionConfig};
+
+#[test]
+fn a_stopped_shard_keeps_the_lock_until_its_last_write_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let lock = || DirLock::acquire(dir.path(), Duration::ZERO);
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let mut config = super::config();
+    config.commit.stuck_ms = 1000;
+    let mut shard = OwnedShard::open_on(disk.backend(), config, Some(lock().unwrap())).unwrap();
+    let creating = shard.log().start_create("p", PartitionConfig::default());
+    let p = shard.block_on(creating).unwrap();
+    disk.plan(FaultRule::new(OpKind::Write, Effect::Delay(4_000_000_000)).on(".log"));
+    let start = disk.now();
+    let ticket = p.append("on its way");
+    let stopped = shard.block_on(ticket).unwrap_err();
+    assert!(matches!(stopped, AppendError::Halted { .. }), "{stopped}");
+    assert!(disk.now().since(start) < 4_000_000_000);
+
+    let mut closing = pin!(shard.close_within());
+    let mut context = Context::from_waker(Waker::noop());
+    assert!(closing.as_mut().poll(&mut context).is_pending());
+    assert!(lock().is_err(), "free with a write on its way");
+    let ended = (0..100).any(|_| closing.as_mut().poll(&mut context).is_ready());
+    assert!(ended && disk.now().since(start) >= 4_000_000_000);
+    lock().unwrap();
+}

@@ -1,0 +1,120 @@
+//! What an append gives back: a future that needs no runtime, and can be waited for.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use crate::mailbox::append::AppendError;
+use crate::mailbox::loss::Refusal;
+use crate::mailbox::slot::{Slot, SlotPool, block_on};
+use crate::mailbox::{Mailbox, Request, Waiting};
+
+/// An answer on its way. Resolves once; dropping it forgets the answer, not the request.
+///
+/// A request that finds the queue full waits in line, and is queued when its turn comes: requests keep the
+/// order in which they were made. `try_append` refuses instead.
+///
+/// An append whose ticket is dropped is stored all the same. If it is refused, so are later appends to its
+/// partition, with [`AppendError::EarlierAppendLost`], until a caller has received that error; `close`
+/// returns it if none has. This starts with the drop: appends made while the ticket is still held may be
+/// stored. Such appends may hold 1 GiB for each shard while they wait ([`AppendError::Backlog`]).
+#[must_use = "what was asked for is done when the ticket resolves"]
+pub struct Ticket<T> {
+    slot: Option<Arc<Slot<T>>>,
+    pool: Option<Arc<SlotPool<T>>>,
+    /// The parts of the request that found the queue full.
+    waiting: Vec<Arc<Waiting>>,
+}
+
+impl<T> Ticket<T> {
+    /// Sends `request`, whose answer comes in `slot`, also if it is that the shard has ended.
+    pub(crate) fn send(
+        mailbox: &Mailbox,
+        slot: Arc<Slot<T>>,
+        pool: Option<Arc<SlotPool<T>>>,
+        request: Request,
+    ) -> Ticket<T> {
+        let waiting = mailbox.send(request).unwrap_or_else(|(request, error)| {
+            request.refuse(error);
+            None
+        });
+        Ticket { slot: Some(slot), pool, waiting: Vec::from_iter(waiting) }
+    }
+
+    /// A ticket for a request that is sent already.
+    pub(crate) fn sent(slot: Arc<Slot<T>>, pool: Arc<SlotPool<T>>) -> Ticket<T> {
+        Ticket { slot: Some(slot), pool: Some(pool), waiting: Vec::new() }
+    }
+
+    /// A ticket for a request in several parts, of which `waiting` found the queue full.
+    pub(crate) fn sent_in_parts(slot: Arc<Slot<T>>, waiting: Vec<Arc<Waiting>>) -> Ticket<T> {
+        Ticket { slot: Some(slot), pool: None, waiting }
+    }
+
+    /// A ticket whose answer is known already.
+    pub(crate) fn ready(value: T) -> Ticket<T> {
+        let slot = Arc::new(Slot::new());
+        slot.fill(value);
+        Ticket { slot: Some(slot), pool: None, waiting: Vec::new() }
+    }
+
+    /// Whether the answer is there. Costs one atomic load.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.slot.as_ref().is_some_and(|slot| slot.is_ready())
+    }
+
+    /// Sleeps until the answer is there.
+    pub fn wait(self) -> T {
+        block_on(self)
+    }
+
+    /// Looks for the answer without sleeping, giving the core to whoever else wants it: for
+    /// programs that would rather burn a core than pay a wake-up.
+    pub fn spin(mut self) -> T {
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        loop {
+            if let Poll::Ready(value) = Pin::new(&mut self).poll(&mut context) {
+                return value;
+            }
+            std::thread::yield_now();
+            while !self.is_ready() {
+                std::thread::yield_now();
+            }
+        }
+    }
+}
+
+impl<T> Ticket<Result<T, AppendError>> {
+    /// A ticket for an append that was refused before it was queued.
+    pub(crate) fn refused(refusal: Refusal) -> Self {
+        let slot = Arc::new(Slot::new());
+        slot.attach(refusal.receipts);
+        slot.fill(Err(refusal.error));
+        Ticket { slot: Some(slot), pool: None, waiting: Vec::new() }
+    }
+}
+
+impl<T> Future for Ticket<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let slot = self.slot.as_ref().expect("a ticket is polled until it resolves, and not after");
+        let answer = slot.poll(context);
+        if answer.is_ready()
+            && let (Some(pool), Some(slot)) = (self.pool.take(), self.slot.take())
+        {
+            pool.give_back(slot);
+        }
+        answer
+    }
+}
+
+impl<T> Drop for Ticket<T> {
+    fn drop(&mut self) {
+        self.waiting.iter().for_each(|waiting| waiting.abandon());
+    }
+}
+
+impl<T> Unpin for Ticket<T> {}

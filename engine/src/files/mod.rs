@@ -1,0 +1,3 @@
+//! What all file formats share: file names, and repeating a read before trusting that data is corrupt.
+
+pub(crate) mod reread;

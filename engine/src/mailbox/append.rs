@@ -1,0 +1,149 @@
+//! The acknowledgement levels, the result and the errors of an append.
+
+use std::sync::Arc;
+
+use crate::ids::{Offset, PartitionId, ShardId};
+
+/// When an append is acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ack {
+    /// When a completed sync covers every byte of it: it survives a power cut.
+    #[default]
+    Flushed,
+    /// When it has its offset and is in the tail cache. A crash may lose it.
+    Accepted,
+}
+
+/// Where an append went.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    /// Offset of the first record.
+    pub base_offset: Offset,
+    /// Records.
+    pub count: u32,
+}
+
+impl Appended {
+    /// The offset after the last record.
+    #[must_use]
+    pub fn end_offset(&self) -> Offset {
+        self.base_offset.plus(u64::from(self.count))
+    }
+}
+
+/// Why an append was not acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AppendError {
+    /// The partition does not exist, or was deleted.
+    #[error("partition {0} does not exist")]
+    NoSuchPartition(PartitionId),
+    /// The batch is larger than `limits.batch_bytes_max`.
+    #[error("{partition}: a batch of up to {size} B is over the limit of {limit} B (limits.batch_bytes_max)")]
+    BatchTooLarge {
+        /// The partition.
+        partition: PartitionId,
+        /// Bytes it may take as encoded.
+        size: u64,
+        /// The limit.
+        limit: u32,
+    },
+    /// The batch has no records.
+    #[error("partition {0}: the batch is empty")]
+    EmptyBatch(PartitionId),
+    /// `append_if` expected another offset.
+    #[error("partition {partition}: expected to append at offset {expected}, the log ends at {actual}")]
+    UnexpectedOffset {
+        /// The partition.
+        partition: PartitionId,
+        /// What the caller expected.
+        expected: Offset,
+        /// Where the log ends.
+        actual: Offset,
+    },
+    /// A compacted partition takes only records with keys.
+    #[error("partition {0} is compacted: every record needs a key")]
+    KeyRequired(PartitionId),
+    /// The disk is full. Nothing was written; reads go on, and appends resume when there is room.
+    #[error("shard {shard}: no space left for the log; free some or extend the file system")]
+    OutOfSpace {
+        /// The shard.
+        shard: ShardId,
+    },
+    /// The WAL is full, and the shard can neither move its records to segments nor add a file to it. Nothing
+    /// was written; reads go on, and appends resume when the cause is gone.
+    #[error("shard {shard}: the WAL is full, and {reason}")]
+    WalFull {
+        /// The shard.
+        shard: ShardId,
+        /// The background job that fails, and its error.
+        reason: Arc<str>,
+    },
+    /// A write or sync failed, or the shard's files were removed or replaced. The shard has stopped; whether
+    /// this append survives is not known.
+    #[error("shard {shard} has stopped: {reason}")]
+    Halted {
+        /// The shard.
+        shard: ShardId,
+        /// The first reason.
+        reason: Arc<str>,
+    },
+    /// The engine was closed before the append was durable.
+    #[error("the engine is closed")]
+    Closed,
+    /// An append whose ticket was dropped was refused. To leave no gap, this append and all others to the
+    /// partition since then were refused too. Appends made after this error was received are accepted again.
+    #[error(
+        "partition {partition}: an append whose ticket was dropped was not stored, nor were those made \
+         since the drop: {cause}"
+    )]
+    EarlierAppendLost {
+        /// The partition.
+        partition: PartitionId,
+        /// Why the first of them was refused.
+        cause: Arc<AppendError>,
+    },
+    /// Too many appends whose tickets were dropped are waiting for room in the shard's queue.
+    #[error(
+        "shard {shard}: appends whose tickets were dropped hold more than {limit} B while they wait for the \
+         disk; wait for a ticket now and then, or use try_append"
+    )]
+    Backlog {
+        /// The shard.
+        shard: ShardId,
+        /// The limit, bytes.
+        limit: u64,
+    },
+    /// The log was opened with [`Engine::open_read_only`](crate::Engine::open_read_only).
+    #[error("the log is open read-only")]
+    ReadOnly,
+    /// Returned by `close`: a background job was failing when the log was closed. Every acknowledged record
+    /// is stored.
+    #[error("shard {shard}: acknowledged records are stored, but {reason}")]
+    BackgroundFailed {
+        /// The shard.
+        shard: ShardId,
+        /// The job, and its error.
+        reason: Arc<str>,
+    },
+}
+
+impl AppendError {
+    /// Whether the same append may succeed later without anybody's doing.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            AppendError::EarlierAppendLost { cause, .. } => cause.is_retryable(),
+            AppendError::OutOfSpace { .. } | AppendError::WalFull { .. } | AppendError::Backlog { .. } => {
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the engine has to be reopened first. The append may or may not have survived.
+    #[must_use]
+    pub fn needs_reopen(&self) -> bool {
+        matches!(self, AppendError::Halted { .. } | AppendError::Closed)
+    }
+}

@@ -1,0 +1,200 @@
+//! What a reader asks of a shard, and what it gets.
+
+use std::sync::Arc;
+
+use thalweg_io::View;
+
+use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
+use crate::mailbox::ahead::Promise;
+use crate::mailbox::append::AppendError;
+use crate::mailbox::remote::HistoryFrom;
+use crate::mailbox::slot::Slot;
+use crate::record::BatchView;
+use crate::record::cut::{Bounds, Expected, Piece};
+use crate::scheduler::governor::Work;
+
+/// Where to start reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadFrom {
+    /// At the log start offset, wherever it is by then.
+    Earliest,
+    /// At the end as it is when the reader is made: every append made after `read` returns, and none before.
+    Latest,
+    /// At this offset.
+    Offset(Offset),
+    /// At the first record with this timestamp or a later one, ms since the Unix epoch.
+    Timestamp(i64),
+}
+
+/// Which records a reader sees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadLevel {
+    /// Records that survive a power cut.
+    #[default]
+    Flushed,
+    /// Also records that are on their way to the disk: a crash may take back what was read.
+    Accepted,
+}
+
+/// Why a fetch failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FetchError {
+    /// The partition does not exist, or was deleted.
+    #[error("partition {0} does not exist")]
+    NoSuchPartition(PartitionId),
+    /// The offset was trimmed.
+    #[error("partition {partition}: offset {wanted} is below the log start offset {log_start}")]
+    BelowLogStart {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset asked for.
+        wanted: Offset,
+        /// The first one there is.
+        log_start: Offset,
+    },
+    /// The offset has not been given out yet.
+    #[error("partition {partition}: offset {wanted} is beyond the end of the log, {end}")]
+    BeyondEnd {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset asked for.
+        wanted: Offset,
+        /// The end.
+        end: Offset,
+    },
+    /// What is stored there can't be read or is damaged. Other offsets may be fine.
+    #[error(
+        "partition {partition}, offset {offset}: file {0:016x}.log, byte {position}: {reason}; \
+         `thalweg verify` shows what else is damaged",
+        .file.0
+    )]
+    Storage {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset that was wanted.
+        offset: Offset,
+        /// The file.
+        file: FileNumber,
+        /// Byte in the file.
+        position: u64,
+        /// What is wrong.
+        reason: String,
+    },
+    /// A batch whose checksum is right holds no records: whoever wrote it did so wrongly.
+    #[error("partition {partition}, the batch at offset {offset}: {reason}")]
+    Malformed {
+        /// The partition.
+        partition: PartitionId,
+        /// The batch's base offset.
+        offset: Offset,
+        /// What is wrong.
+        reason: String,
+    },
+    /// Who keeps the records that are no longer on disk could not give them. Asking again may help.
+    #[error("partition {partition}, offset {offset}, no longer on disk: {reason}")]
+    History {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset that was wanted.
+        offset: Offset,
+        /// What went wrong.
+        reason: String,
+    },
+    /// As many fetches wait as `read.waiting_max` allows.
+    #[error("shard {0}: too many readers wait (read.waiting_max)")]
+    TooManyWaiting(ShardId),
+    /// The shard has stopped, or the engine is closed.
+    #[error(transparent)]
+    Ended(#[from] AppendError),
+}
+
+/// Bytes read from disk for somebody who checks them himself.
+#[derive(Debug)]
+pub(crate) struct Unchecked {
+    pub piece: Piece,
+    pub expected: Expected,
+    pub bounds: Bounds,
+}
+
+/// What a fetch found.
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    /// Batches, in offset order. The first may begin before the offset asked for.
+    pub batches: Vec<BatchView>,
+    /// In their place, for what is kept elsewhere: batches in the tail cache that nobody has looked at. They
+    /// were written seconds ago, and each header is a miss of the processor's caches: not for a shard.
+    pub lent: Vec<View>,
+    /// In their place, for a fetch that left the checking to the reader: pieces of one batch and more.
+    pub unchecked: Vec<Unchecked>,
+    /// Where to go on.
+    pub next: Offset,
+    /// The first offset that is kept.
+    pub log_start: Offset,
+    /// The end of what the reader's level shows. For [`ReadFrom::Latest`], the first offset to show.
+    pub end: Offset,
+}
+
+/// A fetch.
+pub(crate) struct FetchRequest {
+    pub partition: PartitionId,
+    pub from: ReadFrom,
+    pub bytes_max: u32,
+    pub level: ReadLevel,
+    /// Whether to wait at the end, rather than answer with nothing.
+    pub wait: bool,
+    /// Whether the shard checks what it reads from disk. It costs commits less if the reader does; if
+    /// what he finds is wrong he asks again, and the shard finds out what it is.
+    pub check: bool,
+    /// Whether it has been looked for among what is no longer on disk.
+    pub past_history: bool,
+    /// Whether what it brings is to be kept elsewhere.
+    pub for_history: bool,
+    /// To be told where the next fetch goes on, before this one has its bytes.
+    pub promise: Option<Arc<Promise>>,
+    pub slot: Arc<Slot<Result<Found, FetchError>>>,
+}
+
+impl FetchRequest {
+    pub(crate) fn refuse(self, error: &AppendError) {
+        self.slot.fill(Err(FetchError::Ended(error.clone())));
+    }
+
+    /// Where it begins, if that is between `start`, the first offset there is, and `log_start`, the first on
+    /// disk.
+    pub(crate) fn in_history(&self, start: Offset, log_start: Offset) -> Option<HistoryFrom> {
+        let from = match self.from {
+            ReadFrom::Earliest => HistoryFrom::Offset(start),
+            ReadFrom::Offset(wanted) if wanted < log_start => HistoryFrom::Offset(wanted),
+            ReadFrom::Timestamp(wanted) if !self.past_history => HistoryFrom::Timestamp(wanted),
+            _ => return None,
+        };
+        (start < log_start).then_some(from)
+    }
+
+    /// What reading from disk for it counts as.
+    pub(crate) fn work(&self) -> Work {
+        if self.for_history { Work::History } else { Work::Read }
+    }
+
+    /// Says where the next fetch will go on.
+    pub(crate) fn promise(&self, next: Offset) {
+        if let Some(promise) = &self.promise {
+            promise.set(next);
+        }
+    }
+
+    /// Whether anybody still waits for the answer.
+    pub(crate) fn is_wanted(&self) -> bool {
+        Arc::strong_count(&self.slot) > 1
+    }
+}
+
+impl Drop for FetchRequest {
+    fn drop(&mut self) {
+        // A task that reads for it goes with its shard, at any point.
+        if !self.slot.is_ready() {
+            self.slot.fill(Err(FetchError::Ended(AppendError::Closed)));
+        }
+    }
+}

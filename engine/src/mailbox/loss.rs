@@ -1,0 +1,205 @@
+//! Appends that were refused after their caller had dropped the ticket.
+//!
+//! Such a refusal reaches no caller, and later appends would leave a gap that no one knows of. So it fences
+//! the partition:
+//!
+//! 1. Every refusal carries a [`Receipt`]. One that is dropped unread records a loss.
+//! 2. Appends made from then on, and those queued after the lost one, are refused with
+//!    [`AppendError::EarlierAppendLost`].
+//! 3. The fence is lifted when a caller has received that error. `close` returns it if none has.
+//!
+//! While nothing is lost an append pays three atomic loads, and takes no lock.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::ids::PartitionId;
+use crate::mailbox::append::AppendError;
+use crate::mailbox::slot::{Receipt, Receipts};
+
+/// The lost appends of one shard: at most one entry for each partition.
+#[derive(Default)]
+pub(crate) struct Losses {
+    /// Grows with every loss. An append carries the value that it was made under.
+    epoch: AtomicU64,
+    unreported: AtomicUsize,
+    by_partition: Mutex<BTreeMap<PartitionId, Loss>>,
+}
+
+struct Loss {
+    /// The epoch that it began: tells it from an earlier loss of the partition.
+    id: u64,
+    cause: Arc<AppendError>,
+    /// Queued appends made under an earlier epoch come after the lost one.
+    fences_before: u64,
+    reported: bool,
+}
+
+/// Where an append was refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RefusedBy {
+    /// Before it was queued: the appends in the queue are older, and are stored.
+    Caller,
+    /// When its turn came: the appends in the queue are newer.
+    Shard,
+}
+
+/// An error, and what depends on whether the caller receives it.
+pub(crate) struct Refusal {
+    pub error: AppendError,
+    pub receipts: Receipts,
+}
+
+impl Refusal {
+    /// Refuses an append to `partitions`, which counts as lost if its ticket is dropped unread.
+    pub(crate) fn new<'a>(
+        error: AppendError,
+        by: RefusedBy,
+        partitions: impl IntoIterator<Item = (&'a Arc<Losses>, PartitionId)>,
+    ) -> Refusal {
+        // No record is missing if there was none, or if the caller's own condition ruled it out.
+        let harmless = matches!(error, AppendError::EmptyBatch(_) | AppendError::UnexpectedOffset { .. });
+        // A log that has ended stores nothing after it either.
+        let harmless = harmless || error.needs_reopen();
+        let deleted = |id| error == AppendError::NoSuchPartition(id);
+        let partitions = partitions.into_iter().filter(|(_, id)| !harmless && !deleted(*id));
+        let partitions = partitions.map(|(losses, id)| (losses.clone(), id)).collect();
+        let receipt = LostUnlessReceived { cause: Arc::new(error.clone()), by, partitions };
+        Refusal { error, receipts: vec![Box::new(receipt)] }
+    }
+
+    /// Extends a refusal for one partition's loss to the other partitions of an atomic append.
+    pub(crate) fn also_for<'a>(
+        self,
+        by: RefusedBy,
+        partitions: impl IntoIterator<Item = (&'a Arc<Losses>, PartitionId)>,
+    ) -> Refusal {
+        let AppendError::EarlierAppendLost { partition: fenced, cause } = &self.error else { return self };
+        let others = partitions.into_iter().filter(|(_, id)| id != fenced);
+        let mut others = Refusal::new(AppendError::clone(cause), by, others);
+        others.receipts.extend(self.receipts);
+        Refusal { error: self.error, receipts: others.receipts }
+    }
+
+    /// The error, for a caller that gets it without a ticket.
+    pub(crate) fn received(self) -> AppendError {
+        self.receipts.into_iter().for_each(|mut receipt| receipt.received());
+        self.error
+    }
+}
+
+impl Losses {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Loss>> {
+        // Nothing panics while it holds the lock.
+        self.by_partition.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The epoch for a new append. Read it before [`check_new`](Self::check_new): a loss in between is then
+    /// found by [`check_queued`](Self::check_queued).
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Acquire)
+    }
+
+    /// Refuses a new append to a partition whose loss no caller knows of yet.
+    pub(crate) fn check_new(self: &Arc<Self>, partition: PartitionId) -> Result<(), Refusal> {
+        if self.unreported.load(Ordering::Acquire) == 0 {
+            return Ok(());
+        }
+        self.refuse_if(partition, |loss| !loss.reported)
+    }
+
+    /// Refuses an append, made under `epoch`, that was queued after a lost one.
+    pub(crate) fn check_queued(self: &Arc<Self>, partition: PartitionId, epoch: u64) -> Result<(), Refusal> {
+        if epoch == self.epoch() {
+            return Ok(());
+        }
+        self.refuse_if(partition, |loss| epoch < loss.fences_before)
+    }
+
+    fn refuse_if(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        fences: impl Fn(&Loss) -> bool,
+    ) -> Result<(), Refusal> {
+        let losses = self.lock();
+        let Some(loss) = losses.get(&partition).filter(|loss| fences(loss)) else { return Ok(()) };
+        let receipt = ReportedIfReceived { losses: self.clone(), partition, id: loss.id };
+        Err(Refusal { error: loss.error(partition), receipts: vec![Box::new(receipt)] })
+    }
+
+    /// A loss that no caller knows of, if there is one.
+    pub(crate) fn unreported(&self) -> Option<AppendError> {
+        self.lock().iter().find(|(_, loss)| !loss.reported).map(|(partition, loss)| loss.error(*partition))
+    }
+
+    fn record(&self, partition: PartitionId, cause: &Arc<AppendError>, by: RefusedBy) {
+        let mut losses = self.lock();
+        let id = self.epoch() + 1;
+        let none = || Loss { id, cause: cause.clone(), fences_before: 0, reported: true };
+        let loss = losses.entry(partition).or_insert_with(none);
+        let is_new = std::mem::replace(&mut loss.reported, false);
+        if is_new {
+            (loss.id, loss.cause) = (id, cause.clone());
+            self.unreported.fetch_add(1, Ordering::Release);
+        }
+        if by == RefusedBy::Shard {
+            loss.fences_before = id;
+        }
+        self.epoch.store(id, Ordering::Release);
+        drop(losses);
+        if is_new {
+            tracing::warn!(
+                %partition, %cause,
+                "an append whose ticket was dropped was refused; later appends to the partition are refused \
+                 until a caller has received the error"
+            );
+        }
+    }
+}
+
+impl Loss {
+    fn error(&self, partition: PartitionId) -> AppendError {
+        AppendError::EarlierAppendLost { partition, cause: self.cause.clone() }
+    }
+}
+
+/// Goes with an ordinary refusal.
+struct LostUnlessReceived {
+    cause: Arc<AppendError>,
+    by: RefusedBy,
+    partitions: Vec<(Arc<Losses>, PartitionId)>,
+}
+
+impl Receipt for LostUnlessReceived {
+    fn received(&mut self) {
+        self.partitions.clear();
+    }
+}
+
+impl Drop for LostUnlessReceived {
+    fn drop(&mut self) {
+        for (losses, partition) in &self.partitions {
+            losses.record(*partition, &self.cause, self.by);
+        }
+    }
+}
+
+/// Goes with the report of a loss. Dropped unread it is no new loss: the report covers every append up to
+/// the moment that a caller receives it.
+struct ReportedIfReceived {
+    losses: Arc<Losses>,
+    partition: PartitionId,
+    id: u64,
+}
+
+impl Receipt for ReportedIfReceived {
+    fn received(&mut self) {
+        let mut losses = self.losses.lock();
+        if let Some(loss) = losses.get_mut(&self.partition).filter(|loss| loss.id == self.id)
+            && !std::mem::replace(&mut loss.reported, true)
+        {
+            self.losses.unreported.fetch_sub(1, Ordering::Release);
+        }
+    }
+}

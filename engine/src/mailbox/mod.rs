@@ -1,0 +1,16 @@
+//! What callers and a shard share across threads: the bounded queue, and the requests, responses and errors
+//! that pass through it.
+
+pub(crate) mod ahead;
+pub(crate) mod append;
+pub(crate) mod atomic;
+pub(crate) mod directory;
+pub(crate) mod fetch;
+pub(crate) mod loss;
+mod queue;
+pub(crate) mod remote;
+pub(crate) mod request;
+pub(crate) mod slot;
+pub(crate) mod watermarks;
+
+pub(crate) use queue::{Mailbox, Refused, Request, Waiting};

@@ -1,0 +1,145 @@
+//! Records that a partition no longer has on disk, and that somebody else keeps: in an object store, say.
+//!
+//! The engine knows no store. It is told which offsets of a partition are kept elsewhere; then retention may
+//! drop them here, and fetches that begin among them go to the [`History`]. Readers notice nothing.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::ids::{Offset, PartitionId};
+use crate::mailbox::fetch::{FetchError, FetchRequest, Found};
+use crate::mailbox::{Mailbox, Request};
+use crate::record::BatchView;
+
+/// Who keeps what partitions no longer have on disk.
+pub trait History: Send + Sync + 'static {
+    /// Takes a fetch, to be answered at any time and on any thread. It is called on the shard's thread and
+    /// must not block it.
+    fn fetch(&self, fetch: HistoryFetch);
+}
+
+/// Where a fetch of older records begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryFrom {
+    /// At the batch that holds this offset.
+    Offset(Offset),
+    /// At the first batch with a record of this time or later, ms since the Unix epoch.
+    Timestamp(i64),
+}
+
+/// A fetch of records that are kept elsewhere. Dropping it tells the reader that the log was closed.
+pub struct HistoryFetch {
+    request: FetchRequest,
+    mailbox: Arc<Mailbox>,
+    from: HistoryFrom,
+    start: Offset,
+    end: Offset,
+    beside_commits: bool,
+}
+
+impl HistoryFetch {
+    /// The partition.
+    #[must_use]
+    pub fn partition(&self) -> PartitionId {
+        self.request.partition
+    }
+
+    /// Where to begin.
+    #[must_use]
+    pub fn from(&self) -> HistoryFrom {
+        self.from
+    }
+
+    /// About how many bytes of batches are wanted; one batch at least, whatever its length.
+    #[must_use]
+    pub fn bytes_max(&self) -> u32 {
+        self.request.bytes_max
+    }
+
+    /// Whether commits were under way on the log's device when it came: what is done for it should leave
+    /// them their cores.
+    #[must_use]
+    pub fn is_beside_commits(&self) -> bool {
+        self.beside_commits
+    }
+
+    /// Whether anybody still waits for the answer.
+    #[must_use]
+    pub fn is_wanted(&self) -> bool {
+        self.request.is_wanted()
+    }
+
+    /// Says where the next fetch begins, before the batches of this one are here: a reader that has a long
+    /// way to go sends it at once.
+    pub fn promise(&self, next: Offset) {
+        self.request.promise(next);
+    }
+
+    /// Answers with whole batches in offset order; `next` is where to go on, behind the last of them.
+    pub fn answer(self, batches: Vec<BatchView>, next: Offset) {
+        let found = Found { batches, next, log_start: self.start, end: self.end, ..Found::default() };
+        self.request.slot.fill(Ok(found));
+    }
+
+    /// Tells the reader why there is no answer.
+    pub fn fail(self, reason: impl ToString) {
+        let offset = if let HistoryFrom::Offset(offset) = self.from { offset } else { self.start };
+        let (partition, reason) = (self.request.partition, reason.to_string());
+        self.request.slot.fill(Err(FetchError::History { partition, offset, reason }));
+    }
+
+    /// There is no record of that time here: the shard looks among those on disk.
+    pub fn pass_on(mut self) {
+        self.request.past_history = true;
+        if let Err((request, error)) = self.mailbox.send(Request::Fetch(self.request)) {
+            request.refuse(error);
+        }
+    }
+}
+
+/// What is kept elsewhere of a partition, and by whom.
+pub(crate) struct Kept {
+    pub range: Range<Offset>,
+    pub by: Arc<dyn History>,
+}
+
+impl Kept {
+    /// The first offset that readers get, of a partition whose disk has them from `log_start` on. What was
+    /// kept before a gap is gone.
+    pub(crate) fn first(&self, log_start: Offset) -> Offset {
+        if self.range.end < log_start { log_start } else { self.range.start.min(log_start) }
+    }
+
+    /// The fetch as one of its own, if it begins before `log_start`; else it is given back.
+    pub(crate) fn take(
+        &self,
+        request: FetchRequest,
+        mailbox: &Arc<Mailbox>,
+        log_start: Offset,
+        end: Offset,
+        beside_commits: bool,
+    ) -> Result<HistoryFetch, FetchRequest> {
+        let start = self.first(log_start);
+        match request.in_history(start, log_start) {
+            Some(from) => {
+                Ok(HistoryFetch { request, mailbox: mailbox.clone(), from, start, end, beside_commits })
+            }
+            None => Err(request),
+        }
+    }
+}
+
+/// Records that a tiered partition has on disk only.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Untiered {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Its name.
+    pub name: Arc<str>,
+    /// The first of their offsets.
+    pub from: Offset,
+    /// The offset after the last that survives a power cut.
+    pub to: Offset,
+    /// Their bytes, about.
+    pub bytes: u64,
+}

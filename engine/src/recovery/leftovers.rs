@@ -1,0 +1,69 @@
+//! What opening does with files that the manifest does not name. Only names that the engine gives are
+//! touched: any other file or folder stays where it is.
+
+use std::io;
+use std::path::Path;
+
+use thalweg_io::{BLOCK, Backend, Entry, Op, OpenMode};
+
+use crate::files::reread::read;
+use crate::manifest::is_full;
+use crate::recovery::quarantine::Quarantine;
+use crate::recovery::recover::Recovering;
+use crate::segment::read_trailer;
+use crate::state::core::{file_number, is_temporary};
+use crate::wal::file_header::FileHeader;
+
+impl<B: Backend> Recovering<B> {
+    /// Removes the files that an earlier process left half written.
+    pub(super) async fn remove_unfinished(&self, entries: &[Entry]) -> io::Result<()> {
+        for entry in entries.iter().filter(|entry| !entry.is_dir && is_temporary(&entry.name)) {
+            self.reactor.run(Op::Remove { path: self.place.dir.join(&entry.name) }).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves files to quarantine whose numbers the shard may use again: a segment that was finished just
+    /// before a crash, or a file from another data directory.
+    pub(super) async fn set_aside_unknown(&self, entries: &[Entry]) -> io::Result<()> {
+        let manifest = &self.loaded.manifest;
+        let quarantine = Quarantine::new(&self.reactor, &self.place.dir);
+        let mut moved = false;
+        for entry in entries {
+            let path = self.place.dir.join(&entry.name);
+            if file_number(&entry.name).is_none_or(|number| manifest.knows(number)) {
+                continue;
+            }
+            let made = if moved { Ok(()) } else { quarantine.make().await };
+            match made {
+                Err(error) if is_full(&error) => {
+                    tracing::warn!(file = %path.display(), "not in the manifest; no space to move it");
+                    continue;
+                }
+                made => made?,
+            }
+            moved = true;
+            tracing::warn!(file = %path.display(), "not in the manifest; moved to quarantine");
+            match self.is_foreign(&path).await {
+                true => quarantine.take_foreign(&entry.name).await?,
+                false => quarantine.take(&entry.name).await?,
+            }
+        }
+        quarantine.prune().await
+    }
+
+    /// Whether a file is a segment or a WAL file of another data directory or shard.
+    async fn is_foreign(&self, path: &Path) -> bool {
+        let Ok((file, len)) = self.reactor.open(path, OpenMode::Read).await else { return false };
+        let identity = match read_trailer(&self.reactor, file, len).await {
+            Ok(trailer) => Some((trailer.directory, trailer.shard)),
+            Err(_) => {
+                let first = read(&self.reactor, file, 0, BLOCK.min(len as usize)).await.ok();
+                let header = first.and_then(|bytes| FileHeader::read(&bytes).ok());
+                header.map(|header| (header.directory, header.shard))
+            }
+        };
+        let _ = self.reactor.run(Op::Close { file }).await;
+        identity.is_some_and(|identity| identity != (self.place.superblock.directory, self.place.shard))
+    }
+}

@@ -1,0 +1,55 @@
+//! What keeps compaction from taking all that it might: tombstones that somebody still needs, above all.
+
+use thalweg_io::Nanos;
+
+use crate::ids::Offset;
+
+/// What compaction remembers of a partition while the log is open.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grace {
+    /// It has batches of a format that this life does not know: it is not compacted.
+    pub is_left_alone: bool,
+    /// Tombstones before it were there for long enough that readers have seen them.
+    seen_to: Offset,
+    /// Those before this offset were there at that time.
+    next: (Offset, Nanos),
+}
+
+impl Grace {
+    /// Of a partition that ends at `log_end`; what was compacted in an earlier life is taken as seen.
+    pub(crate) fn new(compacted_to: Offset, log_end: Offset, now: Nanos) -> Grace {
+        Grace { is_left_alone: false, seen_to: compacted_to, next: (log_end, now) }
+    }
+
+    /// The offset before which tombstones have been there for `age_ms`, or for up to twice as long: a
+    /// record may be given a timestamp of long ago.
+    pub(crate) fn seen_to(&mut self, log_end: Offset, now: Nanos, age_ms: u64) -> Offset {
+        if age_ms == 0 {
+            return log_end;
+        }
+        let (end, since) = self.next;
+        if now.since(since) / 1_000_000 >= age_ms {
+            self.seen_to = end;
+            self.next = (log_end, now);
+        }
+        self.seen_to
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tombstones_are_there_for_their_age_at_least() {
+        let at = |ms: u64| Nanos(ms * 1_000_000);
+        let mut grace = Grace::new(Offset(5), Offset(10), at(0));
+        let mut seen = |log_end, ms| grace.seen_to(Offset(log_end), at(ms), 100).0;
+        assert_eq!(seen(10, 0), 5);
+        assert_eq!(seen(20, 99), 5);
+        assert_eq!(seen(20, 100), 10);
+        assert_eq!(seen(30, 199), 10);
+        assert_eq!(seen(30, 200), 20, "it ended there at 100 ms");
+        assert_eq!(grace.seen_to(Offset(40), at(201), 0), Offset(40), "without an age they go at once");
+    }
+}

@@ -1,0 +1,12 @@
+//! A shard's state in memory, which appends, reads and background tasks share on the shard's thread.
+
+pub(crate) mod cache;
+pub(crate) mod core;
+pub(crate) mod failures;
+pub(crate) mod grace;
+pub(crate) mod partitions;
+mod shard;
+
+pub(crate) use core::Core;
+
+pub(crate) use shard::{SegmentState, State};
