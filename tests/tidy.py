@@ -19,11 +19,12 @@ from posixpath import dirname, join, normpath
 SELF = "tests/tidy.py"  # names what it looks for
 NAMES = {"utils", "common", "helpers", "impls", "misc", "v2"}
 TOP = set("""Cargo.toml Cargo.lock README.md ARCHITECTURE.md LICENSE rust-toolchain.toml rustfmt.toml
-    clippy.toml deny.toml io engine cluster broker cli tuning bench tests docs""".split())
+    clippy.toml deny.toml io engine remote cluster broker cli tuning bench tests docs""".split())
 MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend on
-    "io": set(), "engine": {"io"}, "cluster": {"engine", "io"}, "broker": {"cluster", "engine", "io"},
-    "tuning": {"engine", "io"}, "bench": {"broker", "cluster", "engine", "io"},
-    "cli": {"bench", "broker", "cluster", "engine", "io", "tuning"}, "tests": TOP,
+    "io": set(), "engine": {"io"}, "remote": {"engine", "io"}, "cluster": {"remote", "engine", "io"},
+    "broker": {"cluster", "remote", "engine", "io"},
+    "tuning": {"engine", "io"}, "bench": {"broker", "cluster", "remote", "engine", "io"},
+    "cli": {"bench", "broker", "cluster", "remote", "engine", "io", "tuning"}, "tests": TOP,
 }
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one

@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use thalweg_cluster::store::PatientConfig;
-use thalweg_cluster::tier::TierConfig;
+use thalweg_remote::store::PatientConfig;
+use thalweg_remote::tier::TierConfig;
 
 use batch_limit::BATCH_BYTES_DEFAULT;
 pub use batch_limit::fit_batch_limit;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
 #[cfg(feature = "etcd")]
-use thalweg_cluster::metadata::{Etcd, EtcdOptions};
-use thalweg_cluster::store::{
+use thalweg_remote::leases::{Etcd, EtcdOptions};
+use thalweg_remote::store::{
     self, Folder, ObjectStore, OperationFigures, Patient, StoreFigures, StoreOptions,
 };
-use thalweg_cluster::tier::{StartError, Tier, TierConfig, TierError, TierStatus};
+use thalweg_remote::tier::{StartError, Tier, TierConfig, TierError, TierStatus};
 
 use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Journal, JournalError, PARTITION, ProducerIds};
@@ -204,7 +204,7 @@ impl History {
 
 /// A lease in this etcd, which is not asked yet. For a thread of tokio's that may block.
 #[cfg(feature = "etcd")]
-fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_cluster::tier::LeaseTerms), ConfigError> {
+fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
     /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
     const TTL: Duration = Duration::from_secs(10);
     // Without a password that was put into a URL by mistake.
@@ -213,7 +213,7 @@ fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_cluster::tier::LeaseTerm
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
     let etcd = runtime.block_on(Etcd::connect_with(members, &EtcdOptions::from_env()));
     let etcd = etcd.map_err(|error| refused(error.to_string()))?;
-    Ok((etcd.clone(), thalweg_cluster::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
+    Ok((etcd.clone(), thalweg_remote::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
 }
 
 /// None below the bound; from there on the longer the fuller.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use serde::Serialize;
-use thalweg_cluster::metadata::{self, Entry, Listing};
+use thalweg_remote::leases::{self, Entry, Listing};
 
 use crate::Global;
 use crate::open;
@@ -54,8 +54,8 @@ impl DumpArgs {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let etcd = metadata::Etcd::connect_with(&self.etcd, &metadata::EtcdOptions::from_env()).await?;
-            Ok(metadata::Metadata::list(&etcd, metadata::keys::ROOT).await?)
+            let etcd = leases::Etcd::connect_with(&self.etcd, &leases::EtcdOptions::from_env()).await?;
+            Ok(leases::Metadata::list(&etcd, leases::keys::ROOT).await?)
         })
     }
 
@@ -67,7 +67,7 @@ impl DumpArgs {
 
 fn in_directory(global: &Global) -> anyhow::Result<Listing> {
     let engine = open::open_read_only(open::config(global)?)?;
-    let found = metadata::read(&engine)?;
+    let found = leases::read(&engine)?;
     engine.close()?;
     Ok(found)
 }

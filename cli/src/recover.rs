@@ -11,8 +11,8 @@ use serde::Serialize;
 use thalweg::Engine;
 use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
 use thalweg_broker::history::bring_metadata_home;
-use thalweg_cluster::store::ObjectStore;
-use thalweg_cluster::tier::{self, RecoverError, Recovered};
+use thalweg_remote::store::ObjectStore;
+use thalweg_remote::tier::{self, RecoverError, Recovered};
 
 use crate::Global;
 use crate::errors::WithHint;

@@ -1,10 +1,7 @@
-//! What lies beyond one machine: object stores, and what is kept there.
+//! The object stores, tiered storage and leases of [`thalweg_remote`], under their former paths.
+//!
+//! New programs should depend on `thalweg-remote` directly.
 
 #![forbid(unsafe_code)]
 
-mod memory;
-pub mod metadata;
-pub mod store;
-mod stretches;
-mod throttle;
-pub mod tier;
+pub use thalweg_remote::{leases as metadata, store, tier};

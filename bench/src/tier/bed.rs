@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use thalweg::{Engine, Offset, Partition, PartitionConfig};
-use thalweg_cluster::store::{Folder, ObjectStore};
-use thalweg_cluster::tier::{Tier, TierConfig};
+use thalweg_remote::store::{Folder, ObjectStore};
+use thalweg_remote::tier::{Tier, TierConfig};
 use tokio::runtime::{Handle, Runtime};
 
 use crate::bench::{Bench, quiet};

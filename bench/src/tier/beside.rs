@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use thalweg::{Offset, Partition, PartitionConfig, ReadFrom};
-use thalweg_cluster::store::Memory;
+use thalweg_remote::store::Memory;
 use tokio::runtime::Runtime;
 
 use super::bed::{Bed, forget};

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
-use thalweg_cluster::store::{Created, ObjectStore};
-use thalweg_cluster::tier::TierConfig;
+use thalweg_remote::store::{Created, ObjectStore};
+use thalweg_remote::tier::TierConfig;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

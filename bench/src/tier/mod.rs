@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use thalweg::{FetchOptions, Offset, Partition, ReadFrom};
-use thalweg_cluster::store::{self, ObjectStore};
+use thalweg_remote::store::{self, ObjectStore};
 use tokio::runtime::{Builder, Runtime};
 
 use self::bed::{Bed, forget};

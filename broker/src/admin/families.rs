@@ -4,7 +4,7 @@
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 use thalweg::{Latency, ShardStats};
-use thalweg_cluster::tier::TierStatus;
+use thalweg_remote::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::remote;

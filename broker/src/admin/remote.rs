@@ -3,7 +3,7 @@
 use hdrhistogram::Histogram;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
-use thalweg_cluster::store::OperationFigures;
+use thalweg_remote::store::OperationFigures;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::families::{counter, gauge, one};
@@ -74,7 +74,7 @@ fn times(latency_us: &Histogram<u64>) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use thalweg_cluster::store::Failure;
+    use thalweg_remote::store::Failure;
 
     use super::*;
 

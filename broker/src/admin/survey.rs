@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use thalweg::{PartitionInfo, ShardStats, Ticket};
-use thalweg_cluster::tier::TierStatus;
+use thalweg_remote::tier::TierStatus;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 

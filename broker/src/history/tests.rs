@@ -8,8 +8,8 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use thalweg::{Config, OwnedShard, ReadFrom};
-use thalweg_cluster::store::{Answer, Created, Memory, Multipart, ObjectInfo, PatientConfig};
 use thalweg_io::sim::{SimDisk, SimOptions};
+use thalweg_remote::store::{Answer, Created, Memory, Multipart, ObjectInfo, PatientConfig};
 use tokio::time::Instant;
 
 use super::*;

@@ -24,7 +24,7 @@ async fn recover(world: World, data_dir: &str) -> World {
     config.engine.data_dir = dir.path().join(data_dir);
     let engine = Engine::open(fit_batch_limit(config.engine.clone())).unwrap();
     let Places { store, copy } = Places::open(&config).unwrap().unwrap();
-    thalweg_cluster::tier::recover(engine.log(), store.clone(), copy.clone(), |_, _| {}).await.unwrap();
+    thalweg_remote::tier::recover(engine.log(), store.clone(), copy.clone(), |_, _| {}).await.unwrap();
     bring_metadata_home(engine.log(), store, copy).await.unwrap();
     engine.close().unwrap();
     World::serve(config, Settings::default(), dir).await

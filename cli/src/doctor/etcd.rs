@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use thalweg_cluster::metadata::keys::RACES;
-use thalweg_cluster::metadata::{Etcd, EtcdOptions, Metadata, MetadataError, Put, race};
+use thalweg_remote::leases::keys::RACES;
+use thalweg_remote::leases::{Etcd, EtcdOptions, Metadata, MetadataError, Put, race};
 use thalweg_tuning::{Examined, Finding, Verdict};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

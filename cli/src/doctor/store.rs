@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thalweg_cluster::store::{Failure, ObjectStore, Operation, Patient, PatientConfig, StoreError, race};
+use thalweg_remote::store::{Failure, ObjectStore, Operation, Patient, PatientConfig, StoreError, race};
 use thalweg_tuning::{Cost, Examined, Finding, Fix, Verdict};
 use tokio::time::timeout;
 

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use serde::Serialize;
-use thalweg_cluster::tier::{Tier, TierConfig, TierStatus, read_catalog};
+use thalweg_remote::tier::{Tier, TierConfig, TierStatus, read_catalog};
 
 use super::owner::copy_in;
 use super::store::{explain, patient, runtime};

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use serde::Serialize;
-use thalweg_cluster::tier::{delete_unused, find_unused};
+use thalweg_remote::tier::{delete_unused, find_unused};
 
 use super::owner;
 use super::store::{FromArgs, catalog, explain, runtime};

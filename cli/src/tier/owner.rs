@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::anyhow;
 use thalweg::{Config, Engine};
-use thalweg_cluster::store::ObjectStore;
-use thalweg_cluster::tier::catalog::Catalog;
+use thalweg_remote::store::ObjectStore;
+use thalweg_remote::tier::catalog::Catalog;
 
 use crate::Global;
 use crate::errors::WithHint;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use thalweg::{Offset, PartitionConfig, Retention};
-use thalweg_cluster::tier::catalog::{Catalog, Kept};
+use thalweg_remote::tier::catalog::{Catalog, Kept};
 
 use super::store::{FromArgs, catalog, runtime};
 use crate::Global;

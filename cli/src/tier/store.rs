@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use thalweg_cluster::store::{self, Failure, ObjectStore, Patient, PatientConfig, StoreOptions};
-use thalweg_cluster::tier::TierError;
-use thalweg_cluster::tier::catalog::Catalog;
+use thalweg_remote::store::{self, Failure, ObjectStore, Patient, PatientConfig, StoreOptions};
+use thalweg_remote::tier::TierError;
+use thalweg_remote::tier::catalog::Catalog;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::errors::{Hint, WithHint};
@@ -50,7 +50,7 @@ pub(crate) fn runtime() -> std::io::Result<Runtime> {
 
 /// The catalog of a store's history, which must have one.
 pub(crate) async fn catalog(store: &dyn ObjectStore) -> anyhow::Result<Catalog> {
-    let catalog = thalweg_cluster::tier::read_catalog(store).await.map_err(explain)?;
+    let catalog = thalweg_remote::tier::read_catalog(store).await.map_err(explain)?;
     if catalog.number == 0 {
         return Err(anyhow!("{}: there is no history of a log", store.url()))
             .hint("give the URL that the log was given, with its prefix");

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use serde::Serialize;
-use thalweg_cluster::tier::{self, DamagedObject, Held};
+use thalweg_remote::tier::{self, DamagedObject, Held};
 
 use super::store::{FromArgs, catalog, explain, runtime};
 use crate::Global;

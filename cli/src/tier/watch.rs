@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use thalweg_cluster::tier::{Tier, TierError, TierStatus};
+use thalweg_remote::tier::{Tier, TierError, TierStatus};
 use tokio::time::timeout;
 
 /// Pause between two looks at how far it is.

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use thalweg::{Config, Engine, PartitionConfig, Record};
-use thalweg_cluster::store::{StoreOptions, open};
-use thalweg_cluster::tier::{Tier, TierConfig};
+use thalweg_remote::store::{StoreOptions, open};
+use thalweg_remote::tier::{Tier, TierConfig};
 
 use crate::home::Home;
 

@@ -1,0 +1,145 @@
+//! Changes of metadata as records with keys, in one compacted partition. `docs/format.md`, "Shared metadata".
+
+use bytes::Bytes;
+use thalweg::{
+    AppendError, Appended, ControlError, FetchError, Header, Log, Offset, Partition, PartitionConfig,
+    ReadFrom, Record,
+};
+
+use super::table::Table;
+use crate::leases::{Change, Entry, LeaseId, Listing, Revision};
+
+/// Name of the engine's partition that holds it.
+pub const PARTITION: &str = "shared/metadata";
+/// The header that names the lease a key is bound to.
+const LEASE_HEADER: &str = "lease";
+
+/// Why the engine's metadata could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The partition could not be made.
+    #[error("the partition {PARTITION} could not be made: {0}")]
+    Create(#[from] ControlError),
+    /// It could not be read.
+    #[error("the partition {PARTITION} can't be read: {0}")]
+    Read(#[from] FetchError),
+    /// A record that this version does not understand.
+    #[error("the partition {PARTITION}, offset {offset}: {reason}; was it written by a newer version?")]
+    Malformed {
+        /// Where it is.
+        offset: Offset,
+        /// What is wrong.
+        reason: &'static str,
+    },
+    /// The engine was closed meanwhile, or the partition deleted.
+    #[error("the partition {PARTITION} is gone")]
+    Gone,
+    /// There is no thread to be had.
+    #[error("no thread for metadata: {0}")]
+    Thread(std::io::Error),
+}
+
+/// All metadata in an engine's log, without making any: for whoever only looks.
+///
+/// # Errors
+/// [`OpenError`].
+pub fn read(log: &Log) -> Result<Listing, OpenError> {
+    let nothing = Listing { revision: Revision::default(), entries: Vec::new() };
+    log.partition(PARTITION).map_or(Ok(nothing), |partition| Ok(load(&partition)?.list("")))
+}
+
+/// The partition, to be written by one thread.
+pub(super) struct Journal {
+    partition: Partition,
+}
+
+impl Journal {
+    /// Opens the partition, making it if there is none, and reads all of it.
+    pub(super) fn open(log: &Log) -> Result<(Journal, Table), OpenError> {
+        let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let partition = match log.partition(PARTITION) {
+            Ok(partition) => partition,
+            Err(_) => log.create(PARTITION, config)?,
+        };
+        let table = load(&partition)?;
+        Ok((Journal { partition }, table))
+    }
+
+    /// Appends changes, all of them or none. Their revisions say where they have to come.
+    pub(super) async fn append(&self, changes: &[Change]) -> Result<Option<Appended>, AppendError> {
+        let Some(first) = changes.first() else { return Ok(None) };
+        let records: Vec<_> = changes.iter().map(record).collect();
+        self.partition.append_if(offset(first.revision()), records).await.map(Some)
+    }
+}
+
+/// A revision is the offset behind the change: 0 is before the first.
+fn offset(revision: Revision) -> Offset {
+    Offset(revision.0 - 1)
+}
+
+fn load(partition: &Partition) -> Result<Table, OpenError> {
+    let mut table = Table::default();
+    for record in partition.read(ReadFrom::Earliest).to_end().records() {
+        let (offset, record) = record?;
+        table.apply([change(offset, record)?]);
+    }
+    // What came last may have been compacted away.
+    let end = partition.describe().wait().ok_or(OpenError::Gone)?.log_end;
+    table.begin_at(Revision(end.0));
+    Ok(table)
+}
+
+fn record(change: &Change) -> Record {
+    match change {
+        Change::Deleted { key, .. } => Record::tombstone(key.clone()),
+        Change::Put(entry) => {
+            let lease = entry.lease.map(|lease| Header {
+                name: Bytes::from_static(LEASE_HEADER.as_bytes()),
+                value: Some(lease.0.to_string().into()),
+            });
+            Record {
+                key: Some(entry.key.clone().into()),
+                value: Some(entry.value.clone()),
+                headers: Vec::from_iter(lease),
+                ..Record::default()
+            }
+        }
+    }
+}
+
+fn change(offset: Offset, record: Record) -> Result<Change, OpenError> {
+    let malformed = |reason| OpenError::Malformed { offset, reason };
+    let revision = Revision(offset.0 + 1);
+    let key = record.key.and_then(|key| String::from_utf8(key.into()).ok());
+    let key = key.ok_or_else(|| malformed("the key is no text"))?;
+    let Some(value) = record.value else { return Ok(Change::Deleted { key, revision }) };
+    let mut lease = None;
+    for header in record.headers {
+        let number = header.value.as_deref().and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
+        match number {
+            Some(number) if header.name == LEASE_HEADER => lease = Some(LeaseId(number)),
+            _ => return Err(malformed("a header that is not known")),
+        }
+    }
+    Ok(Change::Put(Entry { key, value, revision, lease }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_the_same_after_it_was_a_record() {
+        let entry = |lease| Entry {
+            key: "/a".to_owned(),
+            value: Bytes::from_static(b"1"),
+            revision: Revision(8),
+            lease,
+        };
+        let gone = Change::Deleted { key: "/a".to_owned(), revision: Revision(8) };
+        for want in [Change::Put(entry(None)), Change::Put(entry(Some(LeaseId(3)))), gone] {
+            assert_eq!(change(offset(want.revision()), record(&want)).unwrap(), want);
+        }
+    }
+}

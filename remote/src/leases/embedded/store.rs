@@ -1,0 +1,93 @@
+//! The store of metadata that needs no server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::Log;
+use tokio::sync::{mpsc, oneshot};
+
+use super::decide::Ask;
+use super::journal::{Journal, OpenError};
+use super::turn::{Request, Shown, Turns};
+use super::watch::Following;
+use crate::leases::{
+    Answer, Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, Put, Revision, Watch,
+};
+
+/// Requests that wait for the thread; who asks then waits too.
+const QUEUE_MAX: usize = 1024;
+
+/// Metadata in an engine's log. Cheap to clone. There is one at a time for each engine: a second one is
+/// refused by the log, as it does not know of the first one's changes.
+///
+/// A lease runs by the machine's monotonic clock, and has its whole time again after a restart.
+#[derive(Clone)]
+pub struct Embedded {
+    queue: mpsc::Sender<Request>,
+    shown: Arc<Shown>,
+}
+
+impl Embedded {
+    /// Opens the metadata of an engine and reads all of it. Blocks the thread meanwhile.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn open(log: &Log) -> Result<Embedded, OpenError> {
+        let (journal, table) = Journal::open(log)?;
+        let (queue, inbox) = mpsc::channel(QUEUE_MAX);
+        let (turns, shown) = Turns::new(journal, table, inbox);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let runtime = runtime.map_err(OpenError::Thread)?;
+        let thread = std::thread::Builder::new().name("thalweg-metadata".to_owned());
+        // It ends when the last clone is gone, or with the engine.
+        thread.spawn(move || runtime.block_on(turns.run())).map_err(OpenError::Thread)?;
+        Ok(Embedded { queue, shown })
+    }
+
+    async fn ask(&self, ask: Ask) -> Result<Revision, MetadataError> {
+        let (reply, answer) = oneshot::channel();
+        let sent = self.queue.send(Request { ask, reply }).await;
+        sent.map_err(|_| self.shown.ending())?;
+        answer.await.map_err(|_| self.shown.ending())?
+    }
+}
+
+impl Metadata for Embedded {
+    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Entry>> {
+        Box::pin(async { self.shown.look(|table| table.get(key).cloned()) })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Listing> {
+        Box::pin(async { self.shown.look(|table| table.list(prefix)) })
+    }
+
+    fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> Answer<'a, Revision> {
+        Box::pin(async {
+            put.check()?;
+            self.ask(Ask::Put(put, conditions.to_vec())).await
+        })
+    }
+
+    fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> Answer<'a, Revision> {
+        Box::pin(self.ask(Ask::Delete(key.to_owned(), conditions.to_vec())))
+    }
+
+    fn watch(&self, prefix: &str, after: Option<Revision>) -> Box<dyn Watch> {
+        Box::new(Following { shown: self.shown.clone(), prefix: prefix.to_owned(), after })
+    }
+
+    fn grant(&self, ttl: Duration) -> Answer<'_, Lease> {
+        Box::pin(async move {
+            let revision = self.ask(Ask::Grant(ttl)).await?;
+            Ok(Lease { id: LeaseId(revision.0), ttl })
+        })
+    }
+
+    fn keep_alive(&self, lease: LeaseId) -> Answer<'_, ()> {
+        Box::pin(async move { self.ask(Ask::KeepAlive(lease)).await.map(drop) })
+    }
+
+    fn revoke(&self, lease: LeaseId) -> Answer<'_, ()> {
+        Box::pin(async move { self.ask(Ask::Revoke(lease)).await.map(drop) })
+    }
+}

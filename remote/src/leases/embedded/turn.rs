@@ -1,0 +1,165 @@
+//! The one thread through which all changes go.
+
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use thalweg::AppendError;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::decide::{Ask, Staged};
+use super::journal::Journal;
+use super::leases::Leases;
+use super::table::Table;
+use crate::leases::{LeaseId, MetadataError, Revision};
+
+/// Most requests of one turn.
+const TURN_REQUESTS_MAX: usize = 1024;
+/// A turn takes no further request when its values have so many bytes.
+const TURN_BYTES_MAX: usize = 256 << 10;
+/// How long leases that are over wait for a disk that takes nothing.
+const RETRY: Duration = Duration::from_secs(1);
+/// How long the thread sleeps when no lease runs.
+const IDLE: Duration = Duration::from_secs(3600);
+
+/// A request on its way to the thread.
+pub(super) struct Request {
+    pub(super) ask: Ask,
+    pub(super) reply: oneshot::Sender<Result<Revision, MetadataError>>,
+}
+
+/// What the thread shows to everybody.
+pub(super) struct Shown {
+    table: Mutex<Table>,
+    /// Told of each turn that changed something.
+    pub(super) changed: watch::Receiver<()>,
+    ended: OnceLock<String>,
+}
+
+impl Shown {
+    /// Looks at what is flushed.
+    pub(super) fn look<T>(&self, at: impl FnOnce(&Table) -> T) -> Result<T, MetadataError> {
+        match self.ended.get() {
+            Some(reason) => Err(unavailable(reason)),
+            None => Ok(at(&self.table.lock().unwrap_or_else(PoisonError::into_inner))),
+        }
+    }
+
+    /// Why the thread takes nothing any more.
+    pub(super) fn ending(&self) -> MetadataError {
+        unavailable(self.ended.get().map_or("it is closed", String::as_str))
+    }
+}
+
+fn unavailable(reason: &str) -> MetadataError {
+    MetadataError::Unavailable { store: "the metadata log".to_owned(), reason: reason.to_owned() }
+}
+
+/// What the thread owns.
+pub(super) struct Turns {
+    journal: Journal,
+    shown: Arc<Shown>,
+    changed: watch::Sender<()>,
+    leases: Leases,
+    /// Leases that have ended, and still have keys.
+    ending: Vec<LeaseId>,
+    inbox: mpsc::Receiver<Request>,
+}
+
+impl Turns {
+    /// Each lease that was there has its whole time again.
+    pub(super) fn new(journal: Journal, table: Table, inbox: mpsc::Receiver<Request>) -> (Turns, Arc<Shown>) {
+        let (mut leases, ending) = (Leases::default(), table.without_lease());
+        let found: Vec<_> = table.list("").entries.into_iter().map(crate::leases::Change::Put).collect();
+        leases.follow(&found, Instant::now());
+        let (changed, receiver) = watch::channel(());
+        let shown = Shown { table: Mutex::new(table), changed: receiver, ended: OnceLock::new() };
+        let shown = Arc::new(shown);
+        (Turns { journal, shown: shown.clone(), changed, leases, ending, inbox }, shown)
+    }
+
+    /// Turns until nobody can ask any more, or the log has stopped.
+    pub(super) async fn run(mut self) {
+        let mut pause = Duration::ZERO;
+        while let Some(requests) = self.gather(pause).await {
+            pause = match self.turn(requests).await {
+                Ok(()) => Duration::ZERO,
+                Err(error) if !is_the_end(&error) => RETRY,
+                Err(AppendError::Closed) => return,
+                Err(error) => {
+                    tracing::error!(%error, "metadata takes no changes any more");
+                    return;
+                }
+            };
+        }
+    }
+
+    /// Waits for requests, at most until a lease ends; none when there can't be any more.
+    async fn gather(&mut self, pause: Duration) -> Option<Vec<Request>> {
+        let now = Instant::now();
+        let next_end = if self.ending.is_empty() { self.leases.next_end() } else { Some(now) };
+        let until = next_end.unwrap_or(now + IDLE).max(now + pause);
+        let Ok(first) = tokio::time::timeout_at(until.into(), self.inbox.recv()).await else {
+            return Some(Vec::new());
+        };
+        let mut requests = vec![first?];
+        let mut bytes = size(&requests[0].ask);
+        while requests.len() < TURN_REQUESTS_MAX && bytes < TURN_BYTES_MAX {
+            let Ok(next) = self.inbox.try_recv() else { break };
+            bytes += size(&next.ask);
+            requests.push(next);
+        }
+        Some(requests)
+    }
+
+    /// Decides, makes durable, shows and answers.
+    async fn turn(&mut self, requests: Vec<Request>) -> Result<(), AppendError> {
+        let now = Instant::now();
+        let (answers, (changes, unfinished)) = {
+            // Nobody else changes it, so what is decided here still holds when it is flushed.
+            let table = self.shown.table.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut staged = Staged::over(&table);
+            let answers: Vec<_> = requests.iter().map(|request| staged.decide(&request.ask)).collect();
+            for (request, answer) in requests.iter().zip(&answers) {
+                if let (Ask::KeepAlive(lease), Ok(_)) = (&request.ask, answer) {
+                    self.leases.renew(*lease, now);
+                }
+            }
+            self.ending.iter().copied().chain(self.leases.over(now)).for_each(|lease| staged.end(lease));
+            (answers, staged.into_changes())
+        };
+        let flushed = self.journal.append(&changes).await;
+        if let Err(error) = &flushed {
+            let reason = error.to_string();
+            if is_the_end(error) {
+                // Before anybody hears of it, and the channels close: what is shown may be out of date.
+                let _ = self.shown.ended.set(reason.clone());
+            }
+            requests.into_iter().for_each(|request| drop(request.reply.send(Err(unavailable(&reason)))));
+        } else {
+            self.leases.follow(&changes, Instant::now());
+            self.ending = unfinished;
+            if !changes.is_empty() {
+                self.shown.table.lock().unwrap_or_else(PoisonError::into_inner).apply(changes);
+                self.changed.send_replace(());
+            }
+            // Who asked may have gone.
+            let answered = requests.into_iter().zip(answers);
+            answered.for_each(|(request, answer)| drop(request.reply.send(answer)));
+        }
+        flushed.map(drop)
+    }
+}
+
+/// Whether the log takes nothing any more, or has something that we do not know of. Otherwise nothing was
+/// written, and what comes next may be.
+fn is_the_end(error: &AppendError) -> bool {
+    !error.is_retryable() && !matches!(error, AppendError::BatchTooLarge { .. })
+}
+
+/// Bytes that a request adds to a turn.
+fn size(ask: &Ask) -> usize {
+    match ask {
+        Ask::Put(put, _) => put.key.len() + put.value.len(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,39 @@
+//! Following what is flushed. A watch has a place in the history that all share, and no queue of its own.
+
+use std::sync::Arc;
+
+use super::turn::Shown;
+use crate::leases::{Answer, News, Revision, Watch};
+
+/// A place in the history.
+pub(super) struct Following {
+    pub(super) shown: Arc<Shown>,
+    pub(super) prefix: String,
+    /// Everything up to here has been told.
+    pub(super) after: Option<Revision>,
+}
+
+impl Watch for Following {
+    fn next(&mut self) -> Answer<'_, News> {
+        Box::pin(async move {
+            let mut changed = self.shown.changed.clone();
+            loop {
+                changed.mark_unchanged();
+                let (prefix, after) = (&self.prefix, self.after);
+                let (news, revision) = self.shown.look(|table| {
+                    let news = match after.and_then(|after| table.since(prefix, after)) {
+                        Some(changes) if changes.is_empty() => None,
+                        Some(changes) => Some(News::Changes(changes)),
+                        None => Some(News::Anew(table.list(prefix))),
+                    };
+                    (news, table.revision())
+                })?;
+                self.after = Some(revision.max(after.unwrap_or_default()));
+                if let Some(news) = news {
+                    return Ok(news);
+                }
+                changed.changed().await.map_err(|_| self.shown.ending())?;
+            }
+        })
+    }
+}

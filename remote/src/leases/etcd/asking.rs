@@ -1,0 +1,189 @@
+//! Asking until there is an answer: the member that gave the last one, and the others if that takes long.
+//!
+//! A member that starts or stands still takes connections and says nothing. To wait that out would cost a
+//! lease its life while all the others are well.
+
+use std::future::Future;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use etcd_client::Error;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::member::{Member, says};
+use super::options::EtcdOptions;
+use crate::leases::{LeaseId, MetadataError};
+use crate::store::{self, Gathered};
+
+/// How long a member is the only one asked: many commits of etcd's, and a small part of its shortest lease.
+const HEDGE_AFTER: Duration = Duration::from_millis(250);
+/// How long one member may take to answer. It may be dead, or have no leader.
+pub(super) const ATTEMPT: Duration = Duration::from_secs(2);
+/// How long there may be no answer from any: several elections.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// The first pause between two attempts; each is twice the one before.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The longest.
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// gRPC's codes for what would be answered the same again: invalid argument, already exists, permission
+/// denied, failed precondition, out of range, unimplemented, unauthenticated.
+const FINAL: [i32; 7] = [3, 6, 7, 9, 11, 12, 16];
+const NOT_FOUND: i32 = 5;
+
+/// etcd reports a full database with the code that otherwise means "retry later".
+const NO_SPACE: &str = "database space exceeded";
+const NO_SPACE_ADVICE: &str = "etcd has reached its quota and accepts no writes. Run `etcdctl compact`, \
+    `etcdctl defrag` and `etcdctl alarm disarm`, and start etcd with --auto-compaction-retention=1h";
+const TLS_ADVICE: &str = "check ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY";
+
+/// Why there is no answer.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// A lease that the request names has ended.
+    NoLease,
+    /// It would be the same again.
+    Refused(String),
+    /// Nobody answered.
+    Silent(String),
+    /// The member and this client do not accept each other's certificates. Another member may.
+    Untrusted(String),
+}
+
+impl Failure {
+    /// What an error of the client means.
+    pub(super) fn of(error: &Error) -> Failure {
+        match error {
+            Error::GRpcStatus(status) if status.code() as i32 == NOT_FOUND => Failure::NoLease,
+            // The client's words for an answer without time to live.
+            Error::LeaseKeepAliveError(reason) if reason == "lease not found" => Failure::NoLease,
+            _ if says(error, &[NO_SPACE]) => Failure::Refused(format!("{NO_SPACE}: {NO_SPACE_ADVICE}")),
+            Error::GRpcStatus(status) if FINAL.contains(&(status.code() as i32)) => {
+                Failure::Refused(status.message().to_owned())
+            }
+            Error::GRpcStatus(status) => Failure::of_connection(status.message(), status),
+            Error::TransportError(transport) => Failure::of_connection(&error.to_string(), transport),
+            Error::InvalidArgs(_) | Error::InvalidUri(_) => Failure::Refused(error.to_string()),
+            other => Failure::Silent(other.to_string()),
+        }
+    }
+
+    /// The message says only that the transport failed; the innermost cause says why.
+    fn of_connection(message: &str, error: &dyn std::error::Error) -> Failure {
+        let cause = std::iter::successors(error.source(), |cause| cause.source()).last();
+        let cause = cause.map(ToString::to_string).filter(|cause| !message.contains(cause));
+        let reason = cause.map_or_else(|| message.to_owned(), |cause| format!("{message}: {cause}"));
+        if reason.to_lowercase().contains("certificate") || reason.contains("UnknownCA") {
+            Failure::Untrusted(format!("{reason}; {TLS_ADVICE}"))
+        } else {
+            Failure::Silent(reason)
+        }
+    }
+
+    pub(super) fn into_reason(self) -> String {
+        match self {
+            Failure::NoLease => "it knows nothing of the request's lease".to_owned(),
+            Failure::Refused(reason) | Failure::Silent(reason) | Failure::Untrusted(reason) => reason,
+        }
+    }
+
+    /// Its kind in the metrics.
+    fn kind(&self) -> store::Failure {
+        match self {
+            Failure::NoLease => store::Failure::NotFound,
+            Failure::Refused(_) | Failure::Untrusted(_) => store::Failure::Refused,
+            Failure::Silent(_) => store::Failure::Unreachable,
+        }
+    }
+
+    /// The same for whoever asked, about `lease` if there was one.
+    pub(super) fn at(self, store: &str, lease: Option<LeaseId>) -> MetadataError {
+        let store = store.to_owned();
+        match (self, lease) {
+            (Failure::NoLease, Some(lease)) => MetadataError::NoSuchLease(lease),
+            (Failure::Silent(reason), _) => MetadataError::Unavailable { store, reason },
+            (refused, _) => MetadataError::Refused { store, reason: refused.into_reason() },
+        }
+    }
+}
+
+/// All members; there is at least one.
+pub(super) struct Members {
+    all: Vec<Member>,
+    /// Which of them gave the last answer.
+    answered: AtomicUsize,
+    /// By operation.
+    pub(super) stats: Gathered<&'static str>,
+}
+
+impl Members {
+    /// Those at `endpoints`. None of them has to be there yet.
+    pub(super) async fn at(endpoints: &[String], options: &EtcdOptions) -> Result<Members, Failure> {
+        if endpoints.is_empty() {
+            return Err(Failure::Refused("no member is named: give one as http://host:2379".to_owned()));
+        }
+        let mut all = Vec::with_capacity(endpoints.len());
+        for endpoint in endpoints {
+            all.push(Member::at(endpoint, options).await?);
+        }
+        Ok(Members { all, answered: AtomicUsize::new(0), stats: Gathered::default() })
+    }
+
+    /// Asks until there is an answer. A request that changes something must bear being made twice, also at
+    /// the same time.
+    pub(super) async fn ask<T, F>(
+        &self,
+        operation: &'static str,
+        request: impl Fn(&Member) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let until = Instant::now() + PATIENCE;
+        let mut pause = PAUSE_MIN;
+        loop {
+            let began = Instant::now();
+            let answer = self.ask_each(&request).await;
+            let is_retry = pause > PAUSE_MIN;
+            self.stats.note(operation, is_retry, began.elapsed(), answer.as_ref().err().map(Failure::kind));
+            match answer {
+                Err(Failure::Silent(reason)) if Instant::now() < until => {
+                    tracing::debug!(reason, "asking etcd again");
+                }
+                answer => return answer,
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// The first answer of any member. Each is asked once, when the one before has failed or takes long.
+    async fn ask_each<T, F>(&self, request: &impl Fn(&Member) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (first, count) = (self.answered.load(Ordering::Relaxed), self.all.len());
+        let mut unasked = (first..count).chain(0..first);
+        let (mut asked, mut silence, mut distrust) = (FuturesUnordered::new(), None, String::new());
+        loop {
+            if let Some(index) = unasked.next() {
+                let answer = timeout(ATTEMPT, self.all[index].send(request));
+                asked.push(async move { (index, answer.await) });
+            }
+            let Ok(ended) = timeout(HEDGE_AFTER, asked.next()).await else { continue };
+            let Some((index, answer)) = ended else {
+                return Err(silence.map_or(Failure::Refused(distrust), Failure::Silent));
+            };
+            match answer {
+                Err(_) => silence = Some(format!("nothing within {ATTEMPT:?}")),
+                Ok(Err(Failure::Silent(reason))) => silence = Some(reason),
+                Ok(Err(Failure::Untrusted(reason))) => distrust = reason,
+                Ok(answer) => {
+                    self.answered.store(index, Ordering::Relaxed);
+                    return answer;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Following changes over broken connections, elections and compactions.
+
+use std::sync::Arc;
+
+use etcd_client::{Event, EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
+use tokio::time::sleep;
+
+use super::asking::{Failure, PAUSE_MAX};
+use super::store::{Shared, entry};
+use crate::leases::{Answer, Change, MetadataError, News, Revision, Watch};
+
+/// A place in etcd's history, and the stream that goes on from there, if there is one.
+pub(super) struct Following {
+    shared: Arc<Shared>,
+    prefix: String,
+    /// Everything up to here has been told; none: nothing that counts.
+    after: Option<Revision>,
+    stream: Option<WatchStream>,
+}
+
+/// What an answer on the stream means.
+enum Told {
+    News(News),
+    Nothing,
+    /// The stream has ended; it is opened again from where it was.
+    Ended(String),
+    /// What comes next is compacted away.
+    TooFarBehind,
+}
+
+impl Following {
+    pub(super) fn new(shared: Arc<Shared>, prefix: &str, after: Option<Revision>) -> Following {
+        Following { shared, prefix: prefix.to_owned(), after, stream: None }
+    }
+
+    /// One step: a listing, an opened stream, or an answer on it.
+    async fn step(&mut self) -> Result<Told, MetadataError> {
+        let Some(after) = self.after else {
+            return Ok(match self.shared.list(&self.prefix).await {
+                Ok(listing) => Told::News(News::Anew(listing)),
+                Err(MetadataError::Unavailable { reason, .. }) => Told::Ended(reason),
+                Err(other) => return Err(other),
+            });
+        };
+        let Some(stream) = &mut self.stream else {
+            // No progress notifications: before 3.4.25 they may overtake changes, which would be left out.
+            let options = WatchOptions::new().with_prefix().with_start_revision(after.0 as i64 + 1);
+            let prefix = self.prefix.as_str();
+            let opened = self.shared.members.ask("watch", |member| {
+                let (mut watch, options) = (member.watch.clone(), options.clone());
+                async move { watch.watch(prefix, Some(options)).await }
+            });
+            return match opened.await {
+                Ok(stream) => {
+                    self.stream = Some(stream);
+                    Ok(Told::Nothing)
+                }
+                Err(failure) => self.ended(failure),
+            };
+        };
+        match stream.message().await {
+            Ok(Some(answer)) if answer.canceled() && answer.compact_revision() == 0 => {
+                self.cancelled(answer.cancel_reason()).await
+            }
+            Ok(Some(answer)) => Ok(read(&answer)),
+            Ok(None) => Ok(Told::Ended("the stream has ended".to_owned())),
+            Err(error) => self.ended(Failure::of(&error)),
+        }
+    }
+
+    /// etcd cancels a watch alike for an expired token and for a missing permission. A read of the same keys
+    /// renews the token, or fails with the reason.
+    async fn cancelled(&mut self, reason: &str) -> Result<Told, MetadataError> {
+        self.stream = None;
+        let (prefix, options) = (self.prefix.as_str(), GetOptions::new().with_prefix().with_count_only());
+        let counted = self.shared.members.ask("list", |member| {
+            let (mut kv, options) = (member.kv.clone(), options.clone());
+            async move { kv.get(prefix, Some(options)).await }
+        });
+        match counted.await {
+            Ok(_) => Ok(Told::Ended(reason.to_owned())),
+            Err(failure) => self.ended(failure),
+        }
+    }
+
+    fn ended(&self, failure: Failure) -> Result<Told, MetadataError> {
+        match failure {
+            Failure::Silent(reason) | Failure::Untrusted(reason) => Ok(Told::Ended(reason)),
+            other => Err(other.at(&self.shared.name, None)),
+        }
+    }
+}
+
+fn read(answer: &WatchResponse) -> Told {
+    if answer.compact_revision() != 0 {
+        return Told::TooFarBehind;
+    }
+    let changes: Vec<_> = answer.events().iter().filter_map(change).collect();
+    if changes.is_empty() { Told::Nothing } else { Told::News(News::Changes(changes)) }
+}
+
+fn change(event: &Event) -> Option<Change> {
+    let entry = event.kv().map(entry)?;
+    Some(match event.event_type() {
+        EventType::Put => Change::Put(entry),
+        EventType::Delete => Change::Deleted { key: entry.key, revision: entry.revision },
+    })
+}
+
+impl Watch for Following {
+    fn next(&mut self) -> Answer<'_, News> {
+        Box::pin(async move {
+            loop {
+                match self.step().await? {
+                    Told::Nothing => {}
+                    Told::News(news) => {
+                        self.after = match &news {
+                            News::Anew(listing) => Some(listing.revision),
+                            // Not the revision that the answer names: that one may be further on.
+                            News::Changes(changes) => changes.last().map(Change::revision).or(self.after),
+                        };
+                        return Ok(news);
+                    }
+                    Told::TooFarBehind => (self.after, self.stream) = (None, None),
+                    Told::Ended(reason) => {
+                        tracing::debug!(reason, prefix = self.prefix, "the watch is opened again");
+                        self.stream = None;
+                        sleep(PAUSE_MAX).await;
+                    }
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,160 @@
+//! S3, Azure and Google, by servers on this machine.
+
+use std::sync::Arc;
+
+use hyper::{Method, StatusCode};
+use thalweg_remote::store::{
+    Claim, Failure, Multipart, ObjectStore, Operation, Patient, PatientConfig, StoreOptions, claim,
+    open_with_environment, race,
+};
+
+use super::elsewhere::{self, with_keys};
+use super::server::{self, FAULTS, Fault, KEY, SECRET};
+use super::{google, suite};
+
+/// In a hurry, since nothing here is far away.
+fn patient(store: Arc<dyn ObjectStore>) -> Arc<Patient> {
+    let config =
+        PatientConfig { answer_ms: 500, pause_ms: 5, deadline_ms: 20_000, ..PatientConfig::default() };
+    Arc::new(Patient::new(store, config).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s3_is_an_object_store() {
+    let (_server, url) = server::start(&[]).await;
+    suite::all(&with_keys(&url, (KEY, SECRET))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_patience_s3_is_one_whatever_goes_wrong() {
+    let (server, url) = server::start(&FAULTS).await;
+    let store = patient(with_keys(&url, (KEY, SECRET)));
+    suite::all(&(store.clone() as Arc<dyn ObjectStore>)).await;
+    let happened = server.happened.lock().unwrap().clone();
+    println!("{happened:?}");
+    assert!(FAULTS.iter().all(|fault| happened.contains_key(fault)), "not tried: {happened:?}");
+    let figures = store.figures();
+    assert_eq!(figures.under_way, 0);
+    let create = &figures.operations[&Operation::Create];
+    assert!(create.retries > 0 && create.latency_us.len() > 50, "{create:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_answer_is_no_lost_race() {
+    let (server, url) = server::start(&[Fault::LostAnswer]).await;
+    let store = with_keys(&url, (KEY, SECRET));
+    // Without patience, so that it is the claim that finds out.
+    for attempt in 0..100 {
+        let bytes = format!("writer 1, attempt {attempt}");
+        let mut claimed = claim(&*store, &format!("claim/{attempt}"), bytes.clone().into()).await;
+        while claimed.is_err() {
+            claimed = claim(&*store, &format!("claim/{attempt}"), bytes.clone().into()).await;
+        }
+        assert_eq!(claimed.unwrap(), Claim::Ours);
+    }
+    assert!(server.happened.lock().unwrap()[&Fault::LostAnswer] > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_will_not_pass_is_said_at_once() {
+    let (_server, url) = server::start(&[]).await;
+    let store = patient(with_keys(&url, (KEY, "wrong")));
+    let error = store.create("a", "x".into()).await.unwrap_err();
+    assert_eq!(error.failure, Failure::Refused, "{error}");
+    assert!(!error.to_string().contains("wrong"), "{error}");
+    assert_eq!(store.figures().operations[&Operation::Create].retries, 0);
+
+    let store = with_keys(&url.replace("bucket", "other"), (KEY, SECRET));
+    let error = store.list("", "", 1).await.unwrap_err();
+    assert!(!error.is_passing(), "no such bucket: {error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_there_is_unreachable() {
+    let store = with_keys("s3://bucket?endpoint=http://127.0.0.1:1", (KEY, SECRET));
+    let error = store.get("a").await.unwrap_err();
+    assert_eq!(error.failure, Failure::Unreachable, "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn minio_is_an_object_store() {
+    let Some((_minio, store)) = elsewhere::minio() else { return };
+    // It hangs up on some whose create comes second.
+    suite::all(&(patient(store.clone()) as Arc<dyn ObjectStore>)).await;
+    store.create("checked", "123456789".into()).await.unwrap();
+    assert_eq!(store.attest("checked").await.unwrap(), Some((9, 0xe306_9283)));
+    assert_eq!(store.attest("unchecked").await.unwrap_err().failure, Failure::NotFound);
+    // An upload whose id was lost is found, and one for a longer name is left alone.
+    let lost = store.multipart("lost/id", Multipart::Begin).await.unwrap();
+    let other = store.multipart("lost/id2", Multipart::Begin).await.unwrap();
+    store.multipart("lost/id", Multipart::Close { id: None }).await.unwrap();
+    let part = |name, id| store.multipart(name, Multipart::Part { id, number: 1, bytes: "x".into() });
+    assert_eq!(part("lost/id", &lost).await.unwrap_err().failure, Failure::NotFound);
+    part("lost/id2", &other).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_checksum_is_believed_only_of_a_service_that_refuses_a_wrong_one() {
+    for (status, body, believed) in [
+        (StatusCode::BAD_REQUEST, "<Error><Code>BadDigest</Code></Error>", true),
+        (StatusCode::BAD_REQUEST, "<Error><Code>InvalidArgument</Code></Error>", false),
+        (StatusCode::FORBIDDEN, "", false),
+        (StatusCode::OK, "", false),
+    ] {
+        let address = server::serve(move |request| async move {
+            let mut answer = match *request.method() {
+                Method::PUT => return Ok(server::respond(status, body)),
+                Method::DELETE => return Ok(server::respond(StatusCode::NO_CONTENT, "")),
+                _ => server::respond(StatusCode::OK, "123456789"),
+            };
+            answer.headers_mut().insert("x-amz-checksum-crc32c", "4waSgw==".parse().unwrap());
+            Ok(answer)
+        });
+        let attested = with_keys(&server::url(&address.await), (KEY, SECRET)).attest("a").await.unwrap();
+        assert_eq!(attested, believed.then_some((9, 0xe306_9283)), "{status} {body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn moto_is_an_object_store_for_one_writer() {
+    let Some((_moto, store)) = elsewhere::moto() else { return };
+    suite::for_one_writer(&store).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn azurite_is_an_object_store() {
+    let Some((_azurite, store)) = elsewhere::azurite() else { return };
+    suite::all(&store).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn google_is_an_object_store() {
+    let Some((_emulator, store)) = google::start().await else { return };
+    suite::all(&store).await;
+    // More parts than it puts together at once.
+    let (id, mut receipts) = (&store.multipart("many", Multipart::Begin).await.unwrap(), Vec::new());
+    for number in 1..=33 {
+        let part = Multipart::Part { id, number, bytes: vec![b'A' + number as u8].into() };
+        receipts.push(store.multipart("many", part).await.unwrap());
+    }
+    store.multipart("many", Multipart::Complete { id, receipts: &receipts }).await.unwrap();
+    assert_eq!(store.get("many").await.unwrap(), Vec::from_iter(b'B'..=b'b'));
+}
+
+#[test]
+fn no_token_is_sent_without_tls() {
+    let url = "azblob://container?endpoint=http://127.0.0.1:1/account";
+    let error =
+        open_with_environment(url, &StoreOptions::default(), &[]).err().expect("there is no key").to_string();
+    assert!(error.contains("AZURE_STORAGE_ACCOUNT_KEY"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_gives_a_name_twice_is_found_out() {
+    let arguments = "-d {data} -a 127.0.0.1 -p {port} --configure-bucket bucket --silent";
+    let Some(s3rver) = elsewhere::start("node/node_modules/.bin/s3rver", arguments) else { return };
+    let store = with_keys(&format!("s3://bucket?endpoint={}", s3rver.address()), ("S3RVER", "S3RVER"));
+    let report = race(store.clone(), 5, 4).await.unwrap();
+    assert!(!report.is_trustworthy() && report.several_winners == 5, "{report}");
+    assert_eq!(store.list("", "", 10).await.unwrap(), [], "nothing stays behind");
+}

@@ -1,0 +1,166 @@
+//! Patience, by a clock that jumps ahead whenever everybody waits.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thalweg_remote::store::{
+    Answer, Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError,
+};
+use thalweg_remote::store::{Patient, PatientConfig};
+use tokio::time::{Instant, sleep};
+
+/// What the store does with a request.
+#[derive(Clone, Copy)]
+enum Mood {
+    Hang,
+    Fail(Failure),
+    LoseAnswer,
+}
+
+/// A store in memory that has its moods, one for each request, and then none.
+#[derive(Default)]
+struct Moody {
+    store: Memory,
+    moods: Mutex<VecDeque<Mood>>,
+    under_way: AtomicU32,
+    most_under_way: AtomicU32,
+}
+
+impl Moody {
+    fn ask<'a, T: Send + 'a>(
+        &'a self,
+        operation: Operation,
+        name: &'a str,
+        answer: Answer<'a, T>,
+    ) -> Answer<'a, T> {
+        Box::pin(async move {
+            let fail = |failure| {
+                let reason = "a mood".to_owned();
+                Err(StoreError {
+                    store: "moody".to_owned(),
+                    operation,
+                    name: name.to_owned(),
+                    failure,
+                    reason,
+                })
+            };
+            self.most_under_way
+                .fetch_max(self.under_way.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            let mood = self.moods.lock().unwrap().pop_front();
+            sleep(Duration::from_millis(10)).await;
+            let answered = match mood {
+                Some(Mood::Hang) => std::future::pending().await,
+                Some(Mood::Fail(failure)) => fail(failure),
+                Some(Mood::LoseAnswer) => answer.await.and_then(|_| fail(Failure::Unreachable)),
+                None => answer.await,
+            };
+            self.under_way.fetch_sub(1, Ordering::SeqCst);
+            answered
+        })
+    }
+}
+
+impl ObjectStore for Moody {
+    fn url(&self) -> &str {
+        "moody"
+    }
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+        self.ask(Operation::Create, name, self.store.create(name, bytes))
+    }
+    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+        self.ask(Operation::Get, name, self.store.get(name))
+    }
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        self.ask(Operation::GetRange, name, self.store.get_range(name, range))
+    }
+    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+        self.ask(Operation::Info, name, self.store.info(name))
+    }
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+        self.ask(Operation::List, prefix, self.store.list(prefix, after, max))
+    }
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+        self.ask(Operation::Multipart, name, self.store.multipart(name, step))
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+        self.ask(Operation::Delete, name, self.store.delete(name))
+    }
+}
+
+fn patient(moods: &[Mood], config: PatientConfig) -> (Arc<Moody>, Arc<Patient>) {
+    let moody = Arc::new(Moody { moods: Mutex::new(moods.iter().copied().collect()), ..Moody::default() });
+    (moody.clone(), Arc::new(Patient::new(moody, config).unwrap()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_fails_in_passing_is_asked_again() {
+    let moods = [Mood::Hang, Mood::Fail(Failure::Throttled), Mood::Fail(Failure::Damaged)];
+    let (_, store) = patient(&moods, PatientConfig::default());
+    assert_eq!(store.get("a").await.unwrap_err().failure, Failure::NotFound);
+    let figures = &store.figures().operations[&Operation::Get];
+    let failures: Vec<_> =
+        figures.failures.iter().map(|(failure, count)| (failure.label(), *count)).collect();
+    assert_eq!(failures, [("not_found", 1), ("throttled", 1), ("unreachable", 1), ("damaged", 1)]);
+    assert_eq!(figures.retries, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_deadline_holds_whatever_the_store_does() {
+    let config = PatientConfig { deadline_ms: 25_000, ..PatientConfig::default() };
+    for mood in [Mood::Hang, Mood::Fail(Failure::Throttled)] {
+        let (_, store) = patient(&[mood; 10_000], config.clone());
+        let began = Instant::now();
+        let error = store.list("", "", 1).await.unwrap_err();
+        assert!(error.to_string().contains("tried"), "{error}");
+        let took = began.elapsed().as_millis();
+        assert!((19_000..=25_000).contains(&took), "{took} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_is_an_answer() {
+    let (_, store) = patient(&[Mood::Fail(Failure::Refused); 2], PatientConfig::default());
+    assert_eq!(store.get("a").await.unwrap_err().failure, Failure::Refused);
+    assert_eq!(store.figures().operations[&Operation::Get].retries, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_create_whose_answer_was_lost_is_ours() {
+    let (moody, store) = patient(&[Mood::LoseAnswer], PatientConfig::default());
+    assert_eq!(store.create("a", "ours".into()).await.unwrap(), Created::Yes);
+    moody.moods.lock().unwrap().push_back(Mood::Fail(Failure::Unreachable));
+    assert_eq!(store.create("a", "theirs".into()).await.unwrap(), Created::Exists);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_so_many_requests_are_under_way() {
+    let (moody, store) = patient(&[], PatientConfig { requests_max: 3, ..PatientConfig::default() });
+    let began = Instant::now();
+    let asking: Vec<_> = (0..30)
+        .map(|_| {
+            let store = store.clone();
+            tokio::spawn(async move { store.info("a").await.unwrap() })
+        })
+        .collect();
+    for asked in asking {
+        assert_eq!(asked.await.unwrap(), None);
+    }
+    assert_eq!(moody.most_under_way.load(Ordering::SeqCst), 3);
+    assert!(began.elapsed() >= Duration::from_millis(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_object_may_be_late_and_an_old_one_is_gone() {
+    let (moody, store) = patient(&[], PatientConfig::default());
+    store.create("a", "x".into()).await.unwrap();
+    moody.moods.lock().unwrap().extend([Mood::Fail(Failure::NotFound); 2]);
+    assert_eq!(store.get("a").await.unwrap(), "x");
+    sleep(Duration::from_secs(5)).await;
+    moody.moods.lock().unwrap().push_back(Mood::Fail(Failure::NotFound));
+    assert_eq!(store.get("a").await.unwrap_err().failure, Failure::NotFound);
+}

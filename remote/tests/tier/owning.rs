@@ -1,0 +1,292 @@
+//! One log at a time has a history.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use thalweg::Offset;
+use thalweg_remote::store::{Failure, Memory, Operation};
+use thalweg_remote::tier::{RecoverError, StartError, Tier, TierConfig, TierError, recover};
+
+use crate::away::Away;
+use crate::faulty::{Fate, Faulty};
+use crate::mistakes::obedient;
+use crate::world::{World, asked, new_folder, wait};
+
+#[test]
+fn another_directory_is_refused_and_the_old_owner_stops_once_it_is_taken_over() {
+    let first = World::new();
+    first.create("a", 1 << 30);
+    first.fill("a", 0, 100);
+    first.flush();
+    let mut second = World::on(Arc::new(Memory::default()));
+    second.close();
+    second.store = first.store.clone();
+    second.open_log();
+    let refused = second.start(false).unwrap_err();
+    assert!(matches!(refused, StartError::Tier(TierError::Fenced { .. })), "{refused}");
+    second.start(true).unwrap();
+    second.create("b", 1 << 30);
+    second.fill("b", 0, 10);
+    second.flush();
+    first.fill("a", 100, 200);
+    let lost = wait(first.tier().flush()).unwrap_err();
+    assert!(matches!(lost, TierError::Fenced { .. }), "{lost}");
+    let lost = wait(first.tier().tidy()).unwrap_err();
+    assert!(matches!(lost, TierError::Fenced { .. }), "however often it is asked: {lost}");
+    first.until("it says so", |world| world.tier().status().fenced);
+    first.check("a", 0, 200);
+    second.check("b", 0, 10);
+}
+
+#[test]
+fn who_finds_his_new_object_cleared_away_by_the_next_owner_is_told_of_that_owner() {
+    let faulty = Faulty::new(0);
+    let first = obedient(&faulty);
+    first.create("a", 1 << 30);
+    first.fill("a", 0, 100);
+    first.flush();
+    let dir = new_folder();
+    let mut second = World::closed(dir.path(), Arc::new(faulty.truth.clone()));
+    second.open_log();
+    second.start(true).unwrap();
+    // As if he had slept between sending it and reading it back.
+    faulty.plan(&[(Operation::Get, "segment/", Fate::Refused(Failure::NotFound))]);
+    first.fill("a", 100, 200);
+    let lost = wait(first.tier().flush()).unwrap_err();
+    assert!(matches!(lost, TierError::Fenced { .. }), "{lost}");
+}
+
+#[test]
+fn partitions_of_another_log_are_others_whatever_their_names_are() {
+    let first = World::new();
+    first.create("a", 1 << 30);
+    first.fill("a", 0, 100);
+    first.flush();
+    let mut second = World::on(Arc::new(Memory::default()));
+    let a = second.create("a", 1 << 30).id();
+    assert_eq!(a, first.partition("a").id(), "the case that is meant");
+    second.fill("a", 0, 10);
+    second.close();
+    second.store = first.store.clone();
+    second.open_log();
+    second.start(true).unwrap();
+    second.fill("a", 10, 20);
+    second.flush();
+    assert_eq!(second.tier().catalog().of_id(a).unwrap().end(), Offset(20));
+    second.partition("a").trim(Offset(20)).wait().unwrap(); // from disk only
+    second.check("a", 0, 20);
+}
+
+#[test]
+fn a_recovery_that_ended_in_the_middle_leaves_the_history_alone() {
+    let lost = World::new();
+    lost.create("a", 1 << 30);
+    lost.create("b", 1 << 30);
+    lost.fill("a", 0, 100);
+    lost.fill("b", 0, 100);
+    lost.flush();
+    let dir = new_folder();
+    let mut half = World::closed(dir.path(), lost.store.clone());
+    half.open_log();
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let stop = |made, _| assert_eq!(made, 0, "it ends here");
+        wait(async { Ok(recover(half.log(), half.store.clone(), half.copy(), stop).await) })
+    }));
+    assert!(ended.is_err());
+    let refused = half.start(false).unwrap_err();
+    assert!(matches!(refused, StartError::Tier(TierError::Fenced { .. })), "{refused}");
+    let dir = new_folder();
+    let mut found = World::closed(dir.path(), lost.store.clone());
+    found.open_log();
+    wait(async { Ok(recover(found.log(), found.store.clone(), found.copy(), |_, _| {}).await.unwrap()) })
+        .unwrap();
+    found.start(false).unwrap();
+    found.check("a", 0, 100);
+    found.check("b", 0, 100);
+}
+
+#[test]
+fn a_history_starts_and_ends_where_nobody_may_wait() {
+    let mut world = World::new();
+    let other = World::new();
+    other.create("a", 1 << 30);
+    other.fill("a", 0, 10);
+    other.flush();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    runtime.block_on(async {
+        world.leave();
+        world.start(false).unwrap();
+        world.leave();
+        world.store = other.store.clone();
+        assert!(matches!(world.start(false), Err(StartError::Tier(TierError::Fenced { .. }))));
+    });
+}
+
+#[test]
+fn a_log_comes_back_from_its_history_alone() {
+    let mut lost = World::new();
+    for name in ["a", "b", "c"] {
+        lost.create(name, 300 << 10);
+    }
+    lost.fill("a", 0, 3000);
+    lost.fill("c", 0, 500);
+    lost.flush();
+    wait(lost.tier().trim(lost.partition("a").id(), Offset(100))).unwrap();
+    lost.close();
+    let mut found = World::on(Arc::new(Memory::default()));
+    found.close();
+    found.store = lost.store.clone();
+    found.open_log();
+    found.log().create("other", thalweg::PartitionConfig::default()).unwrap();
+    let recovering = |world: &World| {
+        wait(async { Ok(recover(world.log(), world.store.clone(), world.copy(), |_, _| {}).await) }).unwrap()
+    };
+    assert!(matches!(recovering(&found), Err(RecoverError::NotEmpty(1))));
+    found.log().delete("other").unwrap();
+    let recovered = recovering(&found).unwrap();
+    assert_eq!((recovered.partitions, recovered.offsets), (2, 3400), "b had nothing");
+    found.start(false).unwrap();
+    for _ in 0..2 {
+        found.check("a", 100, 3000);
+        found.check("c", 0, 500);
+        found.reopen();
+    }
+    found.fill("a", 3000, 5000);
+    found.flush();
+    found.check("a", 100, 5000);
+    found.tidy();
+    found.check("a", 100, 5000);
+    // The old directory is still there, and is told.
+    lost.open_log();
+    assert!(lost.start(false).unwrap_err().to_string().contains("another owner"));
+}
+
+#[test]
+fn the_log_opens_without_the_store() {
+    let store = Arc::new(Away::default());
+    let mut world = World::on(store.clone());
+    world.create("a", 300 << 10);
+    world.fill("a", 0, 3000);
+    world.flush();
+    world.until("the disk forgets", |world| world.info("a").local_start > Offset(1000));
+    world.close();
+    store.go(true);
+    world.open();
+    assert_eq!(world.info("a").log_start, Offset(0), "nobody is told that the history is gone");
+    world.fill("a", 3000, 3100);
+    let local = world.info("a").local_start.0;
+    world.check("a", local, 3100);
+    store.go(false);
+    world.check("a", 0, 3100);
+    world.flush();
+    world.reopen();
+    world.check("a", 0, 3100);
+}
+
+#[test]
+fn an_older_copy_of_the_directory_is_refused_before_it_appends() {
+    let mut world = World::new();
+    world.create("a", 1 << 30);
+    world.fill("a", 0, 100);
+    world.flush();
+    world.close();
+    let backup = new_folder();
+    copy_folder(&world.folder(), &backup.path().join("data"));
+    let restored = |world: &World| {
+        let root = new_folder();
+        copy_folder(&backup.path().join("data"), &root.path().join("data"));
+        let mut old = World::closed(root.path(), world.store.clone());
+        old.open_log();
+        (old.start(false).unwrap_err(), root)
+    };
+    world.open();
+    world.fill("a", 100, 200);
+    world.flush();
+    let (refused, _root) = restored(&world);
+    assert!(matches!(refused, StartError::Tier(TierError::Older { .. })), "{refused}");
+}
+
+#[test]
+fn a_store_that_is_away_is_not_taken_for_the_one_that_had_the_history() {
+    let store = Arc::new(Away::default());
+    let mut world = World::on(store.clone());
+    world.create("a", 1 << 30);
+    world.fill("a", 0, 100);
+    world.flush();
+    let other = Arc::new(Away::at("elsewhere:"));
+    for away in [true, false] {
+        world.close();
+        other.go(away);
+        world.store = other.clone();
+        world.open_log();
+        let refused = world.start(false).unwrap_err();
+        let is_passing = matches!(&refused, StartError::Tier(error) if error.is_passing());
+        assert_eq!(is_passing, away, "{refused}");
+    }
+    // The place is the same, and what it had is gone: found out when it is there again.
+    let emptied = Arc::new(Away::default());
+    emptied.go(true);
+    world.close();
+    world.store = emptied.clone();
+    world.open();
+    emptied.go(false);
+    world.fill("a", 100, 200);
+    let lost = wait(world.tier().flush()).unwrap_err();
+    assert!(matches!(lost, TierError::Behind { found: 0, .. }), "{lost}");
+}
+
+#[test]
+fn a_new_history_that_does_not_begin_leaves_the_old_one() {
+    let mut world = World::new();
+    world.create("a", 1 << 30);
+    for round in 0..3 {
+        world.fill("a", round * 100, round * 100 + 100);
+        world.flush();
+    }
+    let new = Faulty::new(0);
+    new.plan(&vec![(Operation::Create, "catalog/", Fate::Refused(Failure::Refused)); 99]);
+    world.leave();
+    let old = std::mem::replace(&mut world.store, new);
+    assert!(world.start(true).is_err());
+    world.store = old;
+    world.start(false).unwrap();
+    world.check("a", 0, 300);
+}
+
+#[test]
+fn a_full_disk_gets_room_though_the_copy_of_the_catalog_finds_none() {
+    let mut world = World::new();
+    world.leave();
+    let copy = Arc::new(Away::default());
+    // One step takes all of it.
+    let config = TierConfig { object_bytes_max: 4 << 20, ..asked() };
+    let tier = Tier::start(world.log(), world.store.clone(), copy.clone(), config, false).unwrap();
+    world.create("a", 100 << 10);
+    world.fill("a", 0, 100);
+    wait(tier.flush()).unwrap();
+    copy.go(true);
+    world.fill("a", 100, 3000);
+    let _ = wait(tier.flush()); // it says that the copy fails, and has taken a step
+    let before = Instant::now();
+    while world.info("a").local_start < Offset(150) {
+        assert!(before.elapsed() < Duration::from_secs(60), "nothing leaves the disk");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    copy.go(false);
+    wait(tier.flush()).unwrap();
+    world.check("a", 0, 3000);
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let to = to.join(entry.file_name());
+        if entry.file_type().unwrap().is_dir() {
+            copy_folder(&entry.path(), &to);
+        } else {
+            fs::copy(entry.path(), to).unwrap();
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Whole lives of a log whose history is on S3, Azure or Google: real requests, over lines that break.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use thalweg_remote::store::{ObjectStore, Patient, PatientConfig};
+use tokio::runtime::Runtime;
+
+use crate::elsewhere::{self, with_keys};
+use crate::faults::put_through_everything;
+use crate::google;
+use crate::proxy::{self, Lasts};
+use crate::server::{self, FAULTS, Fault, KEY, SECRET};
+use crate::single;
+use crate::truth::rounds;
+
+/// Seeds of the everyday run.
+const SEEDS: u64 = 4;
+/// The most bytes that a connection lasts for: some objects of the world's.
+const LASTS_MAX: u64 = 1 << 20;
+
+/// In a hurry, since nothing here is far away; and yet some of what fails gets past it.
+fn patient(store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+    let config = PatientConfig {
+        answer_ms: 200,
+        deadline_ms: 1000,
+        pause_ms: 5,
+        pause_ms_max: 50,
+        ..PatientConfig::default()
+    };
+    Arc::new(Patient::new(store, config).unwrap())
+}
+
+/// Returns what happened on the way, and how often the line broke.
+fn over_a_line_that_breaks(seed: u64) -> (BTreeSet<Fault>, u64) {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let runtime = Runtime::new().unwrap();
+    let (server, truth) = runtime.block_on(server::start(&[]));
+    let truth = with_keys(&truth, (KEY, SECRET));
+    let bad = runtime.block_on(server.listen(&FAULTS, random.u8(10..40), seed));
+    let lasts = move |_| Lasts { requests: random.u64(..LASTS_MAX), answers: random.u64(..LASTS_MAX) };
+    let (broken, hung_up) = proxy::start(&bad, lasts);
+    let way = patient(with_keys(&server::url(&broken), (KEY, SECRET)));
+    // What is wrong with this way stays so: at last the log is opened with another.
+    put_through_everything(seed, way, &truth, || {});
+    let happened = server.happened.lock().unwrap().keys().copied().collect();
+    (happened, hung_up.load(Ordering::Relaxed))
+}
+
+#[test]
+fn a_history_on_s3_is_whole_whatever_happens_on_the_way() {
+    if let Ok(seed) = std::env::var("THALWEG_HISTORY_SEED") {
+        println!("{:?}", over_a_line_that_breaks(seed.parse().unwrap()));
+        return;
+    }
+    let lives = std::thread::scope(|scope| {
+        let some = |first| (first..SEEDS * rounds()).step_by(4).map(over_a_line_that_breaks).collect();
+        let threads = [0, 1, 2, 3].map(|first| scope.spawn(move || -> Vec<_> { some(first) }));
+        threads.map(|lives| lives.join().unwrap()).concat()
+    });
+    let happened: BTreeSet<_> = lives.iter().flat_map(|(happened, _)| happened).collect();
+    let hung_up: u64 = lives.iter().map(|(_, hung_up)| hung_up).sum();
+    assert!(happened.len() == FAULTS.len() && hung_up > SEEDS, "not tried: {happened:?}, {hung_up}");
+}
+
+#[test]
+fn a_history_on_minio_is_whole() {
+    let Some((_minio, store)) = elsewhere::minio() else { return };
+    put_through_everything(0, store.clone(), &store, || {});
+}
+
+#[test]
+fn a_history_on_moto_is_whole() {
+    let Some((_moto, store)) = elsewhere::moto() else { return };
+    put_through_everything(0, store.clone(), &store, || {});
+}
+
+#[test]
+fn a_history_on_azurite_is_whole() {
+    let Some((_azurite, store)) = elsewhere::azurite() else { return };
+    put_through_everything(0, store.clone(), &store, || {});
+}
+
+#[test]
+fn a_history_on_google_is_whole() {
+    let runtime = Runtime::new().unwrap();
+    let Some((_emulator, store)) = runtime.block_on(google::start()) else { return };
+    put_through_everything(0, store.clone(), &store, || {});
+}
+
+#[test]
+fn single_objects_are_whole_whatever_happens_on_the_way() {
+    let runtime = Runtime::new().unwrap();
+    for seed in 0..rounds() {
+        let (server, truth) = runtime.block_on(server::start(&[]));
+        let bad = server::url(&runtime.block_on(server.listen(&FAULTS, 30, seed)));
+        let config = PatientConfig { answer_ms: 1000, pause_ms: 5, ..PatientConfig::default() };
+        let way = Patient::new(with_keys(&bad, (KEY, SECRET)), config).unwrap();
+        single::by_way_of(Arc::new(way), with_keys(&truth, (KEY, SECRET)));
+    }
+}
+
+#[test]
+fn single_objects_on_minio_and_azurite_are_whole() {
+    for (_server, store) in [elsewhere::minio, elsewhere::azurite].iter().filter_map(|start| start()) {
+        single::by_way_of(store.clone(), store);
+    }
+}

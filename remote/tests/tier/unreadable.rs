@@ -1,0 +1,74 @@
+//! Records that the disk has lost.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use thalweg::Offset;
+use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg_remote::tier::TierError;
+
+use crate::away::Away;
+use crate::world::{World, wait};
+
+/// The segment with these bytes, and where they are.
+fn find(world: &World, wanted: &[u8]) -> Option<(PathBuf, u64)> {
+    let shards = (0..2).map(|shard| world.folder().join(format!("shard-{shard}")));
+    let files = shards.flat_map(|shard| shard.read_dir().unwrap()).map(|file| file.unwrap().path());
+    for path in files.filter(|path| path.extension().is_some_and(|extension| extension == "log")) {
+        // It may have become another one meanwhile.
+        let Ok(bytes) = std::fs::read(&path) else { continue };
+        let trailer = bytes.len().checked_sub(TRAILER_BYTES).map(|at| &bytes[at..]);
+        let is_segment = trailer.is_some_and(|trailer| Trailer::read(trailer).is_ok());
+        let at = bytes.windows(wanted.len()).position(|some| some == wanted);
+        if let Some(at) = at.filter(|_| is_segment) {
+            return Some((path, at as u64));
+        }
+    }
+    None
+}
+
+#[test]
+fn who_wants_everything_uploaded_is_told_what_can_not_be_read() {
+    let store = Arc::new(Away::default());
+    let world = World::on(store.clone());
+    store.go(true);
+    world.create("a", 1 << 30);
+    world.create("b", 1 << 30);
+    // More than the engine has in memory.
+    world.fill("a", 0, 8000);
+    world.fill("b", 0, 1000);
+    world.until("the first of them are in a segment", |world| find(world, b"a@0;").is_some());
+    let (path, at) = find(&world, b"a@0;").unwrap();
+    File::options().write(true).open(path).unwrap().write_all_at(b"?", at).unwrap();
+    store.go(false);
+    let error = wait(world.tier().flush()).unwrap_err();
+    assert!(matches!(error, TierError::Unread(_)), "{error}");
+    let kept = |name| world.tier().kept(world.partition(name).id());
+    assert_eq!(kept("b"), Some(Offset(0)..Offset(1000)), "it does not wait for the other");
+    assert!(kept("a").is_none_or(|kept| kept.is_empty()));
+    world.until("whoever looks sees it", |world| world.tier().status().last_failure.is_some());
+}
+
+#[test]
+fn damage_on_disk_is_found_where_nobody_reads() {
+    let world = World::new();
+    world.create("a", 1 << 30);
+    world.fill("a", 0, 8000);
+    world.flush();
+    world.until("the first of them are in a segment", |world| find(world, b"a@0;").is_some());
+    let looked = |world: &World| {
+        world.tidy();
+        world.tier().status()
+    };
+    world.until("segments are read again", |world| looked(world).scrubbed_segments > 8);
+    assert_eq!(world.tier().status().damaged_segments, 0);
+    let (path, at) = find(&world, b"a@0;").unwrap();
+    File::options().write(true).open(&path).unwrap().write_all_at(b"?", at).unwrap();
+    world.until("the damage is found", |world| looked(world).damaged_segments > 0);
+    let (status, file) = (world.tier().status(), path.file_name().unwrap().to_str().unwrap());
+    let said = status.last_failure.unwrap();
+    assert!(said.contains(file) && said.contains("byte "), "{said}");
+    assert!(path.exists(), "it is left for a repair");
+}
