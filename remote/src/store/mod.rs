@@ -3,17 +3,17 @@
 //! Objects are written once and never changed. The one thing that has to be atomic is
 //! [`create`](ObjectStore::create): of all who create a name one does, and what is there is whole.
 
-mod claim;
+mod conditional;
 mod error;
 mod fs;
 mod listing;
 mod memory;
 mod multipart;
 mod name;
-mod patient;
 mod race;
 #[cfg(feature = "remote")]
 mod remote;
+mod retrying;
 mod url;
 
 use std::future::Future;
@@ -22,7 +22,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
-pub use self::claim::{Claim, claim};
+pub use self::conditional::{Claim, claim};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
 pub use self::listing::Page;
@@ -31,10 +31,10 @@ pub use self::memory::Memory;
 pub(crate) use self::multipart::parts_of;
 pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
-#[cfg(feature = "etcd")]
-pub(crate) use self::patient::Gathered;
-pub use self::patient::{OperationFigures, Patient, PatientConfig, PatientConfigError, StoreFigures};
 pub use self::race::{RaceReport, race};
+#[cfg(feature = "etcd")]
+pub(crate) use self::retrying::Gathered;
+pub use self::retrying::{OperationFigures, Patient, PatientConfig, PatientConfigError, StoreFigures};
 pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open, open_with_environment};
 use crate::stretches::checksum;
 

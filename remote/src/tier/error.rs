@@ -2,7 +2,7 @@
 
 use thalweg::{FetchError, Offset};
 
-use super::catalog::Conflict;
+use super::manifest::catalog::Conflict;
 use crate::leases::MetadataError;
 use crate::leases::owner::{ClaimError, OwnedError};
 use crate::store::StoreError;
@@ -124,7 +124,7 @@ impl TierError {
     }
 
     /// The same once more, if nothing can go on behind it: everybody is told.
-    pub(super) fn for_good(&self) -> Option<TierError> {
+    pub(crate) fn for_good(&self) -> Option<TierError> {
         match self {
             TierError::Fenced { store, owner, epoch, number } => {
                 let (store, owner, epoch, number) = (store.clone(), *owner, *epoch, *number);

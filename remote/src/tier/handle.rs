@@ -9,14 +9,14 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::backlog::keep_measuring;
 use super::config::{TierConfig, TierConfigError};
 use super::error::TierError;
-use super::history::Reader;
-use super::lease::{LeaseTerms, UploadLease};
-use super::lineage::{Lineage, Shown};
-use super::quota::ReadQuota;
+use super::manifest::lease::{LeaseTerms, UploadLease};
+use super::manifest::log::{Lineage, Shown};
+use super::read::quota::ReadQuota;
+use super::read::reader::Reader;
 use super::status::{Shared, TierStatus};
+use super::upload::backlog::keep_measuring;
 use super::worker::{Command, Wanted, Worker};
 use crate::store::ObjectStore;
 
@@ -167,7 +167,7 @@ impl Tier {
 
     /// The catalog as it is at the moment, to be looked at.
     #[must_use]
-    pub fn catalog(&self) -> super::catalog::Catalog {
+    pub fn catalog(&self) -> super::manifest::catalog::Catalog {
         self.catalog.look().clone()
     }
 

@@ -1,46 +1,34 @@
-//! The history of a log in an object store: what is sealed and old leaves the disk, and readers notice
-//! nothing.
+//! Tiered storage: old records move to an object store, and readers get them through the same API.
 //!
-//! The journey of records: `plan` → `upload` → `lineage` → the shard is told → retention drops them
-//! from disk → `history` gives them back.
+//! | module | job |
+//! |---|---|
+//! | `upload` | Chooses the records that are due and writes them as objects. |
+//! | `manifest` | Records which offsets are in which object, and fences stale owners. |
+//! | `read` | Serves offsets that are no longer on disk. |
+//! | `maintenance` | Applies retention, merges and scrubs objects, and collects garbage. |
+//! | `recovery` | Verifies a store, and rebuilds a log from it. |
+//!
+//! [`Tier`] is the handle. One task per log (`worker.rs`) runs uploads and maintenance. A record may leave
+//! the disk only after its object is verified and the remote manifest refers to it.
 
-mod backlog;
-pub mod catalog;
-mod caught;
-mod check;
-mod collate;
 mod config;
-mod copy;
-pub mod edit;
 mod error;
 mod handle;
-mod history;
-mod inspect;
-mod keep;
-mod lease;
-mod lineage;
-mod pack;
-mod plan;
-mod quota;
-mod ranges;
-mod rebase;
-mod recover;
-mod round;
-mod scrub;
-mod sending;
-mod session;
-mod single;
+mod maintenance;
+mod manifest;
+mod panics;
+mod read;
+mod recovery;
 mod status;
-mod tidy;
-mod unused;
 mod upload;
 mod worker;
 
 pub use config::{TierConfig, TierConfigError};
 pub use error::TierError;
 pub use handle::{StartError, Tier};
-pub use inspect::{DamagedObject, Held, read_catalog, verify};
-pub use lease::LeaseTerms;
-pub use recover::{RecoverError, Recovered, recover};
+pub use maintenance::offline_gc::{UnusedObject, delete_unused, find_unused};
+pub use manifest::lease::LeaseTerms;
+pub use manifest::{catalog, edit};
+pub use recovery::inspect::{DamagedObject, Held, read_catalog, verify};
+pub use recovery::recover::{RecoverError, Recovered, recover};
 pub use status::TierStatus;
-pub use unused::{UnusedObject, delete_unused, find_unused};

@@ -9,8 +9,8 @@ use thalweg::{PartitionId, Retention, Untiered};
 use tokio::time::Instant;
 
 use super::config::TierConfig;
-use super::lineage::Shown;
-use super::upload::Uploaded;
+use super::manifest::log::Shown;
+use super::upload::object::Uploaded;
 use crate::throttle::LogThrottle;
 
 /// The history at the moment.
@@ -87,7 +87,7 @@ impl Counted {
 
 /// What the worker notes and others look at.
 #[derive(Default)]
-pub(super) struct Shared(Mutex<Counted>);
+pub(crate) struct Shared(Mutex<Counted>);
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Counted> {
@@ -95,7 +95,7 @@ impl Shared {
     }
 
     /// Takes note of what a shard has on disk only.
-    pub(super) fn measured(&self, shard: usize, untiered: &[Untiered]) {
+    pub(crate) fn measured(&self, shard: usize, untiered: &[Untiered]) {
         let (mut counted, now) = (self.lock(), Instant::now());
         if counted.waiting.len() <= shard {
             counted.waiting.resize(shard + 1, Waiting::default());
@@ -108,29 +108,29 @@ impl Shared {
     }
 
     /// How long ago that was.
-    pub(super) fn age_of_backlog(&self) -> Duration {
+    pub(crate) fn age_of_backlog(&self) -> Duration {
         self.lock().measured.map_or(Duration::MAX, |measured| measured.elapsed())
     }
 
     /// How long the oldest record of a shard has waited, ms.
-    pub(super) fn waited_ms(&self, shard: usize) -> u64 {
+    pub(crate) fn waited_ms(&self, shard: usize) -> u64 {
         let since = self.lock().waiting.get(shard).and_then(|waiting| waiting.since);
         since.map_or(0, |since| since.elapsed().as_millis() as u64)
     }
 
     /// Something of a shard is in the store now: what is left counts as new.
-    pub(super) fn went(&self, shard: usize) {
+    pub(crate) fn went(&self, shard: usize) {
         if let Some(waiting) = self.lock().waiting.get_mut(shard) {
             waiting.since = None;
         }
     }
 
     /// Bytes of the objects that were uploaded since the log was opened.
-    pub(super) fn uploaded_bytes(&self) -> u64 {
+    pub(crate) fn uploaded_bytes(&self) -> u64 {
         self.lock().status.uploaded_bytes
     }
 
-    pub(super) fn uploaded(&self, uploaded: &[Uploaded]) {
+    pub(crate) fn uploaded(&self, uploaded: &[Uploaded]) {
         let Counted { status, has_warned, .. } = &mut *self.lock();
         if std::mem::take(has_warned) {
             tracing::info!("uploads to the object store succeed again");
@@ -140,40 +140,40 @@ impl Shared {
         status.last_failure = None;
     }
 
-    pub(super) fn retain(&self, partition: PartitionId, retention: Retention) {
+    pub(crate) fn retain(&self, partition: PartitionId, retention: Retention) {
         self.lock().retentions.insert(partition, retention);
     }
 
-    pub(super) fn retention(&self, partition: PartitionId) -> Option<Retention> {
+    pub(crate) fn retention(&self, partition: PartitionId) -> Option<Retention> {
         self.lock().retentions.get(&partition).copied()
     }
 
-    pub(super) fn merged(&self, objects: usize) {
+    pub(crate) fn merged(&self, objects: usize) {
         self.lock().status.merged_objects += objects as u64;
     }
 
-    pub(super) fn copied(&self, bytes: u64) {
+    pub(crate) fn copied(&self, bytes: u64) {
         self.lock().status.copied_bytes += bytes;
     }
 
-    pub(super) fn collected(&self, bytes: u64) {
+    pub(crate) fn collected(&self, bytes: u64) {
         self.lock().status.collected_bytes += bytes;
     }
 
-    pub(super) fn scrubbed(&self, is_whole: bool) {
+    pub(crate) fn scrubbed(&self, is_whole: bool) {
         let status = &mut self.lock().status;
         status.scrubbed_objects += 1;
         status.damaged_objects += u64::from(!is_whole);
     }
 
-    pub(super) fn scrubbed_segment(&self, is_whole: bool) {
+    pub(crate) fn scrubbed_segment(&self, is_whole: bool) {
         let status = &mut self.lock().status;
         status.scrubbed_segments += 1;
         status.damaged_segments += u64::from(!is_whole);
     }
 
     /// Counts a failure and logs it, rate-limited.
-    pub(super) fn failed(&self, error: &dyn std::error::Error) {
+    pub(crate) fn failed(&self, error: &dyn std::error::Error) {
         let Counted { status, warnings, has_warned, .. } = &mut *self.lock();
         status.failures += 1;
         if warnings.allows() {
@@ -188,19 +188,19 @@ impl Shared {
         status.last_failure = Some(error.to_string());
     }
 
-    pub(super) fn fenced(&self) {
+    pub(crate) fn fenced(&self) {
         self.lock().status.fenced = true;
     }
 
     /// The larger part of what may wait: slowing producers begins at 0.95.
-    pub(super) fn pressure(&self, config: &TierConfig) -> f64 {
+    pub(crate) fn pressure(&self, config: &TierConfig) -> f64 {
         let counted = self.lock();
         let part = |have: u64, most: u64| have as f64 / most as f64;
         part(counted.status.backlog_bytes, config.backlog_bytes_max)
             .max(part(counted.backlog_age_ms(), config.backlog_age_max_ms))
     }
 
-    pub(super) fn status(&self, store: &str, catalog: &Shown, config: &TierConfig) -> TierStatus {
+    pub(crate) fn status(&self, store: &str, catalog: &Shown, config: &TierConfig) -> TierStatus {
         let pressure = self.pressure(config);
         let catalog = catalog.look();
         let counted = self.lock();

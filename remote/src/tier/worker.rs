@@ -10,25 +10,25 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::backlog::measure;
-use super::catalog::Catalog;
-use super::caught::caught;
-use super::check::Check;
 use super::config::TierConfig;
-use super::edit::{Change, TieredPartition};
 use super::error::TierError;
-use super::history::Reader;
-use super::lineage::Lineage;
-use super::round::Round;
-use super::scrub::Place;
+use super::maintenance::scrub::Place;
+use super::manifest::catalog::Catalog;
+use super::manifest::edit::{Change, TieredPartition};
+use super::manifest::log::Lineage;
+use super::panics::caught;
+use super::read::check::Check;
+use super::read::reader::Reader;
 use super::status::Shared;
+use super::upload::backlog::measure;
+use super::upload::round::Round;
 use crate::store::{Failure, ObjectStore};
 
 /// The wait after a failure, until it is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What others ask of the worker.
-pub(super) enum Wanted {
+pub(crate) enum Wanted {
     /// Records below an offset go, for good.
     Trim(PartitionId, Offset),
     /// All that is flushed goes now, however little it is.
@@ -42,50 +42,50 @@ pub(super) enum Wanted {
 }
 
 /// It is answered when it is done and durable.
-pub(super) struct Command {
+pub(crate) struct Command {
     pub wanted: Wanted,
     pub answer: oneshot::Sender<Result<(), TierError>>,
 }
 
-pub(super) struct Worker {
-    pub(super) log: Log,
-    pub(super) store: Arc<dyn ObjectStore>,
-    pub(super) lineage: Lineage,
-    pub(super) reader: Reader,
-    pub(super) config: TierConfig,
-    pub(super) shared: Arc<Shared>,
+pub(crate) struct Worker {
+    pub(crate) log: Log,
+    pub(crate) store: Arc<dyn ObjectStore>,
+    pub(crate) lineage: Lineage,
+    pub(crate) reader: Reader,
+    pub(crate) config: TierConfig,
+    pub(crate) shared: Arc<Shared>,
     commands: mpsc::Receiver<Command>,
     /// Objects of this life so far.
-    pub(super) objects: u32,
+    pub(crate) objects: u32,
     /// Whether this directory has said that the history is its own.
-    pub(super) owns: bool,
+    pub(crate) owns: bool,
     /// Something failed: a step may have been taken all the same, and the shards do not know.
     in_doubt: bool,
     /// The shard that came first in the last round: each has its turn when there is more than can go.
-    pub(super) first_shard: usize,
+    pub(crate) first_shard: usize,
     /// Of each shard the partition that had its turn last: as above.
-    pub(super) last_turns: Vec<PartitionId>,
+    pub(crate) last_turns: Vec<PartitionId>,
     tidied: Instant,
     /// There was more to merge than uploads could wait for.
-    pub(super) merging: bool,
+    pub(crate) merging: bool,
     /// Objects that nothing refers to, since when they are known to be so.
-    pub(super) unwanted: BTreeMap<String, Instant>,
+    pub(crate) unwanted: BTreeMap<String, Instant>,
     /// The object that was last read again.
-    pub(super) scrubbed: FileNumber,
+    pub(crate) scrubbed: FileNumber,
     /// The one behind it, if it is too large to be read at once.
-    pub(super) checking: Option<Check>,
+    pub(crate) checking: Option<Check>,
     /// The segment on disk that is being read again, or was last.
-    pub(super) scrubbing: Option<JoinHandle<Place>>,
+    pub(crate) scrubbing: Option<JoinHandle<Place>>,
     /// Partitions that could not be read to their end in the last round.
-    pub(super) unread: BTreeSet<PartitionId>,
+    pub(crate) unread: BTreeSet<PartitionId>,
     /// Objects with short runs that nothing could be done about.
-    pub(super) left: BTreeSet<FileNumber>,
+    pub(crate) left: BTreeSet<FileNumber>,
     /// Objects that were found damaged, and not replaced since: they are not merged.
-    pub(super) damaged: BTreeSet<FileNumber>,
+    pub(crate) damaged: BTreeSet<FileNumber>,
 }
 
 impl Worker {
-    pub(super) fn new(
+    pub(crate) fn new(
         log: Log,
         store: Arc<dyn ObjectStore>,
         lineage: Lineage,
@@ -122,7 +122,7 @@ impl Worker {
 
     /// Tells the log what is kept of its partitions: before anybody reads from it. `takes_over`: of whose
     /// history this has been so far, nothing is kept.
-    pub(super) async fn begin(&mut self, takes_over: bool) -> Result<(), TierError> {
+    pub(crate) async fn begin(&mut self, takes_over: bool) -> Result<(), TierError> {
         if takes_over {
             // Nor is what an earlier life of the history has told the log.
             for partition in self.log.partitions() {
@@ -162,7 +162,7 @@ impl Worker {
     }
 
     /// Works until nobody can ask it for anything any more, another owner has the history, or it panics.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let look_again = Duration::from_millis((self.config.upload_age_max_ms / 4).clamp(20, 1000));
         let (mut next_look, mut looked) = (Instant::now(), false);
         loop {
@@ -287,7 +287,7 @@ impl Worker {
 
     /// Says once that the history is this directory's, and tells the shards what it has: it may be more than
     /// was known.
-    pub(super) async fn own(&mut self) -> Result<(), TierError> {
+    pub(crate) async fn own(&mut self) -> Result<(), TierError> {
         if !self.owns {
             let identity = self.log.identity();
             // Partitions of another directory are others, whatever their names and ids are.
@@ -303,7 +303,7 @@ impl Worker {
     }
 
     /// Tells the shards what is kept of partitions, so that it may leave their disks.
-    pub(super) async fn tell(&self, partitions: impl Iterator<Item = PartitionId>) {
+    pub(crate) async fn tell(&self, partitions: impl Iterator<Item = PartitionId>) {
         let mut told = Vec::new();
         for id in partitions {
             let kept = self
@@ -345,7 +345,7 @@ impl Worker {
     }
 
     /// Lets the history follow the log: partitions that were deleted, and settings that have changed.
-    pub(super) async fn follow_the_log(&mut self) -> Result<(), TierError> {
+    pub(crate) async fn follow_the_log(&mut self) -> Result<(), TierError> {
         let known: Vec<_> =
             self.lineage.catalog().look().partitions.values().map(|kept| kept.meta.clone()).collect();
         let mut changes = Vec::new();

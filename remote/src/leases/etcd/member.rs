@@ -6,8 +6,8 @@ use std::time::Duration;
 use etcd_client::{Client, ConnectOptions, Error, KvClient, LeaseClient, WatchClient};
 use tokio::sync::Mutex;
 
-use super::asking::{ATTEMPT, Failure};
 use super::options::EtcdOptions;
+use super::request::{ATTEMPT, Failure};
 
 /// Pings on connections with requests or watches under way. etcd hangs up on who sends more than one in 5 s.
 const PING_EVERY: Duration = Duration::from_secs(6);

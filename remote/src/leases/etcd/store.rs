@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{DeleteOptions, GetOptions, KeyValue, PutOptions, TxnOp};
 
-use super::asking::{Failure, Members};
 use super::attempt::{Decided, MARK_TTL, Mark, MarkLease, Marks};
 use super::options::EtcdOptions;
+use super::request::{Failure, Members};
 use super::watch::Following;
 use crate::leases::{
     Answer, Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, Put, Revision, Watch,

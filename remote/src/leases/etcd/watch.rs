@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::{Event, EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
 use tokio::time::sleep;
 
-use super::asking::{Failure, PAUSE_MAX};
+use super::request::{Failure, PAUSE_MAX};
 use super::store::{Shared, entry};
 use crate::leases::{Answer, Change, MetadataError, News, Revision, Watch};
 

@@ -1,0 +1,76 @@
+//! The history of a compacted partition has every value that its keys ever had. When that is much more than
+//! the partition has on disk, or a part of it is damaged, it is written anew from there: all of it at once.
+
+use thalweg::manifest::SegmentKind;
+use thalweg::{PartitionId, ShardId, Untiered};
+
+use crate::tier::error::TierError;
+use crate::tier::manifest::edit::{Change, TieredRun};
+use crate::tier::upload::object::Uploaded;
+use crate::tier::upload::pipeline::Sent;
+use crate::tier::upload::plan::plan;
+use crate::tier::worker::Worker;
+
+/// So many times what is on disk, and this on top, is too much.
+const TIMES_MAX: u64 = 4;
+const MORE_BYTES: u64 = 4 << 20;
+
+impl Worker {
+    pub(crate) async fn rebase(&mut self) -> Result<(), TierError> {
+        let compacted: Vec<_> = {
+            let catalog = self.lineage.catalog().look();
+            let large = catalog.partitions.values().filter(|kept| kept.meta.config.compact);
+            large.filter(|kept| kept.bytes() > MORE_BYTES).map(|kept| kept.meta.id).collect()
+        };
+        for id in compacted {
+            self.write_anew(id, |kept, on_disk| kept > TIMES_MAX * on_disk + MORE_BYTES).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes all of a partition's history anew, if the disk has all of it, and if `is_due` says so of their
+    /// bytes. False if it has to be tried again.
+    pub(crate) async fn write_anew(
+        &mut self,
+        id: PartitionId,
+        is_due: fn(u64, u64) -> bool,
+    ) -> Result<bool, TierError> {
+        let kept = self.lineage.catalog().look().of_id(id).cloned();
+        let Some(kept) = kept else { return Ok(true) };
+        let partition = self.log.partition(&kept.meta.name).ok().filter(|found| found.id() == id);
+        let Some(partition) = partition else { return Ok(true) };
+        let Some(info) = partition.describe().await else { return Ok(true) };
+        // What came from another disk is in the store only.
+        let all_on_disk = info.local_start <= kept.meta.start;
+        if !all_on_disk || !is_due(kept.bytes(), info.bytes) {
+            return Ok(true);
+        }
+        let (name, from, to) = (info.name.as_str().into(), info.local_start, kept.end());
+        let all = Untiered { partition: id, name, from, to, bytes: info.bytes };
+        let plans = plan(vec![all], id, self.config.object_bytes_max, usize::MAX);
+        let mut replaces: Vec<_> = kept.runs.iter().map(|placed| placed.file).collect();
+        replaces.dedup();
+        let mut changes = Vec::new();
+        let plans = plans.into_iter().map(|plan| (ShardId(0), plan)).collect();
+        let mut sending = self.begin_sending(plans, SegmentKind::Merged, None);
+        while let Some(Sent { uploaded, missing }) = sending.next().await {
+            missing.iter().for_each(|error| self.shared.failed(error));
+            let runs = |made: &Uploaded| {
+                made.runs.iter().map(|run| TieredRun { partition: kept.meta.number, run: *run }).collect()
+            };
+            changes.extend(uploaded.iter().map(|made| Change::Added {
+                object: made.object,
+                runs: runs(made),
+                replaces: std::mem::take(&mut replaces),
+            }));
+        }
+        // What was read in part before a compaction and in part after it may lack the tombstone of a value.
+        let merged = partition.describe().await.map(|info| info.merged);
+        if !sending.is_whole() || changes.is_empty() || merged != Some(info.merged) {
+            return Ok(false);
+        }
+        self.lineage.commit(changes).await?;
+        self.tell([id].into_iter()).await;
+        Ok(true)
+    }
+}

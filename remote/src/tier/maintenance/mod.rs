@@ -1,0 +1,11 @@
+//! Work between uploads that keeps the remote data small and intact. `pass` runs the periodic jobs in order.
+
+pub(crate) mod clustering;
+pub(crate) mod key_compaction;
+pub(crate) mod merge;
+pub(crate) mod multipart;
+pub(crate) mod object_compaction;
+pub(crate) mod offline_gc;
+pub(crate) mod policy;
+pub(crate) mod scrub;
+pub(crate) mod single_object;

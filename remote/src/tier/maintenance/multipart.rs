@@ -1,0 +1,253 @@
+//! An upload in parts, with all that is needed to go on with it noted in the store itself: so whoever owns
+//! the history next finds it, also on another disk, and finishes it or gives its parts back.
+//!
+//! Source: `docs/format.md`, "Uploads in parts".
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thalweg::FileNumber;
+use tokio::task::JoinSet;
+
+use crate::store::{Failure, Multipart, ObjectStore, PART_BYTES, StoreError, UPLOADS, delete_all, parts_of};
+use crate::stretches;
+use crate::tier::error::TierError;
+use crate::tier::manifest::edit::{object_file, object_name};
+
+const VERSION: u32 = 1;
+
+/// What an object is made of: noted before the upload begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Intent {
+    version: u32,
+    /// Only its own next life goes on with it: any other directory may still be at work.
+    owner: String,
+    partition: u32,
+    /// The object that has its first run.
+    first: u64,
+}
+
+/// A part that the store has.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Sent {
+    bytes: usize,
+    crc32c: u32,
+    receipt: String,
+}
+
+impl Intent {
+    pub(crate) fn new(owner: u128, partition: u32, first: FileNumber) -> Intent {
+        Intent { version: VERSION, owner: format!("{owner:032x}"), partition, first: first.0 }
+    }
+}
+
+/// The notes of the upload for one object.
+#[derive(Clone)]
+struct Notes {
+    store: Arc<dyn ObjectStore>,
+    object: String,
+}
+
+impl Notes {
+    fn of(store: &Arc<dyn ObjectStore>, file: FileNumber) -> Notes {
+        Notes { store: store.clone(), object: object_name(file) }
+    }
+
+    fn name(&self, note: &str) -> String {
+        format!("{UPLOADS}{}/{note}", self.object)
+    }
+
+    /// One that is not understood is none: what it is about is done again.
+    async fn read<T: DeserializeOwned>(&self, note: &str) -> Result<Option<T>, StoreError> {
+        match self.store.get(&self.name(note)).await {
+            Err(error) if error.failure == Failure::NotFound => Ok(None),
+            bytes => Ok(serde_json::from_slice(&bytes?).ok()),
+        }
+    }
+
+    async fn write(&self, note: &str, value: &impl Serialize) -> Result<(), StoreError> {
+        let bytes = serde_json::to_vec(value).expect("texts and numbers are JSON");
+        self.store.create(&self.name(note), bytes.into()).await.map(drop)
+    }
+
+    /// Ends the upload, complete or not. Its id goes last.
+    async fn close(&self) -> Result<(), StoreError> {
+        let id: Option<String> = self.read("id").await?;
+        // Without an id nobody can go on, and the intent is all that tells of it.
+        if id.is_some() {
+            self.store.delete(&self.name("intent")).await?;
+        }
+        self.delete_below(&self.name("sent/")).await?;
+        // The store would, but has the time of one request for all of them.
+        self.delete_below(&parts_of(&self.object)).await?;
+        match self.store.multipart(&self.object, Multipart::Close { id: id.as_deref() }).await {
+            Ok(_) => self.delete_below(&self.name("")).await,
+            // Nothing else is to wait for a right that is missing.
+            Err(error) if error.failure == Failure::Refused => {
+                tracing::warn!(%error, "the parts of an upload stay until the keys may abort it");
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn delete_below(&self, prefix: &str) -> Result<(), StoreError> {
+        delete_all(&*self.store, &self.store.list(prefix, "", usize::MAX).await?).await
+    }
+
+    /// Sends a part, unless an earlier life has. Returns its number and receipt.
+    async fn send(self, id: String, number: u32, bytes: Bytes) -> Result<(u32, String), StoreError> {
+        let (note, len, crc32c) = (format!("sent/{number:05}"), bytes.len(), stretches::checksum(&bytes));
+        match self.read::<Sent>(&note).await? {
+            Some(sent) if (sent.bytes, sent.crc32c) == (len, crc32c) => return Ok((number, sent.receipt)),
+            // It was the last one, and the partition has grown.
+            Some(_) => self.store.delete(&self.name(&note)).await?,
+            None => {}
+        }
+        let receipt = self.store.multipart(&self.object, Multipart::Part { id: &id, number, bytes }).await?;
+        let sent = Sent { bytes: len, crc32c, receipt };
+        self.write(&note, &sent).await?;
+        Ok((number, sent.receipt))
+    }
+}
+
+/// An upload that is under way.
+pub(crate) struct Session {
+    /// The object that it makes.
+    pub file: FileNumber,
+    notes: Notes,
+    id: String,
+    /// Empty for a part that is on its way.
+    receipts: Vec<String>,
+    sending: JoinSet<Result<(u32, String), StoreError>>,
+}
+
+impl Session {
+    /// Goes on with an upload that has this intent, or else begins one for the object `new`.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub(crate) async fn open(
+        store: &Arc<dyn ObjectStore>,
+        intent: &Intent,
+        new: FileNumber,
+    ) -> Result<Session, StoreError> {
+        let session =
+            |file, notes, id| Session { file, notes, id, receipts: Vec::new(), sending: JoinSet::new() };
+        for file in unfinished(&**store, (new.0 >> 32) as u32).await? {
+            let notes = Notes::of(store, file);
+            if notes.read("intent").await?.as_ref() == Some(intent)
+                && let Some(id) = notes.read("id").await?
+            {
+                return Ok(session(file, notes, id));
+            }
+        }
+        let notes = Notes::of(store, new);
+        notes.write("intent", intent).await?;
+        let id = store.multipart(&notes.object, Multipart::Begin).await?;
+        notes.write("id", &id).await?;
+        Ok(session(new, notes, id))
+    }
+
+    /// Sends the next parts, and after each waits until fewer than `at_once` are on their way.
+    ///
+    /// # Errors
+    /// [`TierError`], of any of them.
+    pub(crate) async fn send(&mut self, mut bytes: Bytes, at_once: usize) -> Result<(), TierError> {
+        while !bytes.is_empty() {
+            let part = bytes.split_to(PART_BYTES.min(bytes.len()));
+            self.receipts.push(String::new());
+            self.sending.spawn(self.notes.clone().send(self.id.clone(), self.receipts.len() as u32, part));
+            self.wait_for_fewer(at_once).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_fewer(&mut self, than: usize) -> Result<(), TierError> {
+        while self.sending.len() >= than
+            && let Some(ended) = self.sending.join_next().await
+        {
+            let (number, receipt) = ended.map_err(|error| TierError::UploadPanicked(error.to_string()))??;
+            self.receipts[number as usize - 1] = receipt;
+        }
+        Ok(())
+    }
+
+    /// Makes the object of all parts, unless an earlier life has.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub(crate) async fn complete(&mut self) -> Result<(), TierError> {
+        self.wait_for_fewer(1).await?;
+        let Notes { store, object } = &self.notes;
+        if store.info(object).await?.is_none() {
+            store.multipart(object, Multipart::Complete { id: &self.id, receipts: &self.receipts }).await?;
+        }
+        Ok(())
+    }
+
+    /// Nobody goes on with it after this. What it has left goes with [`close`].
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub(crate) async fn end(self) -> Result<(), StoreError> {
+        self.notes.store.delete(&self.notes.name("intent")).await
+    }
+
+    /// Lets the parts arrive that are on their way: they need not be sent again, nor come when all is over.
+    pub(crate) async fn settle(&mut self) {
+        while self.sending.join_next().await.is_some() {}
+    }
+}
+
+/// The objects of which an upload has left something, of owners up to this epoch.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) async fn unfinished(
+    store: &dyn ObjectStore,
+    epoch: u32,
+) -> Result<BTreeSet<FileNumber>, StoreError> {
+    let object = UPLOADS.len()..UPLOADS.len() + object_name(FileNumber(0)).len();
+    let all = store.list(UPLOADS, "", usize::MAX).await?;
+    let files = all.iter().filter_map(|each| object_file(each.name.get(object.clone())?));
+    Ok(files.filter(|file| file.0 >> 32 <= u64::from(epoch)).collect())
+}
+
+/// Ends the upload for an object, complete or not, and deletes what it has left.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) async fn close(store: &Arc<dyn ObjectStore>, file: FileNumber) -> Result<(), StoreError> {
+    Notes::of(store, file).close().await
+}
+
+/// Ends all uploads of owners up to this epoch. Who is the owner still after this may delete what nothing
+/// refers to: nobody can go on with it.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) async fn close_all(store: &Arc<dyn ObjectStore>, epoch: u32) -> Result<(), StoreError> {
+    for file in unfinished(&**store, epoch).await? {
+        close(store, file).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_are_as_the_format_says() {
+        let intent = r#"{"version":1,"owner":"000000000000000000000000000000ab","partition":2,"first":3}"#;
+        assert_eq!(serde_json::to_string(&Intent::new(0xab, 2, FileNumber(3))).unwrap(), intent);
+        let sent = Sent { bytes: 4, crc32c: 5, receipt: "r".to_owned() };
+        assert_eq!(serde_json::to_string(&sent).unwrap(), r#"{"bytes":4,"crc32c":5,"receipt":"r"}"#);
+    }
+}

@@ -1,0 +1,80 @@
+//! Small objects become as few as may be, because somebody asked for it. By itself a history merges only
+//! where each byte is written a few times in all.
+
+use thalweg::FileNumber;
+
+use super::policy::fits_together;
+use crate::tier::error::TierError;
+use crate::tier::manifest::catalog::{Catalog, Object};
+use crate::tier::worker::Worker;
+
+impl Worker {
+    /// Merges all neighbours that fit into one object.
+    pub(crate) async fn pack(&mut self) -> Result<(), TierError> {
+        let groups = pick_all(&self.lineage.catalog().look(), self.config.object_bytes_max);
+        if !groups.is_empty() {
+            self.own().await?;
+        }
+        for files in groups {
+            self.merge(&files).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Rows of small objects, each as long as one object can take.
+fn pick_all(catalog: &Catalog, bytes_max: u64) -> Vec<Vec<FileNumber>> {
+    let mut objects: Vec<_> = catalog.objects.values().filter(|object| object.live_runs > 0).collect();
+    // A merged one stands where its first part stood.
+    objects.sort_by_key(|object| (object.meta.created_ms, object.meta.file));
+    let (mut groups, mut left) = (Vec::new(), &objects[..]);
+    while !left.is_empty() {
+        let mut total = 0;
+        let fits = |object: &&&Object| {
+            total += object.meta.bytes;
+            object.meta.bytes < bytes_max / 2 && total <= bytes_max
+        };
+        let mut group: Vec<_> = left.iter().take_while(fits).map(|object| object.meta.file).collect();
+        while group.len() > 1 && !fits_together(catalog, &group) {
+            group.pop();
+        }
+        left = &left[group.len().max(1)..];
+        if group.len() > 1 {
+            groups.push(group);
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tier::manifest::edit::tests::{object, partition, run};
+    use crate::tier::manifest::edit::{Change, Edit, ObjectMeta};
+
+    #[track_caller]
+    fn check(sizes: &[u64], want: &[&[u64]]) {
+        let added = (0..).zip(sizes).map(|(at, bytes)| Change::Added {
+            object: ObjectMeta { bytes: *bytes, ..object(at) },
+            runs: vec![run(0, at * 10, at * 10 + 10)],
+            replaces: Vec::new(),
+        });
+        let changes = std::iter::once(Change::Partition(partition(0))).chain(added).collect();
+        let edit = Edit { number: 1, snapshot: 1, previous: 0, epoch: 1, owner: 1, attempt: 1, changes };
+        let mut catalog = Catalog::default();
+        catalog.apply(&edit, 0).unwrap();
+        let found: Vec<Vec<u64>> =
+            pick_all(&catalog, 1000).iter().map(|files| files.iter().map(|file| file.0).collect()).collect();
+        assert_eq!(found, want, "{sizes:?}");
+    }
+
+    #[test]
+    fn neighbours_are_merged_as_far_as_they_fit() {
+        check(&[], &[]);
+        check(&[10], &[]);
+        check(&[400, 10, 10], &[&[0, 1, 2]]);
+        check(&[400, 400, 400, 400, 400], &[&[0, 1], &[2, 3]]);
+        check(&[10, 10, 900, 10, 10], &[&[0, 1], &[3, 4]]);
+        check(&[900, 10, 900], &[]);
+    }
+}

@@ -1,0 +1,196 @@
+//! Objects are read again from time to time. One that is no longer what was written is made anew, as long as
+//! its records are still on disk. So are the segments there; what is wrong with them is said, and they stay.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use thalweg::manifest::SegmentKind;
+use thalweg::{FileNumber, Log, PartitionId, ShardId};
+
+use crate::store::StoreError;
+use crate::tier::error::TierError;
+use crate::tier::manifest::catalog::Kept;
+use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun};
+use crate::tier::read::check::Check;
+use crate::tier::status::Shared;
+use crate::tier::upload::object::{Gathered, gather, send, verify};
+use crate::tier::upload::plan::{Part, Plan};
+use crate::tier::worker::Worker;
+
+/// Bytes that are read again at a time: uploads wait meanwhile. A usual object has fewer.
+const TURN_BYTES: u64 = 64 << 20;
+
+/// Where reading the log's own disk again goes on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Place {
+    shard: usize,
+    from: FileNumber,
+}
+
+/// Reads the next segment on disk again, whichever shard has it. Returns where to go on.
+async fn scrub_segment(log: Log, shared: Arc<Shared>, mut place: Place) -> Place {
+    for _ in 0..=log.shards() {
+        let Some(checked) = log.check_segment(place.shard, place.from).await else {
+            place = Place { shard: (place.shard + 1) % log.shards(), from: FileNumber(0) };
+            continue;
+        };
+        let is_whole = checked.is_ok();
+        let file = checked.unwrap_or_else(|damaged| {
+            tracing::error!(error = %damaged, "a segment on disk can't be read, or is not what was written");
+            shared.failed(&damaged);
+            damaged.file
+        });
+        shared.scrubbed_segment(is_whole);
+        return Place { from: FileNumber(file.0 + 1), ..place };
+    }
+    place
+}
+
+impl Worker {
+    /// Begins to read the next segment on disk again, unless the last one is still being read: a large one
+    /// takes a while, and uploads do not wait for it.
+    pub(crate) async fn scrub_disk(&mut self) {
+        let place = match &mut self.scrubbing {
+            Some(reading) if !reading.is_finished() => return,
+            Some(reading) => reading.await.unwrap_or_default(),
+            None => Place::default(),
+        };
+        self.scrubbing = Some(tokio::spawn(scrub_segment(self.log.clone(), self.shared.clone(), place)));
+    }
+
+    /// Reads the object behind `last` again, or more of it. Returns the last one that is done.
+    pub(crate) async fn scrub(&mut self, last: FileNumber) -> Result<FileNumber, TierError> {
+        let next = {
+            let catalog = self.lineage.catalog().look();
+            let behind = catalog.objects.range(FileNumber(last.0 + 1)..).next();
+            behind.or_else(|| catalog.objects.first_key_value()).map(|(_, object)| object.meta)
+        };
+        let Some(object) = next else { return Ok(last) };
+        if object.bytes <= TURN_BYTES {
+            self.read_again(&object).await?;
+        } else {
+            match self.read_on(object).await {
+                Ok(false) => return Ok(last),
+                read => self.judge(&object, read.map(drop)).await?,
+            }
+        }
+        Ok(object.file)
+    }
+
+    /// Reads more of a large object. Returns whether that was all.
+    async fn read_on(&mut self, object: ObjectMeta) -> Result<bool, StoreError> {
+        let mut check = match self.checking.take().filter(|check| check.object == object) {
+            Some(check) => check,
+            None => Check::begin(&*self.store, object, &[]).await?,
+        };
+        let read = check.go_on(&*self.store, TURN_BYTES).await;
+        let is_over = read.as_ref().map_or_else(StoreError::is_loss, |is_all| *is_all);
+        self.checking = (!is_over).then_some(check);
+        read
+    }
+
+    /// Reads an object again, and makes it anew if it is not what was written.
+    pub(crate) async fn read_again(&mut self, object: &ObjectMeta) -> Result<(), TierError> {
+        let read = verify(&*self.store, object).await;
+        self.judge(object, read).await
+    }
+
+    async fn judge(&mut self, object: &ObjectMeta, read: Result<(), StoreError>) -> Result<(), TierError> {
+        match read {
+            Ok(()) => {
+                self.damaged.remove(&object.file);
+                self.shared.scrubbed(true);
+            }
+            Err(error) if error.is_loss() => {
+                tracing::error!(%error, "an object of the history is not what was written");
+                self.shared.scrubbed(false);
+                self.shared.failed(&error);
+                self.damaged.insert(object.file);
+                self.replace(object.file).await?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Makes an object anew from what is on disk, if all of it is.
+    async fn replace(&mut self, file: FileNumber) -> Result<(), TierError> {
+        // A disk that has all of a compacted partition may lack tombstones of what is in other objects.
+        let compacted: Vec<_> = {
+            let catalog = self.lineage.catalog().look();
+            let in_it = |kept: &&Kept| kept.runs.iter().any(|placed| placed.file == file);
+            let kept = catalog.partitions.values().filter(in_it).map(|kept| &kept.meta);
+            kept.filter(|meta| meta.config.compact).map(|meta| meta.id).collect()
+        };
+        for id in compacted {
+            if !self.write_anew(id, |_, _| true).await? {
+                return Ok(()); // next time
+            }
+        }
+        let mut numbers: BTreeMap<PartitionId, u32> = BTreeMap::new();
+        let mut plan = Plan::new();
+        {
+            let catalog = self.lineage.catalog().look();
+            for (number, kept) in &catalog.partitions {
+                for placed in kept.runs.iter().filter(|placed| placed.file == file) {
+                    let (partition, name) = (kept.meta.id, kept.meta.name.as_str().into());
+                    let (from, to) = (placed.run.base_offset.max(kept.meta.start), placed.run.end_offset);
+                    numbers.insert(partition, *number);
+                    plan.push(Part { partition, name, from, to, cut: false });
+                }
+            }
+        }
+        plan.sort_unstable_by_key(|part| part.partition);
+        for part in &plan {
+            let Ok(partition) = self.log.partition(&part.name) else { return Ok(()) };
+            let on_disk = partition.describe().await.is_some_and(|info| info.local_start <= part.from);
+            if !on_disk {
+                tracing::error!(
+                    partition = &*part.name,
+                    from = part.from.0,
+                    to = part.to.0,
+                    "it can't be replaced"
+                );
+                return Ok(());
+            }
+        }
+        self.send_instead(file, plan, &numbers).await
+    }
+
+    /// Has what is planned take the place of an object: a large one becomes several. `numbers` are those that
+    /// partitions have in the catalog.
+    async fn send_instead(
+        &mut self,
+        file: FileNumber,
+        mut plan: Plan,
+        numbers: &BTreeMap<PartitionId, u32>,
+    ) -> Result<(), TierError> {
+        let mut changes = Vec::new();
+        while changes.is_empty() || !plan.is_empty() {
+            let Gathered { image, unfinished } = gather(&self.log, &plan, self.config.object_bytes_max).await;
+            let Some(image) = image.filter(|_| unfinished.iter().all(|(_, error)| error.is_none())) else {
+                return Ok(());
+            };
+            let maker = self.maker(ShardId(0), SegmentKind::Merged);
+            let made = send(&*self.store.clone(), image, maker).await?;
+            plan.retain_mut(|part| {
+                let sent = made.runs.iter().find(|run| run.partition == part.partition);
+                part.from = sent.map_or(part.from, |run| run.end_offset);
+                unfinished.iter().any(|(partition, _)| *partition == part.partition)
+            });
+            let run = |run: &thalweg::segment::Run| {
+                Some(TieredRun { partition: *numbers.get(&run.partition)?, run: *run })
+            };
+            let runs = made.runs.iter().filter_map(run).collect();
+            changes.push(Change::Added { object: made.object, runs, replaces: vec![file] });
+            if !plan.is_empty() {
+                // It may take minutes: new records do not wait for that.
+                self.upload(None).await?;
+            }
+        }
+        changes.push(Change::Removed(file));
+        self.lineage.commit(changes).await?;
+        self.damaged.remove(&file);
+        Ok(())
+    }
+}

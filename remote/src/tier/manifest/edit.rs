@@ -1,0 +1,399 @@
+//! A step of the history's catalog, as an object: numbered, written once, by whoever creates its name.
+//!
+//! | bytes   | field      | meaning (little-endian)                                               |
+//! |---------|------------|-----------------------------------------------------------------------|
+//! | 0..8    | magic      | `TLWHIS` 0 1 (the last byte is the version)                           |
+//! | 8..12   | `crc32c`   | over bytes `12..`                                                     |
+//! | 12..16  | `previous` | `crc32c` of the step before, 0 for the first                          |
+//! | 16..24  | `number`   | place in the line of steps: dense from 1                              |
+//! | 24..32  | `snapshot` | the newest step, up to this one, that says everything by itself       |
+//! | 32..36  | `epoch`    | the owner's, grows with each owner                                    |
+//! | 36..40  | `count`    | changes                                                               |
+//! | 40..56  | `owner`    | identity of the data directory that writes                            |
+//! | 56..72  | `attempt`  | random: tells this step from any other that wanted its number         |
+//! | 72..    | changes    | see `push_change`                                                     |
+//!
+//! Source: `docs/format.md`, "History in an object store".
+
+use thalweg::segment::Run;
+use thalweg::wal::control::{push_settings, read_name, read_settings};
+use thalweg::wire::{Fields, Malformed, check_crc, push_prefixed};
+use thalweg::{FileNumber, Offset, PartitionConfig, PartitionId, Retention};
+
+/// Bytes before the changes.
+pub(crate) const EDIT_HEADER_BYTES: usize = 72;
+const EDIT_MAGIC: [u8; 8] = *b"TLWHIS\x00\x01";
+
+/// A partition, as the catalog knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TieredPartition {
+    /// Its number in this catalog: another one each time a partition of the name is made.
+    pub number: u32,
+    /// Its id in the owner's data directory.
+    pub id: PartitionId,
+    /// Its name.
+    pub name: String,
+    /// Its settings in the engine: how much stays on disk.
+    pub config: PartitionConfig,
+    /// How much is kept in all.
+    pub retention: Retention,
+    /// First offset kept.
+    pub start: Offset,
+}
+
+/// An object that holds a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ObjectMeta {
+    /// Names it: the epoch of who wrote it in the upper half, so that no two owners write the same name.
+    pub file: FileNumber,
+    /// Its length.
+    pub bytes: u64,
+    /// Where its index starts.
+    pub footer_position: u64,
+    /// CRC-32C of all its bytes.
+    pub crc: u32,
+    /// When it was made, ms since the Unix epoch.
+    pub created_ms: i64,
+}
+
+/// A partition's part of an object. `run.partition` is the id that its batches say, which was the
+/// partition's when they were written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TieredRun {
+    /// The partition's number in the catalog.
+    pub partition: u32,
+    /// As the object's index has it.
+    pub run: Run,
+}
+
+/// One change of the catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A partition joins, or something about it is different now.
+    Partition(TieredPartition),
+    /// A partition goes, with its runs.
+    Dropped(u32),
+    /// An object joins.
+    Added {
+        /// The object.
+        object: ObjectMeta,
+        /// What is in it.
+        runs: Vec<TieredRun>,
+        /// Objects whose runs of the same partitions it takes the place of.
+        replaces: Vec<FileNumber>,
+    },
+    /// An object goes that no partition refers to.
+    Removed(FileNumber),
+}
+
+/// A step from one state of the catalog to the next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Edit {
+    /// Its place in the line.
+    pub number: u64,
+    /// The newest step that says everything.
+    pub snapshot: u64,
+    /// Checksum of the step before.
+    pub previous: u32,
+    /// Epoch of its writer.
+    pub epoch: u32,
+    /// Identity of the data directory it was written for.
+    pub owner: u128,
+    /// Random.
+    pub attempt: u128,
+    /// The changes, in order.
+    pub changes: Vec<Change>,
+}
+
+/// The name of a step's object.
+pub(crate) fn edit_name(number: u64) -> String {
+    format!("catalog/{number:020}")
+}
+
+/// The name of a segment's object.
+pub(crate) fn object_name(file: FileNumber) -> String {
+    format!("segment/{:016x}.log", file.0)
+}
+
+/// The segment whose object has this name.
+pub(crate) fn object_file(name: &str) -> Option<FileNumber> {
+    let digits = name.strip_prefix("segment/")?.strip_suffix(".log")?;
+    u64::from_str_radix(digits, 16).ok().map(FileNumber)
+}
+
+fn push_retention(out: &mut Vec<u8>, retention: &Retention) {
+    for bound in [retention.bytes_max, retention.age_max_ms] {
+        out.push(u8::from(bound.is_some()));
+        out.extend_from_slice(&bound.unwrap_or_default().to_le_bytes());
+    }
+}
+
+fn read_retention(fields: &mut Fields<'_>) -> Result<Retention, Malformed> {
+    let mut bound = || {
+        let given = fields.u8("retention bound")? != 0;
+        Ok(Some(fields.u64("retention bound")?).filter(|_| given))
+    };
+    Ok(Retention { bytes_max: bound()?, age_max_ms: bound()? })
+}
+
+/// ```text
+/// change := 1 number:u32 id:u32 start:u64 settings retention name:prefixed      a partition, as it is now
+///         | 2 number:u32                                                         a partition goes
+///         | 3 file:u64 bytes:u64 footer_position:u64 crc32c:u32 created_ms:i64
+///             replaces:u32 (file:u64)* runs:u32 run*                             an object joins
+///         | 4 file:u64                                                           an object goes
+/// run    := partition:u32 written_as:u32 first_entry:u32 entry_count:u32 base:u64 end:u64
+///           min_timestamp:i64 max_timestamp:i64 bytes:u64 records:u64
+/// retention := (given:u8 bound:u64) bytes, then (given:u8 bound:u64) age in ms
+/// ```
+fn push_change(out: &mut Vec<u8>, change: &Change) {
+    match change {
+        Change::Partition(partition) => {
+            out.push(1);
+            out.extend_from_slice(&partition.number.to_le_bytes());
+            out.extend_from_slice(&partition.id.0.to_le_bytes());
+            out.extend_from_slice(&partition.start.0.to_le_bytes());
+            push_settings(out, &partition.config);
+            push_retention(out, &partition.retention);
+            push_prefixed(out, partition.name.as_bytes());
+        }
+        Change::Dropped(number) => {
+            out.push(2);
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        Change::Added { object, runs, replaces } => {
+            out.push(3);
+            out.extend_from_slice(&object.file.0.to_le_bytes());
+            out.extend_from_slice(&object.bytes.to_le_bytes());
+            out.extend_from_slice(&object.footer_position.to_le_bytes());
+            out.extend_from_slice(&object.crc.to_le_bytes());
+            out.extend_from_slice(&object.created_ms.to_le_bytes());
+            out.extend_from_slice(&(replaces.len() as u32).to_le_bytes());
+            replaces.iter().for_each(|file| out.extend_from_slice(&file.0.to_le_bytes()));
+            out.extend_from_slice(&(runs.len() as u32).to_le_bytes());
+            runs.iter().for_each(|run| push_run(out, run));
+        }
+        Change::Removed(file) => {
+            out.push(4);
+            out.extend_from_slice(&file.0.to_le_bytes());
+        }
+    }
+}
+
+/// Bytes of a run.
+const RUN_BYTES: usize = 64;
+
+fn push_run(out: &mut Vec<u8>, TieredRun { partition, run }: &TieredRun) {
+    for number in [*partition, run.partition.0, run.first_entry, run.entry_count] {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+    let times = [run.min_timestamp_ms as u64, run.max_timestamp_ms as u64];
+    let offsets = [run.base_offset.0, run.end_offset.0];
+    for number in offsets.into_iter().chain(times).chain([run.bytes, run.records]) {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+}
+
+fn read_run(fields: &mut Fields<'_>) -> Result<TieredRun, Malformed> {
+    let partition = fields.u32("run partition")?;
+    let run = Run {
+        partition: PartitionId(fields.u32("run written_as")?),
+        first_entry: fields.u32("run first_entry")?,
+        entry_count: fields.u32("run entry_count")?,
+        compacted: false,
+        base_offset: Offset(fields.u64("run base")?),
+        end_offset: Offset(fields.u64("run end")?),
+        min_timestamp_ms: fields.i64("run min_timestamp")?,
+        max_timestamp_ms: fields.i64("run max_timestamp")?,
+        bytes: fields.u64("run bytes")?,
+        records: fields.u64("run records")?,
+    };
+    if run.end_offset < run.base_offset {
+        return Err(Malformed::Impossible { field: "run end", value: run.end_offset.0 });
+    }
+    Ok(TieredRun { partition, run })
+}
+
+/// A count, and so many things of `bytes` each: compared with what is there before anything is allocated.
+fn read_list<T>(
+    fields: &mut Fields<'_>,
+    field: &'static str,
+    bytes: usize,
+    read: impl Fn(&mut Fields<'_>) -> Result<T, Malformed>,
+) -> Result<Vec<T>, Malformed> {
+    let count = fields.u32(field)?;
+    if count as usize > fields.remaining() / bytes {
+        return Err(Malformed::Impossible { field, value: u64::from(count) });
+    }
+    (0..count).map(|_| read(fields)).collect()
+}
+
+fn read_change(fields: &mut Fields<'_>) -> Result<Change, Malformed> {
+    Ok(match fields.u8("change")? {
+        1 => {
+            let (number, id) = (fields.u32("partition number")?, PartitionId(fields.u32("partition id")?));
+            let start = Offset(fields.u64("partition start")?);
+            let (config, retention) = (read_settings(fields)?, read_retention(fields)?);
+            let name = read_name(fields)?;
+            Change::Partition(TieredPartition { number, id, name, config, retention, start })
+        }
+        2 => Change::Dropped(fields.u32("partition number")?),
+        3 => {
+            let object = ObjectMeta {
+                file: FileNumber(fields.u64("object file")?),
+                bytes: fields.u64("object bytes")?,
+                footer_position: fields.u64("object footer_position")?,
+                crc: fields.u32("object crc32c")?,
+                created_ms: fields.i64("object created_ms")?,
+            };
+            let replaces = read_list(fields, "object replaces", 8, |fields| {
+                fields.u64("replaced object").map(FileNumber)
+            })?;
+            let runs = read_list(fields, "object runs", RUN_BYTES, read_run)?;
+            Change::Added { object, runs, replaces }
+        }
+        4 => Change::Removed(FileNumber(fields.u64("object file")?)),
+        tag => return Err(Malformed::Impossible { field: "change", value: u64::from(tag) }),
+    })
+}
+
+impl Edit {
+    /// Its bytes, and their checksum.
+    #[must_use]
+    pub fn encode(&self) -> (Vec<u8>, u32) {
+        let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 64 * self.changes.len());
+        out.extend_from_slice(&EDIT_MAGIC);
+        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&self.previous.to_le_bytes());
+        out.extend_from_slice(&self.number.to_le_bytes());
+        out.extend_from_slice(&self.snapshot.to_le_bytes());
+        out.extend_from_slice(&self.epoch.to_le_bytes());
+        out.extend_from_slice(&(self.changes.len() as u32).to_le_bytes());
+        out.extend_from_slice(&self.owner.to_le_bytes());
+        out.extend_from_slice(&self.attempt.to_le_bytes());
+        self.changes.iter().for_each(|change| push_change(&mut out, change));
+        let crc = crc32c::crc32c(&out[12..]);
+        out[8..12].copy_from_slice(&crc.to_le_bytes());
+        (out, crc)
+    }
+
+    /// Reads a step, and its checksum.
+    ///
+    /// # Errors
+    /// [`Malformed`] if it is not a whole, undamaged one of a version this build knows.
+    pub fn decode(bytes: &[u8]) -> Result<(Edit, u32), Malformed> {
+        let mut fields = Fields::new(bytes);
+        let magic = fields.take(8, "history magic")?;
+        if magic[..7] != EDIT_MAGIC[..7] {
+            return Err(Malformed::Impossible { field: "history magic", value: u64::from(magic[0]) });
+        }
+        if magic[7] != EDIT_MAGIC[7] {
+            return Err(Malformed::Version { what: "history", found: u16::from(magic[7]), known: 1 });
+        }
+        let crc = fields.u32("history crc32c")?;
+        check_crc("history catalog", crc, crc32c::crc32c(&bytes[12..]))?;
+        let previous = fields.u32("history previous")?;
+        let (number, snapshot) = (fields.u64("history number")?, fields.u64("history snapshot")?);
+        let (epoch, count) = (fields.u32("history epoch")?, fields.u32("history count")?);
+        let mut wide = |field| fields.take(16, field).map(|taken| taken.iter().rev().fold(0, shift_in));
+        let (owner, attempt) = (wide("history owner")?, wide("history attempt")?);
+        // The smallest change has five bytes, which bounds what a wrong count can allocate.
+        if count as usize > fields.remaining() / 5 {
+            return Err(Malformed::Impossible { field: "history count", value: u64::from(count) });
+        }
+        let changes = (0..count).map(|_| read_change(&mut fields)).collect::<Result<_, _>>()?;
+        if fields.remaining() > 0 {
+            let value = fields.remaining() as u64;
+            return Err(Malformed::Impossible { field: "bytes after the last change", value });
+        }
+        Ok((Edit { number, snapshot, previous, epoch, owner, attempt, changes }, crc))
+    }
+}
+
+fn shift_in(number: u128, byte: &u8) -> u128 {
+    number << 8 | u128::from(*byte)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// A run of a partition with so many offsets.
+    pub(in crate::tier) fn run(partition: u32, base: u64, end: u64) -> TieredRun {
+        let run = Run {
+            partition: PartitionId(partition + 100),
+            entry_count: 2,
+            first_entry: 1,
+            compacted: false,
+            base_offset: Offset(base),
+            end_offset: Offset(end),
+            min_timestamp_ms: base as i64,
+            max_timestamp_ms: end as i64,
+            bytes: 10 * (end - base),
+            records: end - base,
+        };
+        TieredRun { partition, run }
+    }
+
+    pub(in crate::tier) fn partition(number: u32) -> TieredPartition {
+        TieredPartition {
+            number,
+            id: PartitionId(number + 100),
+            name: format!("p{number}"),
+            config: PartitionConfig { tiered: true, ..PartitionConfig::default() },
+            retention: Retention { bytes_max: None, age_max_ms: Some(5) },
+            start: Offset(0),
+        }
+    }
+
+    pub(in crate::tier) fn object(file: u64) -> ObjectMeta {
+        ObjectMeta { file: FileNumber(file), bytes: 8192, footer_position: 4096, crc: 7, created_ms: -8 }
+    }
+
+    fn sample() -> Edit {
+        let changes = vec![
+            Change::Partition(partition(3)),
+            Change::Dropped(4),
+            Change::Added {
+                object: object(9),
+                runs: vec![run(3, 0, 10), run(5, 7, 7)],
+                replaces: vec![FileNumber(2)],
+            },
+            Change::Removed(FileNumber(8)),
+        ];
+        Edit { number: 7, snapshot: 3, previous: 9, epoch: 2, owner: 1 << 100, attempt: 5, changes }
+    }
+
+    #[test]
+    fn a_step_comes_back_as_written() {
+        let (bytes, crc) = sample().encode();
+        assert_eq!(Edit::decode(&bytes), Ok((sample(), crc)));
+    }
+
+    /// `THALWEG_BLESS=1` writes the file anew, and fails, so that it can't pass unseen.
+    #[test]
+    fn a_step_is_what_it_was() {
+        let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tier/catalog_v1.bin");
+        let (bytes, crc) = sample().encode();
+        if std::env::var_os("THALWEG_BLESS").is_some_and(|value| value == "1") {
+            std::fs::write(golden, &bytes).unwrap();
+            panic!("the golden file is written anew: look at the difference, then run without THALWEG_BLESS");
+        }
+        let kept = std::fs::read(golden).unwrap();
+        assert_eq!(Edit::decode(&kept), Ok((sample(), crc)));
+        assert_eq!(kept, bytes);
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_truncation_is_noticed() {
+        let (bytes, _) = sample().encode();
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(Edit::decode(&damaged).is_err(), "bit {bit}");
+        }
+        for len in 0..bytes.len() {
+            assert!(Edit::decode(&bytes[..len]).is_err(), "length {len}");
+        }
+    }
+}

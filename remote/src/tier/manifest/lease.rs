@@ -1,0 +1,123 @@
+//! A history whose owner is known in a store of metadata: he holds each of his shards there by a lease, and
+//! says how far the catalog has come.
+//!
+//! Who finds a shard held waits, and who has lost one to another is refused by that store before his next
+//! step. It adds to what the object store decides (`lineage.rs`): he may fall asleep between the two.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::catalog::Catalog;
+use crate::leases::keys::{self, Thing};
+use crate::leases::owner::{ClaimError, OwnedError, Owner, Ownership, Session};
+use crate::leases::{Metadata, Put};
+use crate::tier::error::TierError;
+
+/// Where the right to upload is had from.
+pub struct LeaseTerms {
+    /// All who could own the history ask the same one.
+    pub metadata: Arc<dyn Metadata>,
+    /// How long an owner keeps others out who is no longer heard of.
+    pub ttl: Duration,
+}
+
+/// The right to upload, whether it is held at the moment or not.
+pub(crate) struct UploadLease {
+    terms: LeaseTerms,
+    /// The history's name: the URL of its store.
+    history: String,
+    /// The identity of the data directory, with which the names of its sessions begin.
+    owner: String,
+    shards: usize,
+    session: Option<Session>,
+    /// From the first shard on.
+    held: Vec<Ownership>,
+}
+
+/// What others are told of a catalog.
+pub(crate) fn head(catalog: &Catalog) -> String {
+    let Catalog { number, crc, epoch, owner, .. } = catalog;
+    serde_json::json!({ "step": number, "crc32c": crc, "epoch": epoch, "owner": format!("{owner:032x}") })
+        .to_string()
+}
+
+impl UploadLease {
+    pub(crate) fn new(terms: LeaseTerms, history: &str, owner: u128, shards: usize) -> UploadLease {
+        let owner = format!("{owner:032x}");
+        UploadLease { terms, history: history.to_owned(), owner, shards, session: None, held: Vec::new() }
+    }
+
+    /// Asks the store of metadata whether the shards are ours. Not if the lease has ended with nobody
+    /// coming: it may be [taken](Self::take) anew.
+    ///
+    /// # Errors
+    /// [`TierError::Lease`] if that is not known, [`TierError::LeaseLost`].
+    pub(crate) async fn is_held(&mut self) -> Result<bool, TierError> {
+        if self.held.len() < self.shards {
+            return Ok(false);
+        }
+        self.confirm().await
+    }
+
+    /// Takes the lease.
+    ///
+    /// # Errors
+    /// [`TierError::Lease`] while it can't be had, [`TierError::LeaseLost`].
+    pub(crate) async fn take(&mut self) -> Result<(), TierError> {
+        if self.confirm().await? { Ok(()) } else { self.as_owner(None).await }
+    }
+
+    /// False if the session is over: it is forgotten.
+    async fn confirm(&mut self) -> Result<bool, TierError> {
+        match self.as_owner(None).await {
+            Err(TierError::Lease(ClaimError::SessionOver { .. })) => {
+                (self.session, self.held) = (None, Vec::new());
+                Ok(false)
+            }
+            done => done.map(|()| true),
+        }
+    }
+
+    /// Publishes the [`head`] of the catalog.
+    ///
+    /// # Errors
+    /// As [`take`](Self::take).
+    pub(crate) async fn publish(&mut self, head: String) -> Result<(), TierError> {
+        self.as_owner(Some(Put::new(keys::manifest(&self.history), head))).await
+    }
+
+    async fn as_owner(&mut self, put: Option<Put>) -> Result<(), TierError> {
+        let writer = self.claim().await?;
+        // Everybody claims in the same order: who has the first has all.
+        let done = match put {
+            Some(put) => self.held[0].put_if(put, &[]).await.map(drop),
+            None => self.held[0].confirm().await,
+        };
+        // An earlier life of ours, in metadata that was restored from a backup.
+        let is_ours = |by: &Owner| by.writer.as_ref().is_some_and(|writer| writer.starts_with(&self.owner));
+        done.map_err(|error| match error {
+            OwnedError::Fenced { by, .. } if by.as_ref().is_none_or(is_ours) => {
+                ClaimError::SessionOver { writer }.into()
+            }
+            OwnedError::Metadata(error) => ClaimError::from(error).into(),
+            lost => TierError::LeaseLost(lost),
+        })
+    }
+
+    /// Claims the shards that are not held yet. Returns under which name.
+    async fn claim(&mut self) -> Result<String, ClaimError> {
+        let LeaseTerms { metadata, ttl } = &self.terms;
+        let session = match &mut self.session {
+            Some(session) => session,
+            none => {
+                keys::check_layout(&**metadata).await?;
+                none.insert(Session::begin(metadata.clone(), &self.owner, *ttl).await?)
+            }
+        };
+        for shard in self.held.len()..self.shards {
+            let thing = Thing::Shard { directory: self.history.clone(), shard: shard as u16 };
+            self.held.push(session.claim(thing).await?);
+        }
+        Ok(session.writer().to_owned())
+    }
+}

@@ -1,0 +1,128 @@
+//! The catalog's copy on the log's own disk: with it the log opens when the store is out of reach, and knows
+//! how far it had come when it meets the store again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+
+use super::catalog::Catalog;
+use super::edit::edit_name;
+use super::log::{STEPS, last_number, load, read_step};
+use crate::store::{CONCURRENT_REQUESTS, Claim, ObjectStore, StoreError, claim, delete_all};
+use crate::tier::error::TierError;
+
+/// Says which store it is a copy of.
+const PLACE: &str = "store";
+
+pub(crate) struct CatalogCopy {
+    folder: Arc<dyn ObjectStore>,
+    /// The last step in it, 0 if there is none.
+    last: u64,
+}
+
+impl CatalogCopy {
+    /// Looks at what is there.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub(crate) async fn open(folder: Arc<dyn ObjectStore>) -> Result<CatalogCopy, StoreError> {
+        let last = last_number(&*folder).await?.unwrap_or(0);
+        Ok(CatalogCopy { folder, last })
+    }
+
+    pub(crate) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// The catalog, if it is that of the store at `url`.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub(crate) async fn load(&self, url: &str) -> Result<Option<Catalog>, TierError> {
+        if self.last == 0 || self.place().await?.as_deref() != Some(url.as_bytes()) {
+            return Ok(None);
+        }
+        load(&*self.folder).await.map(Some)
+    }
+
+    async fn place(&self) -> Result<Option<Bytes>, StoreError> {
+        match self.folder.info(PLACE).await? {
+            Some(_) => self.folder.get(PLACE).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Remembers where the store is from now on.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub(crate) async fn belongs_to(&self, url: &str) -> Result<(), StoreError> {
+        if self.place().await?.as_deref() != Some(url.as_bytes()) {
+            self.folder.delete(PLACE).await?;
+            self.folder.create(PLACE, Bytes::copy_from_slice(url.as_bytes())).await?;
+        }
+        Ok(())
+    }
+
+    /// Forgets every step: another history begins.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub(crate) async fn clear(&mut self) -> Result<(), StoreError> {
+        for step in self.folder.list(STEPS, "", usize::MAX).await? {
+            self.folder.delete(&step.name).await?;
+        }
+        self.last = 0;
+        Ok(())
+    }
+
+    /// Takes the steps that it lacks, up to the last one of `catalog`; `newest` may be in memory still.
+    /// Returns whether one of them says everything, and those before it have gone.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub(crate) async fn follow(
+        &mut self,
+        store: &dyn ObjectStore,
+        (number, snapshot): (u64, u64),
+        newest: &(u64, Bytes),
+    ) -> Result<bool, TierError> {
+        if self.last == number {
+            return Ok(false);
+        }
+        let anew = self.last < snapshot;
+        let from = if anew { snapshot } else { self.last + 1 };
+        let read = |step| async move {
+            let name = edit_name(step);
+            let bytes = if newest.0 == step { newest.1.clone() } else { store.get(&name).await? };
+            read_step(store, &name, &bytes)?;
+            Ok::<_, TierError>((step, name, bytes))
+        };
+        for first in (from..=number).step_by(CONCURRENT_REQUESTS) {
+            let steps = try_join_all((first..=number).take(CONCURRENT_REQUESTS).map(read)).await?;
+            for (step, name, bytes) in steps {
+                if let Claim::Theirs(_) = claim(&*self.folder, &name, bytes.clone()).await? {
+                    // Of another history, or damaged.
+                    self.folder.delete(&name).await?;
+                    claim(&*self.folder, &name, bytes).await?;
+                }
+                self.last = step;
+            }
+        }
+        if anew {
+            forget_steps(&*self.folder, snapshot).await?;
+        }
+        Ok(anew)
+    }
+}
+
+/// Removes the steps before `first`.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) async fn forget_steps(store: &dyn ObjectStore, first: u64) -> Result<(), StoreError> {
+    let (mut old, first) = (store.list(STEPS, "", usize::MAX).await?, edit_name(first));
+    old.retain(|step| step.name < first);
+    delete_all(store, &old).await
+}

@@ -1,0 +1,407 @@
+//! The line of steps that a catalog takes: loading it, adding to it, and losing it to another owner.
+//!
+//! The one commit primitive is creating the object of the next number. Who creates it has taken the step; who
+//! finds it taken by somebody else has lost the history, whatever his clock or his lease says.
+
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+
+use super::catalog::{Catalog, Conflict};
+use super::edit::{Change, Edit, edit_name};
+use super::lease::{UploadLease, head};
+use super::local_copy::{CatalogCopy, forget_steps};
+use crate::store::{CONCURRENT_REQUESTS, Claim, Failure, ObjectStore, StoreError, claim};
+use crate::tier::error::TierError;
+
+/// Steps that are read one by one before the next one says everything anew.
+const STEPS_MAX: u64 = 256;
+/// Bytes of such steps, however small the catalog is. A larger one is written anew for as many as it has.
+const STEP_BYTES_MIN: usize = 1 << 20;
+/// Times that a new owner finds steps that he does not know yet: of his last life, or of whoever he follows.
+const CATCH_UPS_MAX: u32 = 8;
+/// The folder of steps.
+pub(crate) const STEPS: &str = "catalog/";
+
+/// A catalog that others look at while it takes steps.
+#[derive(Clone, Default)]
+pub(crate) struct Shown(Arc<RwLock<Catalog>>);
+
+impl Shown {
+    pub(crate) fn look(&self) -> RwLockReadGuard<'_, Catalog> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn apply(&self, edit: &Edit, crc: u32) -> Result<(), Conflict> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).apply(edit, crc)
+    }
+
+    fn replace(&self, catalog: Catalog) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = catalog;
+    }
+}
+
+/// A step whose outcome is not known: the next one waits until it is.
+struct Unsettled {
+    edit: Edit,
+    bytes: Bytes,
+    crc: u32,
+}
+
+/// The line of steps, as its owner has it.
+pub(crate) struct Lineage {
+    store: Arc<dyn ObjectStore>,
+    copy: CatalogCopy,
+    owner: u128,
+    /// Whether somebody else's history may become ours.
+    takes_over: bool,
+    /// Whether the store was there since the log was opened: until then the catalog is that of the copy.
+    met: bool,
+    /// Whether the copy is of another history, which goes on if this one does not begin.
+    stale: bool,
+    catalog: Shown,
+    unsettled: Option<Unsettled>,
+    /// Bytes of steps since the last that says everything.
+    step_bytes: usize,
+    /// Bytes of that one.
+    snapshot_bytes: usize,
+    /// The last step taken, and its bytes.
+    last: (u64, Bytes),
+    /// Asked before each step, and told of it.
+    pub(crate) lease: Option<UploadLease>,
+}
+
+impl Lineage {
+    /// Loads the catalog, from the store, or from the copy if the store is out of reach.
+    ///
+    /// # Errors
+    /// [`TierError`]. [`TierError::Fenced`] if the history is another directory's, unless `takes_over`.
+    pub(crate) async fn open(
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        owner: u128,
+        takes_over: bool,
+    ) -> Result<Lineage, TierError> {
+        let copy = CatalogCopy::open(copy).await?;
+        let mut lineage = Lineage {
+            store,
+            copy,
+            owner,
+            takes_over,
+            met: false,
+            stale: false,
+            catalog: Shown::default(),
+            unsettled: None,
+            step_bytes: usize::MAX,
+            snapshot_bytes: 0,
+            last: (0, Bytes::new()),
+            lease: None,
+        };
+        match load(&*lineage.store).await {
+            Err(TierError::Store(error)) if error.is_passing() && !takes_over => {
+                let kept = lineage.copy.load(lineage.store.url()).await?.ok_or(error.clone())?;
+                tracing::warn!(%error, "the store is out of reach; going on with the copy of the catalog");
+                lineage.catalog.replace(kept);
+            }
+            loaded => lineage.meet(loaded?).await?,
+        }
+        Ok(lineage)
+    }
+
+    /// Goes on with what the store has, if that is what this directory left there.
+    async fn meet(&mut self, loaded: Catalog) -> Result<(), TierError> {
+        let (store, found, copied) = (self.store.url().to_owned(), loaded.number, self.copy.last());
+        if self.takes_over {
+            self.stale = copied > found || loaded.owner != self.owner;
+        } else if found > 0 && loaded.owner != self.owner {
+            return Err(fenced(&*self.store, &loaded));
+        } else if copied > found {
+            return Err(TierError::Behind { store, found, copied });
+        } else if found > copied + 1 {
+            // The copy has each step before the next is taken.
+            return Err(TierError::Older { store, found, copied });
+        }
+        if !self.stale {
+            self.copy.belongs_to(&store).await?;
+        }
+        self.catalog.replace(loaded);
+        self.met = true;
+        Ok(())
+    }
+
+    pub(crate) fn catalog(&self) -> &Shown {
+        &self.catalog
+    }
+
+    /// Makes this directory the owner, or says again that it is: whoever was it before is refused from now
+    /// on. `changes` are made in the same step, of the catalog as it is then.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub(crate) async fn own(&mut self, changes: impl Fn(&Catalog) -> Vec<Change>) -> Result<(), TierError> {
+        if !self.met {
+            let loaded = load(&*self.store).await?;
+            self.meet(loaded).await?;
+        }
+        for _ in 0..CATCH_UPS_MAX {
+            let (epoch, changes) = {
+                let catalog = self.catalog.look();
+                (catalog.epoch + 1, changes(&catalog))
+            };
+            match self.step(epoch, changes).await {
+                // Steps of our own last life, which ended before they were in the copy that we opened with;
+                // or of the one whom we follow, who goes on until he is refused.
+                Err(TierError::Fenced { owner, .. }) if owner == self.owner || self.takes_over => {
+                    self.unsettled = None;
+                    let loaded = load(&*self.store).await?;
+                    self.meet(loaded).await?;
+                }
+                done => {
+                    self.takes_over &= done.is_err();
+                    return done;
+                }
+            }
+        }
+        Err(fenced(&*self.store, &self.catalog.look()))
+    }
+
+    /// Asks the store whether the history is still ours: whoever deletes objects must know.
+    ///
+    /// # Errors
+    /// [`TierError::Fenced`], and others.
+    pub(crate) async fn check_owner(&self) -> Result<(), TierError> {
+        let number = self.catalog.look().number;
+        self.check_last(number).await
+    }
+
+    /// Nobody has taken a step behind this one. It is not enough that the next number is free: whoever went
+    /// on far enough has cleared his first steps away.
+    async fn check_last(&self, number: u64) -> Result<(), TierError> {
+        let behind = self.store.list(STEPS, &edit_name(number), 1).await?;
+        let Some(step) = behind.first() else { return Ok(()) };
+        match self.store.get(&step.name).await {
+            Ok(theirs) => Err(self.lost_to(&step.name, &theirs)),
+            // It was his oldest, and he has just cleared it away.
+            Err(error) if error.failure == Failure::NotFound => {
+                let newer = load(&*self.store).await?;
+                Err(if newer.number > number { fenced(&*self.store, &newer) } else { error.into() })
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The error for having found somebody else's step, or that it can't be read.
+    fn lost_to(&self, name: &str, theirs: &[u8]) -> TierError {
+        match read_step(&*self.store, name, theirs) {
+            Ok((Edit { owner, epoch, number, .. }, _)) => {
+                TierError::Fenced { store: self.store.url().to_owned(), owner, epoch, number }
+            }
+            Err(damaged) => damaged,
+        }
+    }
+
+    /// Takes a step as another owner, who has the history from then on.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub(crate) async fn hand_to(&mut self, owner: u128, changes: Vec<Change>) -> Result<(), TierError> {
+        self.owner = owner;
+        self.commit(changes).await
+    }
+
+    /// Takes a step with these changes.
+    ///
+    /// # Errors
+    /// [`TierError`]. Where the outcome is not known the step is tried again before the next one.
+    pub(crate) async fn commit(&mut self, changes: Vec<Change>) -> Result<(), TierError> {
+        let epoch = self.catalog.look().epoch;
+        self.step(epoch, changes).await
+    }
+
+    /// Makes sure of the lease, if one is needed.
+    ///
+    /// # Errors
+    /// As [`UploadLease::take`], and [`TierError::Fenced`].
+    pub(crate) async fn hold(&mut self) -> Result<(), TierError> {
+        let Some(lease) = &mut self.lease else { return Ok(()) };
+        if lease.is_held().await? {
+            return Ok(());
+        }
+        // One who was replaced must not take it: the owner would stop for good.
+        let known = self.catalog.look().number;
+        if last_number(&*self.store).await? > Some(known) {
+            let newer = load(&*self.store).await?;
+            if newer.owner != self.owner {
+                return Err(fenced(&*self.store, &newer));
+            }
+        }
+        lease.take().await
+    }
+
+    /// Says in the store of metadata how far the catalog has come, if there is one.
+    async fn publish(&mut self) -> Result<(), TierError> {
+        let Some(lease) = &mut self.lease else { return Ok(()) };
+        let head = head(&self.catalog.look());
+        lease.publish(head).await
+    }
+
+    async fn step(&mut self, epoch: u32, changes: Vec<Change>) -> Result<(), TierError> {
+        self.hold().await?;
+        self.settle().await?;
+        // What the copy lacks a log would not find that opens without the store: one step at most.
+        if self.last.0 > 0 || !self.stale {
+            self.keep_copy().await?;
+        }
+        let edit = self.next_edit(epoch, changes)?;
+        let (bytes, crc) = edit.encode();
+        self.unsettled = Some(Unsettled { edit, bytes: bytes.into(), crc });
+        self.settle().await?;
+        if let Err(error) = self.keep_copy().await {
+            // The step is taken. On a full disk it is what makes room.
+            tracing::warn!(%error, "the copy of the catalog lacks a step");
+        }
+        if let Err(error) = self.publish().await {
+            tracing::warn!(%error, "the store of metadata was not told of a step");
+        }
+        Ok(())
+    }
+
+    /// The edit behind the last, which says everything if it is time for that.
+    fn next_edit(&self, epoch: u32, changes: Vec<Change>) -> Result<Edit, TierError> {
+        let catalog = self.catalog.look();
+        let number = catalog.number + 1;
+        let attempt = u128::from_le_bytes(*uuid::Uuid::new_v4().as_bytes());
+        let edit = Edit {
+            number,
+            snapshot: catalog.snapshot,
+            previous: catalog.crc,
+            epoch,
+            owner: self.owner,
+            attempt,
+            changes,
+        };
+        let step_bytes_max = self.snapshot_bytes.max(STEP_BYTES_MIN);
+        if number > 1 && self.step_bytes < step_bytes_max && number - catalog.snapshot < STEPS_MAX {
+            // What is in the store stays there: nobody could load the catalog any more.
+            catalog.check(&edit.changes)?;
+            return Ok(edit);
+        }
+        let mut next = catalog.clone();
+        drop(catalog);
+        let edit = Edit { snapshot: if number == 1 { 1 } else { edit.snapshot }, ..edit };
+        next.apply(&edit, 0)?;
+        Ok(Edit { snapshot: number, changes: next.as_changes(), ..edit })
+    }
+
+    /// Finds out what became of the last step, trying it again if need be.
+    ///
+    /// # Errors
+    /// [`TierError`]: it is still not known.
+    pub(crate) async fn settle(&mut self) -> Result<(), TierError> {
+        if let Some(Unsettled { edit, bytes, crc }) = &self.unsettled {
+            let name = edit_name(edit.number);
+            if let Claim::Theirs(theirs) = claim(&*self.store, &name, bytes.clone()).await? {
+                return Err(self.lost_to(&name, &theirs));
+            }
+            self.check_last(edit.number).await?;
+            self.catalog.apply(edit, *crc)?;
+            if edit.snapshot == edit.number {
+                (self.step_bytes, self.snapshot_bytes) = (0, bytes.len());
+            } else {
+                self.step_bytes = self.step_bytes.saturating_add(bytes.len());
+            }
+            self.last = (edit.number, bytes.clone());
+            self.unsettled = None;
+        }
+        Ok(())
+    }
+
+    /// Brings the copy up to the last step, and removes steps that nobody needs any more. In the store those
+    /// since the snapshot before stay: somebody may be reading them.
+    async fn keep_copy(&mut self) -> Result<(), TierError> {
+        if self.stale {
+            self.copy.clear().await?;
+            self.copy.belongs_to(self.store.url()).await?;
+            self.stale = false;
+        }
+        let (number, snapshot) = {
+            let catalog = self.catalog.look();
+            (catalog.number, catalog.snapshot)
+        };
+        if !self.copy.follow(&*self.store, (number, snapshot), &self.last).await? {
+            return Ok(());
+        }
+        let before = edit_name(snapshot.saturating_sub(1));
+        let first = match self.store.get(&before).await {
+            Ok(bytes) => read_step(&*self.store, &before, &bytes)?.0.snapshot,
+            Err(_) => snapshot,
+        };
+        Ok(forget_steps(&*self.store, first).await?)
+    }
+}
+
+fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
+    let Catalog { owner, epoch, number, .. } = *catalog;
+    TierError::Fenced { store: store.url().to_owned(), owner, epoch, number }
+}
+
+/// A step from its bytes, with their checksum.
+///
+/// # Errors
+/// [`TierError::Damaged`].
+pub(crate) fn read_step(store: &dyn ObjectStore, name: &str, bytes: &[u8]) -> Result<(Edit, u32), TierError> {
+    Edit::decode(bytes).map_err(|error| TierError::Damaged {
+        store: store.url().to_owned(),
+        name: name.to_owned(),
+        reason: error.to_string(),
+    })
+}
+
+/// The number of the last step in a store.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) async fn last_number(store: &dyn ObjectStore) -> Result<Option<u64>, StoreError> {
+    let steps = store.list(STEPS, "", usize::MAX).await?;
+    Ok(steps.iter().filter_map(|step| step.name.strip_prefix(STEPS)?.parse().ok()).max())
+}
+
+/// Loads the catalog that a store has. An empty store has an empty one.
+///
+/// # Errors
+/// [`TierError`].
+pub(crate) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> {
+    const TRIES_MAX: u32 = 5;
+    for last_try in (0..TRIES_MAX).map(|at| at + 1 == TRIES_MAX) {
+        let Some(last) = last_number(store).await? else { return Ok(Catalog::default()) };
+        match load_to(store, last).await {
+            // The owner went on, and removed what we were reading.
+            Err(TierError::Store(error)) if error.failure == Failure::NotFound && !last_try => {}
+            // Perhaps on its way to us.
+            Err(TierError::Damaged { .. }) if !last_try => {}
+            loaded => return loaded,
+        }
+    }
+    unreachable!("the last try returns")
+}
+
+async fn load_to(store: &dyn ObjectStore, last: u64) -> Result<Catalog, TierError> {
+    let read = |number| async move {
+        let name = edit_name(number);
+        read_step(store, &name, &store.get(&name).await?)
+    };
+    let (newest, crc) = read(last).await?;
+    let mut catalog = Catalog::default();
+    // There may be hundreds, and each takes a round trip.
+    for first in (newest.snapshot..last).step_by(CONCURRENT_REQUESTS) {
+        for (edit, crc) in try_join_all((first..last).take(CONCURRENT_REQUESTS).map(read)).await? {
+            catalog.apply(&edit, crc)?;
+        }
+    }
+    catalog.apply(&newest, crc)?;
+    Ok(catalog)
+}
+
+#[cfg(test)]
+mod tests;

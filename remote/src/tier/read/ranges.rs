@@ -1,0 +1,121 @@
+//! An object of any size, read a range at a time.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run, read_entry};
+use thalweg::{BatchView, FileNumber, PartitionId};
+
+use crate::store::{ObjectStore, StoreError};
+use crate::tier::manifest::edit::{ObjectMeta, object_name};
+use crate::tier::upload::object::damaged;
+
+/// Bytes that are read at a time, unless a single entry of the index has more.
+const WINDOW_BYTES: u64 = 8 << 20;
+/// How often a range is read before it counts as damaged: it may have been on its way to us.
+const READS: u32 = 3;
+
+/// A range, and what `check` makes of it.
+///
+/// # Errors
+/// [`StoreError`]; with what `check` says, as [`Failure::Damaged`](crate::store::Failure::Damaged).
+pub(crate) async fn read<T>(
+    store: &dyn ObjectStore,
+    file: FileNumber,
+    range: Range<u64>,
+    check: impl Fn(Bytes) -> Result<T, String>,
+) -> Result<T, StoreError> {
+    let (name, mut reason) = (object_name(file), String::new());
+    for _ in 0..READS {
+        let bytes = store.get_range(&name, range.clone()).await?;
+        let checked = match range.start + bytes.len() as u64 == range.end {
+            true => check(bytes),
+            false => Err(format!("{} B came of the bytes {range:?}", bytes.len())),
+        };
+        match checked {
+            Ok(found) => return Ok(found),
+            Err(wrong) => reason = wrong,
+        }
+    }
+    Err(damaged(store, &name, &reason))
+}
+
+/// The entries of a run.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) async fn index(
+    store: &dyn ObjectStore,
+    object: &ObjectMeta,
+    run: &Run,
+) -> Result<Vec<IndexEntry>, StoreError> {
+    let range = index_range(object, run);
+    read(store, object.file, range.clone(), |bytes| cut_index(&bytes, range.start, object, run)).await
+}
+
+/// Where the entries of a run are in its object.
+pub(crate) fn index_range(object: &ObjectMeta, run: &Run) -> Range<u64> {
+    let start = object.footer_position + u64::from(run.first_entry) * ENTRY_BYTES as u64;
+    start..start + u64::from(run.entry_count) * ENTRY_BYTES as u64
+}
+
+/// The entries of a run, out of the bytes of its object from `start` on.
+///
+/// # Errors
+/// What is wrong with them.
+pub(crate) fn cut_index(
+    bytes: &[u8],
+    start: u64,
+    object: &ObjectMeta,
+    run: &Run,
+) -> Result<Vec<IndexEntry>, String> {
+    let index = within(bytes, start, index_range(object, run)).ok_or("its index comes short")?;
+    let entries = index.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
+    entries.collect::<Result<_, _>>().map_err(|error| error.to_string())
+}
+
+/// Whether two entries, one behind the other, are read together.
+pub(crate) fn are_near(a: &IndexEntry, b: &IndexEntry) -> bool {
+    a.position / WINDOW_BYTES == b.position / WINDOW_BYTES
+}
+
+/// The batches of entries that follow each other, each checked.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) async fn batches(
+    store: &dyn ObjectStore,
+    file: FileNumber,
+    partition: PartitionId,
+    entries: &[IndexEntry],
+) -> Result<Vec<BatchView>, StoreError> {
+    let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(Vec::new()) };
+    let all = |bytes: Bytes| {
+        let mut batches = Vec::new();
+        for entry in entries {
+            batches.extend(cut(&bytes, first.position, partition, entry)?);
+        }
+        Ok(batches)
+    };
+    read(store, file, first.position..last.position + u64::from(last.bytes), all).await
+}
+
+/// The batches of an entry, out of the bytes of an object from `start` on.
+///
+/// # Errors
+/// What is wrong with them.
+pub(crate) fn cut(
+    bytes: &[u8],
+    start: u64,
+    partition: PartitionId,
+    entry: &IndexEntry,
+) -> Result<Vec<BatchView>, String> {
+    let range = entry.position..entry.position.saturating_add(entry.bytes.into());
+    let piece = within(bytes, start, range).ok_or("its index names bytes that did not come")?;
+    read_entry(entry, partition, piece).map_err(|error| error.to_string())
+}
+
+/// A range of an object, if it is among its bytes from `start` on.
+fn within(bytes: &[u8], start: u64, range: Range<u64>) -> Option<&[u8]> {
+    bytes.get(range.start.checked_sub(start)? as usize..range.end.checked_sub(start)? as usize)
+}

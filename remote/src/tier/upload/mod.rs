@@ -1,0 +1,13 @@
+//! The upload path, from records on disk to objects that the remote manifest refers to.
+//!
+//! 1. `backlog` asks the shards which records are on disk only.
+//! 2. `plan` distributes them over objects.
+//! 3. `object` reads one plan from the log, uploads it and verifies it.
+//! 4. `pipeline` does that for several objects at once, and returns them in plan order.
+//! 5. `round` drives these steps, commits the objects to the manifest and informs the shards.
+
+pub(crate) mod backlog;
+pub(crate) mod object;
+pub(crate) mod pipeline;
+pub(crate) mod plan;
+pub(crate) mod round;

@@ -1,0 +1,148 @@
+//! What goes next, and into which object: decided from what the shards have, by pure functions.
+
+use std::sync::Arc;
+
+use thalweg::{Offset, PartitionId, Untiered};
+
+use crate::tier::config::TierConfig;
+
+/// Records of one partition that go into an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    pub partition: PartitionId,
+    pub name: Arc<str>,
+    /// Batches that begin before it belong to the object before, if that is `cut`.
+    pub from: Offset,
+    /// Batches that begin at or behind it belong to the next.
+    pub to: Offset,
+    /// Whether `from` is a guess at where a batch begins.
+    pub cut: bool,
+}
+
+/// What becomes one object: parts by ascending partition.
+pub(crate) type Plan = Vec<Part>;
+
+/// Whether what a shard has is worth an object now. `waited_ms`: how long the oldest of it has.
+pub(crate) fn is_due(untiered: &[Untiered], waited_ms: u64, config: &TierConfig) -> bool {
+    let bytes: u64 = untiered.iter().map(|each| each.bytes).sum();
+    !untiered.is_empty() && (bytes >= config.upload_bytes_min || waited_ms >= config.upload_age_max_ms)
+}
+
+/// The place of a partition in the line: those behind the last one that had its turn come first.
+fn place(partition: PartitionId, last: PartitionId) -> (bool, PartitionId) {
+    (partition <= last, partition)
+}
+
+/// Which partition has had its turn last, now that these are planned.
+pub(crate) fn last_turn(plans: &[Plan], last: PartitionId) -> PartitionId {
+    let planned = plans.last().into_iter().flatten().map(|part| part.partition);
+    planned.max_by_key(|partition| place(*partition, last)).unwrap_or(last)
+}
+
+/// Distributes what a shard has over at most `objects_max` objects of about `bytes_max`, each partition in
+/// its turn behind the `last` one. What does not fit waits for the next time, and comes first then.
+pub(crate) fn plan(
+    mut untiered: Vec<Untiered>,
+    last: PartitionId,
+    bytes_max: u64,
+    objects_max: usize,
+) -> Vec<Plan> {
+    untiered.sort_unstable_by_key(|each| place(each.partition, last));
+    let mut plans: Vec<Plan> = Vec::new();
+    let mut room = 0;
+    'full: for each in untiered {
+        let Untiered { partition, name, from, to, bytes } = each;
+        let mut at = from;
+        while at < to {
+            if room == 0 {
+                if plans.len() == objects_max {
+                    break 'full;
+                }
+                plans.push(Plan::new());
+                room = bytes_max;
+            }
+            let (offsets, left) = (to.0 - from.0, to.0 - at.0);
+            // As if all records were of one size.
+            let left_bytes = scaled(bytes, left, offsets).max(1);
+            let fits = if left_bytes <= room { left } else { scaled(left, room, left_bytes).max(1) };
+            let next = at.plus(fits);
+            let part = Part { partition, name: name.clone(), from: at, to: next, cut: at > from };
+            if let Some(plan) = plans.last_mut() {
+                plan.push(part);
+            }
+            room = room.saturating_sub(left_bytes);
+            at = next;
+        }
+    }
+    plans.iter_mut().for_each(|plan| plan.sort_unstable_by_key(|part| part.partition));
+    plans
+}
+
+fn scaled(value: u64, part: u64, whole: u64) -> u64 {
+    (u128::from(value) * u128::from(part) / u128::from(whole.max(1))) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn untiered(partition: u32, from: u64, to: u64, bytes: u64) -> Untiered {
+        let name = "p".into();
+        Untiered { partition: PartitionId(partition), name, from: Offset(from), to: Offset(to), bytes }
+    }
+
+    #[track_caller]
+    fn check(all: &[Untiered], objects_max: usize, want: &[&[(u32, u64, u64)]]) {
+        let plans = plan(all.to_vec(), PartitionId(0), 100, objects_max);
+        let found: Vec<Vec<_>> = plans
+            .iter()
+            .map(|plan| plan.iter().map(|part| (part.partition.0, part.from.0, part.to.0)).collect())
+            .collect();
+        assert_eq!(found, want);
+        assert!(plans.iter().flatten().all(|part| part.cut == (part.from.0 % 1000 != 0)));
+    }
+
+    #[test]
+    fn small_partitions_share_an_object() {
+        check(&[untiered(4, 0, 10, 30), untiered(1, 2000, 2005, 30)], 9, &[&[(1, 2000, 2005), (4, 0, 10)]]);
+    }
+
+    #[test]
+    fn a_large_one_is_cut_into_several_that_cover_it() {
+        check(&[untiered(1, 0, 25, 250)], 9, &[&[(1, 0, 10)], &[(1, 10, 20)], &[(1, 20, 25)]]);
+        check(&[untiered(1, 0, 25, 250)], 2, &[&[(1, 0, 10)], &[(1, 10, 20)]]);
+        check(
+            &[untiered(1, 0, 15, 150), untiered(2, 0, 1, 5)],
+            9,
+            &[&[(1, 0, 10)], &[(1, 10, 15), (2, 0, 1)]],
+        );
+    }
+
+    #[test]
+    fn what_did_not_fit_comes_first_the_next_time() {
+        let all =
+            [untiered(1, 0, 99, 990), untiered(2, 0, 1, 5), untiered(3, 0, 20, 200), untiered(4, 0, 1, 5)];
+        let mut last = PartitionId(0);
+        let rounds = [(); 4].map(|()| {
+            let plans = plan(all.to_vec(), last, 100, 1);
+            last = last_turn(&plans, last);
+            plans[0].iter().map(|part| part.partition.0).collect::<Vec<_>>()
+        });
+        assert_eq!(rounds, [vec![1], vec![2, 3], vec![1, 4], vec![2, 3]]);
+        assert_eq!(last_turn(&[], last), last);
+    }
+
+    #[test]
+    fn one_record_larger_than_an_object_is_one_all_the_same() {
+        check(&[untiered(1, 0, 2, 1000)], 9, &[&[(1, 0, 1)], &[(1, 1, 2)]]);
+    }
+
+    #[test]
+    fn much_goes_at_once_and_little_when_it_is_old() {
+        let config = TierConfig { upload_bytes_min: 100, upload_age_max_ms: 50, ..TierConfig::default() };
+        assert!(!is_due(&[], 1000, &config));
+        assert!(!is_due(&[untiered(1, 0, 9, 99)], 49, &config));
+        assert!(is_due(&[untiered(1, 0, 9, 99)], 50, &config));
+        assert!(is_due(&[untiered(1, 0, 9, 60), untiered(2, 0, 9, 40)], 0, &config));
+    }
+}
