@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use thalweg_remote::store::PatientConfig;
+use thalweg_remote::store::RetryConfig;
 use thalweg_remote::tier::TierConfig;
 
 use batch_limit::BATCH_BYTES_DEFAULT;
@@ -93,7 +93,7 @@ pub struct StoreConfig {
     /// on disk. One broker for each place.
     pub url: Option<String>,
     /// How long it is waited for, and how hard it may be pressed.
-    pub requests: PatientConfig,
+    pub requests: RetryConfig,
     /// Members of an etcd, as `http://host:2379`: uploads then need a lease there, and say there how far they
     /// are. None: the lock of the data directory and the store itself keep other brokers out.
     pub etcd: Vec<String>,

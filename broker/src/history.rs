@@ -10,7 +10,7 @@ use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId
 #[cfg(feature = "etcd")]
 use thalweg_remote::leases::{Etcd, EtcdOptions};
 use thalweg_remote::store::{
-    self, Folder, ObjectStore, OperationFigures, Patient, StoreFigures, StoreOptions,
+    self, Folder, ObjectStore, OperationStats, RetryingStore, StoreOptions, StoreStats,
 };
 use thalweg_remote::tier::{StartError, Tier, TierConfig, TierError, TierStatus};
 
@@ -73,15 +73,15 @@ impl Places {
 }
 
 /// The store that `store.url` names, with retries; none if it is not set.
-fn open_store(config: &BrokerConfig) -> Result<Option<Arc<Patient>>, ConfigError> {
+fn open_store(config: &BrokerConfig) -> Result<Option<Arc<RetryingStore>>, ConfigError> {
     let Some(url) = &config.store.url else { return Ok(None) };
     let refused = |rule: String| ConfigError::new("store.url", url, rule);
     let store = store::open(url, &StoreOptions::default()).map_err(|error| refused(error.to_string()))?;
-    let patient = Patient::new(store, config.store.requests.clone());
-    let patient = patient.map_err(|error| {
+    let retrying = RetryingStore::new(store, config.store.requests.clone());
+    let retrying = retrying.map_err(|error| {
         ConfigError::new(format!("store.requests.{}", error.key), error.value, error.rule)
     })?;
-    Ok(Some(Arc::new(patient)))
+    Ok(Some(Arc::new(retrying)))
 }
 
 /// The copy of the history's catalog that a data directory has.
@@ -98,7 +98,7 @@ pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
 /// The history of an open log.
 pub struct History {
     tier: Tier,
-    store: Arc<Patient>,
+    store: Arc<RetryingStore>,
     #[cfg(feature = "etcd")]
     etcd: Option<Etcd>,
     warned: std::sync::atomic::AtomicBool,
@@ -107,13 +107,13 @@ pub struct History {
 /// The requests to the object store and to etcd so far.
 #[derive(Debug)]
 pub(crate) struct RemoteStats {
-    pub(crate) store: StoreFigures,
+    pub(crate) store: StoreStats,
     /// By operation; none without `store.etcd`.
-    pub(crate) etcd: Option<BTreeMap<&'static str, OperationFigures>>,
+    pub(crate) etcd: Option<BTreeMap<&'static str, OperationStats>>,
 }
 
 impl History {
-    fn new(tier: Tier, store: Arc<Patient>) -> History {
+    fn new(tier: Tier, store: Arc<RetryingStore>) -> History {
         History {
             tier,
             store,
@@ -151,7 +151,7 @@ impl History {
         let etcd = self.etcd.as_ref().map(Etcd::stats);
         #[cfg(not(feature = "etcd"))]
         let etcd = None;
-        RemoteStats { store: self.store.figures(), etcd }
+        RemoteStats { store: self.store.stats(), etcd }
     }
 
     /// How it is doing.
@@ -176,7 +176,7 @@ impl History {
     /// The offset after the last one that the store has of a partition.
     #[must_use]
     pub fn end(&self, partition: PartitionId) -> Option<Offset> {
-        self.tier.kept(partition).map(|range| range.end)
+        self.tier.remote_range(partition).map(|range| range.end)
     }
 
     /// How long a produce request waits, for the store to catch up: a full disk would refuse it.

@@ -1,7 +1,83 @@
-//! The object stores, tiered storage and leases of [`thalweg_remote`], under their former paths.
+//! The object stores, tiered storage and leases of [`thalweg_remote`], under their former paths and names.
 //!
 //! New programs should depend on `thalweg-remote` directly.
 
 #![forbid(unsafe_code)]
 
-pub use thalweg_remote::{leases as metadata, store, tier};
+// Renamed enums are re-exports rather than type aliases: variants cannot be imported through an alias.
+
+/// Object stores: [`thalweg_remote::store`].
+pub mod store {
+    pub use thalweg_remote::store::*;
+
+    /// The former name of [`PutOutcome`].
+    #[deprecated(note = "use `PutOutcome`")]
+    pub use thalweg_remote::store::PutOutcome as Claim;
+    /// The former name of [`put_if_absent`].
+    #[deprecated(note = "use `put_if_absent`")]
+    pub use thalweg_remote::store::put_if_absent as claim;
+
+    /// The former name of [`StoreFuture`].
+    #[deprecated(note = "use `StoreFuture`")]
+    pub type Answer<'a, T> = StoreFuture<'a, T>;
+
+    /// The former name of [`RetryingStore`].
+    #[deprecated(note = "use `RetryingStore`")]
+    pub type Patient = RetryingStore;
+
+    /// The former name of [`RetryConfig`].
+    #[deprecated(note = "use `RetryConfig`")]
+    pub type PatientConfig = RetryConfig;
+
+    /// The former name of [`RetryConfigError`].
+    #[deprecated(note = "use `RetryConfigError`")]
+    pub type PatientConfigError = RetryConfigError;
+
+    /// The former name of [`StoreStats`].
+    #[deprecated(note = "use `StoreStats`")]
+    pub type StoreFigures = StoreStats;
+
+    /// The former name of [`OperationStats`].
+    #[deprecated(note = "use `OperationStats`")]
+    pub type OperationFigures = OperationStats;
+}
+
+/// Tiered storage: [`thalweg_remote::tier`].
+pub mod tier {
+    pub use thalweg_remote::tier::*;
+
+    /// The former name of [`CorruptObject`].
+    #[deprecated(note = "use `CorruptObject`")]
+    pub type DamagedObject = CorruptObject;
+
+    /// The state of the remote manifest.
+    pub mod catalog {
+        pub use thalweg_remote::tier::catalog::*;
+
+        /// The former name of [`PartitionEntry`].
+        #[deprecated(note = "use `PartitionEntry`")]
+        pub type Kept = PartitionEntry;
+    }
+}
+
+/// Leases and metadata stores: [`thalweg_remote::leases`].
+pub mod metadata {
+    pub use thalweg_remote::leases::*;
+
+    /// The former name of [`WatchEvent`].
+    #[deprecated(note = "use `WatchEvent`")]
+    pub use thalweg_remote::leases::WatchEvent as News;
+
+    /// The former name of [`MetadataFuture`].
+    #[deprecated(note = "use `MetadataFuture`")]
+    pub type Answer<'a, T> = MetadataFuture<'a, T>;
+
+    /// The layout of the keys.
+    pub mod keys {
+        pub use thalweg_remote::leases::keys::*;
+
+        /// The former name of [`Resource`].
+        #[deprecated(note = "use `Resource`")]
+        pub use thalweg_remote::leases::keys::Resource as Thing;
+    }
+}

@@ -75,7 +75,7 @@ impl Bed {
     /// Deletes partitions, here and in the store.
     pub(super) fn remove(&self, names: &[impl AsRef<str>]) -> Result<()> {
         names.iter().try_for_each(|name| self.engine.delete(name.as_ref()))?;
-        Ok(self.runtime.block_on(self.tier.tidy())?)
+        Ok(self.runtime.block_on(self.tier.run_maintenance())?)
     }
 }
 

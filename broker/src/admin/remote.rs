@@ -3,7 +3,7 @@
 use hdrhistogram::Histogram;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
-use thalweg_remote::store::OperationFigures;
+use thalweg_remote::store::OperationStats;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::families::{counter, gauge, one};
@@ -37,7 +37,7 @@ pub(super) fn families(stats: &RemoteStats) -> Vec<Family> {
     families
 }
 
-fn of([latency, retries, errors]: Names, operations: &[(&str, &OperationFigures)]) -> Vec<Family> {
+fn of([latency, retries, errors]: Names, operations: &[(&str, &OperationStats)]) -> Vec<Family> {
     let labels = |operation: &str| -> Labels { vec![("operation", operation.to_owned())] };
     let latencies = operations.iter().map(|(name, figures)| (labels(name), times(&figures.latency_us)));
     let retried = operations.iter().map(|(name, figures)| (labels(name), figures.retries));
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn an_operation_has_its_latency_retries_and_errors() {
-        let mut figures = OperationFigures { retries: 3, ..OperationFigures::default() };
+        let mut figures = OperationStats { retries: 3, ..OperationStats::default() };
         figures.failures.insert(Failure::Throttled, 2);
         for us in [500, 40_000, 45_000, 60_000_000] {
             figures.latency_us.record(us).unwrap();

@@ -9,7 +9,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use thalweg::{Config, OwnedShard, ReadFrom};
 use thalweg_io::sim::{SimDisk, SimOptions};
-use thalweg_remote::store::{Answer, Created, Memory, Multipart, ObjectInfo, PatientConfig};
+use thalweg_remote::store::{Created, Memory, Multipart, ObjectInfo, RetryConfig, StoreFuture};
 use tokio::time::Instant;
 
 use super::*;
@@ -35,7 +35,7 @@ struct Silent {
 }
 
 impl Silent {
-    fn ask<'a, T: Send + 'a>(&self, answer: Answer<'a, T>) -> Answer<'a, T> {
+    fn ask<'a, T: Send + 'a>(&self, answer: StoreFuture<'a, T>) -> StoreFuture<'a, T> {
         if self.away.load(Ordering::Relaxed) { Box::pin(pending()) } else { answer }
     }
 }
@@ -45,31 +45,31 @@ impl ObjectStore for Silent {
         "silent:"
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         self.ask(self.store.create(name, bytes))
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.ask(self.store.get(name))
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.ask(self.store.get_range(name, range))
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         self.ask(self.store.info(name))
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         self.ask(self.store.list(prefix, after, max))
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         self.ask(self.store.multipart(name, step))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.ask(self.store.delete(name))
     }
 }
@@ -144,7 +144,7 @@ async fn two_hours_without_the_store_slow_producers_down_and_lose_nothing() {
     let creating = log.start_create("p", config);
     let p = world.until_done(creating).await.unwrap();
     let store = Arc::new(Silent::default());
-    let patient = Arc::new(Patient::new(store.clone(), PatientConfig::default()).unwrap());
+    let patient = Arc::new(RetryingStore::new(store.clone(), RetryConfig::default()).unwrap());
     let config = TierConfig {
         backlog_bytes_max: BACKLOG_BYTES_MAX,
         object_bytes_max: 1 << 20,

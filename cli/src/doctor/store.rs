@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thalweg_remote::store::{Failure, ObjectStore, Operation, Patient, PatientConfig, StoreError, race};
+use thalweg_remote::store::{Failure, ObjectStore, Operation, RetryConfig, RetryingStore, StoreError, race};
 use thalweg_tuning::{Cost, Examined, Finding, Fix, Verdict};
 use tokio::time::timeout;
 
@@ -27,8 +27,8 @@ const SLOW_MS: f64 = 500.0;
 
 /// Asks the store that `url` names. Nothing stays there.
 pub(super) fn examine(url: &str) -> anyhow::Result<Vec<Examined>> {
-    let config = PatientConfig { deadline_ms: DEADLINE_MS, ..PatientConfig::default() };
-    let store = Arc::new(Patient::new(open(url)?, config)?);
+    let config = RetryConfig { deadline_ms: DEADLINE_MS, ..RetryConfig::default() };
+    let store = Arc::new(RetryingStore::new(open(url)?, config)?);
     let runtime = runtime()?;
     let examined = |id, title, finding| Examined { topic: "object-store", id, title, finding };
     let answers = runtime.block_on(ask(&store));
@@ -57,11 +57,11 @@ fn failed(error: &StoreError) -> Finding {
 }
 
 /// Whether it does everything a history needs, and how fast.
-async fn ask(store: &Patient) -> Finding {
+async fn ask(store: &RetryingStore) -> Finding {
     if let Err(error) = write_and_read(store).await {
         return failed(&error);
     }
-    let figures = store.figures();
+    let figures = store.stats();
     let middle_ms = |operation| {
         let figures = figures.operations.get(&operation);
         figures.map_or(0.0, |figures| figures.latency_us.value_at_quantile(0.5) as f64 / 1000.0)
@@ -110,7 +110,7 @@ async fn write_and_read(store: &dyn ObjectStore) -> Result<(), StoreError> {
 
 /// Whether the store keeps the one promise that the history is built on. Asked with patience, as the history
 /// asks: MinIO hangs up on some of those who come second.
-async fn compete(store: Arc<Patient>) -> Finding {
+async fn compete(store: Arc<RetryingStore>) -> Finding {
     match timeout(RACE_MAX, race(store, ROUNDS, WRITERS)).await {
         Ok(Ok(report)) if report.is_trustworthy() => {
             finding(Verdict::Pass, "one winner each".into(), report.to_string(), None)

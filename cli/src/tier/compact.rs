@@ -52,8 +52,9 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
     };
     runtime.block_on(watched(&tier, tier.flush(), &mut look)).map_err(explain)?;
     let before = tier.catalog();
-    let merging =
-        async { if args.single_object { tier.make_single_objects().await } else { tier.pack().await } };
+    let merging = async {
+        if args.single_object { tier.make_single_objects().await } else { tier.compact_objects().await }
+    };
     let merged = match runtime.block_on(watched(&tier, merging, &mut look)) {
         // The rest was merged, and the next run would not know what that has replaced.
         Err(TierError::Store(error)) if error.is_loss() => Err(TierError::Store(error)),

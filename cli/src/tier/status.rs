@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use thalweg::{Offset, PartitionConfig, Retention};
-use thalweg_remote::tier::catalog::{Catalog, Kept};
+use thalweg_remote::tier::catalog::{Catalog, PartitionEntry};
 
 use super::store::{FromArgs, catalog, runtime};
 use crate::Global;
@@ -44,8 +44,8 @@ struct JsonPartition<'a> {
     config: &'a PartitionConfig,
 }
 
-impl<'a> From<&'a Kept> for JsonPartition<'a> {
-    fn from(kept: &'a Kept) -> JsonPartition<'a> {
+impl<'a> From<&'a PartitionEntry> for JsonPartition<'a> {
+    fn from(kept: &'a PartitionEntry) -> JsonPartition<'a> {
         let files: BTreeSet<_> = kept.runs.iter().map(|placed| placed.file).collect();
         JsonPartition {
             partition: &kept.meta.name,

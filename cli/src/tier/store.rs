@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use thalweg_remote::store::{self, Failure, ObjectStore, Patient, PatientConfig, StoreOptions};
+use thalweg_remote::store::{self, Failure, ObjectStore, RetryConfig, RetryingStore, StoreOptions};
 use thalweg_remote::tier::TierError;
 use thalweg_remote::tier::catalog::Catalog;
 use tokio::runtime::{Builder, Runtime};
@@ -30,8 +30,8 @@ impl FromArgs {
 
 /// Opens a store that is asked with patience.
 pub(super) fn patient(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    let config = PatientConfig { deadline_ms: DEADLINE_MS, ..PatientConfig::default() };
-    Ok(Arc::new(Patient::new(open(url)?, config)?))
+    let config = RetryConfig { deadline_ms: DEADLINE_MS, ..RetryConfig::default() };
+    Ok(Arc::new(RetryingStore::new(open(url)?, config)?))
 }
 
 /// Opens a store. A folder must be there: a mistyped one is an error, not a new store.

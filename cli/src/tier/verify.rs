@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use serde::Serialize;
-use thalweg_remote::tier::{self, DamagedObject, Held};
+use thalweg_remote::tier::{self, CorruptObject, Held};
 
 use super::store::{FromArgs, catalog, explain, runtime};
 use crate::Global;
@@ -30,7 +30,7 @@ struct JsonReport<'a> {
     store: &'a str,
     objects: u64,
     bytes: u64,
-    damage: &'a [DamagedObject],
+    damage: &'a [CorruptObject],
 }
 
 /// Reads every object and says what is damaged.
@@ -63,7 +63,7 @@ pub(super) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode
 
 fn print(out: &mut Out, report: &JsonReport<'_>) -> io::Result<()> {
     out.line(format_args!("read {} objects, {}", report.objects, size(report.bytes)))?;
-    for DamagedObject { object, reason, holds } in report.damage {
+    for CorruptObject { object, reason, holds } in report.damage {
         out.line(format_args!("DAMAGED: {}/{object}: {reason}", report.store))?;
         for Held { partition, from, to } in holds {
             out.line(format_args!("  it holds {partition:?}, offsets {from}..{to}"))?;

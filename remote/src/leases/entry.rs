@@ -147,7 +147,7 @@ impl Change {
 
 /// What a watch tells.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum WatchEvent {
     /// These changes, in order, behind all that was told before. Those of one revision come together.
     Changes(Vec<Change>),
     /// What was told before is out of date, as the watch has fallen too far behind: this is all there is.

@@ -25,7 +25,7 @@ pub const LAYOUT_VERSION: &str = "1";
 
 /// Something that one process at a time may write for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Thing {
+pub enum Resource {
     /// What a shard uploads.
     Shard {
         /// The data directory's name: where it keeps its history, which the next one may take over.
@@ -37,18 +37,18 @@ pub enum Thing {
     Topic(String),
 }
 
-impl fmt::Display for Thing {
+impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Thing::Shard { directory, shard } => write!(f, "shard/{}/{shard}", escaped(directory)),
-            Thing::Topic(name) => write!(f, "topic/{name}"),
+            Resource::Shard { directory, shard } => write!(f, "shard/{}/{shard}", escaped(directory)),
+            Resource::Topic(name) => write!(f, "topic/{name}"),
         }
     }
 }
 
 /// Who may write for a thing: stays for ever, as its epoch must not begin anew.
 #[must_use]
-pub fn owner(thing: &Thing) -> String {
+pub fn owner(thing: &Resource) -> String {
     format!("{STORAGE}owners/{thing}")
 }
 
@@ -109,8 +109,8 @@ mod tests {
         assert_eq!(progress("a/b", "topics/c/0"), "/thalweg/subscriptions/a%2Fb/topics/c/0");
         assert_ne!(progress("a/b", "c"), progress("a", "b/c"));
         assert_ne!(escaped("a/b"), escaped("a%2Fb"));
-        let shard = Thing::Shard { directory: "d".to_owned(), shard: 3 };
+        let shard = Resource::Shard { directory: "d".to_owned(), shard: 3 };
         assert_eq!(owner(&shard), "/thalweg/storage/owners/shard/d/3");
-        assert_eq!(owner(&Thing::Topic("orders".to_owned())), "/thalweg/storage/owners/topic/orders");
+        assert_eq!(owner(&Resource::Topic("orders".to_owned())), "/thalweg/storage/owners/topic/orders");
     }
 }

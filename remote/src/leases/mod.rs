@@ -20,14 +20,16 @@ use std::pin::Pin;
 use std::time::Duration;
 
 pub use embedded::{Embedded, OpenError, PARTITION, read};
-pub use entry::{Change, Condition, Entry, Lease, LeaseId, Listing, News, Put, Revision, VALUE_BYTES_MAX};
+pub use entry::{
+    Change, Condition, Entry, Lease, LeaseId, Listing, Put, Revision, VALUE_BYTES_MAX, WatchEvent,
+};
 pub use error::MetadataError;
 #[cfg(feature = "etcd")]
 pub use etcd::{Etcd, EtcdOptions};
 pub use race::race;
 
 /// An answer on its way from a store.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, MetadataError>> + Send + 'a>>;
+pub type MetadataFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, MetadataError>> + Send + 'a>>;
 
 /// A store of metadata. What it has answered survives a power cut and is seen by everybody.
 pub trait Metadata: Send + Sync + 'static {
@@ -35,13 +37,13 @@ pub trait Metadata: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`MetadataError::Unavailable`].
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Entry>>;
+    fn get<'a>(&'a self, key: &'a str) -> MetadataFuture<'a, Option<Entry>>;
 
     /// Everything whose key begins with `prefix`, in order of keys, at one moment.
     ///
     /// # Errors
     /// [`MetadataError::Unavailable`].
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Listing>;
+    fn list<'a>(&'a self, prefix: &'a str) -> MetadataFuture<'a, Listing>;
 
     /// Gives a key a value if all `conditions` hold, and says at which revision. They may be about other
     /// keys too.
@@ -49,13 +51,13 @@ pub trait Metadata: Send + Sync + 'static {
     /// # Errors
     /// [`MetadataError::Conflict`] with what is there instead; [`MetadataError::NoSuchLease`],
     /// [`MetadataError::TooLarge`]; after [`MetadataError::Unavailable`] the value may be there or not.
-    fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> Answer<'a, Revision>;
+    fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision>;
 
     /// Removes a key if all `conditions` hold. One that is not there is no error by itself.
     ///
     /// # Errors
     /// As [`put_if`](Self::put_if).
-    fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> Answer<'a, Revision>;
+    fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision>;
 
     /// Follows the keys that begin with `prefix`: every change behind the revision `after`, none left out;
     /// without one it begins with a listing.
@@ -65,19 +67,19 @@ pub trait Metadata: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`MetadataError::Unavailable`].
-    fn grant(&self, ttl: Duration) -> Answer<'_, Lease>;
+    fn grant(&self, ttl: Duration) -> MetadataFuture<'_, Lease>;
 
     /// Gives a lease its whole time again.
     ///
     /// # Errors
     /// [`MetadataError::NoSuchLease`] if it has ended.
-    fn keep_alive(&self, lease: LeaseId) -> Answer<'_, ()>;
+    fn keep_alive(&self, lease: LeaseId) -> MetadataFuture<'_, ()>;
 
     /// Ends a lease now. One that has ended is no error.
     ///
     /// # Errors
     /// [`MetadataError::Unavailable`].
-    fn revoke(&self, lease: LeaseId) -> Answer<'_, ()>;
+    fn revoke(&self, lease: LeaseId) -> MetadataFuture<'_, ()>;
 }
 
 /// Changes under a prefix, as they come. An answer that is given up loses nothing.
@@ -86,5 +88,5 @@ pub trait Watch: Send {
     ///
     /// # Errors
     /// [`MetadataError`] if the store is closed, or refuses.
-    fn next(&mut self) -> Answer<'_, News>;
+    fn next(&mut self) -> MetadataFuture<'_, WatchEvent>;
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
-use super::keys::{self, Thing};
+use super::keys::{self, Resource};
 use super::{Condition, Entry, LeaseId, Metadata, MetadataError, Put, Revision};
 
 /// How often a lease is renewed within its time to live.
@@ -47,7 +47,7 @@ pub enum ClaimError {
     #[error("{thing} belongs to {by}")]
     Held {
         /// What was claimed.
-        thing: Thing,
+        thing: Resource,
         /// Who has it.
         by: Owner,
     },
@@ -69,7 +69,7 @@ pub enum OwnedError {
     #[error("{thing} was taken away: {}", taken(.by.as_ref()))]
     Fenced {
         /// What it was the owner of.
-        thing: Thing,
+        thing: Resource,
         /// Who came after it; none if its lease has ended and nobody has come yet.
         by: Option<Owner>,
     },
@@ -123,7 +123,7 @@ impl Session {
     ///
     /// # Errors
     /// [`ClaimError`].
-    pub async fn claim(&self, thing: Thing) -> Result<Ownership, ClaimError> {
+    pub async fn claim(&self, thing: Resource) -> Result<Ownership, ClaimError> {
         let key = keys::owner(&thing);
         loop {
             let found = self.metadata.get(&key).await?;
@@ -186,7 +186,7 @@ async fn keep(metadata: Arc<dyn Metadata>, lease: LeaseId, every: Duration) {
 /// The right to write for a thing, as long as the store agrees.
 pub struct Ownership {
     metadata: Arc<dyn Metadata>,
-    thing: Thing,
+    thing: Resource,
     epoch: Epoch,
     /// That the owner's entry is as we wrote it, and that our lease lives.
     conditions: [Condition; 2],
@@ -195,7 +195,7 @@ pub struct Ownership {
 impl Ownership {
     /// What it is about.
     #[must_use]
-    pub fn thing(&self) -> &Thing {
+    pub fn thing(&self) -> &Resource {
         &self.thing
     }
 

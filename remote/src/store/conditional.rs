@@ -17,7 +17,7 @@ const READ_PAUSE: Duration = Duration::from_millis(20);
 
 /// Who has a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub enum PutOutcome {
     /// We do.
     Ours,
     /// Somebody else, with these bytes.
@@ -30,13 +30,17 @@ pub enum Claim {
 /// # Errors
 /// [`StoreError`]: it is not known who has the name, now or later. The same claim may be made again, with the
 /// same bytes.
-pub async fn claim(store: &dyn ObjectStore, name: &str, bytes: Bytes) -> Result<Claim, StoreError> {
+pub async fn put_if_absent(
+    store: &dyn ObjectStore,
+    name: &str,
+    bytes: Bytes,
+) -> Result<PutOutcome, StoreError> {
     match store.create(name, bytes.clone()).await {
-        Ok(Created::Yes) => Ok(Claim::Ours),
-        Ok(Created::Exists) => whose(store, name, &bytes).await,
-        Err(lost) if lost.is_passing() => match store.get(name).await {
-            Ok(found) if found == bytes => Ok(Claim::Ours),
-            Ok(_) => whose(store, name, &bytes).await,
+        Ok(Created::Yes) => Ok(PutOutcome::Ours),
+        Ok(Created::Exists) => find_writer(store, name, &bytes).await,
+        Err(lost) if lost.is_retryable() => match store.get(name).await {
+            Ok(found) if found == bytes => Ok(PutOutcome::Ours),
+            Ok(_) => find_writer(store, name, &bytes).await,
             // It may be on its way still.
             Err(_) => Err(lost),
         },
@@ -45,19 +49,23 @@ pub async fn claim(store: &dyn ObjectStore, name: &str, bytes: Bytes) -> Result<
 }
 
 /// Reads a name that is taken. To have lost takes two reads that agree: one may have been damaged on its way.
-pub(super) async fn whose(store: &dyn ObjectStore, name: &str, ours: &Bytes) -> Result<Claim, StoreError> {
+pub(super) async fn find_writer(
+    store: &dyn ObjectStore,
+    name: &str,
+    ours: &Bytes,
+) -> Result<PutOutcome, StoreError> {
     let mut pause = READ_PAUSE;
     let mut before = None;
     let mut failure = None;
     for _ in 0..READS_MAX {
         match store.get(name).await {
-            Ok(found) if found == *ours => return Ok(Claim::Ours),
-            Ok(found) if before.as_ref() == Some(&found) => return Ok(Claim::Theirs(found)),
+            Ok(found) if found == *ours => return Ok(PutOutcome::Ours),
+            Ok(found) if before.as_ref() == Some(&found) => return Ok(PutOutcome::Theirs(found)),
             Ok(found) => {
                 before = Some(found);
                 continue;
             }
-            Err(error) if error.is_passing() || error.failure == Failure::NotFound => failure = Some(error),
+            Err(error) if error.is_retryable() || error.failure == Failure::NotFound => failure = Some(error),
             Err(error) => return Err(error),
         }
         tokio::time::sleep(pause).await;
@@ -84,11 +92,11 @@ mod tests {
     async fn who_comes_second_learns_who_was_first() {
         let store = Memory::default();
         let (first, second) = (Bytes::from("first"), Bytes::from("second"));
-        assert_eq!(claim(&store, "a", first.clone()).await.unwrap(), Claim::Ours);
-        assert_eq!(claim(&store, "a", second).await.unwrap(), Claim::Theirs(first.clone()));
+        assert_eq!(put_if_absent(&store, "a", first.clone()).await.unwrap(), PutOutcome::Ours);
+        assert_eq!(put_if_absent(&store, "a", second).await.unwrap(), PutOutcome::Theirs(first.clone()));
         assert_eq!(
-            claim(&store, "a", first).await.unwrap(),
-            Claim::Ours,
+            put_if_absent(&store, "a", first).await.unwrap(),
+            PutOutcome::Ours,
             "the answer was lost, not the race"
         );
     }

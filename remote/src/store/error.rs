@@ -54,8 +54,15 @@ pub struct StoreError {
 impl StoreError {
     /// Whether the same request may succeed a little later.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(self.failure, Failure::Throttled | Failure::Unreachable | Failure::Damaged | Failure::Other)
+    }
+
+    /// The former name of [`is_retryable`](Self::is_retryable).
+    #[must_use]
+    #[deprecated(note = "use `is_retryable`")]
+    pub fn is_passing(&self) -> bool {
+        self.is_retryable()
     }
 
     /// Whether the object is not there, or not as it was written: or it was damaged on its way.

@@ -21,9 +21,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::journaled::Journaled;
-use self::place::Place;
+use self::place::FileStore;
 use super::multipart::staged;
-use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use super::{Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture, name};
 
 /// Objects as files below one folder.
 pub struct Folder {
@@ -52,7 +52,7 @@ impl Folder {
     /// # Errors
     /// What the file system says.
     pub fn open(root: &Path) -> io::Result<Self> {
-        Self::with(root, Arc::new(Place::open(root)?))
+        Self::with(root, Arc::new(FileStore::open(root)?))
     }
 
     /// The same for a folder on a log's own disk, where each flush may hold a commit up: a small object takes
@@ -77,7 +77,7 @@ impl Folder {
         name: &'a str,
         bytes: usize,
         work: impl FnOnce(&dyn Objects, &str) -> io::Result<T> + Send + 'static,
-    ) -> Answer<'a, T> {
+    ) -> StoreFuture<'a, T> {
         Box::pin(async move {
             if operation != Operation::List {
                 name::check(&self.url, operation, name, bytes)?;
@@ -115,27 +115,27 @@ impl ObjectStore for Folder {
         &self.url
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         self.blocking(Operation::Create, name, bytes.len(), move |place, name| place.create(name, &bytes))
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.blocking(Operation::Get, name, 0, |place, name| place.read(name, None))
     }
 
-    fn read_back<'a>(&'a self, name: &'a str) -> Answer<'a, (u64, u32)> {
+    fn read_back<'a>(&'a self, name: &'a str) -> StoreFuture<'a, (u64, u32)> {
         self.blocking(Operation::Get, name, 0, |place, name| place.read_back(name))
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.blocking(Operation::GetRange, name, 0, |place, name| place.read(name, Some(range)))
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         self.blocking(Operation::Info, name, 0, |place, name| place.info(name))
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         if !name::can_begin(prefix) {
             return Box::pin(async { Ok(Vec::new()) });
         }
@@ -143,7 +143,7 @@ impl ObjectStore for Folder {
         self.blocking(Operation::List, prefix, 0, move |place, prefix| place.list(prefix, &after, max))
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         Box::pin(staged(self, name, step, move |parts| async move {
             parts.iter().try_for_each(|part| name::check(&self.url, Operation::Multipart, part, 0))?;
             let parts = parts.to_vec();
@@ -151,7 +151,7 @@ impl ObjectStore for Folder {
         }))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.blocking(Operation::Delete, name, 0, |place, name| place.delete(name))
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 
-use super::{Answer, Failure, ObjectInfo, ObjectStore, Operation, StoreError};
+use super::{Failure, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture};
 
 /// Most objects requested in one page: the largest page of S3 and Google Cloud Storage.
 pub(super) const PAGE_OBJECTS_MAX: usize = 1000;
@@ -40,7 +40,7 @@ pub(super) fn page_of_list<'a, S: ObjectStore + ?Sized>(
     prefix: &'a str,
     after: &'a str,
     max: usize,
-) -> Answer<'a, Page> {
+) -> StoreFuture<'a, Page> {
     Box::pin(async move {
         let objects = store.list(prefix, after, max.min(PAGE_OBJECTS_MAX)).await?;
         let has_more = objects.len() >= PAGE_OBJECTS_MAX && max > PAGE_OBJECTS_MAX;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use thalweg_io::wall_ms;
 
 use super::multipart::staged;
-use super::{Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, name};
+use super::{Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture, name};
 
 /// Objects in one map behind one lock, which makes a create atomic. Clones share it.
 #[derive(Clone)]
@@ -100,30 +100,30 @@ impl ObjectStore for Memory {
         "memory:"
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         Box::pin(async move { self.create_now(name, bytes) })
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move { self.read(Operation::Get, name) })
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         Box::pin(async move { self.read_range(name, range) })
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         Box::pin(async move {
             name::check(self.url(), Operation::Info, name, 0)?;
             Ok(self.objects().get_key_value(name).map(describe))
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         Box::pin(async move { Ok(self.list_now(prefix, after, max)) })
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         Box::pin(staged(self, name, step, move |parts| async move {
             let parts: Result<Vec<_>, _> =
                 parts.iter().map(|part| self.read(Operation::Multipart, part)).collect();
@@ -131,7 +131,7 @@ impl ObjectStore for Memory {
         }))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             name::check(self.url(), Operation::Delete, name, 0)?;
             self.objects().remove(name);

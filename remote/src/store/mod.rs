@@ -22,7 +22,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
-pub use self::conditional::{Claim, claim};
+pub use self::conditional::{PutOutcome, put_if_absent};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
 pub use self::listing::Page;
@@ -33,13 +33,13 @@ pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
 pub use self::race::{RaceReport, race};
 #[cfg(feature = "etcd")]
-pub(crate) use self::retrying::Gathered;
-pub use self::retrying::{OperationFigures, Patient, PatientConfig, PatientConfigError, StoreFigures};
+pub(crate) use self::retrying::StatsRecorder;
+pub use self::retrying::{OperationStats, RetryConfig, RetryConfigError, RetryingStore, StoreStats};
 pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open, open_with_environment};
 use crate::stretches::checksum;
 
 /// An answer on its way from a store.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
+pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
 
 /// An object, as a store lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,25 +77,25 @@ pub trait ObjectStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`StoreError`]. The object may be there all the same, now or later.
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created>;
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created>;
 
     /// Takes a step in writing a new object in parts. The answer is empty unless [`Multipart`] names one.
     ///
     /// # Errors
     /// [`StoreError`]; [`Failure::NotFound`] if the store has forgotten the upload, or a part of it.
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String>;
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String>;
 
     /// All of an object.
     ///
     /// # Errors
     /// [`Failure::NotFound`], and others.
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes>;
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes>;
 
     /// Length and CRC-32C of an object, found by reading all of it: a store may do so without keeping it.
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    fn read_back<'a>(&'a self, name: &'a str) -> Answer<'a, (u64, u32)> {
+    fn read_back<'a>(&'a self, name: &'a str) -> StoreFuture<'a, (u64, u32)> {
         Box::pin(async { self.get(name).await.map(|bytes| (bytes.len() as u64, checksum(&bytes))) })
     }
 
@@ -104,7 +104,7 @@ pub trait ObjectStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`get`](Self::get), from a store that is asked.
-    fn attest<'a>(&'a self, _name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
+    fn attest<'a>(&'a self, _name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
         Box::pin(async { Ok(None) })
     }
 
@@ -112,13 +112,13 @@ pub trait ObjectStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Failure::NotFound`]; [`Failure::Short`] if the object ends before.
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes>;
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes>;
 
     /// Length and age of an object, none if it is not there.
     ///
     /// # Errors
     /// [`StoreError`].
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>>;
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>>;
 
     /// The objects whose names begin with `prefix` and come after `after`, in order of name, at most `max`
     /// of them. Fewer than `max` are all there are.
@@ -128,12 +128,12 @@ pub trait ObjectStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`StoreError`].
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>>;
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>>;
 
     /// One request of [`list`](Self::list): its first page, or the page that `token` continues with.
     ///
     /// All pages together contain what `list` returns, in any order and possibly with other objects.
-    /// [`Patient`] applies its timeout and retries to each page. The default implementation calls `list`.
+    /// [`RetryingStore`] applies its timeout and retries to each page. The default implementation calls `list`.
     ///
     /// # Errors
     /// [`StoreError`]. The same page may be requested again.
@@ -143,7 +143,7 @@ pub trait ObjectStore: Send + Sync + 'static {
         after: &'a str,
         max: usize,
         token: Option<&'a str>,
-    ) -> Answer<'a, Page> {
+    ) -> StoreFuture<'a, Page> {
         listing::page_of_list(self, prefix, token.unwrap_or(after), max)
     }
 
@@ -151,5 +151,5 @@ pub trait ObjectStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`StoreError`].
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()>;
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()>;
 }

@@ -31,11 +31,11 @@ use self::attest::Checksums;
 pub(super) use self::environment::Environment;
 use self::parts::{Dialect, S3Uploads, compose};
 pub(super) use self::services::open;
-use self::transport::{CHECKSUM, NoAnswer, Transport};
+use self::transport::{CHECKSUM, NoResponse, Transport};
 use super::listing::list_of_pages;
 use super::multipart::staged;
 use super::{
-    Answer, Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Page, StoreError, name,
+    Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Page, StoreError, StoreFuture, name,
 };
 use crate::stretches;
 
@@ -66,7 +66,7 @@ impl Remote {
 
     fn error(&self, operation: Operation, name: &str, error: &opendal::Error) -> StoreError {
         let reason = match std::error::Error::source(error) {
-            Some(source) if source.is::<NoAnswer>() => format!("{source}: {}", error.message()),
+            Some(source) if source.is::<NoResponse>() => format!("{source}: {}", error.message()),
             Some(source) => format!("{}: {source}", error.message()),
             // Some requests are answered without a body.
             None if error.message().is_empty() => error.kind().to_string(),
@@ -155,8 +155,8 @@ fn is_partial(error: &opendal::Error) -> bool {
 fn classify(error: &opendal::Error) -> Failure {
     let source = std::error::Error::source(error);
     match (error.kind(), source.and_then(|source| source.downcast_ref())) {
-        (_, Some(NoAnswer::Broken | NoAnswer::Unsigned)) => Failure::Unreachable,
-        (_, Some(NoAnswer::Damaged)) => Failure::Damaged,
+        (_, Some(NoResponse::Broken | NoResponse::Unsigned)) => Failure::Unreachable,
+        (_, Some(NoResponse::Damaged)) => Failure::Damaged,
         (ErrorKind::NotFound, _) => Failure::NotFound,
         (ErrorKind::RateLimited, _) => Failure::Throttled,
         (ErrorKind::PermissionDenied | ErrorKind::ConfigInvalid | ErrorKind::Unsupported, _) => {
@@ -174,11 +174,11 @@ impl ObjectStore for Remote {
         &self.url
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         Box::pin(self.create_now(name, bytes))
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move {
             name::check(&self.url, Operation::Get, name, 0)?;
             let read = self.operator.read(name).await;
@@ -186,7 +186,7 @@ impl ObjectStore for Remote {
         })
     }
 
-    fn attest<'a>(&'a self, name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
+    fn attest<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
         Box::pin(async move {
             name::check(&self.url, Operation::Info, name, 0)?;
             let Dialect::S3 = &self.dialect else { return Ok(None) };
@@ -195,11 +195,11 @@ impl ObjectStore for Remote {
         })
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         Box::pin(self.read_range(name, range))
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         Box::pin(async move {
             name::check(&self.url, Operation::Info, name, 0)?;
             match self.operator.stat(name).await {
@@ -210,7 +210,7 @@ impl ObjectStore for Remote {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         Box::pin(list_of_pages(self, prefix, after, max))
     }
 
@@ -220,7 +220,7 @@ impl ObjectStore for Remote {
         _: &'a str,
         max: usize,
         token: Option<&'a str>,
-    ) -> Answer<'a, Page> {
+    ) -> StoreFuture<'a, Page> {
         Box::pin(async move {
             if !name::can_begin(prefix) || max == 0 {
                 return Ok(Page::default());
@@ -230,7 +230,7 @@ impl ObjectStore for Remote {
         })
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         Box::pin(async move {
             name::check(&self.url, Operation::Multipart, name, 0)?;
             let (operator, failed) = (&self.operator, |error| self.error(Operation::Multipart, name, &error));
@@ -245,7 +245,7 @@ impl ObjectStore for Remote {
         })
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             name::check(&self.url, Operation::Delete, name, 0)?;
             self.operator.delete(name).await.map_err(|error| self.error(Operation::Delete, name, &error))

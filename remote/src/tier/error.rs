@@ -113,9 +113,9 @@ pub enum TierError {
 impl TierError {
     /// Whether the same may succeed a little later.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         match self {
-            TierError::Store(error) => error.is_passing(),
+            TierError::Store(error) => error.is_retryable(),
             TierError::Lease(ClaimError::Metadata(error)) => {
                 matches!(error, MetadataError::Unavailable { .. })
             }
@@ -123,15 +123,22 @@ impl TierError {
         }
     }
 
+    /// The former name of [`is_retryable`](Self::is_retryable).
+    #[must_use]
+    #[deprecated(note = "use `is_retryable`")]
+    pub fn is_passing(&self) -> bool {
+        self.is_retryable()
+    }
+
     /// The same once more, if nothing can go on behind it: everybody is told.
-    pub(crate) fn for_good(&self) -> Option<TierError> {
+    pub(crate) fn as_fatal(&self) -> Option<TierError> {
         match self {
             TierError::Fenced { store, owner, epoch, number } => {
                 let (store, owner, epoch, number) = (store.clone(), *owner, *epoch, *number);
                 Some(TierError::Fenced { store, owner, epoch, number })
             }
             TierError::LeaseLost(lost) => Some(TierError::LeaseLost(lost.clone())),
-            TierError::Panicked(words) => Some(TierError::Panicked(words.clone())),
+            TierError::Panicked(message) => Some(TierError::Panicked(message.clone())),
             _ => None,
         }
     }

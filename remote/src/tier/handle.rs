@@ -12,12 +12,12 @@ use tokio::task::JoinSet;
 use super::config::{TierConfig, TierConfigError};
 use super::error::TierError;
 use super::manifest::lease::{LeaseTerms, UploadLease};
-use super::manifest::log::{Lineage, Shown};
+use super::manifest::log::{ManifestLog, SharedCatalog};
 use super::read::quota::ReadQuota;
 use super::read::reader::Reader;
 use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
-use super::worker::{Command, Wanted, Worker};
+use super::worker::{Command, Job, Worker};
 use crate::store::ObjectStore;
 
 /// Commands that may wait for the worker.
@@ -45,7 +45,7 @@ pub enum StartError {
 /// the log after it.
 pub struct Tier {
     store: Arc<dyn ObjectStore>,
-    catalog: Shown,
+    catalog: SharedCatalog,
     config: TierConfig,
     shared: Arc<Shared>,
     commands: mpsc::Sender<Command>,
@@ -128,9 +128,10 @@ impl Tier {
         terms: Option<LeaseTerms>,
     ) -> Result<Tier, StartError> {
         config.validate()?;
-        let mut lineage = Lineage::open(store.clone(), copy, log.identity(), takes_over).await?;
-        lineage.lease = terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
-        let catalog = lineage.catalog().clone();
+        let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), takes_over).await?;
+        manifest.lease =
+            terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
+        let catalog = manifest.catalog().clone();
         let shared = Arc::new(Shared::default());
         let read_bytes_per_s = config.read_bytes_per_core_s.saturating_mul(log.spare_cores() as u64);
         let quota = ReadQuota::new(read_bytes_per_s, shared.clone());
@@ -138,7 +139,7 @@ impl Tier {
             Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes, quota);
         let (commands, taken) = mpsc::channel(COMMANDS_MAX);
         let mut worker =
-            Worker::new(log.clone(), store.clone(), lineage, reader, config.clone(), shared.clone(), taken);
+            Worker::new(log.clone(), store.clone(), manifest, reader, config.clone(), shared.clone(), taken);
         worker.begin(takes_over).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(keep_measuring(log.clone(), shared.clone()));
@@ -161,14 +162,14 @@ impl Tier {
 
     /// The offsets that the store has of a partition.
     #[must_use]
-    pub fn kept(&self, partition: PartitionId) -> Option<Range<Offset>> {
-        self.catalog.look().of_id(partition).map(|kept| kept.meta.start..kept.end())
+    pub fn remote_range(&self, partition: PartitionId) -> Option<Range<Offset>> {
+        self.catalog.read().of_id(partition).map(|kept| kept.meta.start..kept.end())
     }
 
     /// The catalog as it is at the moment, to be looked at.
     #[must_use]
     pub fn catalog(&self) -> super::manifest::catalog::Catalog {
-        self.catalog.look().clone()
+        self.catalog.read().clone()
     }
 
     /// Drops records below `to` from the history, for good. The caller trims the partition too.
@@ -176,7 +177,7 @@ impl Tier {
     /// # Errors
     /// [`TierError`]: they are still there.
     pub async fn trim(&self, partition: PartitionId, to: Offset) -> Result<(), TierError> {
-        self.ask(Wanted::Trim(partition, to)).await
+        self.submit(Job::Trim(partition, to)).await
     }
 
     /// Says how much of a partition is kept in all: its own settings say how much of that stays on disk. Acts
@@ -190,23 +191,23 @@ impl Tier {
     /// # Errors
     /// [`TierError`]. [`TierError::Unread`] if some of it can't be read: the rest has been uploaded.
     pub async fn flush(&self) -> Result<(), TierError> {
-        self.ask(Wanted::Flush).await
+        self.submit(Job::Flush).await
     }
 
     /// Lets retention, merging and clearing up look for work now.
     ///
     /// # Errors
     /// [`TierError`].
-    pub async fn tidy(&self) -> Result<(), TierError> {
-        self.ask(Wanted::Tidy).await
+    pub async fn run_maintenance(&self) -> Result<(), TierError> {
+        self.submit(Job::Maintenance).await
     }
 
     /// Merges small objects into as few as their largest size allows, whatever that costs.
     ///
     /// # Errors
     /// [`TierError`]. What was merged so far stays so.
-    pub async fn pack(&self) -> Result<(), TierError> {
-        self.ask(Wanted::Pack).await
+    pub async fn compact_objects(&self) -> Result<(), TierError> {
+        self.submit(Job::CompactObjects).await
     }
 
     /// Gives each partition one object of its own: one for each 16 GiB, and another for what came after a
@@ -216,13 +217,38 @@ impl Tier {
     /// [`TierError`]. Asked again, also after a restart, it goes on with the parts that were sent, unless
     /// clearing up has come in between.
     pub async fn make_single_objects(&self) -> Result<(), TierError> {
-        self.ask(Wanted::Singles).await
+        self.submit(Job::SingleObjects).await
     }
 
-    async fn ask(&self, wanted: Wanted) -> Result<(), TierError> {
-        let (answer, answered) = oneshot::channel();
-        let sent = self.commands.send(Command { wanted, answer }).await;
-        match (sent, answered.await) {
+    /// The former name of [`remote_range`](Self::remote_range).
+    #[must_use]
+    #[deprecated(note = "use `remote_range`")]
+    pub fn kept(&self, partition: PartitionId) -> Option<Range<Offset>> {
+        self.remote_range(partition)
+    }
+
+    /// The former name of [`run_maintenance`](Self::run_maintenance).
+    ///
+    /// # Errors
+    /// [`TierError`].
+    #[deprecated(note = "use `run_maintenance`")]
+    pub async fn tidy(&self) -> Result<(), TierError> {
+        self.run_maintenance().await
+    }
+
+    /// The former name of [`compact_objects`](Self::compact_objects).
+    ///
+    /// # Errors
+    /// [`TierError`].
+    #[deprecated(note = "use `compact_objects`")]
+    pub async fn pack(&self) -> Result<(), TierError> {
+        self.compact_objects().await
+    }
+
+    async fn submit(&self, job: Job) -> Result<(), TierError> {
+        let (reply, replied) = oneshot::channel();
+        let sent = self.commands.send(Command { job, reply }).await;
+        match (sent, replied.await) {
             (Ok(()), Ok(done)) => done,
             _ => Err(TierError::Stopped),
         }
@@ -249,7 +275,7 @@ fn run_on(
     runtime: &Handle,
     starting: impl Future<Output = Result<Tier, StartError>> + Send + 'static,
 ) -> Result<Tier, StartError> {
-    let (done, answer) = std::sync::mpsc::channel();
+    let (done, reply) = std::sync::mpsc::channel();
     runtime.spawn(async move { done.send(starting.await) });
-    answer.recv().unwrap_or(Err(StartError::Tier(TierError::Stopped)))
+    reply.recv().unwrap_or(Err(StartError::Tier(TierError::Stopped)))
 }

@@ -29,6 +29,6 @@ pub use handle::{StartError, Tier};
 pub use maintenance::offline_gc::{UnusedObject, delete_unused, find_unused};
 pub use manifest::lease::LeaseTerms;
 pub use manifest::{catalog, edit};
-pub use recovery::inspect::{DamagedObject, Held, read_catalog, verify};
+pub use recovery::inspect::{CorruptObject, Held, read_catalog, verify};
 pub use recovery::recover::{RecoverError, Recovered, recover};
 pub use status::TierStatus;

@@ -9,7 +9,7 @@ use thalweg::{PartitionId, Retention, Untiered};
 use tokio::time::Instant;
 
 use super::config::TierConfig;
-use super::manifest::log::Shown;
+use super::manifest::log::SharedCatalog;
 use super::upload::object::Uploaded;
 use crate::throttle::LogThrottle;
 
@@ -65,7 +65,7 @@ struct Waiting {
 }
 
 #[derive(Default)]
-struct Counted {
+struct Counters {
     status: TierStatus,
     /// By shard.
     waiting: Vec<Waiting>,
@@ -78,7 +78,7 @@ struct Counted {
     has_warned: bool,
 }
 
-impl Counted {
+impl Counters {
     fn backlog_age_ms(&self) -> u64 {
         let oldest = self.waiting.iter().filter_map(|waiting| waiting.since).min();
         oldest.map_or(0, |since| since.elapsed().as_millis() as u64)
@@ -87,10 +87,10 @@ impl Counted {
 
 /// What the worker notes and others look at.
 #[derive(Default)]
-pub(crate) struct Shared(Mutex<Counted>);
+pub(crate) struct Shared(Mutex<Counters>);
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Counted> {
+    fn lock(&self) -> MutexGuard<'_, Counters> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -119,7 +119,7 @@ impl Shared {
     }
 
     /// Something of a shard is in the store now: what is left counts as new.
-    pub(crate) fn went(&self, shard: usize) {
+    pub(crate) fn reset_age(&self, shard: usize) {
         if let Some(waiting) = self.lock().waiting.get_mut(shard) {
             waiting.since = None;
         }
@@ -131,7 +131,7 @@ impl Shared {
     }
 
     pub(crate) fn uploaded(&self, uploaded: &[Uploaded]) {
-        let Counted { status, has_warned, .. } = &mut *self.lock();
+        let Counters { status, has_warned, .. } = &mut *self.lock();
         if std::mem::take(has_warned) {
             tracing::info!("uploads to the object store succeed again");
         }
@@ -160,21 +160,21 @@ impl Shared {
         self.lock().status.collected_bytes += bytes;
     }
 
-    pub(crate) fn scrubbed(&self, is_whole: bool) {
+    pub(crate) fn scrubbed(&self, is_intact: bool) {
         let status = &mut self.lock().status;
         status.scrubbed_objects += 1;
-        status.damaged_objects += u64::from(!is_whole);
+        status.damaged_objects += u64::from(!is_intact);
     }
 
-    pub(crate) fn scrubbed_segment(&self, is_whole: bool) {
+    pub(crate) fn scrubbed_segment(&self, is_intact: bool) {
         let status = &mut self.lock().status;
         status.scrubbed_segments += 1;
-        status.damaged_segments += u64::from(!is_whole);
+        status.damaged_segments += u64::from(!is_intact);
     }
 
     /// Counts a failure and logs it, rate-limited.
     pub(crate) fn failed(&self, error: &dyn std::error::Error) {
-        let Counted { status, warnings, has_warned, .. } = &mut *self.lock();
+        let Counters { status, warnings, has_warned, .. } = &mut *self.lock();
         status.failures += 1;
         if warnings.allows() {
             *has_warned = true;
@@ -200,9 +200,9 @@ impl Shared {
             .max(part(counted.backlog_age_ms(), config.backlog_age_max_ms))
     }
 
-    pub(crate) fn status(&self, store: &str, catalog: &Shown, config: &TierConfig) -> TierStatus {
+    pub(crate) fn status(&self, store: &str, catalog: &SharedCatalog, config: &TierConfig) -> TierStatus {
         let pressure = self.pressure(config);
-        let catalog = catalog.look();
+        let catalog = catalog.read();
         let counted = self.lock();
         TierStatus {
             store: store.to_owned(),

@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use super::config::TierConfig;
 use super::error::TierError;
-use super::maintenance::scrub::Place;
+use super::maintenance::scrub::ScrubPosition;
 use super::manifest::catalog::Catalog;
 use super::manifest::edit::{Change, TieredPartition};
-use super::manifest::log::Lineage;
-use super::panics::caught;
+use super::manifest::log::ManifestLog;
+use super::panics::catch_panic;
 use super::read::check::Check;
 use super::read::reader::Reader;
 use super::status::Shared;
@@ -28,29 +28,29 @@ use crate::store::{Failure, ObjectStore};
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What others ask of the worker.
-pub(crate) enum Wanted {
+pub(crate) enum Job {
     /// Records below an offset go, for good.
     Trim(PartitionId, Offset),
     /// All that is flushed goes now, however little it is.
     Flush,
     /// Retention, merging and clearing up look for work now.
-    Tidy,
+    Maintenance,
     /// Small objects become as few as may be.
-    Pack,
+    CompactObjects,
     /// Each partition gets one object.
-    Singles,
+    SingleObjects,
 }
 
 /// It is answered when it is done and durable.
 pub(crate) struct Command {
-    pub wanted: Wanted,
-    pub answer: oneshot::Sender<Result<(), TierError>>,
+    pub job: Job,
+    pub reply: oneshot::Sender<Result<(), TierError>>,
 }
 
 pub(crate) struct Worker {
     pub(crate) log: Log,
     pub(crate) store: Arc<dyn ObjectStore>,
-    pub(crate) lineage: Lineage,
+    pub(crate) manifest: ManifestLog,
     pub(crate) reader: Reader,
     pub(crate) config: TierConfig,
     pub(crate) shared: Arc<Shared>,
@@ -65,17 +65,17 @@ pub(crate) struct Worker {
     pub(crate) first_shard: usize,
     /// Of each shard the partition that had its turn last: as above.
     pub(crate) last_turns: Vec<PartitionId>,
-    tidied: Instant,
+    maintained_at: Instant,
     /// There was more to merge than uploads could wait for.
     pub(crate) merging: bool,
     /// Objects that nothing refers to, since when they are known to be so.
-    pub(crate) unwanted: BTreeMap<String, Instant>,
+    pub(crate) unreferenced: BTreeMap<String, Instant>,
     /// The object that was last read again.
     pub(crate) scrubbed: FileNumber,
     /// The one behind it, if it is too large to be read at once.
     pub(crate) checking: Option<Check>,
     /// The segment on disk that is being read again, or was last.
-    pub(crate) scrubbing: Option<JoinHandle<Place>>,
+    pub(crate) scrubbing: Option<JoinHandle<ScrubPosition>>,
     /// Partitions that could not be read to their end in the last round.
     pub(crate) unread: BTreeSet<PartitionId>,
     /// Objects with short runs that nothing could be done about.
@@ -88,7 +88,7 @@ impl Worker {
     pub(crate) fn new(
         log: Log,
         store: Arc<dyn ObjectStore>,
-        lineage: Lineage,
+        manifest: ManifestLog,
         reader: Reader,
         config: TierConfig,
         shared: Arc<Shared>,
@@ -98,7 +98,7 @@ impl Worker {
         Worker {
             log,
             store,
-            lineage,
+            manifest,
             reader,
             config,
             shared,
@@ -108,9 +108,9 @@ impl Worker {
             in_doubt: false,
             first_shard: 0,
             last_turns,
-            tidied: Instant::now(),
+            maintained_at: Instant::now(),
             merging: false,
-            unwanted: BTreeMap::new(),
+            unreferenced: BTreeMap::new(),
             scrubbed: FileNumber(0),
             checking: None,
             scrubbing: None,
@@ -128,16 +128,16 @@ impl Worker {
             for partition in self.log.partitions() {
                 partition.kept_elsewhere(Offset(0)..Offset(0), Arc::new(self.reader.clone())).await;
             }
-            return self.own().await;
+            return self.take_ownership().await;
         }
-        self.tell_all().await
+        self.publish_all_ranges().await
     }
 
     /// Tells the shards what there is of every partition. None may end before its history: readers would get
     /// other records than those that are appended now, and these would never be uploaded.
-    async fn tell_all(&self) -> Result<(), TierError> {
+    async fn publish_all_ranges(&self) -> Result<(), TierError> {
         let all: Vec<_> = {
-            let catalog = self.lineage.catalog().look();
+            let catalog = self.manifest.catalog().read();
             catalog
                 .partitions
                 .values()
@@ -157,7 +157,7 @@ impl Worker {
                 return Err(TierError::Shorter { store, partition, log_end, kept_end });
             }
         }
-        self.tell(all.iter().map(|(id, ..)| *id)).await;
+        self.publish_ranges(all.iter().map(|(id, ..)| *id)).await;
         Ok(())
     }
 
@@ -175,11 +175,11 @@ impl Worker {
                 _ if rest.is_zero() => None,
                 _ => tokio::time::timeout(rest, self.commands.recv()).await.ok(),
             };
-            let (done, answer) = match command {
+            let (done, reply) = match command {
                 Some(None) => return,
-                Some(Some(Command { wanted, answer })) => (caught(self.obey(wanted)).await, Some(answer)),
+                Some(Some(Command { job, reply })) => (catch_panic(self.execute(job)).await, Some(reply)),
                 None => {
-                    let done = caught(self.look_after()).await;
+                    let done = catch_panic(self.background_step()).await;
                     let rest = match &done {
                         Ok(true) => Duration::ZERO,
                         Ok(false) => look_again,
@@ -194,17 +194,17 @@ impl Worker {
                 self.in_doubt = true;
                 self.shared.failed(error);
             }
-            let lost = done.as_ref().err().and_then(TierError::for_good);
-            if let Some(answer) = answer {
-                let _ = answer.send(done);
+            let fatal = done.as_ref().err().and_then(TierError::as_fatal);
+            if let Some(reply) = reply {
+                let _ = reply.send(done);
             }
-            if let Some(lost) = lost {
-                tracing::error!(error = %lost, "this log uploads nothing any more");
-                if matches!(lost, TierError::Fenced { .. } | TierError::LeaseLost(_)) {
+            if let Some(fatal) = fatal {
+                tracing::error!(error = %fatal, "this log uploads nothing any more");
+                if matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_)) {
                     self.shared.fenced();
                 }
-                self.lineage.lease = None; // whoever comes next waits for it to end
-                return self.refuse_all(&lost).await;
+                self.manifest.lease = None; // whoever comes next waits for it to end
+                return self.refuse_all(&fatal).await;
             }
         }
     }
@@ -214,19 +214,19 @@ impl Worker {
         let is_missing = matches!(&done, Err(TierError::Store(error)) if error.failure == Failure::NotFound);
         if is_missing
             && self.owns
-            && let Err(lost @ TierError::Fenced { owner, .. }) = caught(self.lineage.check_owner()).await
+            && let Err(fatal @ TierError::Fenced { owner, .. }) = catch_panic(self.manifest.check_owner()).await
             // Else it is a step of ours whose answer was lost.
             && owner != self.log.identity()
         {
-            return Err(lost);
+            return Err(fatal);
         }
         done
     }
 
     /// Tells everybody what has ended it.
-    async fn refuse_all(&mut self, lost: &TierError) {
-        while let Some(Command { answer, .. }) = self.commands.recv().await {
-            lost.for_good().map(|error| answer.send(Err(error)));
+    async fn refuse_all(&mut self, fatal: &TierError) {
+        while let Some(Command { reply, .. }) = self.commands.recv().await {
+            fatal.as_fatal().map(|error| reply.send(Err(error)));
         }
     }
 
@@ -234,33 +234,33 @@ impl Worker {
     /// While the store is away that is one small request, and no object is gathered in vain.
     async fn catch_up(&mut self) -> Result<(), TierError> {
         if self.in_doubt && self.owns {
-            self.lineage.hold().await?;
-            self.lineage.settle().await?;
-            self.lineage.check_owner().await?;
-            self.tell_all().await?;
+            self.manifest.hold().await?;
+            self.manifest.settle().await?;
+            self.manifest.check_owner().await?;
+            self.publish_all_ranges().await?;
         }
         self.in_doubt = false;
         Ok(())
     }
 
-    async fn obey(&mut self, wanted: Wanted) -> Result<(), TierError> {
+    async fn execute(&mut self, job: Job) -> Result<(), TierError> {
         self.catch_up().await?;
-        match wanted {
-            Wanted::Trim(id, to) => self.trim(id, to).await,
-            Wanted::Flush => self.flush().await,
-            Wanted::Tidy => self.tidy().await,
-            Wanted::Pack => self.pack().await,
-            Wanted::Singles => self.make_singles().await,
+        match job {
+            Job::Trim(id, to) => self.trim(id, to).await,
+            Job::Flush => self.flush().await,
+            Job::Maintenance => self.run_maintenance().await,
+            Job::CompactObjects => self.compact_objects().await,
+            Job::SingleObjects => self.make_singles().await,
         }
     }
 
     /// What there is to do without being asked. Returns whether there is more of it.
-    async fn look_after(&mut self) -> Result<bool, TierError> {
+    async fn background_step(&mut self) -> Result<bool, TierError> {
         self.catch_up().await?;
-        let more = matches!(self.upload(None).await?, Round::Went);
-        if self.tidied.elapsed() >= Duration::from_millis(self.config.check_interval_ms) {
-            self.tidied = Instant::now();
-            self.tidy().await?;
+        let more = matches!(self.upload(None).await?, Round::Progressed);
+        if self.maintained_at.elapsed() >= Duration::from_millis(self.config.check_interval_ms) {
+            self.maintained_at = Instant::now();
+            self.run_maintenance().await?;
         } else if std::mem::take(&mut self.merging) {
             self.merging = self.merge_next().await?;
         }
@@ -274,10 +274,10 @@ impl Worker {
         let mut unread = None;
         loop {
             match self.upload(Some(&ends)).await? {
-                Round::Went => {}
-                Round::Rested => return unread.map_or(Ok(()), |error| Err(TierError::Unread(error))),
+                Round::Progressed => {}
+                Round::Idle => return unread.map_or(Ok(()), |error| Err(TierError::Unread(error))),
                 // The others go all the same.
-                Round::Unread(error, partitions) => {
+                Round::Unreadable(error, partitions) => {
                     ends.retain(|partition, _| !partitions.contains(partition));
                     unread = Some(error);
                 }
@@ -287,7 +287,7 @@ impl Worker {
 
     /// Says once that the history is this directory's, and tells the shards what it has: it may be more than
     /// was known.
-    pub(crate) async fn own(&mut self) -> Result<(), TierError> {
+    pub(crate) async fn take_ownership(&mut self) -> Result<(), TierError> {
         if !self.owns {
             let identity = self.log.identity();
             // Partitions of another directory are others, whatever their names and ids are.
@@ -295,21 +295,21 @@ impl Worker {
                 true => Vec::new(),
                 false => catalog.partitions.keys().copied().map(Change::Dropped).collect(),
             };
-            self.lineage.own(foreign).await?;
+            self.manifest.take_ownership(foreign).await?;
             self.owns = true;
-            self.tell_all().await?;
+            self.publish_all_ranges().await?;
         }
         Ok(())
     }
 
     /// Tells the shards what is kept of partitions, so that it may leave their disks.
-    pub(crate) async fn tell(&self, partitions: impl Iterator<Item = PartitionId>) {
+    pub(crate) async fn publish_ranges(&self, partitions: impl Iterator<Item = PartitionId>) {
         let mut told = Vec::new();
         for id in partitions {
             let kept = self
-                .lineage
+                .manifest
                 .catalog()
-                .look()
+                .read()
                 .of_id(id)
                 .map(|kept| (kept.meta.name.clone(), kept.meta.start..kept.end()));
             let Some((name, range)) = kept else { continue };
@@ -328,14 +328,14 @@ impl Worker {
         id: PartitionId,
         change: impl FnOnce(&mut TieredPartition),
     ) -> Result<(), TierError> {
-        let known = self.lineage.catalog().look().of_id(id).map(|kept| kept.meta.clone());
+        let known = self.manifest.catalog().read().of_id(id).map(|kept| kept.meta.clone());
         let Some(before) = known else { return Ok(()) };
         let mut meta = before.clone();
         change(&mut meta);
         if meta != before {
-            self.own().await?;
-            self.lineage.commit(vec![Change::Partition(meta)]).await?;
-            self.tell([id].into_iter()).await;
+            self.take_ownership().await?;
+            self.manifest.commit(vec![Change::Partition(meta)]).await?;
+            self.publish_ranges([id].into_iter()).await;
         }
         Ok(())
     }
@@ -345,9 +345,9 @@ impl Worker {
     }
 
     /// Lets the history follow the log: partitions that were deleted, and settings that have changed.
-    pub(crate) async fn follow_the_log(&mut self) -> Result<(), TierError> {
+    pub(crate) async fn sync_partitions(&mut self) -> Result<(), TierError> {
         let known: Vec<_> =
-            self.lineage.catalog().look().partitions.values().map(|kept| kept.meta.clone()).collect();
+            self.manifest.catalog().read().partitions.values().map(|kept| kept.meta.clone()).collect();
         let mut changes = Vec::new();
         for meta in known {
             let found = self.log.partition(&meta.name).ok().filter(|found| found.id() == meta.id);
@@ -364,7 +364,7 @@ impl Worker {
         if changes.is_empty() {
             return Ok(());
         }
-        self.own().await?;
-        self.lineage.commit(changes).await
+        self.take_ownership().await?;
+        self.manifest.commit(changes).await
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use thalweg_remote::leases::progress::{self, Progress};
 use thalweg_remote::leases::{
-    Change, Condition, Metadata, MetadataError, News, Put, VALUE_BYTES_MAX, Watch, keys,
+    Change, Condition, Metadata, MetadataError, Put, VALUE_BYTES_MAX, Watch, WatchEvent, keys,
 };
 use tokio::task::JoinSet;
 
@@ -128,7 +128,7 @@ pub(crate) async fn told(watch: &mut dyn Watch, count: usize) -> Vec<String> {
     let mut told = Vec::new();
     while told.len() < count {
         let next = tokio::time::timeout(Duration::from_secs(30), watch.next()).await;
-        let News::Changes(changes) = next.expect("it comes").unwrap() else { panic!("begun anew") };
+        let WatchEvent::Changes(changes) = next.expect("it comes").unwrap() else { panic!("begun anew") };
         told.extend(changes.into_iter().map(|change| match change {
             Change::Put(entry) => format!("{}={}", entry.key, String::from_utf8_lossy(&entry.value)),
             Change::Deleted { key, .. } => format!("-{key}"),
@@ -164,7 +164,7 @@ pub(crate) async fn a_watch_tells_every_change_once_and_in_order(store: &Shared)
 pub(crate) async fn a_watch_without_a_revision_begins_with_what_is_there(store: &Shared) {
     store.put_if(Put::new("/t/a", "1"), &[]).await.unwrap();
     let mut watch = store.watch("/t/", None);
-    let News::Anew(listing) = watch.next().await.unwrap() else { panic!("no listing") };
+    let WatchEvent::Anew(listing) = watch.next().await.unwrap() else { panic!("no listing") };
     assert_eq!(listing, store.list("/t/").await.unwrap());
     store.put_if(Put::new("/t/b", "2"), &[]).await.unwrap();
     assert_eq!(told(&mut *watch, 1).await, ["/t/b=2"]);
@@ -240,7 +240,7 @@ pub(crate) async fn progress_never_goes_backwards(store: &Shared) {
     assert_eq!(all, [("topics/orders/0".to_owned(), at(40))]);
     let mut last = 0;
     while last < 40 {
-        let News::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };
+        let WatchEvent::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };
         for change in changes {
             let Change::Put(entry) = change else { panic!("deleted") };
             let now = serde_json::from_slice::<Progress>(&entry.value).unwrap().offset;

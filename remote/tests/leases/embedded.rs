@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use thalweg::{Config, Engine};
-use thalweg_remote::leases::{self, Condition, Embedded, Metadata, MetadataError, News, Put};
+use thalweg_remote::leases::{self, Condition, Embedded, Metadata, MetadataError, Put, WatchEvent};
 
 use crate::contract::told;
 use crate::races::races;
@@ -81,7 +81,7 @@ async fn everything_is_there_after_a_restart_and_revisions_go_on() {
     assert!(second > before.revision);
     // What was before the restart is not known change by change.
     let mut watch = store.metadata.watch("/t/", Some(first));
-    assert!(matches!(watch.next().await.unwrap(), News::Anew(_)));
+    assert!(matches!(watch.next().await.unwrap(), WatchEvent::Anew(_)));
     let mut watch = store.metadata.watch("/t/", Some(before.revision));
     assert_eq!(told(&mut *watch, 1).await, ["/t/a=2"]);
 }
@@ -96,7 +96,7 @@ async fn a_lease_has_its_whole_time_again_after_a_restart() {
     let before = Instant::now();
     let store = store.reopen();
     let mut watch = store.metadata.watch("/t/", None);
-    let News::Anew(listing) = watch.next().await.unwrap() else { panic!("no listing") };
+    let WatchEvent::Anew(listing) = watch.next().await.unwrap() else { panic!("no listing") };
     assert_eq!(listing.entries.len(), 1);
     assert_eq!(told(&mut *watch, 1).await, ["-/t/a"]);
     assert!(before.elapsed() >= TTL, "it ended after {:?}", before.elapsed());
@@ -114,7 +114,7 @@ async fn a_watch_that_is_too_far_behind_begins_anew() {
     for put in puts.collect::<Vec<_>>() {
         put.await.unwrap();
     }
-    let News::Anew(listing) = watch.next().await.unwrap() else { panic!("not told") };
+    let WatchEvent::Anew(listing) = watch.next().await.unwrap() else { panic!("not told") };
     assert_eq!(listing.entries.len(), 1);
     store.metadata.put_if(Put::new("/t/a", "1"), &[]).await.unwrap();
     assert_eq!(told(&mut *watch, 1).await, ["/t/a=1"]);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use thalweg_remote::leases::keys::Thing;
+use thalweg_remote::leases::keys::Resource;
 use thalweg_remote::leases::owner::{ClaimError, OwnedError, Session};
 use thalweg_remote::leases::{Condition, Put};
 
@@ -10,8 +10,8 @@ use crate::{Shared, conflict};
 
 const LONG: Duration = Duration::from_secs(60);
 
-fn orders() -> Thing {
-    Thing::Topic("orders".to_owned())
+fn orders() -> Resource {
+    Resource::Topic("orders".to_owned())
 }
 
 pub(crate) async fn an_owner_keeps_others_out_until_it_lets_go(store: &Shared) {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use thalweg_remote::leases::keys::Thing;
+use thalweg_remote::leases::keys::Resource;
 use thalweg_remote::leases::owner::{ClaimError, OwnedError, Ownership, Session};
 use thalweg_remote::leases::{
-    Answer, Condition, Entry, Lease, LeaseId, Listing, Metadata, Put, Revision, Watch, keys, race,
+    Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataFuture, Put, Revision, Watch, keys, race,
 };
 use tokio::task::JoinSet;
 
@@ -30,7 +30,7 @@ pub(crate) async fn races(store: &Shared, count: u64) {
 /// Races for one thing. Each winner adds its epoch to the lineage; a write that should not be would miss in
 /// it, or be too much. Returns how many were fenced.
 async fn race_for(store: Shared, number: u64, rounds: u64) -> u64 {
-    let (thing, head) = (Thing::Topic(number.to_string()), format!("/t/head/{number}"));
+    let (thing, head) = (Resource::Topic(number.to_string()), format!("/t/head/{number}"));
     let begin = |name| Session::begin(store.clone(), name, LONG);
     let mut sessions = [begin("one").await.unwrap(), begin("other").await.unwrap()];
     let (mut last, mut zombie, mut fenced) = (None, None::<Ownership>, 0);
@@ -78,19 +78,19 @@ pub(crate) async fn a_store_that_decides_who_was_first_is_trusted(store: &Shared
 struct Careless(Shared);
 
 impl Metadata for Careless {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Entry>> {
+    fn get<'a>(&'a self, key: &'a str) -> MetadataFuture<'a, Option<Entry>> {
         self.0.get(key)
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Listing> {
+    fn list<'a>(&'a self, prefix: &'a str) -> MetadataFuture<'a, Listing> {
         self.0.list(prefix)
     }
 
-    fn put_if<'a>(&'a self, put: Put, _: &'a [Condition]) -> Answer<'a, Revision> {
+    fn put_if<'a>(&'a self, put: Put, _: &'a [Condition]) -> MetadataFuture<'a, Revision> {
         self.0.put_if(put, &[])
     }
 
-    fn delete_if<'a>(&'a self, key: &'a str, _: &'a [Condition]) -> Answer<'a, Revision> {
+    fn delete_if<'a>(&'a self, key: &'a str, _: &'a [Condition]) -> MetadataFuture<'a, Revision> {
         self.0.delete_if(key, &[])
     }
 
@@ -98,15 +98,15 @@ impl Metadata for Careless {
         self.0.watch(prefix, after)
     }
 
-    fn grant(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant(&self, ttl: Duration) -> MetadataFuture<'_, Lease> {
         self.0.grant(ttl)
     }
 
-    fn keep_alive(&self, lease: LeaseId) -> Answer<'_, ()> {
+    fn keep_alive(&self, lease: LeaseId) -> MetadataFuture<'_, ()> {
         self.0.keep_alive(lease)
     }
 
-    fn revoke(&self, lease: LeaseId) -> Answer<'_, ()> {
+    fn revoke(&self, lease: LeaseId) -> MetadataFuture<'_, ()> {
         self.0.revoke(lease)
     }
 }

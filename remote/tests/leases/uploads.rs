@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use thalweg::{Config, Engine, Offset, Partition, PartitionConfig, Record};
-use thalweg_remote::leases::keys::{self, Thing};
+use thalweg_remote::leases::keys::{self, Resource};
 use thalweg_remote::leases::owner::{ClaimError, Session};
 use thalweg_remote::store::Memory;
 use thalweg_remote::tier::{LeaseTerms, Tier, TierConfig, TierError, read_catalog};
@@ -17,7 +17,7 @@ const TTL: Duration = Duration::from_secs(600);
 /// Somebody else, who has the first shard.
 async fn another(metadata: &Shared) -> Result<Session, ClaimError> {
     let session = Session::begin(metadata.clone(), "another", TTL).await?;
-    session.claim(Thing::Shard { directory: "memory:".to_owned(), shard: 0 }).await?;
+    session.claim(Resource::Shard { directory: "memory:".to_owned(), shard: 0 }).await?;
     Ok(session)
 }
 
@@ -85,5 +85,5 @@ pub(crate) async fn a_history_goes_on_only_under_its_lease(metadata: &Shared) {
     for _ in 0..2 {
         assert!(matches!(one_more().await, Err(TierError::LeaseLost(_))));
     }
-    assert_eq!((steps().await, tier.kept(a.id())), (taken, Some(Offset(0)..Offset(3))));
+    assert_eq!((steps().await, tier.remote_range(a.id())), (taken, Some(Offset(0)..Offset(3))));
 }

@@ -343,7 +343,7 @@ async fn an_error_response_to_a_read_is_not_corruption() {
             let store = machine.open(&format!("{scheme}://b?endpoint={address}"), &variables).unwrap();
             for error in [store.get("a").await.unwrap_err(), store.get_range("a", 0..4).await.unwrap_err()] {
                 assert!(!error.is_loss() && error.reason.contains(&status.to_string()), "{error:?}");
-                assert_eq!(error.is_passing(), [408, 409, 412, 416, 429].contains(&status), "{error:?}");
+                assert_eq!(error.is_retryable(), [408, 409, 412, 416, 429].contains(&status), "{error:?}");
             }
         }
     }

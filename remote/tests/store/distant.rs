@@ -14,7 +14,7 @@ use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
 use s3s::Body;
 use s3s::dto::{Timestamp, TimestampFormat};
-use thalweg_remote::store::{ObjectStore, Patient, PatientConfig};
+use thalweg_remote::store::{ObjectStore, RetryConfig, RetryingStore};
 
 use super::elsewhere::{self, Elsewhere, with_keys};
 use super::server::{self, KEY, SECRET, respond};
@@ -58,7 +58,7 @@ impl Distant {
 }
 
 fn patient(store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
-    Arc::new(Patient::new(store, PatientConfig::default()).unwrap())
+    Arc::new(RetryingStore::new(store, RetryConfig::default()).unwrap())
 }
 
 /// Delays and counts requests, then forwards those to `upstream` that `intercept` does not respond to.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::try_join_all;
 use hyper::{Method, Response, StatusCode};
 use s3s::Body;
-use thalweg_remote::store::{Multipart, ObjectStore, Operation, Patient, PatientConfig};
+use thalweg_remote::store::{Multipart, ObjectStore, Operation, RetryConfig, RetryingStore};
 
 use super::distant::{Distant, LATENCY};
 use super::elsewhere::with_keys;
@@ -54,12 +54,11 @@ async fn each_page_has_its_own_timeout_and_retries() {
         }
     });
     // All pages together take longer than the deadline.
-    let config =
-        PatientConfig { answer_ms: 1000, deadline_ms: 2400, pause_ms: 1, ..PatientConfig::default() };
-    let store = Patient::new(with_keys(&server::url(&address.await), (KEY, SECRET)), config).unwrap();
+    let config = RetryConfig { answer_ms: 1000, deadline_ms: 2400, pause_ms: 1, ..RetryConfig::default() };
+    let store = RetryingStore::new(with_keys(&server::url(&address.await), (KEY, SECRET)), config).unwrap();
     let listed = store.list("", "", usize::MAX).await.unwrap();
     assert_eq!((listed.len() as u64, listed[0].modified_ms), (PAGES, 1_704_067_200_500));
-    let figures = &store.figures().operations[&Operation::List];
+    let figures = &store.stats().operations[&Operation::List];
     assert!(figures.retries >= 5 && figures.latency_us.len() == PAGES, "no page came twice: {figures:?}");
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 use thalweg_remote::store::{
-    Claim, Failure, Multipart, ObjectStore, Operation, Patient, PatientConfig, StoreOptions, claim,
-    open_with_environment, race,
+    Failure, Multipart, ObjectStore, Operation, PutOutcome, RetryConfig, RetryingStore, StoreOptions,
+    open_with_environment, put_if_absent, race,
 };
 
 use super::elsewhere::{self, with_keys};
@@ -13,10 +13,9 @@ use super::server::{self, FAULTS, Fault, KEY, SECRET};
 use super::{google, suite};
 
 /// In a hurry, since nothing here is far away.
-fn patient(store: Arc<dyn ObjectStore>) -> Arc<Patient> {
-    let config =
-        PatientConfig { answer_ms: 500, pause_ms: 5, deadline_ms: 20_000, ..PatientConfig::default() };
-    Arc::new(Patient::new(store, config).unwrap())
+fn patient(store: Arc<dyn ObjectStore>) -> Arc<RetryingStore> {
+    let config = RetryConfig { answer_ms: 500, pause_ms: 5, deadline_ms: 20_000, ..RetryConfig::default() };
+    Arc::new(RetryingStore::new(store, config).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,7 +32,7 @@ async fn with_patience_s3_is_one_whatever_goes_wrong() {
     let happened = server.happened.lock().unwrap().clone();
     println!("{happened:?}");
     assert!(FAULTS.iter().all(|fault| happened.contains_key(fault)), "not tried: {happened:?}");
-    let figures = store.figures();
+    let figures = store.stats();
     assert_eq!(figures.under_way, 0);
     let create = &figures.operations[&Operation::Create];
     assert!(create.retries > 0 && create.latency_us.len() > 50, "{create:?}");
@@ -46,11 +45,11 @@ async fn a_lost_answer_is_no_lost_race() {
     // Without patience, so that it is the claim that finds out.
     for attempt in 0..100 {
         let bytes = format!("writer 1, attempt {attempt}");
-        let mut claimed = claim(&*store, &format!("claim/{attempt}"), bytes.clone().into()).await;
+        let mut claimed = put_if_absent(&*store, &format!("claim/{attempt}"), bytes.clone().into()).await;
         while claimed.is_err() {
-            claimed = claim(&*store, &format!("claim/{attempt}"), bytes.clone().into()).await;
+            claimed = put_if_absent(&*store, &format!("claim/{attempt}"), bytes.clone().into()).await;
         }
-        assert_eq!(claimed.unwrap(), Claim::Ours);
+        assert_eq!(claimed.unwrap(), PutOutcome::Ours);
     }
     assert!(server.happened.lock().unwrap()[&Fault::LostAnswer] > 0);
 }
@@ -62,11 +61,11 @@ async fn what_will_not_pass_is_said_at_once() {
     let error = store.create("a", "x".into()).await.unwrap_err();
     assert_eq!(error.failure, Failure::Refused, "{error}");
     assert!(!error.to_string().contains("wrong"), "{error}");
-    assert_eq!(store.figures().operations[&Operation::Create].retries, 0);
+    assert_eq!(store.stats().operations[&Operation::Create].retries, 0);
 
     let store = with_keys(&url.replace("bucket", "other"), (KEY, SECRET));
     let error = store.list("", "", 1).await.unwrap_err();
-    assert!(!error.is_passing(), "no such bucket: {error}");
+    assert!(!error.is_retryable(), "no such bucket: {error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

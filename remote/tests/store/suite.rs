@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thalweg_remote::store::{
-    Claim, Created, Failure, Multipart, ObjectStore, PART_BYTES, UPLOADS, claim, race,
+    Created, Failure, Multipart, ObjectStore, PART_BYTES, PutOutcome, UPLOADS, put_if_absent, race,
 };
 
 type Store = Arc<dyn ObjectStore>;
@@ -158,9 +158,13 @@ async fn a_name_that_could_lead_elsewhere_is_refused(store: &Store) {
 
 async fn a_claim_knows_whose_it_is(store: &Store) {
     let (ours, theirs) = (Bytes::from("writer 1, attempt 1"), Bytes::from("writer 2, attempt 1"));
-    assert_eq!(claim(&**store, "claim", ours.clone()).await.unwrap(), Claim::Ours);
-    assert_eq!(claim(&**store, "claim", theirs).await.unwrap(), Claim::Theirs(ours.clone()));
-    assert_eq!(claim(&**store, "claim", ours).await.unwrap(), Claim::Ours, "as after a lost answer");
+    assert_eq!(put_if_absent(&**store, "claim", ours.clone()).await.unwrap(), PutOutcome::Ours);
+    assert_eq!(put_if_absent(&**store, "claim", theirs).await.unwrap(), PutOutcome::Theirs(ours.clone()));
+    assert_eq!(
+        put_if_absent(&**store, "claim", ours).await.unwrap(),
+        PutOutcome::Ours,
+        "as after a lost answer"
+    );
 }
 
 async fn of_many_who_create_a_name_one_does(store: &Store) {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thalweg_remote::store::{
-    Answer, Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError,
+    Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture,
 };
-use thalweg_remote::store::{Patient, PatientConfig};
+use thalweg_remote::store::{RetryConfig, RetryingStore};
 use tokio::time::{Instant, sleep};
 
 /// What the store does with a request.
@@ -35,8 +35,8 @@ impl Moody {
         &'a self,
         operation: Operation,
         name: &'a str,
-        answer: Answer<'a, T>,
-    ) -> Answer<'a, T> {
+        answer: StoreFuture<'a, T>,
+    ) -> StoreFuture<'a, T> {
         Box::pin(async move {
             let fail = |failure| {
                 let reason = "a mood".to_owned();
@@ -68,41 +68,41 @@ impl ObjectStore for Moody {
     fn url(&self) -> &str {
         "moody"
     }
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         self.ask(Operation::Create, name, self.store.create(name, bytes))
     }
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.ask(Operation::Get, name, self.store.get(name))
     }
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.ask(Operation::GetRange, name, self.store.get_range(name, range))
     }
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         self.ask(Operation::Info, name, self.store.info(name))
     }
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         self.ask(Operation::List, prefix, self.store.list(prefix, after, max))
     }
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         self.ask(Operation::Multipart, name, self.store.multipart(name, step))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.ask(Operation::Delete, name, self.store.delete(name))
     }
 }
 
-fn patient(moods: &[Mood], config: PatientConfig) -> (Arc<Moody>, Arc<Patient>) {
+fn patient(moods: &[Mood], config: RetryConfig) -> (Arc<Moody>, Arc<RetryingStore>) {
     let moody = Arc::new(Moody { moods: Mutex::new(moods.iter().copied().collect()), ..Moody::default() });
-    (moody.clone(), Arc::new(Patient::new(moody, config).unwrap()))
+    (moody.clone(), Arc::new(RetryingStore::new(moody, config).unwrap()))
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_fails_in_passing_is_asked_again() {
     let moods = [Mood::Hang, Mood::Fail(Failure::Throttled), Mood::Fail(Failure::Damaged)];
-    let (_, store) = patient(&moods, PatientConfig::default());
+    let (_, store) = patient(&moods, RetryConfig::default());
     assert_eq!(store.get("a").await.unwrap_err().failure, Failure::NotFound);
-    let figures = &store.figures().operations[&Operation::Get];
+    let figures = &store.stats().operations[&Operation::Get];
     let failures: Vec<_> =
         figures.failures.iter().map(|(failure, count)| (failure.label(), *count)).collect();
     assert_eq!(failures, [("not_found", 1), ("throttled", 1), ("unreachable", 1), ("damaged", 1)]);
@@ -111,7 +111,7 @@ async fn what_fails_in_passing_is_asked_again() {
 
 #[tokio::test(start_paused = true)]
 async fn the_deadline_holds_whatever_the_store_does() {
-    let config = PatientConfig { deadline_ms: 25_000, ..PatientConfig::default() };
+    let config = RetryConfig { deadline_ms: 25_000, ..RetryConfig::default() };
     for mood in [Mood::Hang, Mood::Fail(Failure::Throttled)] {
         let (_, store) = patient(&[mood; 10_000], config.clone());
         let began = Instant::now();
@@ -124,14 +124,14 @@ async fn the_deadline_holds_whatever_the_store_does() {
 
 #[tokio::test(start_paused = true)]
 async fn no_is_an_answer() {
-    let (_, store) = patient(&[Mood::Fail(Failure::Refused); 2], PatientConfig::default());
+    let (_, store) = patient(&[Mood::Fail(Failure::Refused); 2], RetryConfig::default());
     assert_eq!(store.get("a").await.unwrap_err().failure, Failure::Refused);
-    assert_eq!(store.figures().operations[&Operation::Get].retries, 0);
+    assert_eq!(store.stats().operations[&Operation::Get].retries, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_create_whose_answer_was_lost_is_ours() {
-    let (moody, store) = patient(&[Mood::LoseAnswer], PatientConfig::default());
+    let (moody, store) = patient(&[Mood::LoseAnswer], RetryConfig::default());
     assert_eq!(store.create("a", "ours".into()).await.unwrap(), Created::Yes);
     moody.moods.lock().unwrap().push_back(Mood::Fail(Failure::Unreachable));
     assert_eq!(store.create("a", "theirs".into()).await.unwrap(), Created::Exists);
@@ -139,7 +139,7 @@ async fn a_create_whose_answer_was_lost_is_ours() {
 
 #[tokio::test(start_paused = true)]
 async fn only_so_many_requests_are_under_way() {
-    let (moody, store) = patient(&[], PatientConfig { requests_max: 3, ..PatientConfig::default() });
+    let (moody, store) = patient(&[], RetryConfig { requests_max: 3, ..RetryConfig::default() });
     let began = Instant::now();
     let asking: Vec<_> = (0..30)
         .map(|_| {
@@ -156,7 +156,7 @@ async fn only_so_many_requests_are_under_way() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_object_may_be_late_and_an_old_one_is_gone() {
-    let (moody, store) = patient(&[], PatientConfig::default());
+    let (moody, store) = patient(&[], RetryConfig::default());
     store.create("a", "x".into()).await.unwrap();
     moody.moods.lock().unwrap().extend([Mood::Fail(Failure::NotFound); 2]);
     assert_eq!(store.get("a").await.unwrap(), "x");

@@ -49,7 +49,7 @@ fn every_command_sees_the_whole_catalog(runtime: &Runtime, store: &Distant, page
     let listing = store.requests() - before - step;
     assert!(listing <= pages, "{listing} requests for one listing");
     assert_eq!(step, 1 + listing, "a step is one write and one listing");
-    world.tidy();
+    world.run_maintenance();
     let catalog = runtime.block_on(read_catalog(&*store.far)).unwrap();
     assert_eq!(catalog, world.tier().catalog());
     assert_eq!(runtime.block_on(verify(&store.far, &catalog, |_| {})).unwrap(), []);

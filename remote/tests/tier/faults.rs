@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use thalweg::{Offset, ReadFrom, Retention};
-use thalweg_remote::store::{Failure, ObjectStore, Operation, Patient, PatientConfig};
+use thalweg_remote::store::{Failure, ObjectStore, Operation, RetryConfig, RetryingStore};
 use thalweg_remote::tier::{StartError, TierError, find_unused, verify};
 
 use crate::faulty::{Fate, Faulty};
@@ -32,16 +32,16 @@ impl Drop for Seed {
 /// So little patience that much of what fails gets past it, and a request that hangs takes little time.
 /// `deadline_ms`: little more than one try takes, or several of them.
 fn hasty(store: Arc<dyn ObjectStore>, deadline_ms: u64) -> Arc<dyn ObjectStore> {
-    let config = PatientConfig {
+    let config = RetryConfig {
         answer_ms: 10,
         bytes_per_second_min: 1 << 30,
         deadline_ms,
         pause_ms: 1,
         pause_ms_max: 5,
         settle_ms: 100,
-        ..PatientConfig::default()
+        ..RetryConfig::default()
     };
-    Arc::new(Patient::new(store, config).unwrap())
+    Arc::new(RetryingStore::new(store, config).unwrap())
 }
 
 /// What may go wrong while the store fails. Anything else is a mistake of ours.
@@ -116,13 +116,13 @@ pub(crate) fn put_through_everything(
                 ends[at] = more;
             }
             5 => only_the_store_failed(wait(world.tier().flush())),
-            6 => only_the_store_failed(wait(world.tier().tidy())),
+            6 => only_the_store_failed(wait(world.tier().run_maintenance())),
             7 => restart(&mut world),
             _ => std::thread::scope(|scope| {
                 let (world, from) = (&world, [0, 0, world.info("c").log_start.0]);
                 scope.spawn(move || read(world, "a", from[0], ends[0]));
                 scope.spawn(move || read(world, "b", from[1], ends[1]));
-                only_the_store_failed(wait(world.tier().tidy()));
+                only_the_store_failed(wait(world.tier().run_maintenance()));
                 world.fill(NAMES[at], ends[at], more);
                 ends[at] = more;
             }),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use thalweg_remote::store::{
-    Answer, Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError,
+    Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture,
 };
 
 /// How long a new object may be invisible.
@@ -158,7 +158,7 @@ impl ObjectStore for Faulty {
         "faulty:"
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         Box::pin(async move {
             let fate = self.fate(Operation::Create, name);
             if fate == Fate::Later {
@@ -178,7 +178,7 @@ impl ObjectStore for Faulty {
         })
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move {
             let fate = self.fate(Operation::Get, name);
             let got = self.meet(fate, Operation::Get, name, self.truth.get(name)).await?;
@@ -186,7 +186,7 @@ impl ObjectStore for Faulty {
         })
     }
 
-    fn attest<'a>(&'a self, name: &'a str) -> Answer<'a, Option<(u64, u32)>> {
+    fn attest<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
         Box::pin(async move {
             if !self.attests.load(Ordering::Relaxed) {
                 return Ok(None);
@@ -197,7 +197,7 @@ impl ObjectStore for Faulty {
         })
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         Box::pin(async move {
             let work = self.truth.get_range(name, range);
             let fate = self.fate(Operation::GetRange, name);
@@ -206,7 +206,7 @@ impl ObjectStore for Faulty {
         })
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         Box::pin(async move {
             let fate = self.fate(Operation::Info, name);
             match self.meet(fate, Operation::Info, name, self.truth.info(name)).await {
@@ -216,21 +216,21 @@ impl ObjectStore for Faulty {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         Box::pin(async move {
             let work = self.truth.list(prefix, after, max);
             self.meet(self.fate(Operation::List, prefix), Operation::List, prefix, work).await
         })
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         Box::pin(async move {
             let fate = self.fate(Operation::Multipart, name);
             self.meet(fate, Operation::Multipart, name, self.truth.multipart(name, step)).await
         })
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             let fate = self.fate(Operation::Delete, name);
             self.meet(fate, Operation::Delete, name, self.truth.delete(name)).await

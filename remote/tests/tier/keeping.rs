@@ -27,7 +27,7 @@ fn small_objects_are_merged_and_read_the_same() {
     }
     let before = objects(&world);
     assert!(before >= 24, "{before}");
-    (0..3).for_each(|_| world.tidy());
+    (0..3).for_each(|_| world.run_maintenance());
     let status = world.tier().status();
     assert!(status.merged_objects >= 16, "{status:?}");
     assert!(objects(&world) < before / 2, "the merged ones are gone: {} of {before}", objects(&world));
@@ -50,7 +50,7 @@ fn retention_of_the_whole_acts_on_store_and_disk() {
     let retention = Retention { bytes_max: Some(1 << 20), age_max_ms: None };
     world.tier().retain(id, retention);
     let before = objects(&world);
-    (0..3).for_each(|_| world.tidy());
+    (0..3).for_each(|_| world.run_maintenance());
     let info = world.info("a");
     assert!(info.log_start > Offset(500) && info.log_start < Offset(1000), "{info:?}");
     assert_eq!(info.log_start, info.local_start);
@@ -68,7 +68,7 @@ fn a_deleted_partition_leaves_nothing_behind() {
     world.fill("b", 0, 100);
     world.flush();
     world.log().delete("a").unwrap();
-    (0..3).for_each(|_| world.tidy());
+    (0..3).for_each(|_| world.run_maintenance());
     let status = world.tier().status();
     assert_eq!((status.partitions, objects(&world)), (1, status.objects as usize), "{status:?}");
     // Another one of the name begins anew.
@@ -117,7 +117,7 @@ fn an_object_that_is_lost_for_good_keeps_nothing_else_waiting() {
     }
     a.trim(Offset(240)).wait().unwrap(); // from disk only
     damage(&world, 0);
-    (0..3).for_each(|_| world.tidy());
+    (0..3).for_each(|_| world.run_maintenance());
     let status = world.tier().status();
     assert!(status.merged_objects >= 16 && status.damaged_objects > 0, "{status:?}");
     assert_eq!(objects(&world) as u64, status.objects, "what nobody wants is gone");
@@ -131,7 +131,7 @@ fn a_damaged_object_is_made_anew_from_the_disk() {
     world.fill("a", 0, 100);
     world.flush();
     damage(&world, 0);
-    world.tidy();
+    world.run_maintenance();
     let status = world.tier().status();
     assert_eq!((status.damaged_objects, status.objects), (1, 1), "{status:?}");
     world.partition("a").trim(Offset(100)).wait().unwrap();
@@ -157,7 +157,7 @@ fn no_key_comes_back_with_an_object_that_is_made_anew() {
     assert_eq!(objects(&world), 2);
     damage(&world, 1);
     world.until("it is found, and made anew", |world| {
-        world.tidy();
+        world.run_maintenance();
         world.tier().status().damaged_objects > 0 && objects(world) == 1
     });
     let keys = world.partition("keys");
@@ -187,7 +187,7 @@ fn the_history_of_a_compacted_partition_does_not_grow_for_ever() {
     world.until("the disk has the last values", |world| world.info("keys").bytes < 400 << 10);
     // Not while a compaction gets in the way; and what nobody refers to any more goes with the next.
     world.until("the store has little more", |world| {
-        world.tidy();
+        world.run_maintenance();
         world.tier().status().object_bytes < before / 4
     });
     // From the store alone each key still has its last value.
@@ -223,9 +223,9 @@ fn offsets_without_records_are_covered_by_what_follows_them() {
     });
     a.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }).wait().unwrap();
     world.flush();
-    let kept = world.tier().kept(a.id());
+    let kept = world.tier().remote_range(a.id());
     assert_eq!(kept, Some(Offset(0)..Offset(3000)));
-    world.tidy();
+    world.run_maintenance();
 }
 
 #[test]
@@ -247,10 +247,10 @@ fn what_many_partitions_have_in_many_objects_is_brought_together() {
     assert_eq!(runs(&world), 10, "the case that is meant");
     while runs(&world) > 4 {
         let before = world.tier().catalog().number;
-        world.tidy();
+        world.run_maintenance();
         assert_ne!(world.tier().catalog().number, before, "it goes on until it is done");
     }
-    world.tidy();
+    world.run_maintenance();
     for reopened in [false, true] {
         if reopened {
             world.reopen();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::{Signal, getpid, kill_process};
 use thalweg::Retention;
-use thalweg_remote::store::{Answer, Created, Folder, Multipart, ObjectInfo, ObjectStore};
+use thalweg_remote::store::{Created, Folder, Multipart, ObjectInfo, ObjectStore, StoreFuture};
 
 use crate::single;
 use crate::truth::rounds;
@@ -56,7 +56,7 @@ impl ObjectStore for Deadly {
         self.store.url()
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         Box::pin(async move {
             self.live_on();
             let created = self.store.create(name, bytes).await;
@@ -65,23 +65,23 @@ impl ObjectStore for Deadly {
         })
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.store.get(name)
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.store.get_range(name, range)
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         self.store.info(name)
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         self.store.list(prefix, after, max)
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         Box::pin(async move {
             self.live_on();
             let answer = self.store.multipart(name, step).await;
@@ -90,7 +90,7 @@ impl ObjectStore for Deadly {
         })
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             self.live_on();
             let deleted = self.store.delete(name).await;

@@ -33,7 +33,7 @@ fn another_directory_is_refused_and_the_old_owner_stops_once_it_is_taken_over() 
     first.fill("a", 100, 200);
     let lost = wait(first.tier().flush()).unwrap_err();
     assert!(matches!(lost, TierError::Fenced { .. }), "{lost}");
-    let lost = wait(first.tier().tidy()).unwrap_err();
+    let lost = wait(first.tier().run_maintenance()).unwrap_err();
     assert!(matches!(lost, TierError::Fenced { .. }), "however often it is asked: {lost}");
     first.until("it says so", |world| world.tier().status().fenced);
     first.check("a", 0, 200);
@@ -156,7 +156,7 @@ fn a_log_comes_back_from_its_history_alone() {
     found.fill("a", 3000, 5000);
     found.flush();
     found.check("a", 100, 5000);
-    found.tidy();
+    found.run_maintenance();
     found.check("a", 100, 5000);
     // The old directory is still there, and is told.
     lost.open_log();
@@ -222,8 +222,8 @@ fn a_store_that_is_away_is_not_taken_for_the_one_that_had_the_history() {
         world.store = other.clone();
         world.open_log();
         let refused = world.start(false).unwrap_err();
-        let is_passing = matches!(&refused, StartError::Tier(error) if error.is_passing());
-        assert_eq!(is_passing, away, "{refused}");
+        let is_retryable = matches!(&refused, StartError::Tier(error) if error.is_retryable());
+        assert_eq!(is_retryable, away, "{refused}");
     }
     // The place is the same, and what it had is gone: found out when it is there again.
     let emptied = Arc::new(Away::default());

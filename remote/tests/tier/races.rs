@@ -54,7 +54,7 @@ fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64) -> u64 {
             has_it = has_it && won(wait(tier.trim(a.id(), Offset(at))));
         }
         if has_it && fastrand::bool() {
-            has_it = won(wait(tier.tidy()));
+            has_it = won(wait(tier.run_maintenance()));
         }
         steps.store(tier.catalog().number, Ordering::Relaxed);
         if !has_it {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use thalweg::{Config, FetchOptions, Offset, Partition, PartitionConfig, ReadFrom, Record};
-use thalweg_remote::store::{Answer, Created, Memory, Multipart, ObjectInfo, ObjectStore};
+use thalweg_remote::store::{Created, Memory, Multipart, ObjectInfo, ObjectStore, StoreFuture};
 use thalweg_remote::tier::TierConfig;
 use tokio::time::timeout;
 
@@ -66,33 +66,33 @@ impl ObjectStore for Counting {
         self.store.url()
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         self.store.create(name, bytes)
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.store.get(name)
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(range.end - range.start, Ordering::Relaxed);
         self.store.get_range(name, range)
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         self.store.info(name)
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         self.store.list(prefix, after, max)
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         self.store.multipart(name, step)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.store.delete(name)
     }
 }
@@ -157,7 +157,7 @@ fn one_cold_record_costs_no_more_in_an_object_of_512_mib() {
     check_one_cold_record(&store, &a);
     // It is read again in turns, between which uploads go on.
     let turns = (1..20).find(|_| {
-        world.tidy();
+        world.run_maintenance();
         world.tier().status().scrubbed_objects > 0
     });
     assert!(turns >= Some(8) && world.tier().status().damaged_objects == 0, "{turns:?}");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use thalweg_remote::store::{ObjectStore, Patient, PatientConfig};
+use thalweg_remote::store::{ObjectStore, RetryConfig, RetryingStore};
 use tokio::runtime::Runtime;
 
 use crate::elsewhere::{self, with_keys};
@@ -22,14 +22,14 @@ const LASTS_MAX: u64 = 1 << 20;
 
 /// In a hurry, since nothing here is far away; and yet some of what fails gets past it.
 fn patient(store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
-    let config = PatientConfig {
+    let config = RetryConfig {
         answer_ms: 200,
         deadline_ms: 1000,
         pause_ms: 5,
         pause_ms_max: 50,
-        ..PatientConfig::default()
+        ..RetryConfig::default()
     };
-    Arc::new(Patient::new(store, config).unwrap())
+    Arc::new(RetryingStore::new(store, config).unwrap())
 }
 
 /// Returns what happened on the way, and how often the line broke.
@@ -95,8 +95,8 @@ fn single_objects_are_whole_whatever_happens_on_the_way() {
     for seed in 0..rounds() {
         let (server, truth) = runtime.block_on(server::start(&[]));
         let bad = server::url(&runtime.block_on(server.listen(&FAULTS, 30, seed)));
-        let config = PatientConfig { answer_ms: 1000, pause_ms: 5, ..PatientConfig::default() };
-        let way = Patient::new(with_keys(&bad, (KEY, SECRET)), config).unwrap();
+        let config = RetryConfig { answer_ms: 1000, pause_ms: 5, ..RetryConfig::default() };
+        let way = RetryingStore::new(with_keys(&bad, (KEY, SECRET)), config).unwrap();
         single::by_way_of(Arc::new(way), with_keys(&truth, (KEY, SECRET)));
     }
 }

@@ -116,7 +116,7 @@ fn an_upload_that_nobody_goes_on_with_is_cleared_up() {
     let (world, store, _) = cut_off();
     // A right that is missing keeps nothing else from being done.
     store.plan(&[(Operation::Multipart, "", Fate::Refused(Failure::Refused))]);
-    world.tidy();
+    world.run_maintenance();
     assert_eq!(names(&*store, "upload/").len(), 1, "its id");
     world.check_store(&*store);
 
@@ -162,7 +162,7 @@ fn a_damaged_object_that_is_larger_than_a_request_is_made_anew_from_the_disk() {
     world.reopen();
     let b = world.create("b", 1 << 30);
     world.fill("b", 0, 10);
-    (0..2).for_each(|_| world.tidy());
+    (0..2).for_each(|_| world.run_maintenance());
     let (status, catalog) = (world.tier().status(), world.tier().catalog());
     assert_eq!((status.damaged_objects, status.objects), (1, 2 + 1), "{status:?}");
     let last_object = |id| catalog.of_id(id).unwrap().runs.last().unwrap().file;

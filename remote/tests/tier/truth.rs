@@ -76,7 +76,7 @@ impl World {
             files.map(|file| format!("segment/{:016x}.log", file.0)).collect::<BTreeSet<_>>()
         };
         self.until("nothing is left over", |world| {
-            world.tidy();
+            world.run_maintenance();
             names(store, "segment/") == wanted(world)
         });
         assert_eq!(names(store, "upload/"), BTreeSet::new(), "of an upload in parts");

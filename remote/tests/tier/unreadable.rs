@@ -45,7 +45,7 @@ fn who_wants_everything_uploaded_is_told_what_can_not_be_read() {
     store.go(false);
     let error = wait(world.tier().flush()).unwrap_err();
     assert!(matches!(error, TierError::Unread(_)), "{error}");
-    let kept = |name| world.tier().kept(world.partition(name).id());
+    let kept = |name| world.tier().remote_range(world.partition(name).id());
     assert_eq!(kept("b"), Some(Offset(0)..Offset(1000)), "it does not wait for the other");
     assert!(kept("a").is_none_or(|kept| kept.is_empty()));
     world.until("whoever looks sees it", |world| world.tier().status().last_failure.is_some());
@@ -59,7 +59,7 @@ fn damage_on_disk_is_found_where_nobody_reads() {
     world.flush();
     world.until("the first of them are in a segment", |world| find(world, b"a@0;").is_some());
     let looked = |world: &World| {
-        world.tidy();
+        world.run_maintenance();
         world.tier().status()
     };
     world.until("segments are read again", |world| looked(world).scrubbed_segments > 8);

@@ -14,7 +14,7 @@ fn batches_without_a_timestamp_are_kept_and_found_by_time() {
         world.flush();
     }
     world.tier().retain(partition.id(), Retention { bytes_max: None, age_max_ms: Some(3_600_000) });
-    (0..3).for_each(|_| world.tidy());
+    (0..3).for_each(|_| world.run_maintenance());
     assert!(world.info("a").log_start <= Offset(2), "{:?}", world.info("a"));
 
     partition.trim(Offset(4)).wait().unwrap(); // from the disk only
@@ -23,7 +23,7 @@ fn batches_without_a_timestamp_are_kept_and_found_by_time() {
 
     world.tier().retain(partition.id(), Retention { bytes_max: None, age_max_ms: Some(1) });
     world.until("expired", |world| {
-        world.tidy();
+        world.run_maintenance();
         world.info("a").log_start == Offset(4)
     });
 }

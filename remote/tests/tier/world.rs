@@ -184,7 +184,7 @@ impl World {
     }
 
     pub(crate) fn tidy(&self) {
-        wait(self.tier().tidy()).unwrap();
+        wait(self.tier().run_maintenance()).unwrap();
     }
 
     #[track_caller]

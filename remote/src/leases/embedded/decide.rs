@@ -9,7 +9,7 @@ use crate::leases::{Change, Condition, Entry, LeaseId, MetadataError, Put, Revis
 
 /// A request that may change something. Each is answered with a revision.
 #[derive(Debug)]
-pub(super) enum Ask {
+pub(super) enum Operation {
     Put(Put, Vec<Condition>),
     Delete(String, Vec<Condition>),
     /// Answered with the lease's number.
@@ -51,27 +51,27 @@ impl<'a> Staged<'a> {
     }
 
     /// Decides one request.
-    pub(super) fn decide(&mut self, ask: &Ask) -> Result<Revision, MetadataError> {
+    pub(super) fn decide(&mut self, ask: &Operation) -> Result<Revision, MetadataError> {
         match ask {
-            Ask::Put(put, conditions) => {
+            Operation::Put(put, conditions) => {
                 self.check(conditions)?;
                 if let Some(lease) = put.lease {
                     self.check_lease(lease)?;
                 }
                 Ok(self.put(put.clone()))
             }
-            Ask::Delete(key, conditions) => {
+            Operation::Delete(key, conditions) => {
                 self.check(conditions)?;
                 self.delete(key);
                 Ok(self.revision)
             }
-            Ask::Grant(ttl) => {
+            Operation::Grant(ttl) => {
                 let lease = LeaseId(self.revision.0 + 1);
                 let put = Put::new(leases::key(lease), ttl.as_millis().to_string());
                 Ok(self.put(put.with_lease(lease)))
             }
-            Ask::KeepAlive(lease) => self.check_lease(*lease).map(|()| self.revision),
-            Ask::Revoke(lease) => {
+            Operation::KeepAlive(lease) => self.check_lease(*lease).map(|()| self.revision),
+            Operation::Revoke(lease) => {
                 self.end(*lease);
                 Ok(self.revision)
             }
@@ -148,7 +148,7 @@ mod tests {
     fn of_two_in_one_turn_the_first_wins() {
         let table = Table::default();
         let mut staged = Staged::over(&table);
-        let ask = |value: &'static str| Ask::Put(Put::new("/a", value), vec![Condition::absent("/a")]);
+        let ask = |value: &'static str| Operation::Put(Put::new("/a", value), vec![Condition::absent("/a")]);
         assert_eq!(staged.decide(&ask("first")).unwrap(), Revision(1));
         let lost = staged.decide(&ask("second"));
         assert!(matches!(lost, Err(MetadataError::Conflict { found: Some(it), .. }) if it.value == "first"));
@@ -159,15 +159,15 @@ mod tests {
     fn a_lease_takes_what_is_bound_to_it_and_nothing_else() {
         let mut table = Table::default();
         let mut staged = Staged::over(&table);
-        let lease = LeaseId(staged.decide(&Ask::Grant(Duration::from_secs(1))).unwrap().0);
+        let lease = LeaseId(staged.decide(&Operation::Grant(Duration::from_secs(1))).unwrap().0);
         for key in ["/bound", "/freed"] {
-            staged.decide(&Ask::Put(Put::new(key, "").with_lease(lease), vec![])).unwrap();
+            staged.decide(&Operation::Put(Put::new(key, "").with_lease(lease), vec![])).unwrap();
         }
         table.apply(staged.into_changes().0);
         let mut staged = Staged::over(&table);
-        staged.decide(&Ask::Put(Put::new("/freed", ""), vec![])).unwrap();
-        staged.decide(&Ask::Revoke(lease)).unwrap();
-        assert!(matches!(staged.decide(&Ask::KeepAlive(lease)), Err(MetadataError::NoSuchLease(_))));
+        staged.decide(&Operation::Put(Put::new("/freed", ""), vec![])).unwrap();
+        staged.decide(&Operation::Revoke(lease)).unwrap();
+        assert!(matches!(staged.decide(&Operation::KeepAlive(lease)), Err(MetadataError::NoSuchLease(_))));
         table.apply(staged.into_changes().0);
         assert_eq!(table.list("").entries.iter().map(|entry| &entry.key).collect::<Vec<_>>(), ["/freed"]);
     }

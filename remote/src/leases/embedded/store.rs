@@ -6,12 +6,12 @@ use std::time::Duration;
 use thalweg::Log;
 use tokio::sync::{mpsc, oneshot};
 
-use super::decide::Ask;
+use super::decide::Operation;
 use super::journal::{Journal, OpenError};
-use super::turn::{Request, Shown, Turns};
-use super::watch::Following;
+use super::turn::{Published, Request, Turns};
+use super::watch::EmbeddedWatch;
 use crate::leases::{
-    Answer, Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, Put, Revision, Watch,
+    Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, MetadataFuture, Put, Revision, Watch,
 };
 
 /// Requests that wait for the thread; who asks then waits too.
@@ -24,7 +24,7 @@ const QUEUE_MAX: usize = 1024;
 #[derive(Clone)]
 pub struct Embedded {
     queue: mpsc::Sender<Request>,
-    shown: Arc<Shown>,
+    shown: Arc<Published>,
 }
 
 impl Embedded {
@@ -44,7 +44,7 @@ impl Embedded {
         Ok(Embedded { queue, shown })
     }
 
-    async fn ask(&self, ask: Ask) -> Result<Revision, MetadataError> {
+    async fn ask(&self, ask: Operation) -> Result<Revision, MetadataError> {
         let (reply, answer) = oneshot::channel();
         let sent = self.queue.send(Request { ask, reply }).await;
         sent.map_err(|_| self.shown.ending())?;
@@ -53,41 +53,41 @@ impl Embedded {
 }
 
 impl Metadata for Embedded {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Entry>> {
+    fn get<'a>(&'a self, key: &'a str) -> MetadataFuture<'a, Option<Entry>> {
         Box::pin(async { self.shown.look(|table| table.get(key).cloned()) })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Listing> {
+    fn list<'a>(&'a self, prefix: &'a str) -> MetadataFuture<'a, Listing> {
         Box::pin(async { self.shown.look(|table| table.list(prefix)) })
     }
 
-    fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> Answer<'a, Revision> {
+    fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision> {
         Box::pin(async {
             put.check()?;
-            self.ask(Ask::Put(put, conditions.to_vec())).await
+            self.ask(Operation::Put(put, conditions.to_vec())).await
         })
     }
 
-    fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> Answer<'a, Revision> {
-        Box::pin(self.ask(Ask::Delete(key.to_owned(), conditions.to_vec())))
+    fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision> {
+        Box::pin(self.ask(Operation::Delete(key.to_owned(), conditions.to_vec())))
     }
 
     fn watch(&self, prefix: &str, after: Option<Revision>) -> Box<dyn Watch> {
-        Box::new(Following { shown: self.shown.clone(), prefix: prefix.to_owned(), after })
+        Box::new(EmbeddedWatch { shown: self.shown.clone(), prefix: prefix.to_owned(), after })
     }
 
-    fn grant(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant(&self, ttl: Duration) -> MetadataFuture<'_, Lease> {
         Box::pin(async move {
-            let revision = self.ask(Ask::Grant(ttl)).await?;
+            let revision = self.ask(Operation::Grant(ttl)).await?;
             Ok(Lease { id: LeaseId(revision.0), ttl })
         })
     }
 
-    fn keep_alive(&self, lease: LeaseId) -> Answer<'_, ()> {
-        Box::pin(async move { self.ask(Ask::KeepAlive(lease)).await.map(drop) })
+    fn keep_alive(&self, lease: LeaseId) -> MetadataFuture<'_, ()> {
+        Box::pin(async move { self.ask(Operation::KeepAlive(lease)).await.map(drop) })
     }
 
-    fn revoke(&self, lease: LeaseId) -> Answer<'_, ()> {
-        Box::pin(async move { self.ask(Ask::Revoke(lease)).await.map(drop) })
+    fn revoke(&self, lease: LeaseId) -> MetadataFuture<'_, ()> {
+        Box::pin(async move { self.ask(Operation::Revoke(lease)).await.map(drop) })
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use thalweg::AppendError;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::decide::{Ask, Staged};
+use super::decide::{Operation, Staged};
 use super::journal::Journal;
 use super::leases::Leases;
 use super::table::Table;
@@ -23,19 +23,19 @@ const IDLE: Duration = Duration::from_secs(3600);
 
 /// A request on its way to the thread.
 pub(super) struct Request {
-    pub(super) ask: Ask,
+    pub(super) ask: Operation,
     pub(super) reply: oneshot::Sender<Result<Revision, MetadataError>>,
 }
 
 /// What the thread shows to everybody.
-pub(super) struct Shown {
+pub(super) struct Published {
     table: Mutex<Table>,
     /// Told of each turn that changed something.
     pub(super) changed: watch::Receiver<()>,
     ended: OnceLock<String>,
 }
 
-impl Shown {
+impl Published {
     /// Looks at what is flushed.
     pub(super) fn look<T>(&self, at: impl FnOnce(&Table) -> T) -> Result<T, MetadataError> {
         match self.ended.get() {
@@ -57,7 +57,7 @@ fn unavailable(reason: &str) -> MetadataError {
 /// What the thread owns.
 pub(super) struct Turns {
     journal: Journal,
-    shown: Arc<Shown>,
+    shown: Arc<Published>,
     changed: watch::Sender<()>,
     leases: Leases,
     /// Leases that have ended, and still have keys.
@@ -67,12 +67,16 @@ pub(super) struct Turns {
 
 impl Turns {
     /// Each lease that was there has its whole time again.
-    pub(super) fn new(journal: Journal, table: Table, inbox: mpsc::Receiver<Request>) -> (Turns, Arc<Shown>) {
+    pub(super) fn new(
+        journal: Journal,
+        table: Table,
+        inbox: mpsc::Receiver<Request>,
+    ) -> (Turns, Arc<Published>) {
         let (mut leases, ending) = (Leases::default(), table.without_lease());
         let found: Vec<_> = table.list("").entries.into_iter().map(crate::leases::Change::Put).collect();
         leases.follow(&found, Instant::now());
         let (changed, receiver) = watch::channel(());
-        let shown = Shown { table: Mutex::new(table), changed: receiver, ended: OnceLock::new() };
+        let shown = Published { table: Mutex::new(table), changed: receiver, ended: OnceLock::new() };
         let shown = Arc::new(shown);
         (Turns { journal, shown: shown.clone(), changed, leases, ending, inbox }, shown)
     }
@@ -120,7 +124,7 @@ impl Turns {
             let mut staged = Staged::over(&table);
             let answers: Vec<_> = requests.iter().map(|request| staged.decide(&request.ask)).collect();
             for (request, answer) in requests.iter().zip(&answers) {
-                if let (Ask::KeepAlive(lease), Ok(_)) = (&request.ask, answer) {
+                if let (Operation::KeepAlive(lease), Ok(_)) = (&request.ask, answer) {
                     self.leases.renew(*lease, now);
                 }
             }
@@ -157,9 +161,9 @@ fn is_the_end(error: &AppendError) -> bool {
 }
 
 /// Bytes that a request adds to a turn.
-fn size(ask: &Ask) -> usize {
+fn size(ask: &Operation) -> usize {
     match ask {
-        Ask::Put(put, _) => put.key.len() + put.value.len(),
+        Operation::Put(put, _) => put.key.len() + put.value.len(),
         _ => 0,
     }
 }

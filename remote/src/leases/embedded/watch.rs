@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use super::turn::Shown;
-use crate::leases::{Answer, News, Revision, Watch};
+use super::turn::Published;
+use crate::leases::{MetadataFuture, Revision, Watch, WatchEvent};
 
 /// A place in the history.
-pub(super) struct Following {
-    pub(super) shown: Arc<Shown>,
+pub(super) struct EmbeddedWatch {
+    pub(super) shown: Arc<Published>,
     pub(super) prefix: String,
     /// Everything up to here has been told.
     pub(super) after: Option<Revision>,
 }
 
-impl Watch for Following {
-    fn next(&mut self) -> Answer<'_, News> {
+impl Watch for EmbeddedWatch {
+    fn next(&mut self) -> MetadataFuture<'_, WatchEvent> {
         Box::pin(async move {
             let mut changed = self.shown.changed.clone();
             loop {
@@ -23,8 +23,8 @@ impl Watch for Following {
                 let (news, revision) = self.shown.look(|table| {
                     let news = match after.and_then(|after| table.since(prefix, after)) {
                         Some(changes) if changes.is_empty() => None,
-                        Some(changes) => Some(News::Changes(changes)),
-                        None => Some(News::Anew(table.list(prefix))),
+                        Some(changes) => Some(WatchEvent::Changes(changes)),
+                        None => Some(WatchEvent::Anew(table.list(prefix))),
                     };
                     (news, table.revision())
                 })?;

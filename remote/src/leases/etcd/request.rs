@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep, timeout};
 use super::member::{Member, says};
 use super::options::EtcdOptions;
 use crate::leases::{LeaseId, MetadataError};
-use crate::store::{self, Gathered};
+use crate::store::{self, StatsRecorder};
 
 /// How long a member is the only one asked: many commits of etcd's, and a small part of its shortest lease.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// How long one member may take to answer. It may be dead, or have no leader.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(2);
 /// How long there may be no answer from any: several elections.
-const PATIENCE: Duration = Duration::from_secs(15);
+const DEADLINE: Duration = Duration::from_secs(15);
 /// The first pause between two attempts; each is twice the one before.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The longest.
@@ -114,7 +114,7 @@ pub(super) struct Members {
     /// Which of them gave the last answer.
     answered: AtomicUsize,
     /// By operation.
-    pub(super) stats: Gathered<&'static str>,
+    pub(super) stats: StatsRecorder<&'static str>,
 }
 
 impl Members {
@@ -127,7 +127,7 @@ impl Members {
         for endpoint in endpoints {
             all.push(Member::at(endpoint, options).await?);
         }
-        Ok(Members { all, answered: AtomicUsize::new(0), stats: Gathered::default() })
+        Ok(Members { all, answered: AtomicUsize::new(0), stats: StatsRecorder::default() })
     }
 
     /// Asks until there is an answer. A request that changes something must bear being made twice, also at
@@ -140,13 +140,13 @@ impl Members {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + DEADLINE;
         let mut pause = PAUSE_MIN;
         loop {
             let began = Instant::now();
             let answer = self.ask_each(&request).await;
             let is_retry = pause > PAUSE_MIN;
-            self.stats.note(operation, is_retry, began.elapsed(), answer.as_ref().err().map(Failure::kind));
+            self.stats.record(operation, is_retry, began.elapsed(), answer.as_ref().err().map(Failure::kind));
             match answer {
                 Err(Failure::Silent(reason)) if Instant::now() < until => {
                     tracing::debug!(reason, "asking etcd again");

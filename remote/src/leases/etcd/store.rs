@@ -10,11 +10,11 @@ use etcd_client::{DeleteOptions, GetOptions, KeyValue, PutOptions, TxnOp};
 use super::attempt::{Decided, MARK_TTL, Mark, MarkLease, Marks};
 use super::options::EtcdOptions;
 use super::request::{Failure, Members};
-use super::watch::Following;
+use super::watch::EtcdWatch;
 use crate::leases::{
-    Answer, Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, Put, Revision, Watch,
+    Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, MetadataFuture, Put, Revision, Watch,
 };
-use crate::store::OperationFigures;
+use crate::store::OperationStats;
 
 /// How often a write begins anew that lost to somebody whom it can't name any more.
 const ROUNDS_MAX: usize = 8;
@@ -60,7 +60,7 @@ impl Etcd {
     /// The latency, retries and errors of the requests so far, by operation: `get`, `list`, `txn`, `watch`,
     /// and those that start with `lease_`.
     #[must_use]
-    pub fn stats(&self) -> BTreeMap<&'static str, OperationFigures> {
+    pub fn stats(&self) -> BTreeMap<&'static str, OperationStats> {
         self.shared.members.stats.operations()
     }
 }
@@ -162,7 +162,7 @@ impl Shared {
 }
 
 impl Metadata for Etcd {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Entry>> {
+    fn get<'a>(&'a self, key: &'a str) -> MetadataFuture<'a, Option<Entry>> {
         Box::pin(async move {
             let found = self.shared.members.ask("get", |member| {
                 let mut kv = member.kv.clone();
@@ -173,11 +173,11 @@ impl Metadata for Etcd {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Listing> {
+    fn list<'a>(&'a self, prefix: &'a str) -> MetadataFuture<'a, Listing> {
         Box::pin(self.shared.list(prefix))
     }
 
-    fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> Answer<'a, Revision> {
+    fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision> {
         Box::pin(async move {
             put.check()?;
             let options = put.lease.map(|lease| PutOptions::new().with_lease(lease.0 as i64));
@@ -186,19 +186,19 @@ impl Metadata for Etcd {
         })
     }
 
-    fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> Answer<'a, Revision> {
+    fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision> {
         Box::pin(self.shared.write(TxnOp::delete(key, None::<DeleteOptions>), None, conditions))
     }
 
     fn watch(&self, prefix: &str, after: Option<Revision>) -> Box<dyn Watch> {
-        Box::new(Following::new(self.shared.clone(), prefix, after))
+        Box::new(EtcdWatch::new(self.shared.clone(), prefix, after))
     }
 
-    fn grant(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant(&self, ttl: Duration) -> MetadataFuture<'_, Lease> {
         Box::pin(self.shared.grant(ttl))
     }
 
-    fn keep_alive(&self, id: LeaseId) -> Answer<'_, ()> {
+    fn keep_alive(&self, id: LeaseId) -> MetadataFuture<'_, ()> {
         Box::pin(async move {
             let kept = self.shared.members.ask("lease_keep_alive", |member| {
                 let mut lease = member.lease.clone();
@@ -209,7 +209,7 @@ impl Metadata for Etcd {
         })
     }
 
-    fn revoke(&self, id: LeaseId) -> Answer<'_, ()> {
+    fn revoke(&self, id: LeaseId) -> MetadataFuture<'_, ()> {
         Box::pin(async move {
             let revoked = self.shared.members.ask("lease_revoke", |member| {
                 let mut lease = member.lease.clone();

@@ -7,10 +7,10 @@ use tokio::time::sleep;
 
 use super::request::{Failure, PAUSE_MAX};
 use super::store::{Shared, entry};
-use crate::leases::{Answer, Change, MetadataError, News, Revision, Watch};
+use crate::leases::{Change, MetadataError, MetadataFuture, Revision, Watch, WatchEvent};
 
 /// A place in etcd's history, and the stream that goes on from there, if there is one.
-pub(super) struct Following {
+pub(super) struct EtcdWatch {
     shared: Arc<Shared>,
     prefix: String,
     /// Everything up to here has been told; none: nothing that counts.
@@ -19,8 +19,8 @@ pub(super) struct Following {
 }
 
 /// What an answer on the stream means.
-enum Told {
-    News(News),
+enum Received {
+    WatchEvent(WatchEvent),
     Nothing,
     /// The stream has ended; it is opened again from where it was.
     Ended(String),
@@ -28,17 +28,17 @@ enum Told {
     TooFarBehind,
 }
 
-impl Following {
-    pub(super) fn new(shared: Arc<Shared>, prefix: &str, after: Option<Revision>) -> Following {
-        Following { shared, prefix: prefix.to_owned(), after, stream: None }
+impl EtcdWatch {
+    pub(super) fn new(shared: Arc<Shared>, prefix: &str, after: Option<Revision>) -> EtcdWatch {
+        EtcdWatch { shared, prefix: prefix.to_owned(), after, stream: None }
     }
 
     /// One step: a listing, an opened stream, or an answer on it.
-    async fn step(&mut self) -> Result<Told, MetadataError> {
+    async fn step(&mut self) -> Result<Received, MetadataError> {
         let Some(after) = self.after else {
             return Ok(match self.shared.list(&self.prefix).await {
-                Ok(listing) => Told::News(News::Anew(listing)),
-                Err(MetadataError::Unavailable { reason, .. }) => Told::Ended(reason),
+                Ok(listing) => Received::WatchEvent(WatchEvent::Anew(listing)),
+                Err(MetadataError::Unavailable { reason, .. }) => Received::Ended(reason),
                 Err(other) => return Err(other),
             });
         };
@@ -53,7 +53,7 @@ impl Following {
             return match opened.await {
                 Ok(stream) => {
                     self.stream = Some(stream);
-                    Ok(Told::Nothing)
+                    Ok(Received::Nothing)
                 }
                 Err(failure) => self.ended(failure),
             };
@@ -63,14 +63,14 @@ impl Following {
                 self.cancelled(answer.cancel_reason()).await
             }
             Ok(Some(answer)) => Ok(read(&answer)),
-            Ok(None) => Ok(Told::Ended("the stream has ended".to_owned())),
+            Ok(None) => Ok(Received::Ended("the stream has ended".to_owned())),
             Err(error) => self.ended(Failure::of(&error)),
         }
     }
 
     /// etcd cancels a watch alike for an expired token and for a missing permission. A read of the same keys
     /// renews the token, or fails with the reason.
-    async fn cancelled(&mut self, reason: &str) -> Result<Told, MetadataError> {
+    async fn cancelled(&mut self, reason: &str) -> Result<Received, MetadataError> {
         self.stream = None;
         let (prefix, options) = (self.prefix.as_str(), GetOptions::new().with_prefix().with_count_only());
         let counted = self.shared.members.ask("list", |member| {
@@ -78,25 +78,25 @@ impl Following {
             async move { kv.get(prefix, Some(options)).await }
         });
         match counted.await {
-            Ok(_) => Ok(Told::Ended(reason.to_owned())),
+            Ok(_) => Ok(Received::Ended(reason.to_owned())),
             Err(failure) => self.ended(failure),
         }
     }
 
-    fn ended(&self, failure: Failure) -> Result<Told, MetadataError> {
+    fn ended(&self, failure: Failure) -> Result<Received, MetadataError> {
         match failure {
-            Failure::Silent(reason) | Failure::Untrusted(reason) => Ok(Told::Ended(reason)),
+            Failure::Silent(reason) | Failure::Untrusted(reason) => Ok(Received::Ended(reason)),
             other => Err(other.at(&self.shared.name, None)),
         }
     }
 }
 
-fn read(answer: &WatchResponse) -> Told {
+fn read(answer: &WatchResponse) -> Received {
     if answer.compact_revision() != 0 {
-        return Told::TooFarBehind;
+        return Received::TooFarBehind;
     }
     let changes: Vec<_> = answer.events().iter().filter_map(change).collect();
-    if changes.is_empty() { Told::Nothing } else { Told::News(News::Changes(changes)) }
+    if changes.is_empty() { Received::Nothing } else { Received::WatchEvent(WatchEvent::Changes(changes)) }
 }
 
 fn change(event: &Event) -> Option<Change> {
@@ -107,22 +107,24 @@ fn change(event: &Event) -> Option<Change> {
     })
 }
 
-impl Watch for Following {
-    fn next(&mut self) -> Answer<'_, News> {
+impl Watch for EtcdWatch {
+    fn next(&mut self) -> MetadataFuture<'_, WatchEvent> {
         Box::pin(async move {
             loop {
                 match self.step().await? {
-                    Told::Nothing => {}
-                    Told::News(news) => {
+                    Received::Nothing => {}
+                    Received::WatchEvent(news) => {
                         self.after = match &news {
-                            News::Anew(listing) => Some(listing.revision),
+                            WatchEvent::Anew(listing) => Some(listing.revision),
                             // Not the revision that the answer names: that one may be further on.
-                            News::Changes(changes) => changes.last().map(Change::revision).or(self.after),
+                            WatchEvent::Changes(changes) => {
+                                changes.last().map(Change::revision).or(self.after)
+                            }
                         };
                         return Ok(news);
                     }
-                    Told::TooFarBehind => (self.after, self.stream) = (None, None),
-                    Told::Ended(reason) => {
+                    Received::TooFarBehind => (self.after, self.stream) = (None, None),
+                    Received::Ended(reason) => {
                         tracing::debug!(reason, prefix = self.prefix, "the watch is opened again");
                         self.stream = None;
                         sleep(PAUSE_MAX).await;

@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, RenameFlags};
 use rustix::fs::{flock, fstat, linkat, openat, renameat_with, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 
-use super::folders::Way;
+use super::folders::FolderChain;
 
 /// The folder's name: it begins with a dot, as no object's does.
 pub(super) const FOLDER: &str = ".drafts";
@@ -49,7 +49,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Gives it a name. False if the name is taken.
-    pub(super) fn publish(&self, way: &Way<'_>, name: &str) -> io::Result<bool> {
+    pub(super) fn publish(&self, way: &FolderChain<'_>, name: &str) -> io::Result<bool> {
         let moved = renameat_with(self.drafts, &self.name, way.last(), name, RenameFlags::NOREPLACE);
         let named = match moved {
             // NFS and some others can't move without replacing; a link never replaces.

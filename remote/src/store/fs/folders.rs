@@ -14,12 +14,12 @@ pub(super) fn open(above: BorrowedFd<'_>, part: &str) -> io::Result<OwnedFd> {
 }
 
 /// The open folders from the root to an object.
-pub(super) struct Way<'a> {
+pub(super) struct FolderChain<'a> {
     root: &'a OwnedFd,
     below: Vec<OwnedFd>,
 }
 
-impl<'a> Way<'a> {
+impl<'a> FolderChain<'a> {
     /// The folders `parts`, each in the one before.
     pub(super) fn open(root: &'a OwnedFd, parts: &[&str]) -> io::Result<Self> {
         Self::walk(root, parts, open)

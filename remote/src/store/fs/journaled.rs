@@ -12,7 +12,7 @@ use thalweg_io::wall_ms;
 use super::super::{Created, ObjectInfo};
 use super::Objects;
 use super::journal::Journal;
-use super::place::{Place, within};
+use super::place::{FileStore, within};
 use super::record::Object;
 use crate::stretches::checksum;
 
@@ -24,13 +24,13 @@ const ALL_BYTES_MAX: usize = 2 << 20;
 /// An open store.
 pub(super) struct Journaled {
     root: PathBuf,
-    files: Place,
+    files: FileStore,
     journal: Mutex<Journal>,
 }
 
 impl Journaled {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
-        let (root, files) = (std::path::absolute(root)?, Place::open(root)?);
+        let (root, files) = (std::path::absolute(root)?, FileStore::open(root)?);
         Ok(Self { journal: Mutex::new(Journal::new(&root)), root, files })
     }
 
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn a_folder_that_had_no_journal_goes_on_with_one() {
         let root = tempfile::tempdir().unwrap();
-        let files = Place::open(root.path()).unwrap();
+        let files = FileStore::open(root.path()).unwrap();
         assert!(["s/1", "s/3"].iter().all(|name| files.create(name, b"file").unwrap() == Created::Yes));
         let both = Journaled::open(root.path()).unwrap();
         assert_eq!(both.create("s/1", b"record").unwrap(), Created::Exists);

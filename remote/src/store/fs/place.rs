@@ -12,7 +12,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::super::{Created, ObjectInfo};
 use super::drafts::{self, Draft};
-use super::folders::{self, Way};
+use super::folders::{self, FolderChain};
 use super::walk::Walk;
 use super::{Objects, direct};
 
@@ -20,16 +20,16 @@ use super::{Objects, direct};
 const VANISHED_MAX: u32 = 100;
 
 /// An open store.
-pub(super) struct Place {
+pub(super) struct FileStore {
     root: OwnedFd,
     drafts: OwnedFd,
 }
 
-impl Place {
+impl FileStore {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
         make_durable(&std::path::absolute(root)?)?;
         let root = OwnedFd::from(File::open(root)?);
-        let way = Way::make(&root, &[drafts::FOLDER])?;
+        let way = FolderChain::make(&root, &[drafts::FOLDER])?;
         way.sync()?;
         drop(way);
         let drafts = folders::open(root.as_fd(), drafts::FOLDER)?;
@@ -76,7 +76,7 @@ impl Place {
         fill: impl Fn(&File) -> io::Result<()>,
         draft: &mut Option<Draft<'a>>,
     ) -> io::Result<Created> {
-        let way = Way::make(&self.root, parts)?;
+        let way = FolderChain::make(&self.root, parts)?;
         // Nothing is written for a name that is taken, which is what most find who come second.
         let mut free = find(&way, last)?.is_none();
         if free {
@@ -97,8 +97,8 @@ impl Place {
     }
 
     /// The folders to an object, none if it can't be there.
-    fn way(&self, parts: &[&str]) -> io::Result<Option<Way<'_>>> {
-        match Way::open(&self.root, parts) {
+    fn way(&self, parts: &[&str]) -> io::Result<Option<FolderChain<'_>>> {
+        match FolderChain::open(&self.root, parts) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             way => way.map(Some),
         }
@@ -118,7 +118,7 @@ impl Place {
     }
 }
 
-impl Objects for Place {
+impl Objects for FileStore {
     fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created> {
         self.create_by(name, |file| direct::write(file, 0, bytes))
     }
@@ -193,7 +193,7 @@ fn split(name: &str) -> (Vec<&str>, &str) {
     (parts, last)
 }
 
-fn find(way: &Way<'_>, name: &str) -> io::Result<Option<Stat>> {
+fn find(way: &FolderChain<'_>, name: &str) -> io::Result<Option<Stat>> {
     match statat(way.last(), name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) => Ok(Some(stat)),
         Err(Errno::NOENT) => Ok(None),

@@ -32,7 +32,7 @@ const ANNOUNCED_BYTES_MAX: usize = 64 << 20;
 
 /// An answer that is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NoAnswer {
+pub(super) enum NoResponse {
     #[error("the connection broke, or there was none")]
     Broken,
     #[error("the object does not have the checksum it was written with")]
@@ -68,7 +68,7 @@ impl Transport {
             Signing::Google(signer) => signer.sign(head, None).await,
         };
         signed.map_err(|error| match is_retryable(&error) {
-            true => no_answer(NoAnswer::Unsigned, reason(&error)),
+            true => no_answer(NoResponse::Unsigned, reason(&error)),
             false => Error::new(ErrorKind::PermissionDenied, reason(&error)),
         })
     }
@@ -86,7 +86,7 @@ impl HttpTransport for Transport {
         let status = answer.status();
         if method == Method::GET && status == StatusCode::OK && !has_checksum(answer.headers(), answer.body())
         {
-            return Err(no_answer(NoAnswer::Damaged, "the answer was damaged".to_owned()));
+            return Err(no_answer(NoResponse::Damaged, "the answer was damaged".to_owned()));
         }
         // opendal drops the status of a failed read, and treats a timeout as permanent.
         let is_failed_read = matches!(method, Method::GET | Method::HEAD) && !status.is_success();
@@ -149,9 +149,9 @@ fn has_checksum(headers: &HeaderMap, bytes: &[u8]) -> bool {
 }
 
 fn broken(error: reqwest::Error) -> Error {
-    no_answer(NoAnswer::Broken, describe(error))
+    no_answer(NoResponse::Broken, describe(error))
 }
 
-fn no_answer(kind: NoAnswer, words: String) -> Error {
+fn no_answer(kind: NoResponse, words: String) -> Error {
     Error::new(ErrorKind::Unexpected, words).set_temporary().set_source(kind)
 }

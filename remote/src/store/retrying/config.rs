@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::name::USUAL_BYTES_MAX;
 
-/// How a [`Patient`](super::Patient) store is asked.
+/// How a [`RetryingStore`](super::RetryingStore) store is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct PatientConfig {
+pub struct RetryConfig {
     /// Longest wait for an answer, ms, without the time its bytes may take. A store that has not begun to
     /// answer after ten seconds has most likely forgotten the request; a busy one takes one or two.
     pub answer_ms: u64,
@@ -32,7 +32,7 @@ pub struct PatientConfig {
     pub settle_ms: u64,
 }
 
-impl Default for PatientConfig {
+impl Default for RetryConfig {
     fn default() -> Self {
         Self {
             answer_ms: 10_000,
@@ -49,7 +49,7 @@ impl Default for PatientConfig {
 /// A setting that can't work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}={value}: {rule}")]
-pub struct PatientConfigError {
+pub struct RetryConfigError {
     /// The setting.
     pub key: &'static str,
     /// What it was set to.
@@ -58,12 +58,12 @@ pub struct PatientConfigError {
     pub rule: &'static str,
 }
 
-impl PatientConfig {
+impl RetryConfig {
     /// Checks every setting.
     ///
     /// # Errors
-    /// [`PatientConfigError`] with the first that can't work.
-    pub fn validate(&self) -> Result<(), PatientConfigError> {
+    /// [`RetryConfigError`] with the first that can't work.
+    pub fn validate(&self) -> Result<(), RetryConfigError> {
         let least_one = [
             ("answer_ms", self.answer_ms),
             ("bytes_per_second_min", self.bytes_per_second_min),
@@ -71,10 +71,10 @@ impl PatientConfig {
             ("requests_max", self.requests_max.into()),
         ];
         if let Some(&(key, value)) = least_one.iter().find(|(_, value)| *value == 0) {
-            return Err(PatientConfigError { key, value, rule: "must be at least 1" });
+            return Err(RetryConfigError { key, value, rule: "must be at least 1" });
         }
         let rule = |holds, key, value, rule| {
-            if holds { Ok(()) } else { Err(PatientConfigError { key, value, rule }) }
+            if holds { Ok(()) } else { Err(RetryConfigError { key, value, rule }) }
         };
         rule(self.requests_max <= 1024, "requests_max", self.requests_max.into(), "must be at most 1024")?;
         rule(
@@ -92,21 +92,21 @@ impl PatientConfig {
     }
 
     /// How long one try may take that moves so many bytes.
-    pub(super) fn try_max(&self, bytes: u64) -> Duration {
+    pub(super) fn attempt_timeout(&self, bytes: u64) -> Duration {
         Duration::from_millis(self.answer_ms)
             + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second_min as f64)
     }
 
     /// How long all tries may take together.
-    pub(super) fn all_tries_max(&self, bytes: u64) -> Duration {
+    pub(super) fn total_timeout(&self, bytes: u64) -> Duration {
         let more = bytes.saturating_sub(USUAL_BYTES_MAX) as f64 / self.bytes_per_second_min as f64;
         Duration::from_millis(self.deadline_ms) + Duration::from_secs_f64(2.0 * more)
     }
 
     /// The pause after so many failed tries: anything from half of its longest, so that those who failed
     /// together don't come back together.
-    pub(super) fn pause(&self, failed: u32) -> Duration {
-        let longest = self.pause_ms.saturating_mul(1 << (failed - 1).min(32)).min(self.pause_ms_max);
+    pub(super) fn backoff(&self, failures: u32) -> Duration {
+        let longest = self.pause_ms.saturating_mul(1 << (failures - 1).min(32)).min(self.pause_ms_max);
         Duration::from_millis(fastrand::u64(longest.div_ceil(2)..=longest))
     }
 }
@@ -118,26 +118,26 @@ mod tests {
 
     #[test]
     fn pauses_grow_up_to_the_longest() {
-        let config = PatientConfig { pause_ms: 10, pause_ms_max: 70, ..PatientConfig::default() };
-        for (failed, longest) in [(1, 10), (2, 20), (3, 40), (4, 70), (5, 70), (u32::MAX, 70)] {
-            let pause = config.pause(failed).as_millis();
-            assert!((longest / 2..=longest).contains(&pause), "{failed}: {pause} ms");
+        let config = RetryConfig { pause_ms: 10, pause_ms_max: 70, ..RetryConfig::default() };
+        for (failures, longest) in [(1, 10), (2, 20), (3, 40), (4, 70), (5, 70), (u32::MAX, 70)] {
+            let backoff = config.backoff(failures).as_millis();
+            assert!((longest / 2..=longest).contains(&backoff), "{failures}: {backoff} ms");
         }
     }
 
     #[test]
     fn an_object_of_any_size_has_the_time_for_two_tries() {
-        let config = PatientConfig::default();
-        assert_eq!(config.all_tries_max(1 << 20).as_secs(), 90);
+        let config = RetryConfig::default();
+        assert_eq!(config.total_timeout(1 << 20).as_secs(), 90);
         for bytes in [1, USUAL_BYTES_MAX, OBJECT_BYTES_MAX] {
-            assert!(config.all_tries_max(bytes) > 2 * config.try_max(bytes), "{bytes} B");
+            assert!(config.total_timeout(bytes) > 2 * config.attempt_timeout(bytes), "{bytes} B");
         }
     }
 
     #[test]
     fn a_setting_that_cannot_work_is_named() {
-        assert_eq!(PatientConfig::default().validate(), Ok(()));
-        let config = PatientConfig { deadline_ms: 5, ..PatientConfig::default() };
+        assert_eq!(RetryConfig::default().validate(), Ok(()));
+        let config = RetryConfig { deadline_ms: 5, ..RetryConfig::default() };
         assert_eq!(config.validate().unwrap_err().to_string(), "deadline_ms=5: must be at least answer_ms");
     }
 }

@@ -16,10 +16,10 @@ use tokio::task::JoinSet;
 
 use crate::store::{ObjectStore, StoreError};
 use crate::tier::error::TierError;
-use crate::tier::manifest::catalog::{Catalog, Kept, Object, Placed};
+use crate::tier::manifest::catalog::{Catalog, Object, PartitionEntry, Placed};
 use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun, object_name};
 use crate::tier::read::ranges::{cut, cut_index, index_range};
-use crate::tier::upload::object::{damaged, empty_image, send};
+use crate::tier::upload::object::{corrupt, empty_image, send};
 use crate::tier::worker::Worker;
 
 /// A run is short if an object has room for so many.
@@ -33,7 +33,7 @@ const GAP_BYTES: u64 = 64 << 10;
 
 /// What becomes one object.
 #[derive(Debug, PartialEq, Eq)]
-struct Collated {
+struct Clustered {
     /// Partitions by their numbers, in the order of their ids, each with all that it has in `files`.
     partitions: Vec<(u32, Vec<Placed>)>,
     files: Vec<FileNumber>,
@@ -65,7 +65,7 @@ fn pick(
     oldest: FileNumber,
     bytes_max: u64,
     damaged: &BTreeSet<FileNumber>,
-) -> Option<Collated> {
+) -> Option<Clustered> {
     let oldest = catalog.objects.get(&oldest)?;
     // Those with the same partitions: each shard has its own objects.
     let mut like_it = BTreeSet::new();
@@ -84,7 +84,7 @@ fn pick(
     let some = objects.get(..wanted)?;
     let files: Vec<_> = some.iter().map(|object| object.meta.file).collect();
     let within: BTreeSet<_> = files.iter().copied().collect();
-    let of_files = |kept: &Kept| -> Vec<Placed> {
+    let of_files = |kept: &PartitionEntry| -> Vec<Placed> {
         kept.runs.iter().filter(|placed| within.contains(&placed.file)).copied().collect()
     };
     let mut all: Vec<_> = catalog.partitions.iter().map(|(number, kept)| (*number, of_files(kept))).collect();
@@ -111,7 +111,7 @@ fn first_object(
     all: Vec<(u32, Vec<Placed>)>,
     files: Vec<FileNumber>,
     bytes_max: u64,
-) -> Collated {
+) -> Clustered {
     let mut partitions: Vec<(u32, Vec<Placed>)> = Vec::new();
     let mut left = bytes_max;
     for (number, runs) in all {
@@ -120,7 +120,7 @@ fn first_object(
             if partitions.is_empty() {
                 let runs = runs[..fitting].to_vec();
                 let files = runs.iter().map(|placed| placed.file).collect();
-                return Collated { partitions: vec![(number, runs)], files };
+                return Clustered { partitions: vec![(number, runs)], files };
             }
             break;
         }
@@ -134,11 +134,11 @@ fn first_object(
         left = left.saturating_sub(bytes);
         partitions.push((number, runs));
     }
-    Collated { partitions, files }
+    Clustered { partitions, files }
 }
 
 /// How many of these runs of a partition can become one: at least the first.
-fn follow_each_other(kept: &Kept, runs: &[Placed], bytes_max: u64) -> usize {
+fn follow_each_other(kept: &PartitionEntry, runs: &[Placed], bytes_max: u64) -> usize {
     let first = kept.runs.iter().position(|placed| *placed == runs[0]).unwrap_or(0);
     let (mut bytes, id) = (0, runs[0].run.partition);
     let fits = |(placed, next): &(&Placed, &Placed)| {
@@ -150,10 +150,10 @@ fn follow_each_other(kept: &Kept, runs: &[Placed], bytes_max: u64) -> usize {
 
 impl Worker {
     /// Makes one object, if the next one that has short runs is worth it. Returns whether there may be more.
-    pub(crate) async fn collate(&mut self) -> Result<bool, TierError> {
+    pub(crate) async fn cluster_next(&mut self) -> Result<bool, TierError> {
         let bytes_max = self.config.object_bytes_max;
         let picked = {
-            let catalog = self.lineage.catalog().look();
+            let catalog = self.manifest.catalog().read();
             let Some(oldest) = candidate(&catalog, bytes_max, [&self.left, &self.damaged]) else {
                 // There may be more like them the next time.
                 self.left.clear();
@@ -165,9 +165,9 @@ impl Worker {
             }
             picked
         };
-        let Some(Collated { partitions, files }) = picked else { return Ok(true) };
+        let Some(Clustered { partitions, files }) = picked else { return Ok(true) };
         match self.make_one(partitions, &files).await {
-            Err(TierError::Store(error)) if error.is_loss() => self.find_damaged(&files).await,
+            Err(TierError::Store(error)) if error.is_loss() => self.find_corrupt(&files).await,
             done => done.map(|()| true),
         }
     }
@@ -187,17 +187,18 @@ impl Worker {
                 let copied = part
                     .ok_or_else(|| "it was not read".to_owned())
                     .and_then(|part| part.copy_next(placed, &mut image));
-                copied.map_err(|reason| damaged(&*self.store, &object_name(placed.file), &reason))?;
+                copied.map_err(|reason| corrupt(&*self.store, &object_name(placed.file), &reason))?;
             }
             image.end_run(last.end_offset);
         }
-        let mut maker = self.maker(ShardId(0), SegmentKind::Merged);
-        maker.created_ms = self.lineage.catalog().look().merged_created_ms(files).unwrap_or(maker.created_ms);
-        let made = send(&*self.store.clone(), image, maker).await?;
+        let mut identity = self.next_object(ShardId(0), SegmentKind::Merged);
+        identity.created_ms =
+            self.manifest.catalog().read().merged_created_ms(files).unwrap_or(identity.created_ms);
+        let made = send(&*self.store.clone(), image, identity).await?;
         let runs = partitions.iter().zip(&made.runs);
         let runs = runs.map(|((number, _), run)| TieredRun { partition: *number, run: *run }).collect();
         let added = Change::Added { object: made.object, runs, replaces: files.to_vec() };
-        self.lineage.commit(vec![added]).await?;
+        self.manifest.commit(vec![added]).await?;
         self.shared.merged(1);
         Ok(())
     }
@@ -210,7 +211,7 @@ impl Worker {
         for file in files {
             let of_file = partitions.iter().flat_map(|(_, runs)| runs).filter(|placed| placed.file == file);
             let runs: Vec<_> = of_file.copied().collect();
-            let meta = self.lineage.catalog().look().objects.get(&file).map(|object| object.meta);
+            let meta = self.manifest.catalog().read().objects.get(&file).map(|object| object.meta);
             let Some(meta) = meta else { continue };
             let store = self.store.clone();
             reading.spawn(async move { ObjectPart::read(&*store, meta, &runs).await });
@@ -245,7 +246,7 @@ impl ObjectPart {
         let mut entries = Vec::new();
         for placed in runs {
             let of_run = cut_index(&index, start, &meta, &placed.run);
-            entries.extend(of_run.map_err(|reason| damaged(store, &name, &reason))?);
+            entries.extend(of_run.map_err(|reason| corrupt(store, &name, &reason))?);
         }
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for entry in &entries {
@@ -306,7 +307,7 @@ mod tests {
     }
 
     /// The first that is worth it.
-    fn pick_any(catalog: &Catalog) -> Option<Collated> {
+    fn pick_any(catalog: &Catalog) -> Option<Clustered> {
         let (mut left, none) = (BTreeSet::new(), BTreeSet::new());
         loop {
             let oldest = candidate(catalog, BYTES, [&left, &none])?;
@@ -318,7 +319,7 @@ mod tests {
     }
 
     fn pick_one(catalog: &Catalog) -> Option<(Vec<u32>, usize)> {
-        let Collated { partitions, files } = pick_any(catalog)?;
+        let Clustered { partitions, files } = pick_any(catalog)?;
         Some((partitions.iter().map(|(number, _)| *number).collect(), files.len()))
     }
 
@@ -334,7 +335,7 @@ mod tests {
     fn what_has_begun_is_seen_through_and_then_left_alone() {
         let mut catalog = catalog(6, 100);
         let mut steps = 0;
-        while let Some(Collated { partitions, files }) = pick_any(&catalog) {
+        while let Some(Clustered { partitions, files }) = pick_any(&catalog) {
             steps += 1;
             let joined = |(number, runs): &(u32, Vec<Placed>)| {
                 let bytes = runs.iter().map(|placed| placed.run.bytes).sum();
@@ -373,7 +374,7 @@ mod tests {
         }
         for steps in 0.. {
             assert!(steps < 20, "it goes on for ever");
-            let Some(Collated { partitions, files }) = pick_any(&catalog) else { break };
+            let Some(Clustered { partitions, files }) = pick_any(&catalog) else { break };
             let joined = |(number, runs): &(u32, Vec<Placed>)| {
                 let bytes = runs.iter().map(|placed| placed.run.bytes).sum();
                 let all = run(*number, runs[0].run.base_offset.0, runs[runs.len() - 1].run.end_offset.0);

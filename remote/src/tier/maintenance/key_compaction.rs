@@ -7,7 +7,7 @@ use thalweg::{PartitionId, ShardId, Untiered};
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{Change, TieredRun};
 use crate::tier::upload::object::Uploaded;
-use crate::tier::upload::pipeline::Sent;
+use crate::tier::upload::pipeline::Completed;
 use crate::tier::upload::plan::plan;
 use crate::tier::worker::Worker;
 
@@ -16,26 +16,26 @@ const TIMES_MAX: u64 = 4;
 const MORE_BYTES: u64 = 4 << 20;
 
 impl Worker {
-    pub(crate) async fn rebase(&mut self) -> Result<(), TierError> {
+    pub(crate) async fn compact_keys(&mut self) -> Result<(), TierError> {
         let compacted: Vec<_> = {
-            let catalog = self.lineage.catalog().look();
+            let catalog = self.manifest.catalog().read();
             let large = catalog.partitions.values().filter(|kept| kept.meta.config.compact);
             large.filter(|kept| kept.bytes() > MORE_BYTES).map(|kept| kept.meta.id).collect()
         };
         for id in compacted {
-            self.write_anew(id, |kept, on_disk| kept > TIMES_MAX * on_disk + MORE_BYTES).await?;
+            self.rewrite_partition(id, |kept, on_disk| kept > TIMES_MAX * on_disk + MORE_BYTES).await?;
         }
         Ok(())
     }
 
     /// Writes all of a partition's history anew, if the disk has all of it, and if `is_due` says so of their
     /// bytes. False if it has to be tried again.
-    pub(crate) async fn write_anew(
+    pub(crate) async fn rewrite_partition(
         &mut self,
         id: PartitionId,
         is_due: fn(u64, u64) -> bool,
     ) -> Result<bool, TierError> {
-        let kept = self.lineage.catalog().look().of_id(id).cloned();
+        let kept = self.manifest.catalog().read().of_id(id).cloned();
         let Some(kept) = kept else { return Ok(true) };
         let partition = self.log.partition(&kept.meta.name).ok().filter(|found| found.id() == id);
         let Some(partition) = partition else { return Ok(true) };
@@ -52,9 +52,9 @@ impl Worker {
         replaces.dedup();
         let mut changes = Vec::new();
         let plans = plans.into_iter().map(|plan| (ShardId(0), plan)).collect();
-        let mut sending = self.begin_sending(plans, SegmentKind::Merged, None);
-        while let Some(Sent { uploaded, missing }) = sending.next().await {
-            missing.iter().for_each(|error| self.shared.failed(error));
+        let mut pipeline = self.start_uploads(plans, SegmentKind::Merged, None);
+        while let Some(Completed { uploaded, failure }) = pipeline.next().await {
+            failure.iter().for_each(|error| self.shared.failed(error));
             let runs = |made: &Uploaded| {
                 made.runs.iter().map(|run| TieredRun { partition: kept.meta.number, run: *run }).collect()
             };
@@ -66,11 +66,11 @@ impl Worker {
         }
         // What was read in part before a compaction and in part after it may lack the tombstone of a value.
         let merged = partition.describe().await.map(|info| info.merged);
-        if !sending.is_whole() || changes.is_empty() || merged != Some(info.merged) {
+        if !pipeline.is_complete() || changes.is_empty() || merged != Some(info.merged) {
             return Ok(false);
         }
-        self.lineage.commit(changes).await?;
-        self.tell([id].into_iter()).await;
+        self.manifest.commit(changes).await?;
+        self.publish_ranges([id].into_iter()).await;
         Ok(true)
     }
 }

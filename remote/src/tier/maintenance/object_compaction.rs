@@ -10,10 +10,10 @@ use crate::tier::worker::Worker;
 
 impl Worker {
     /// Merges all neighbours that fit into one object.
-    pub(crate) async fn pack(&mut self) -> Result<(), TierError> {
-        let groups = pick_all(&self.lineage.catalog().look(), self.config.object_bytes_max);
+    pub(crate) async fn compact_objects(&mut self) -> Result<(), TierError> {
+        let groups = pick_all(&self.manifest.catalog().read(), self.config.object_bytes_max);
         if !groups.is_empty() {
-            self.own().await?;
+            self.take_ownership().await?;
         }
         for files in groups {
             self.merge(&files).await?;

@@ -10,7 +10,7 @@ use crate::store::{CONCURRENT_REQUESTS, ObjectStore};
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::edit::{Change, object_file, object_name};
-use crate::tier::manifest::log::Lineage;
+use crate::tier::manifest::log::ManifestLog;
 
 /// An object that no partition refers to: replaced, trimmed, or left by an upload that ended in the middle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,22 +53,22 @@ pub async fn delete_unused(
     unused: &[UnusedObject],
     mut progress: impl FnMut(u64),
 ) -> Result<u64, TierError> {
-    let mut lineage = Lineage::open(store.clone(), copy, log.identity(), false).await?;
+    let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), false).await?;
     // A step that the last life has sent may still arrive, and may refer to one of them: not behind ours.
-    lineage.own(|_| Vec::new()).await?;
-    let epoch = lineage.catalog().look().epoch;
+    manifest.take_ownership(|_| Vec::new()).await?;
+    let epoch = manifest.catalog().read().epoch;
     close_all(&store, epoch).await?;
-    lineage.check_owner().await?;
+    manifest.check_owner().await?;
     let known: Vec<_> = {
-        let catalog = lineage.catalog().look();
+        let catalog = manifest.catalog().read();
         let is_empty =
             |file: &FileNumber| catalog.objects.get(file).is_some_and(|object| object.live_runs == 0);
         unused.iter().map(|each| each.file).filter(is_empty).map(Change::Removed).collect()
     };
     if !known.is_empty() {
-        lineage.commit(known).await?;
+        manifest.commit(known).await?;
     }
-    let is_unknown = |file: &FileNumber| !lineage.catalog().look().objects.contains_key(file);
+    let is_unknown = |file: &FileNumber| !manifest.catalog().read().objects.contains_key(file);
     let names: Vec<_> = unused.iter().map(|each| each.file).filter(is_unknown).map(object_name).collect();
     let mut deleted = 0;
     for some in names.chunks(CONCURRENT_REQUESTS) {

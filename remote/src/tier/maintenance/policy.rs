@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thalweg::{FileNumber, Offset, PartitionId, Retention};
 
-use crate::tier::manifest::catalog::{Catalog, Kept, Object, Placed};
+use crate::tier::manifest::catalog::{Catalog, Object, PartitionEntry, Placed};
 
 /// The first offset that retention keeps: whole runs go, oldest first. `behind` are bytes that are not in the
 /// history yet; `newest_ms` gives the time of a run's newest record.
 pub(crate) fn retained_start(
-    kept: &Kept,
+    kept: &PartitionEntry,
     behind: u64,
     now_ms: i64,
     newest_ms: impl Fn(&Placed) -> i64,
@@ -107,7 +107,7 @@ mod tests {
             kept.meta.retention = Retention { bytes_max, age_max_ms };
             kept
         };
-        let start = |kept: &Kept, behind, now_ms| {
+        let start = |kept: &PartitionEntry, behind, now_ms| {
             retained_start(kept, behind, now_ms, |placed| placed.run.max_timestamp_ms).0
         };
         assert_eq!(start(&kept(None, None), 0, 1 << 40), 0);

@@ -9,11 +9,11 @@ use thalweg::{FileNumber, Log, PartitionId, ShardId};
 
 use crate::store::StoreError;
 use crate::tier::error::TierError;
-use crate::tier::manifest::catalog::Kept;
+use crate::tier::manifest::catalog::PartitionEntry;
 use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun};
 use crate::tier::read::check::Check;
 use crate::tier::status::Shared;
-use crate::tier::upload::object::{Gathered, gather, send, verify};
+use crate::tier::upload::object::{BuiltObject, build_object, send, verify};
 use crate::tier::upload::plan::{Part, Plan};
 use crate::tier::worker::Worker;
 
@@ -22,26 +22,26 @@ const TURN_BYTES: u64 = 64 << 20;
 
 /// Where reading the log's own disk again goes on.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct ScrubPosition {
     shard: usize,
     from: FileNumber,
 }
 
 /// Reads the next segment on disk again, whichever shard has it. Returns where to go on.
-async fn scrub_segment(log: Log, shared: Arc<Shared>, mut place: Place) -> Place {
+async fn scrub_segment(log: Log, shared: Arc<Shared>, mut place: ScrubPosition) -> ScrubPosition {
     for _ in 0..=log.shards() {
         let Some(checked) = log.check_segment(place.shard, place.from).await else {
-            place = Place { shard: (place.shard + 1) % log.shards(), from: FileNumber(0) };
+            place = ScrubPosition { shard: (place.shard + 1) % log.shards(), from: FileNumber(0) };
             continue;
         };
-        let is_whole = checked.is_ok();
+        let is_intact = checked.is_ok();
         let file = checked.unwrap_or_else(|damaged| {
             tracing::error!(error = %damaged, "a segment on disk can't be read, or is not what was written");
             shared.failed(&damaged);
             damaged.file
         });
-        shared.scrubbed_segment(is_whole);
-        return Place { from: FileNumber(file.0 + 1), ..place };
+        shared.scrubbed_segment(is_intact);
+        return ScrubPosition { from: FileNumber(file.0 + 1), ..place };
     }
     place
 }
@@ -53,7 +53,7 @@ impl Worker {
         let place = match &mut self.scrubbing {
             Some(reading) if !reading.is_finished() => return,
             Some(reading) => reading.await.unwrap_or_default(),
-            None => Place::default(),
+            None => ScrubPosition::default(),
         };
         self.scrubbing = Some(tokio::spawn(scrub_segment(self.log.clone(), self.shared.clone(), place)));
     }
@@ -61,13 +61,13 @@ impl Worker {
     /// Reads the object behind `last` again, or more of it. Returns the last one that is done.
     pub(crate) async fn scrub(&mut self, last: FileNumber) -> Result<FileNumber, TierError> {
         let next = {
-            let catalog = self.lineage.catalog().look();
+            let catalog = self.manifest.catalog().read();
             let behind = catalog.objects.range(FileNumber(last.0 + 1)..).next();
             behind.or_else(|| catalog.objects.first_key_value()).map(|(_, object)| object.meta)
         };
         let Some(object) = next else { return Ok(last) };
         if object.bytes <= TURN_BYTES {
-            self.read_again(&object).await?;
+            self.scrub_object(&object).await?;
         } else {
             match self.read_on(object).await {
                 Ok(false) => return Ok(last),
@@ -90,7 +90,7 @@ impl Worker {
     }
 
     /// Reads an object again, and makes it anew if it is not what was written.
-    pub(crate) async fn read_again(&mut self, object: &ObjectMeta) -> Result<(), TierError> {
+    pub(crate) async fn scrub_object(&mut self, object: &ObjectMeta) -> Result<(), TierError> {
         let read = verify(&*self.store, object).await;
         self.judge(object, read).await
     }
@@ -117,20 +117,20 @@ impl Worker {
     async fn replace(&mut self, file: FileNumber) -> Result<(), TierError> {
         // A disk that has all of a compacted partition may lack tombstones of what is in other objects.
         let compacted: Vec<_> = {
-            let catalog = self.lineage.catalog().look();
-            let in_it = |kept: &&Kept| kept.runs.iter().any(|placed| placed.file == file);
+            let catalog = self.manifest.catalog().read();
+            let in_it = |kept: &&PartitionEntry| kept.runs.iter().any(|placed| placed.file == file);
             let kept = catalog.partitions.values().filter(in_it).map(|kept| &kept.meta);
             kept.filter(|meta| meta.config.compact).map(|meta| meta.id).collect()
         };
         for id in compacted {
-            if !self.write_anew(id, |_, _| true).await? {
+            if !self.rewrite_partition(id, |_, _| true).await? {
                 return Ok(()); // next time
             }
         }
         let mut numbers: BTreeMap<PartitionId, u32> = BTreeMap::new();
         let mut plan = Plan::new();
         {
-            let catalog = self.lineage.catalog().look();
+            let catalog = self.manifest.catalog().read();
             for (number, kept) in &catalog.partitions {
                 for placed in kept.runs.iter().filter(|placed| placed.file == file) {
                     let (partition, name) = (kept.meta.id, kept.meta.name.as_str().into());
@@ -167,12 +167,13 @@ impl Worker {
     ) -> Result<(), TierError> {
         let mut changes = Vec::new();
         while changes.is_empty() || !plan.is_empty() {
-            let Gathered { image, unfinished } = gather(&self.log, &plan, self.config.object_bytes_max).await;
+            let BuiltObject { image, unfinished } =
+                build_object(&self.log, &plan, self.config.object_bytes_max).await;
             let Some(image) = image.filter(|_| unfinished.iter().all(|(_, error)| error.is_none())) else {
                 return Ok(());
             };
-            let maker = self.maker(ShardId(0), SegmentKind::Merged);
-            let made = send(&*self.store.clone(), image, maker).await?;
+            let identity = self.next_object(ShardId(0), SegmentKind::Merged);
+            let made = send(&*self.store.clone(), image, identity).await?;
             plan.retain_mut(|part| {
                 let sent = made.runs.iter().find(|run| run.partition == part.partition);
                 part.from = sent.map_or(part.from, |run| run.end_offset);
@@ -189,7 +190,7 @@ impl Worker {
             }
         }
         changes.push(Change::Removed(file));
-        self.lineage.commit(changes).await?;
+        self.manifest.commit(changes).await?;
         self.damaged.remove(&file);
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::tier::manifest::catalog::{Catalog, Placed};
 use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun, object_name};
 use crate::tier::read::check::check;
 use crate::tier::read::ranges;
-use crate::tier::upload::object::{Maker, Uploaded, empty_image, send};
+use crate::tier::upload::object::{ObjectIdentity, Uploaded, empty_image, send};
 use crate::tier::worker::Worker;
 use crate::{memory, stretches};
 
@@ -80,8 +80,8 @@ fn loss(made: &Result<Uploaded, TierError>) -> Option<&StoreError> {
 impl Worker {
     /// Gives each partition one object.
     pub(crate) async fn make_singles(&mut self) -> Result<(), TierError> {
-        self.own().await?;
-        let singles = pick(&self.lineage.catalog().look(), SINGLE_BYTES_MAX);
+        self.take_ownership().await?;
+        let singles = pick(&self.manifest.catalog().read(), SINGLE_BYTES_MAX);
         let (mut merged, mut outcome) = (BTreeSet::new(), Ok(()));
         for single in singles {
             let is_source =
@@ -100,7 +100,7 @@ impl Worker {
             let runs = runs.into_iter().map(|run| TieredRun { partition: single.partition, run }).collect();
             let replaces: Vec<_> = single.runs.iter().map(|(object, _)| object.file).collect();
             let more = replaces.iter().filter(|file| merged.insert(**file)).count();
-            self.lineage.commit(vec![Change::Added { object, runs, replaces }]).await?;
+            self.manifest.commit(vec![Change::Added { object, runs, replaces }]).await?;
             self.shared.merged(more);
             if single.has_parts() {
                 // Now: what all partitions leave would be too much to list, and some stores keep the parts.
@@ -108,7 +108,7 @@ impl Worker {
             }
         }
         self.drop_unused().await?;
-        let epoch = self.lineage.catalog().look().epoch;
+        let epoch = self.manifest.catalog().read().epoch;
         multipart::close_all(&self.store, epoch).await?;
         outcome
     }
@@ -116,14 +116,15 @@ impl Worker {
     async fn make_single(&mut self, single: &Single) -> Result<Uploaded, TierError> {
         let first = single.runs[0].0;
         let files: Vec<_> = single.runs.iter().map(|(object, _)| object.file).collect();
-        let created_ms = self.lineage.catalog().look().merged_created_ms(&files).unwrap_or(first.created_ms);
-        let maker = Maker { created_ms, ..self.maker(ShardId(0), SegmentKind::Merged) };
+        let created_ms = self.manifest.catalog().read().merged_created_ms(&files).unwrap_or(first.created_ms);
+        let identity = ObjectIdentity { created_ms, ..self.next_object(ShardId(0), SegmentKind::Merged) };
         if !single.has_parts() {
-            return self.copy(single, maker, None).await;
+            return self.copy(single, identity, None).await;
         }
-        let intent = Intent::new(maker.directory, single.partition, first.file);
-        let mut session = Session::open(&self.store, &intent, maker.file).await?;
-        let made = self.copy(single, Maker { file: session.file, ..maker }, Some(&mut session)).await;
+        let intent = Intent::new(identity.directory, single.partition, first.file);
+        let mut session = Session::open(&self.store, &intent, identity.file).await?;
+        let made =
+            self.copy(single, ObjectIdentity { file: session.file, ..identity }, Some(&mut session)).await;
         session.settle().await;
         if made.is_ok() || loss(&made).is_some() {
             session.end().await?;
@@ -135,7 +136,7 @@ impl Worker {
     async fn copy(
         &self,
         single: &Single,
-        maker: Maker,
+        identity: ObjectIdentity,
         mut session: Option<&mut Session>,
     ) -> Result<Uploaded, TierError> {
         let (store, at_once) = (&*self.store, self.config.uploads_max as usize);
@@ -144,7 +145,7 @@ impl Worker {
             (bytes, crc) = (bytes + part.len() as u64, stretches::checksum_on(crc, &part));
             memory::share(part)
         };
-        let offsets = covered(&self.lineage.catalog().look(), single);
+        let offsets = covered(&self.manifest.catalog().read(), single);
         image.begin_run(single.runs[0].1.run.partition, offsets.start);
         for (object, Placed { run, .. }) in &single.runs {
             for entries in ranges::index(store, object, run).await?.chunk_by(ranges::are_near) {
@@ -160,11 +161,11 @@ impl Worker {
             }
         }
         image.end_run(offsets.end);
-        let Some(session) = session else { return Ok(send(store, image, maker).await?) };
-        let (rest, footer, trailer) = image.finish(maker.into());
+        let Some(session) = session else { return Ok(send(store, image, identity).await?) };
+        let (rest, footer, trailer) = image.finish(identity.into());
         session.send(counted(rest), at_once).await?;
         session.complete().await?;
-        let Maker { file, created_ms, .. } = maker;
+        let ObjectIdentity { file, created_ms, .. } = identity;
         let object = ObjectMeta { file, bytes, footer_position: trailer.footer_position, crc, created_ms };
         check(store, &object, &footer.runs).await?;
         Ok(Uploaded { object, runs: footer.runs })

@@ -49,14 +49,14 @@ pub struct Placed {
 
 /// A partition and its runs, in offset order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct PartitionEntry {
     /// What is known of it.
     pub meta: TieredPartition,
     /// Its runs.
     pub runs: Vec<Placed>,
 }
 
-impl Kept {
+impl PartitionEntry {
     /// The offset after the last one kept.
     #[must_use]
     pub fn end(&self) -> Offset {
@@ -95,7 +95,7 @@ pub struct Catalog {
     /// The owner: a data directory's identity.
     pub owner: u128,
     /// Partitions by number.
-    pub partitions: BTreeMap<u32, Kept>,
+    pub partitions: BTreeMap<u32, PartitionEntry>,
     /// Objects by file.
     pub objects: BTreeMap<FileNumber, Object>,
     by_id: BTreeMap<PartitionId, u32>,
@@ -104,7 +104,7 @@ pub struct Catalog {
 impl Catalog {
     /// The partition that has this id in the owner's directory.
     #[must_use]
-    pub fn of_id(&self, id: PartitionId) -> Option<&Kept> {
+    pub fn of_id(&self, id: PartitionId) -> Option<&PartitionEntry> {
         self.partitions.get(self.by_id.get(&id)?)
     }
 
@@ -245,7 +245,7 @@ impl Catalog {
             let gone: Vec<_> = known.runs.drain(..below).collect();
             gone.iter().for_each(|placed| self.release(placed));
         } else {
-            self.partitions.insert(meta.number, Kept { meta: meta.clone(), runs: Vec::new() });
+            self.partitions.insert(meta.number, PartitionEntry { meta: meta.clone(), runs: Vec::new() });
         }
         self.by_id.insert(meta.id, meta.number);
     }

@@ -2,13 +2,13 @@
 //! says how far the catalog has come.
 //!
 //! Who finds a shard held waits, and who has lost one to another is refused by that store before his next
-//! step. It adds to what the object store decides (`lineage.rs`): he may fall asleep between the two.
+//! step. It adds to what the object store decides (`manifest.rs`): he may fall asleep between the two.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::catalog::Catalog;
-use crate::leases::keys::{self, Thing};
+use crate::leases::keys::{self, Resource};
 use crate::leases::owner::{ClaimError, OwnedError, Owner, Ownership, Session};
 use crate::leases::{Metadata, Put};
 use crate::tier::error::TierError;
@@ -115,7 +115,7 @@ impl UploadLease {
             }
         };
         for shard in self.held.len()..self.shards {
-            let thing = Thing::Shard { directory: self.history.clone(), shard: shard as u16 };
+            let thing = Resource::Shard { directory: self.history.clone(), shard: shard as u16 };
             self.held.push(session.claim(thing).await?);
         }
         Ok(session.writer().to_owned())

@@ -8,8 +8,8 @@ use futures_util::future::try_join_all;
 
 use super::catalog::Catalog;
 use super::edit::edit_name;
-use super::log::{STEPS, last_number, load, read_step};
-use crate::store::{CONCURRENT_REQUESTS, Claim, ObjectStore, StoreError, claim, delete_all};
+use super::log::{VERSIONS, decode_version, last_number, load};
+use crate::store::{CONCURRENT_REQUESTS, ObjectStore, PutOutcome, StoreError, delete_all, put_if_absent};
 use crate::tier::error::TierError;
 
 /// Says which store it is a copy of.
@@ -70,7 +70,7 @@ impl CatalogCopy {
     /// # Errors
     /// [`StoreError`].
     pub(crate) async fn clear(&mut self) -> Result<(), StoreError> {
-        for step in self.folder.list(STEPS, "", usize::MAX).await? {
+        for step in self.folder.list(VERSIONS, "", usize::MAX).await? {
             self.folder.delete(&step.name).await?;
         }
         self.last = 0;
@@ -96,22 +96,22 @@ impl CatalogCopy {
         let read = |step| async move {
             let name = edit_name(step);
             let bytes = if newest.0 == step { newest.1.clone() } else { store.get(&name).await? };
-            read_step(store, &name, &bytes)?;
+            decode_version(store, &name, &bytes)?;
             Ok::<_, TierError>((step, name, bytes))
         };
         for first in (from..=number).step_by(CONCURRENT_REQUESTS) {
             let steps = try_join_all((first..=number).take(CONCURRENT_REQUESTS).map(read)).await?;
             for (step, name, bytes) in steps {
-                if let Claim::Theirs(_) = claim(&*self.folder, &name, bytes.clone()).await? {
+                if let PutOutcome::Theirs(_) = put_if_absent(&*self.folder, &name, bytes.clone()).await? {
                     // Of another history, or damaged.
                     self.folder.delete(&name).await?;
-                    claim(&*self.folder, &name, bytes).await?;
+                    put_if_absent(&*self.folder, &name, bytes).await?;
                 }
                 self.last = step;
             }
         }
         if anew {
-            forget_steps(&*self.folder, snapshot).await?;
+            delete_versions(&*self.folder, snapshot).await?;
         }
         Ok(anew)
     }
@@ -121,8 +121,8 @@ impl CatalogCopy {
 ///
 /// # Errors
 /// [`StoreError`].
-pub(crate) async fn forget_steps(store: &dyn ObjectStore, first: u64) -> Result<(), StoreError> {
-    let (mut old, first) = (store.list(STEPS, "", usize::MAX).await?, edit_name(first));
+pub(crate) async fn delete_versions(store: &dyn ObjectStore, first: u64) -> Result<(), StoreError> {
+    let (mut old, first) = (store.list(VERSIONS, "", usize::MAX).await?, edit_name(first));
     old.retain(|step| step.name < first);
     delete_all(store, &old).await
 }

@@ -11,25 +11,25 @@ use futures_util::future::try_join_all;
 use super::catalog::{Catalog, Conflict};
 use super::edit::{Change, Edit, edit_name};
 use super::lease::{UploadLease, head};
-use super::local_copy::{CatalogCopy, forget_steps};
-use crate::store::{CONCURRENT_REQUESTS, Claim, Failure, ObjectStore, StoreError, claim};
+use super::local_copy::{CatalogCopy, delete_versions};
+use crate::store::{CONCURRENT_REQUESTS, Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::error::TierError;
 
 /// Steps that are read one by one before the next one says everything anew.
-const STEPS_MAX: u64 = 256;
+const DELTAS_MAX: u64 = 256;
 /// Bytes of such steps, however small the catalog is. A larger one is written anew for as many as it has.
-const STEP_BYTES_MIN: usize = 1 << 20;
+const DELTA_BYTES_MIN: usize = 1 << 20;
 /// Times that a new owner finds steps that he does not know yet: of his last life, or of whoever he follows.
 const CATCH_UPS_MAX: u32 = 8;
 /// The folder of steps.
-pub(crate) const STEPS: &str = "catalog/";
+pub(crate) const VERSIONS: &str = "catalog/";
 
 /// A catalog that others look at while it takes steps.
 #[derive(Clone, Default)]
-pub(crate) struct Shown(Arc<RwLock<Catalog>>);
+pub(crate) struct SharedCatalog(Arc<RwLock<Catalog>>);
 
-impl Shown {
-    pub(crate) fn look(&self) -> RwLockReadGuard<'_, Catalog> {
+impl SharedCatalog {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Catalog> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -43,14 +43,14 @@ impl Shown {
 }
 
 /// A step whose outcome is not known: the next one waits until it is.
-struct Unsettled {
+struct PendingCommit {
     edit: Edit,
     bytes: Bytes,
     crc: u32,
 }
 
 /// The line of steps, as its owner has it.
-pub(crate) struct Lineage {
+pub(crate) struct ManifestLog {
     store: Arc<dyn ObjectStore>,
     copy: CatalogCopy,
     owner: u128,
@@ -60,10 +60,10 @@ pub(crate) struct Lineage {
     met: bool,
     /// Whether the copy is of another history, which goes on if this one does not begin.
     stale: bool,
-    catalog: Shown,
-    unsettled: Option<Unsettled>,
+    catalog: SharedCatalog,
+    pending: Option<PendingCommit>,
     /// Bytes of steps since the last that says everything.
-    step_bytes: usize,
+    delta_bytes: usize,
     /// Bytes of that one.
     snapshot_bytes: usize,
     /// The last step taken, and its bytes.
@@ -72,7 +72,7 @@ pub(crate) struct Lineage {
     pub(crate) lease: Option<UploadLease>,
 }
 
-impl Lineage {
+impl ManifestLog {
     /// Loads the catalog, from the store, or from the copy if the store is out of reach.
     ///
     /// # Errors
@@ -82,35 +82,35 @@ impl Lineage {
         copy: Arc<dyn ObjectStore>,
         owner: u128,
         takes_over: bool,
-    ) -> Result<Lineage, TierError> {
+    ) -> Result<ManifestLog, TierError> {
         let copy = CatalogCopy::open(copy).await?;
-        let mut lineage = Lineage {
+        let mut manifest = ManifestLog {
             store,
             copy,
             owner,
             takes_over,
             met: false,
             stale: false,
-            catalog: Shown::default(),
-            unsettled: None,
-            step_bytes: usize::MAX,
+            catalog: SharedCatalog::default(),
+            pending: None,
+            delta_bytes: usize::MAX,
             snapshot_bytes: 0,
             last: (0, Bytes::new()),
             lease: None,
         };
-        match load(&*lineage.store).await {
-            Err(TierError::Store(error)) if error.is_passing() && !takes_over => {
-                let kept = lineage.copy.load(lineage.store.url()).await?.ok_or(error.clone())?;
+        match load(&*manifest.store).await {
+            Err(TierError::Store(error)) if error.is_retryable() && !takes_over => {
+                let kept = manifest.copy.load(manifest.store.url()).await?.ok_or(error.clone())?;
                 tracing::warn!(%error, "the store is out of reach; going on with the copy of the catalog");
-                lineage.catalog.replace(kept);
+                manifest.catalog.replace(kept);
             }
-            loaded => lineage.meet(loaded?).await?,
+            loaded => manifest.adopt(loaded?).await?,
         }
-        Ok(lineage)
+        Ok(manifest)
     }
 
     /// Goes on with what the store has, if that is what this directory left there.
-    async fn meet(&mut self, loaded: Catalog) -> Result<(), TierError> {
+    async fn adopt(&mut self, loaded: Catalog) -> Result<(), TierError> {
         let (store, found, copied) = (self.store.url().to_owned(), loaded.number, self.copy.last());
         if self.takes_over {
             self.stale = copied > found || loaded.owner != self.owner;
@@ -130,7 +130,7 @@ impl Lineage {
         Ok(())
     }
 
-    pub(crate) fn catalog(&self) -> &Shown {
+    pub(crate) fn catalog(&self) -> &SharedCatalog {
         &self.catalog
     }
 
@@ -139,23 +139,26 @@ impl Lineage {
     ///
     /// # Errors
     /// [`TierError`].
-    pub(crate) async fn own(&mut self, changes: impl Fn(&Catalog) -> Vec<Change>) -> Result<(), TierError> {
+    pub(crate) async fn take_ownership(
+        &mut self,
+        changes: impl Fn(&Catalog) -> Vec<Change>,
+    ) -> Result<(), TierError> {
         if !self.met {
             let loaded = load(&*self.store).await?;
-            self.meet(loaded).await?;
+            self.adopt(loaded).await?;
         }
         for _ in 0..CATCH_UPS_MAX {
             let (epoch, changes) = {
-                let catalog = self.catalog.look();
+                let catalog = self.catalog.read();
                 (catalog.epoch + 1, changes(&catalog))
             };
             match self.step(epoch, changes).await {
                 // Steps of our own last life, which ended before they were in the copy that we opened with;
                 // or of the one whom we follow, who goes on until he is refused.
                 Err(TierError::Fenced { owner, .. }) if owner == self.owner || self.takes_over => {
-                    self.unsettled = None;
+                    self.pending = None;
                     let loaded = load(&*self.store).await?;
-                    self.meet(loaded).await?;
+                    self.adopt(loaded).await?;
                 }
                 done => {
                     self.takes_over &= done.is_err();
@@ -163,7 +166,7 @@ impl Lineage {
                 }
             }
         }
-        Err(fenced(&*self.store, &self.catalog.look()))
+        Err(fenced(&*self.store, &self.catalog.read()))
     }
 
     /// Asks the store whether the history is still ours: whoever deletes objects must know.
@@ -171,14 +174,14 @@ impl Lineage {
     /// # Errors
     /// [`TierError::Fenced`], and others.
     pub(crate) async fn check_owner(&self) -> Result<(), TierError> {
-        let number = self.catalog.look().number;
+        let number = self.catalog.read().number;
         self.check_last(number).await
     }
 
     /// Nobody has taken a step behind this one. It is not enough that the next number is free: whoever went
     /// on far enough has cleared his first steps away.
     async fn check_last(&self, number: u64) -> Result<(), TierError> {
-        let behind = self.store.list(STEPS, &edit_name(number), 1).await?;
+        let behind = self.store.list(VERSIONS, &edit_name(number), 1).await?;
         let Some(step) = behind.first() else { return Ok(()) };
         match self.store.get(&step.name).await {
             Ok(theirs) => Err(self.lost_to(&step.name, &theirs)),
@@ -193,7 +196,7 @@ impl Lineage {
 
     /// The error for having found somebody else's step, or that it can't be read.
     fn lost_to(&self, name: &str, theirs: &[u8]) -> TierError {
-        match read_step(&*self.store, name, theirs) {
+        match decode_version(&*self.store, name, theirs) {
             Ok((Edit { owner, epoch, number, .. }, _)) => {
                 TierError::Fenced { store: self.store.url().to_owned(), owner, epoch, number }
             }
@@ -205,7 +208,7 @@ impl Lineage {
     ///
     /// # Errors
     /// [`TierError`].
-    pub(crate) async fn hand_to(&mut self, owner: u128, changes: Vec<Change>) -> Result<(), TierError> {
+    pub(crate) async fn transfer_to(&mut self, owner: u128, changes: Vec<Change>) -> Result<(), TierError> {
         self.owner = owner;
         self.commit(changes).await
     }
@@ -215,7 +218,7 @@ impl Lineage {
     /// # Errors
     /// [`TierError`]. Where the outcome is not known the step is tried again before the next one.
     pub(crate) async fn commit(&mut self, changes: Vec<Change>) -> Result<(), TierError> {
-        let epoch = self.catalog.look().epoch;
+        let epoch = self.catalog.read().epoch;
         self.step(epoch, changes).await
     }
 
@@ -229,7 +232,7 @@ impl Lineage {
             return Ok(());
         }
         // One who was replaced must not take it: the owner would stop for good.
-        let known = self.catalog.look().number;
+        let known = self.catalog.read().number;
         if last_number(&*self.store).await? > Some(known) {
             let newer = load(&*self.store).await?;
             if newer.owner != self.owner {
@@ -242,7 +245,7 @@ impl Lineage {
     /// Says in the store of metadata how far the catalog has come, if there is one.
     async fn publish(&mut self) -> Result<(), TierError> {
         let Some(lease) = &mut self.lease else { return Ok(()) };
-        let head = head(&self.catalog.look());
+        let head = head(&self.catalog.read());
         lease.publish(head).await
     }
 
@@ -251,13 +254,13 @@ impl Lineage {
         self.settle().await?;
         // What the copy lacks a log would not find that opens without the store: one step at most.
         if self.last.0 > 0 || !self.stale {
-            self.keep_copy().await?;
+            self.update_copy().await?;
         }
         let edit = self.next_edit(epoch, changes)?;
         let (bytes, crc) = edit.encode();
-        self.unsettled = Some(Unsettled { edit, bytes: bytes.into(), crc });
+        self.pending = Some(PendingCommit { edit, bytes: bytes.into(), crc });
         self.settle().await?;
-        if let Err(error) = self.keep_copy().await {
+        if let Err(error) = self.update_copy().await {
             // The step is taken. On a full disk it is what makes room.
             tracing::warn!(%error, "the copy of the catalog lacks a step");
         }
@@ -269,7 +272,7 @@ impl Lineage {
 
     /// The edit behind the last, which says everything if it is time for that.
     fn next_edit(&self, epoch: u32, changes: Vec<Change>) -> Result<Edit, TierError> {
-        let catalog = self.catalog.look();
+        let catalog = self.catalog.read();
         let number = catalog.number + 1;
         let attempt = u128::from_le_bytes(*uuid::Uuid::new_v4().as_bytes());
         let edit = Edit {
@@ -281,8 +284,8 @@ impl Lineage {
             attempt,
             changes,
         };
-        let step_bytes_max = self.snapshot_bytes.max(STEP_BYTES_MIN);
-        if number > 1 && self.step_bytes < step_bytes_max && number - catalog.snapshot < STEPS_MAX {
+        let delta_bytes_max = self.snapshot_bytes.max(DELTA_BYTES_MIN);
+        if number > 1 && self.delta_bytes < delta_bytes_max && number - catalog.snapshot < DELTAS_MAX {
             // What is in the store stays there: nobody could load the catalog any more.
             catalog.check(&edit.changes)?;
             return Ok(edit);
@@ -299,34 +302,34 @@ impl Lineage {
     /// # Errors
     /// [`TierError`]: it is still not known.
     pub(crate) async fn settle(&mut self) -> Result<(), TierError> {
-        if let Some(Unsettled { edit, bytes, crc }) = &self.unsettled {
+        if let Some(PendingCommit { edit, bytes, crc }) = &self.pending {
             let name = edit_name(edit.number);
-            if let Claim::Theirs(theirs) = claim(&*self.store, &name, bytes.clone()).await? {
+            if let PutOutcome::Theirs(theirs) = put_if_absent(&*self.store, &name, bytes.clone()).await? {
                 return Err(self.lost_to(&name, &theirs));
             }
             self.check_last(edit.number).await?;
             self.catalog.apply(edit, *crc)?;
             if edit.snapshot == edit.number {
-                (self.step_bytes, self.snapshot_bytes) = (0, bytes.len());
+                (self.delta_bytes, self.snapshot_bytes) = (0, bytes.len());
             } else {
-                self.step_bytes = self.step_bytes.saturating_add(bytes.len());
+                self.delta_bytes = self.delta_bytes.saturating_add(bytes.len());
             }
             self.last = (edit.number, bytes.clone());
-            self.unsettled = None;
+            self.pending = None;
         }
         Ok(())
     }
 
     /// Brings the copy up to the last step, and removes steps that nobody needs any more. In the store those
     /// since the snapshot before stay: somebody may be reading them.
-    async fn keep_copy(&mut self) -> Result<(), TierError> {
+    async fn update_copy(&mut self) -> Result<(), TierError> {
         if self.stale {
             self.copy.clear().await?;
             self.copy.belongs_to(self.store.url()).await?;
             self.stale = false;
         }
         let (number, snapshot) = {
-            let catalog = self.catalog.look();
+            let catalog = self.catalog.read();
             (catalog.number, catalog.snapshot)
         };
         if !self.copy.follow(&*self.store, (number, snapshot), &self.last).await? {
@@ -334,10 +337,10 @@ impl Lineage {
         }
         let before = edit_name(snapshot.saturating_sub(1));
         let first = match self.store.get(&before).await {
-            Ok(bytes) => read_step(&*self.store, &before, &bytes)?.0.snapshot,
+            Ok(bytes) => decode_version(&*self.store, &before, &bytes)?.0.snapshot,
             Err(_) => snapshot,
         };
-        Ok(forget_steps(&*self.store, first).await?)
+        Ok(delete_versions(&*self.store, first).await?)
     }
 }
 
@@ -350,7 +353,11 @@ fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
 ///
 /// # Errors
 /// [`TierError::Damaged`].
-pub(crate) fn read_step(store: &dyn ObjectStore, name: &str, bytes: &[u8]) -> Result<(Edit, u32), TierError> {
+pub(crate) fn decode_version(
+    store: &dyn ObjectStore,
+    name: &str,
+    bytes: &[u8],
+) -> Result<(Edit, u32), TierError> {
     Edit::decode(bytes).map_err(|error| TierError::Damaged {
         store: store.url().to_owned(),
         name: name.to_owned(),
@@ -363,8 +370,8 @@ pub(crate) fn read_step(store: &dyn ObjectStore, name: &str, bytes: &[u8]) -> Re
 /// # Errors
 /// [`StoreError`].
 pub(crate) async fn last_number(store: &dyn ObjectStore) -> Result<Option<u64>, StoreError> {
-    let steps = store.list(STEPS, "", usize::MAX).await?;
-    Ok(steps.iter().filter_map(|step| step.name.strip_prefix(STEPS)?.parse().ok()).max())
+    let steps = store.list(VERSIONS, "", usize::MAX).await?;
+    Ok(steps.iter().filter_map(|step| step.name.strip_prefix(VERSIONS)?.parse().ok()).max())
 }
 
 /// Loads the catalog that a store has. An empty store has an empty one.
@@ -389,7 +396,7 @@ pub(crate) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> 
 async fn load_to(store: &dyn ObjectStore, last: u64) -> Result<Catalog, TierError> {
     let read = |number| async move {
         let name = edit_name(number);
-        read_step(store, &name, &store.get(&name).await?)
+        decode_version(store, &name, &store.get(&name).await?)
     };
     let (newest, crc) = read(last).await?;
     let mut catalog = Catalog::default();

@@ -8,7 +8,7 @@ use super::ranges;
 use crate::store::{Failure, ObjectStore, StoreError};
 use crate::stretches::checksum_on;
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
-use crate::tier::upload::object::damaged;
+use crate::tier::upload::object::corrupt;
 
 /// Reads all of an object, which should have these runs.
 ///
@@ -46,10 +46,10 @@ impl Check {
     ) -> Result<Check, StoreError> {
         let name = object_name(object.file);
         let missing =
-            || StoreError { failure: Failure::NotFound, ..damaged(store, &name, "it is not there") };
+            || StoreError { failure: Failure::NotFound, ..corrupt(store, &name, "it is not there") };
         let bytes = store.info(&name).await?.ok_or_else(missing)?.bytes;
         if bytes != object.bytes {
-            return Err(damaged(store, &name, &format!("it has {bytes} B, written were {}", object.bytes)));
+            return Err(corrupt(store, &name, &format!("it has {bytes} B, written were {}", object.bytes)));
         }
         let decode = |bytes: Bytes| read_footer(&bytes, &object, runs);
         let footer = ranges::read(store, object.file, object.footer_position..bytes, decode).await?;

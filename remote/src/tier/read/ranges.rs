@@ -8,7 +8,7 @@ use thalweg::{BatchView, FileNumber, PartitionId};
 
 use crate::store::{ObjectStore, StoreError};
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
-use crate::tier::upload::object::damaged;
+use crate::tier::upload::object::corrupt;
 
 /// Bytes that are read at a time, unless a single entry of the index has more.
 const WINDOW_BYTES: u64 = 8 << 20;
@@ -37,7 +37,7 @@ pub(crate) async fn read<T>(
             Err(wrong) => reason = wrong,
         }
     }
-    Err(damaged(store, &name, &reason))
+    Err(corrupt(store, &name, &reason))
 }
 
 /// The entries of a run.

@@ -18,7 +18,7 @@ use super::quota::ReadQuota;
 use super::ranges;
 use crate::store::ObjectStore;
 use crate::tier::manifest::catalog::Placed;
-use crate::tier::manifest::log::Shown;
+use crate::tier::manifest::log::SharedCatalog;
 
 /// Bytes that are read as one piece, unless a single entry of the index has more: four entries of small
 /// batches, each a little over 64 KiB.
@@ -73,7 +73,7 @@ pub(crate) struct Reader(Arc<Inner>);
 struct Inner {
     runtime: Handle,
     store: Arc<dyn ObjectStore>,
-    catalog: Shown,
+    catalog: SharedCatalog,
     cache: Cache<Key, Cached, ByBytes>,
     quota: ReadQuota,
     /// Where fetches would go on, and the first piece of that run which was not asked for ahead.
@@ -119,7 +119,7 @@ impl Reader {
     pub(crate) fn new(
         runtime: Handle,
         store: Arc<dyn ObjectStore>,
-        catalog: Shown,
+        catalog: SharedCatalog,
         cache_bytes: u64,
         quota: ReadQuota,
     ) -> Reader {
@@ -141,7 +141,7 @@ impl Reader {
         if !fetch.is_wanted() {
             return;
         }
-        let placed = self.0.catalog.look().locate(fetch.partition(), fetch.from());
+        let placed = self.0.catalog.read().locate(fetch.partition(), fetch.from());
         let Some(placed) = placed else {
             return match fetch.from() {
                 HistoryFrom::Timestamp(_) => fetch.pass_on(),
@@ -150,7 +150,7 @@ impl Reader {
         };
         let mut read = self.read(&placed, &fetch).await;
         // Merged into another object meanwhile, and gone.
-        let now = self.0.catalog.look().locate(fetch.partition(), fetch.from());
+        let now = self.0.catalog.read().locate(fetch.partition(), fetch.from());
         if let Some(now) = now.filter(|now| read.is_err() && *now != placed) {
             read = self.read(&now, &fetch).await;
         }
@@ -165,7 +165,7 @@ impl Reader {
         let from = match fetch.from() {
             // The index is no guide to time if it lacks the timestamps of some batches.
             HistoryFrom::Timestamp(_) if placed.run.has_untimed() => {
-                let start = self.0.catalog.look().of_id(fetch.partition()).map(|kept| kept.meta.start);
+                let start = self.0.catalog.read().of_id(fetch.partition()).map(|kept| kept.meta.start);
                 HistoryFrom::Offset(start.unwrap_or(placed.run.base_offset))
             }
             from => from,
@@ -242,7 +242,7 @@ impl Reader {
     }
 
     async fn read_index(&self, placed: &Placed) -> Result<Cached, String> {
-        let object = self.0.catalog.look().objects.get(&placed.file).copied();
+        let object = self.0.catalog.read().objects.get(&placed.file).copied();
         let Some(object) = object else { return Err(format!("object {} is no longer there", placed.file)) };
         let entries = ranges::index(&*self.0.store, &object.meta, &placed.run).await;
         Ok(Cached::Index(in_pieces(entries.map_err(|error| error.to_string())?)))
@@ -317,7 +317,7 @@ impl Reader {
         }
         if index.len() <= pieces.end {
             let end = HistoryFrom::Offset(placed.run.end_offset);
-            let next = self.0.catalog.look().locate(id, end);
+            let next = self.0.catalog.read().locate(id, end);
             if let Some(next) = next {
                 let reader = self.clone();
                 self.0.runtime.spawn(async move { drop(reader.index_around(next, end, || true).await) });

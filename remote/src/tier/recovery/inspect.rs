@@ -39,7 +39,7 @@ pub struct Held {
 
 /// An object that is not what was written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DamagedObject {
+pub struct CorruptObject {
     /// Its name in the store.
     pub object: String,
     /// What is wrong, and where.
@@ -57,7 +57,7 @@ pub async fn verify(
     store: &Arc<dyn ObjectStore>,
     catalog: &Catalog,
     mut progress: impl FnMut(u64),
-) -> Result<Vec<DamagedObject>, TierError> {
+) -> Result<Vec<CorruptObject>, TierError> {
     let mut runs = runs_of_objects(catalog);
     let mut left = catalog.objects.values();
     let (mut checking, mut done, mut found) = (JoinSet::new(), 0, BTreeMap::new());
@@ -67,7 +67,7 @@ pub async fn verify(
         {
             let (store, meta) = (store.clone(), object.meta);
             let runs = runs.remove(&meta.file).unwrap_or_default();
-            checking.spawn(async move { (meta, find_flaw(&*store, &meta, &runs).await) });
+            checking.spawn(async move { (meta, find_corruption(&*store, &meta, &runs).await) });
         }
         let Some(checked) = checking.join_next().await else { break };
         let (meta, flaw) = checked.map_err(|_| TierError::Stopped)?;
@@ -83,7 +83,7 @@ pub async fn verify(
         found.retain(|file, _| now.objects.contains_key(file));
     }
     let damaged =
-        |(file, reason)| DamagedObject { object: object_name(file), reason, holds: held(catalog, file) };
+        |(file, reason)| CorruptObject { object: object_name(file), reason, holds: held(catalog, file) };
     Ok(found.into_iter().map(damaged).collect())
 }
 
@@ -108,7 +108,7 @@ fn held(catalog: &Catalog, file: FileNumber) -> Vec<Held> {
 }
 
 /// What is wrong with an object, if something is.
-async fn find_flaw(
+async fn find_corruption(
     store: &dyn ObjectStore,
     object: &ObjectMeta,
     runs: &[Run],

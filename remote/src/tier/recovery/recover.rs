@@ -7,7 +7,7 @@ use thalweg::{ControlError, Log};
 use crate::store::ObjectStore;
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{Change, TieredPartition};
-use crate::tier::manifest::log::Lineage;
+use crate::tier::manifest::log::ManifestLog;
 
 /// Why a log was not made from its history.
 #[derive(Debug, thiserror::Error)]
@@ -61,13 +61,13 @@ pub async fn recover(
     let url = store.url().to_owned();
     // Until all is made the history is nobody's: a log that lacks some of it would let go of that.
     let nobody = u128::from_le_bytes(*uuid::Uuid::new_v4().as_bytes());
-    let mut lineage = Lineage::open(store, copy, nobody, true).await?;
-    if lineage.catalog().look().number == 0 {
+    let mut manifest = ManifestLog::open(store, copy, nobody, true).await?;
+    if manifest.catalog().read().number == 0 {
         return Err(RecoverError::Nothing(url));
     }
     // First of all: a log that still lives must not go on while its partitions are taken over.
-    lineage.own(|_| Vec::new()).await?;
-    let all: Vec<_> = lineage.catalog().look().partitions.values().cloned().collect();
+    manifest.take_ownership(|_| Vec::new()).await?;
+    let all: Vec<_> = manifest.catalog().read().partitions.values().cloned().collect();
     let mut recovered = Recovered::default();
     let mut changes = Vec::with_capacity(all.len());
     for kept in &all {
@@ -83,6 +83,6 @@ pub async fn recover(
         recovered.bytes += kept.bytes();
         progress(recovered.partitions, all.len() as u64);
     }
-    lineage.hand_to(log.identity(), changes).await?;
+    manifest.transfer_to(log.identity(), changes).await?;
     Ok(recovered)
 }

@@ -29,7 +29,7 @@ pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<Untiered>> {
 pub(crate) async fn keep_measuring(log: Log, shared: Arc<Shared>) {
     let memory = Keeper::new();
     loop {
-        memory.tidy();
+        memory.release_idle();
         let rest = AGE_MAX.saturating_sub(shared.age_of_backlog());
         if rest.is_zero() {
             measure(&log, &shared).await;

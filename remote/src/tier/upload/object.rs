@@ -5,7 +5,7 @@ use thalweg::segment::{Run, SegmentIdentity, SegmentImage};
 use thalweg::{FetchError, FetchOptions, FileNumber, Log, Partition, PartitionId, ShardId};
 
 use super::plan::{Part, Plan};
-use crate::store::{Claim, Failure, ObjectStore, StoreError, claim};
+use crate::store::{Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
 use crate::{memory, stretches};
 
@@ -13,7 +13,7 @@ use crate::{memory, stretches};
 const FETCH_BYTES: u32 = 1 << 20;
 /// Bytes of which an object takes no more, whatever was planned: records may be of very different sizes, and
 /// memory has limits. A batch that is larger has an object of its own.
-const GATHERED_BYTES_MAX: usize = 56 << 20;
+const OBJECT_BYTES_LIMIT: usize = 56 << 20;
 
 /// An object that is in the store as it should be, and in no catalog yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) struct Uploaded {
 
 /// Who makes objects, and when.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Maker {
+pub(crate) struct ObjectIdentity {
     pub file: FileNumber,
     pub directory: u128,
     pub shard: ShardId,
@@ -32,14 +32,14 @@ pub(crate) struct Maker {
     pub created_ms: i64,
 }
 
-impl From<Maker> for SegmentIdentity {
-    fn from(Maker { file, directory, shard, kind, created_ms }: Maker) -> SegmentIdentity {
+impl From<ObjectIdentity> for SegmentIdentity {
+    fn from(ObjectIdentity { file, directory, shard, kind, created_ms }: ObjectIdentity) -> SegmentIdentity {
         SegmentIdentity { file, directory, shard, kind, created_ms, sequence_end: 0 }
     }
 }
 
 /// What was planned, as far as it could be had.
-pub(crate) struct Gathered {
+pub(crate) struct BuiltObject {
     /// None if nothing of it is left.
     pub image: Option<SegmentImage>,
     /// Partitions of which the last part is missing: it can't be read, or there was no room.
@@ -52,14 +52,14 @@ pub(crate) fn empty_image(bytes: usize) -> SegmentImage {
 }
 
 /// Gathers what was planned.
-pub(crate) async fn gather(log: &Log, plan: &Plan, capacity: u64) -> Gathered {
+pub(crate) async fn build_object(log: &Log, plan: &Plan, capacity: u64) -> BuiltObject {
     let mut image = empty_image(capacity as usize);
     let mut unfinished = Vec::new();
     for part in plan {
         // It may have been deleted since, and made again.
         let found = log.partition(&part.name).ok().filter(|found| found.id() == part.partition);
         let Some(partition) = found else { continue };
-        match gather_part(&partition, part, &mut image).await {
+        match add_part(&partition, part, &mut image).await {
             Ok(true) => {}
             Ok(false) => unfinished.push((part.partition, None)),
             Err(error) => {
@@ -68,21 +68,17 @@ pub(crate) async fn gather(log: &Log, plan: &Plan, capacity: u64) -> Gathered {
             }
         }
     }
-    Gathered { image: Some(image).filter(|image| image.batch_bytes() > 0), unfinished }
+    BuiltObject { image: Some(image).filter(|image| image.batch_bytes() > 0), unfinished }
 }
 
 /// Adds the batches that begin within a part. Returns whether there was room for all of them.
-async fn gather_part(
-    partition: &Partition,
-    part: &Part,
-    image: &mut SegmentImage,
-) -> Result<bool, FetchError> {
+async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) -> Result<bool, FetchError> {
     let options = FetchOptions { bytes_max: FETCH_BYTES, for_history: true, ..FetchOptions::default() };
     let (mut at, mut begun) = (part.from, false);
     // Offsets without records belong to the run behind them: after a repair, or a compaction.
     let mut base = part.from;
     let outcome = 'all: loop {
-        if at >= part.to || image.batch_bytes() >= GATHERED_BYTES_MAX {
+        if at >= part.to || image.batch_bytes() >= OBJECT_BYTES_LIMIT {
             break Ok(at >= part.to);
         }
         let fetched = match partition.fetch(at, options).await {
@@ -101,7 +97,7 @@ async fn gather_part(
                 base = batch.end_offset();
                 continue;
             }
-            if image.batch_bytes() > 0 && image.batch_bytes() + batch.bytes().len() > GATHERED_BYTES_MAX {
+            if image.batch_bytes() > 0 && image.batch_bytes() + batch.bytes().len() > OBJECT_BYTES_LIMIT {
                 at = at.max(batch.base_offset());
                 break 'all Ok(false);
             }
@@ -131,10 +127,10 @@ async fn gather_part(
 pub(crate) async fn send(
     store: &dyn ObjectStore,
     image: SegmentImage,
-    maker: Maker,
+    identity: ObjectIdentity,
 ) -> Result<Uploaded, StoreError> {
-    let Maker { file, created_ms, .. } = maker;
-    let (bytes, footer, trailer) = image.finish(maker.into());
+    let ObjectIdentity { file, created_ms, .. } = identity;
+    let (bytes, footer, trailer) = image.finish(identity.into());
     let bytes = memory::share(bytes);
     let crc = stretches::checksum(&bytes);
     let name = object_name(file);
@@ -145,8 +141,8 @@ pub(crate) async fn send(
         crc,
         created_ms,
     };
-    if let Claim::Theirs(_) = claim(store, &name, bytes).await? {
-        return Err(damaged(store, &name, "there is another object of this name"));
+    if let PutOutcome::Theirs(_) = put_if_absent(store, &name, bytes).await? {
+        return Err(corrupt(store, &name, "there is another object of this name"));
     }
     if store.attest(&name).await? != Some((object.bytes, object.crc)) {
         verify(store, &object).await?;
@@ -173,11 +169,11 @@ pub(crate) async fn verify(store: &dyn ObjectStore, object: &ObjectMeta) -> Resu
             object.bytes, object.crc
         );
     }
-    Err(damaged(store, &name, &reason))
+    Err(corrupt(store, &name, &reason))
 }
 
 /// The error for an object that is not what was written.
-pub(crate) fn damaged(store: &dyn ObjectStore, name: &str, reason: &str) -> StoreError {
+pub(crate) fn corrupt(store: &dyn ObjectStore, name: &str, reason: &str) -> StoreError {
     StoreError {
         store: store.url().to_owned(),
         operation: crate::store::Operation::Get,

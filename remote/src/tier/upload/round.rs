@@ -9,26 +9,26 @@ use thalweg::{FetchError, FileNumber, Offset, PartitionId, ShardId, Untiered};
 use thalweg_io::wall_ms;
 
 use super::backlog::measure;
-use super::object::{Maker, Uploaded};
+use super::object::{ObjectIdentity, Uploaded};
 use super::plan::{Plan, is_due, last_turn, plan};
 use crate::tier::error::TierError;
-use crate::tier::manifest::catalog::Kept;
+use crate::tier::manifest::catalog::PartitionEntry;
 use crate::tier::manifest::edit::{Change, TieredPartition, TieredRun};
 use crate::tier::worker::Worker;
 
 /// Objects of a round, in so many times those that are sent at once: between two rounds nothing is.
-const TIMES: usize = 4;
+const PLANS_PER_UPLOAD_SLOT: usize = 4;
 /// After so long a round begins no further object: trims and others wait for its end.
-const BEGIN_WITHIN: Duration = Duration::from_secs(1);
+const START_WITHIN: Duration = Duration::from_secs(1);
 
 /// What became of a round.
 pub(crate) enum Round {
     /// Something went: there may be more.
-    Went,
+    Progressed,
     /// There was nothing to do.
-    Rested,
+    Idle,
     /// Nothing went, because these partitions can't be read.
-    Unread(FetchError, BTreeSet<PartitionId>),
+    Unreadable(FetchError, BTreeSet<PartitionId>),
 }
 
 impl Worker {
@@ -50,64 +50,65 @@ impl Worker {
                 untiered.retain(|each| ends.get(&each.partition).is_some_and(|end| each.from < *end));
             }
             let waited_ms = self.shared.waited_ms(shard);
-            let room = (TIMES * self.config.uploads_max as usize).saturating_sub(plans.len());
-            if room > 0
+            let plans_left =
+                (PLANS_PER_UPLOAD_SLOT * self.config.uploads_max as usize).saturating_sub(plans.len());
+            if plans_left > 0
                 && (wanted.is_some() && !untiered.is_empty() || is_due(&untiered, waited_ms, &self.config))
             {
                 starts.extend(untiered.iter().map(|each| (each.partition, each.clone())));
                 let last = self.last_turns[shard];
-                let planned = plan(untiered, last, self.config.object_bytes_max, room);
+                let planned = plan(untiered, last, self.config.object_bytes_max, plans_left);
                 turns.extend((1..=planned.len()).map(|count| (shard, last_turn(&planned[..count], last))));
                 plans.extend(planned.into_iter().map(|plan| (ShardId(shard as u16), plan)));
             }
         }
         if plans.is_empty() {
-            return Ok(Round::Rested);
+            return Ok(Round::Idle);
         }
         if !self.owns {
-            self.own().await?;
-            return Ok(Round::Went); // to plan again, behind what the history turned out to have
+            self.take_ownership().await?;
+            return Ok(Round::Progressed); // to plan again, behind what the history turned out to have
         }
-        let (mut went, mut missing) = (false, None);
-        let mut sending = self.begin_sending(plans, SegmentKind::Shared, Some(BEGIN_WITHIN));
+        let (mut progressed, mut failure) = (false, None);
+        let mut pipeline = self.start_uploads(plans, SegmentKind::Shared, Some(START_WITHIN));
         // Perhaps it can be read now. What is behind it waits until that is known.
-        sending.torn.clone_from(&self.unread);
-        while let Some(sent) = sending.next().await {
-            let changes = self.changes(&starts, &sent.uploaded).await;
-            if !sent.uploaded.is_empty() && !changes.is_empty() {
-                sending.beside(self.lineage.commit(changes)).await?;
-                went = true;
-                turns.iter().for_each(|(shard, _)| self.shared.went(*shard));
-                self.shared.uploaded(&sent.uploaded);
-                let runs = sent.uploaded.iter().flat_map(|uploaded| &uploaded.runs);
-                self.tell(runs.map(|run| run.partition).collect::<BTreeSet<_>>().into_iter()).await;
+        pipeline.blocked.clone_from(&self.unread);
+        while let Some(completed) = pipeline.next().await {
+            let changes = self.changes(&starts, &completed.uploaded).await;
+            if !completed.uploaded.is_empty() && !changes.is_empty() {
+                pipeline.drive_while(self.manifest.commit(changes)).await?;
+                progressed = true;
+                turns.iter().for_each(|(shard, _)| self.shared.reset_age(*shard));
+                self.shared.uploaded(&completed.uploaded);
+                let runs = completed.uploaded.iter().flat_map(|uploaded| &uploaded.runs);
+                self.publish_ranges(runs.map(|run| run.partition).collect::<BTreeSet<_>>().into_iter()).await;
             }
-            missing = sent.missing.or(missing);
+            failure = completed.failure.or(failure);
         }
-        self.unread.clone_from(sending.unread());
-        turns[..sending.taken()].iter().for_each(|(shard, last)| self.last_turns[*shard] = *last);
-        match missing {
-            Some(missing) if went => {
+        self.unread.clone_from(pipeline.unread());
+        turns[..pipeline.taken()].iter().for_each(|(shard, last)| self.last_turns[*shard] = *last);
+        match failure {
+            Some(failure) if progressed => {
                 // Behind what went: it would look as if all were well again.
-                self.shared.failed(&missing);
-                Ok(Round::Went)
+                self.shared.failed(&failure);
+                Ok(Round::Progressed)
             }
             Some(TierError::Unread(error)) => {
                 self.shared.failed(&error);
-                Ok(Round::Unread(error, sending.unread().clone()))
+                Ok(Round::Unreadable(error, pipeline.unread().clone()))
             }
-            Some(missing) => Err(missing),
-            None if went => Ok(Round::Went),
-            None => Ok(Round::Rested),
+            Some(failure) => Err(failure),
+            None if progressed => Ok(Round::Progressed),
+            None => Ok(Round::Idle),
         }
     }
 
     /// Names the next object: nobody else gives it the same name.
-    pub(crate) fn maker(&mut self, shard: ShardId, kind: SegmentKind) -> Maker {
+    pub(crate) fn next_object(&mut self, shard: ShardId, kind: SegmentKind) -> ObjectIdentity {
         self.objects += 1;
-        let epoch = self.lineage.catalog().look().epoch;
+        let epoch = self.manifest.catalog().read().epoch;
         let file = FileNumber(u64::from(epoch) << 32 | u64::from(self.objects));
-        Maker { file, directory: self.log.identity(), shard, kind, created_ms: wall_ms() }
+        ObjectIdentity { file, directory: self.log.identity(), shard, kind, created_ms: wall_ms() }
     }
 
     /// What the catalog has to learn of new objects: of partitions it does not know, and of each run that
@@ -115,26 +116,26 @@ impl Worker {
     /// meanwhile.
     async fn changes(&self, starts: &BTreeMap<PartitionId, Untiered>, uploaded: &[Uploaded]) -> Vec<Change> {
         let mut changes = Vec::new();
-        let mut known: BTreeMap<PartitionId, Known> = BTreeMap::new();
-        let mut next_number = self.lineage.catalog().look().next_partition();
+        let mut known: BTreeMap<PartitionId, RemoteEnd> = BTreeMap::new();
+        let mut next_number = self.manifest.catalog().read().next_partition();
         for each in starts.values() {
-            let kept = self.lineage.catalog().look().of_id(each.partition).cloned();
+            let kept = self.manifest.catalog().read().of_id(each.partition).cloned();
             if let Some(kept) = kept.as_ref().filter(|kept| kept.end() >= each.from) {
                 let (number, end, is_empty) = (kept.meta.number, kept.end(), kept.runs.is_empty());
-                known.insert(each.partition, Known { number, end, is_empty });
+                known.insert(each.partition, RemoteEnd { number, end, is_empty });
                 continue;
             }
             // New, or trimmed beyond what the history has.
             let Some(meta) = self.describe(each, kept.as_ref(), next_number).await else { continue };
             next_number = next_number.max(meta.number + 1);
-            known.insert(each.partition, Known { number: meta.number, end: meta.start, is_empty: true });
+            known.insert(each.partition, RemoteEnd { number: meta.number, end: meta.start, is_empty: true });
             changes.push(Change::Partition(meta));
         }
         for Uploaded { object, runs } in uploaded {
             let mut taken = Vec::new();
             for run in runs {
                 let Some(known) = known.get_mut(&run.partition) else { continue };
-                if known.goes_on_with(run) {
+                if known.continues_with(run) {
                     // There are no records between: what comes behind one that was left out is left out too.
                     let run = Run { base_offset: run.base_offset.min(known.end), ..*run };
                     taken.push(TieredRun { partition: known.number, run });
@@ -148,7 +149,12 @@ impl Worker {
         changes
     }
 
-    async fn describe(&self, each: &Untiered, kept: Option<&Kept>, number: u32) -> Option<TieredPartition> {
+    async fn describe(
+        &self,
+        each: &Untiered,
+        kept: Option<&PartitionEntry>,
+        number: u32,
+    ) -> Option<TieredPartition> {
         let partition = self.log.partition(&each.name).ok().filter(|found| found.id() == each.partition)?;
         let info = partition.describe().await?;
         let known = kept.map(|kept| kept.meta.retention).unwrap_or_default();
@@ -165,15 +171,15 @@ impl Worker {
 }
 
 /// Where a partition's history ends.
-struct Known {
+struct RemoteEnd {
     number: u32,
     end: Offset,
     is_empty: bool,
 }
 
-impl Known {
+impl RemoteEnd {
     /// Whether a run is what comes next. Only the first may begin before it has to: in the middle of a batch.
-    fn goes_on_with(&self, run: &Run) -> bool {
+    fn continues_with(&self, run: &Run) -> bool {
         run.end_offset > self.end && (run.base_offset >= self.end || self.is_empty)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_client::Client;
-use thalweg_remote::leases::{Change, Condition, Etcd, Metadata, News, Put, Watch};
+use thalweg_remote::leases::{Change, Condition, Etcd, Metadata, Put, Watch, WatchEvent};
 
 use super::Servers;
 use super::proxy::{self, Lasts};
@@ -77,7 +77,9 @@ async fn a_watch_over_a_compaction_begins_anew_only_if_it_has_missed_something()
     etcd.compact(last.0 as i64, None).await.unwrap();
     assert_eq!(told(&mut *ahead, 2).await, ["/t/b=3", "/t/a=4"]);
     let mut behind = store.watch("/t/", Some(first));
-    let News::Anew(listing) = behind.next().await.unwrap() else { panic!("what is compacted was told") };
+    let WatchEvent::Anew(listing) = behind.next().await.unwrap() else {
+        panic!("what is compacted was told")
+    };
     assert_eq!(listing.entries.len(), 2);
     store.put_if(Put::new("/t/a", "5"), &[]).await.unwrap();
     for watch in [&mut ahead, &mut behind] {
@@ -167,7 +169,7 @@ async fn three_members_of_which_one_at_a_time_is_killed_lose_nothing() {
 /// Tells `seen` how far a count has come that goes up by one each time.
 async fn follow_count(mut watch: Box<dyn Watch>, seen: tokio::sync::watch::Sender<u64>) {
     loop {
-        let News::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };
+        let WatchEvent::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };
         for change in changes {
             let Change::Put(entry) = change else { panic!("deleted") };
             let next = *seen.borrow() + 1;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use thalweg_remote::leases::keys::Thing;
+use thalweg_remote::leases::keys::Resource;
 use thalweg_remote::leases::owner::{ClaimError, OwnedError, Ownership, Session};
-use thalweg_remote::leases::{Change, Etcd, Metadata, News, Put, Revision};
+use thalweg_remote::leases::{Change, Etcd, Metadata, Put, Revision, WatchEvent};
 
 use super::Servers;
 
@@ -20,8 +20,8 @@ const TTL: Duration = Duration::from_secs(1);
 const WRITES_MAX: usize = 20_000;
 const HEAD: &str = "/t/head";
 
-fn shard() -> Thing {
-    Thing::Shard { directory: "d".to_owned(), shard: 0 }
+fn shard() -> Resource {
+    Resource::Shard { directory: "d".to_owned(), shard: 0 }
 }
 
 /// Writes for as long as the store lets it. Only the fence protects the head: there is no other condition.
@@ -108,7 +108,7 @@ async fn who_was_stopped_past_its_lease_is_refused_by_the_store() {
     let mut watch = store.watch(HEAD, Some(Revision(0)));
     let (mut last, mut revision) = (0, Revision(0));
     while revision < end {
-        let News::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };
+        let WatchEvent::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };
         for change in changes {
             let Change::Put(entry) = change else { panic!("deleted") };
             revision = entry.revision;

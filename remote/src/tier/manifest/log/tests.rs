@@ -3,24 +3,24 @@
 use std::ops::Range;
 
 use super::*;
-use crate::store::{Answer, Created, Memory, Multipart, ObjectInfo};
+use crate::store::{Created, Memory, Multipart, ObjectInfo, StoreFuture};
 use crate::tier::manifest::edit::tests::{object, partition, run};
 
-async fn open(store: &Arc<dyn ObjectStore>, copy: &Arc<dyn ObjectStore>, owner: u128) -> Lineage {
-    let mut lineage = Lineage::open(store.clone(), copy.clone(), owner, owner > 1).await.unwrap();
-    lineage.own(|_| Vec::new()).await.unwrap();
-    lineage
+async fn open(store: &Arc<dyn ObjectStore>, copy: &Arc<dyn ObjectStore>, owner: u128) -> ManifestLog {
+    let mut manifest = ManifestLog::open(store.clone(), copy.clone(), owner, owner > 1).await.unwrap();
+    manifest.take_ownership(|_| Vec::new()).await.unwrap();
+    manifest
 }
 
 fn stores() -> (Arc<dyn ObjectStore>, Arc<dyn ObjectStore>) {
     (Arc::new(Memory::default()), Arc::new(Memory::default()))
 }
 
-async fn grow(lineage: &mut Lineage, from: u64, to: u64) -> Result<(), TierError> {
+async fn grow(manifest: &mut ManifestLog, from: u64, to: u64) -> Result<(), TierError> {
     for n in from..to {
         let runs = vec![run(0, n, n + 1)];
         let added = Change::Added { object: object(n), runs, replaces: Vec::new() };
-        lineage.commit(vec![added]).await?;
+        manifest.commit(vec![added]).await?;
     }
     Ok(())
 }
@@ -28,15 +28,15 @@ async fn grow(lineage: &mut Lineage, from: u64, to: u64) -> Result<(), TierError
 #[tokio::test]
 async fn a_long_line_is_loaded_as_it_was_left_from_the_store_and_from_the_copy() {
     let (store, copy) = stores();
-    let mut lineage = open(&store, &copy, 1).await;
-    lineage.commit(vec![Change::Partition(partition(0))]).await.unwrap();
-    grow(&mut lineage, 0, 3 * STEPS_MAX).await.unwrap();
-    let want = lineage.catalog().look().clone();
-    assert_eq!(want.objects.len() as u64, 3 * STEPS_MAX);
+    let mut manifest = open(&store, &copy, 1).await;
+    manifest.commit(vec![Change::Partition(partition(0))]).await.unwrap();
+    grow(&mut manifest, 0, 3 * DELTAS_MAX).await.unwrap();
+    let want = manifest.catalog().read().clone();
+    assert_eq!(want.objects.len() as u64, 3 * DELTAS_MAX);
     assert_eq!(load(&*store).await.unwrap(), want);
     assert_eq!(load(&*copy).await.unwrap(), want);
-    let steps = store.list(STEPS, "", usize::MAX).await.unwrap().len() as u64;
-    assert!(steps <= 2 * STEPS_MAX + 1, "{steps} steps stay");
+    let steps = store.list(VERSIONS, "", usize::MAX).await.unwrap().len() as u64;
+    assert!(steps <= 2 * DELTAS_MAX + 1, "{steps} steps stay");
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn who_lost_the_history_is_refused_by_the_store() {
     assert!(matches!(refused, TierError::Fenced { owner: 2, epoch: 2, .. }), "{refused}");
     let again = grow(&mut first, 0, 1).await;
     assert!(matches!(again, Err(TierError::Fenced { .. })), "for good");
-    let foreign = Lineage::open(store, copy, 1, false).await.err().unwrap();
+    let foreign = ManifestLog::open(store, copy, 1, false).await.err().unwrap();
     assert!(foreign.to_string().contains("thalweg recover"), "{foreign}");
 }
 
@@ -60,20 +60,20 @@ async fn a_number_that_is_free_again_is_not_won() {
     let mut first = open(&store, &copy, 1).await;
     first.commit(vec![Change::Partition(partition(0))]).await.unwrap();
     let mut second = open(&store, &stores().1, 2).await;
-    grow(&mut second, 0, 3 * STEPS_MAX).await.unwrap();
-    let next = edit_name(first.catalog().look().number + 1);
+    grow(&mut second, 0, 3 * DELTAS_MAX).await.unwrap();
+    let next = edit_name(first.catalog().read().number + 1);
     assert_eq!(store.info(&next).await.unwrap(), None, "it was cleared away");
     for refused in [first.check_owner().await, grow(&mut first, 0, 1).await, grow(&mut first, 0, 1).await] {
         assert!(matches!(refused, Err(TierError::Fenced { owner: 2, .. })), "{refused:?}");
     }
-    assert_eq!(load(&*store).await.unwrap(), *second.catalog().look());
+    assert_eq!(load(&*store).await.unwrap(), *second.catalog().read());
 }
 
 /// A store in which the one step that is looked for goes as soon as it was listed.
 struct Clearing(Arc<dyn ObjectStore>);
 
 impl ObjectStore for Clearing {
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         Box::pin(async move {
             let found = self.0.list(prefix, after, max).await?;
             if let (1, Some(step)) = (max, found.first()) {
@@ -87,27 +87,27 @@ impl ObjectStore for Clearing {
         self.0.url()
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> Answer<'a, Created> {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         self.0.create(name, bytes)
     }
 
-    fn get<'a>(&'a self, name: &'a str) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.0.get(name)
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.0.get_range(name, range)
     }
 
-    fn info<'a>(&'a self, name: &'a str) -> Answer<'a, Option<ObjectInfo>> {
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         self.0.info(name)
     }
 
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> Answer<'a, String> {
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         self.0.multipart(name, step)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.0.delete(name)
     }
 }
@@ -118,7 +118,7 @@ async fn who_lost_is_told_so_while_the_winner_clears_his_steps_away() {
     let mut first = open(&(Arc::new(Clearing(store.clone())) as _), &copy, 1).await;
     first.commit(vec![Change::Partition(partition(0))]).await.unwrap();
     let mut second = open(&store, &stores().1, 2).await;
-    grow(&mut second, 0, 3 * STEPS_MAX).await.unwrap();
+    grow(&mut second, 0, 3 * DELTAS_MAX).await.unwrap();
     for refused in [first.check_owner().await, grow(&mut first, 0, 1).await] {
         assert!(matches!(refused, Err(TierError::Fenced { owner: 2, .. })), "{refused:?}");
     }
@@ -127,24 +127,24 @@ async fn who_lost_is_told_so_while_the_winner_clears_his_steps_away() {
 #[tokio::test]
 async fn a_step_that_breaks_a_rule_never_gets_into_the_store() {
     let (store, copy) = stores();
-    let mut lineage = open(&store, &copy, 1).await;
-    lineage.commit(vec![Change::Partition(partition(0))]).await.unwrap();
-    grow(&mut lineage, 0, 2).await.unwrap();
-    let gap = grow(&mut lineage, 3, 4).await;
+    let mut manifest = open(&store, &copy, 1).await;
+    manifest.commit(vec![Change::Partition(partition(0))]).await.unwrap();
+    grow(&mut manifest, 0, 2).await.unwrap();
+    let gap = grow(&mut manifest, 3, 4).await;
     assert!(matches!(gap, Err(TierError::Conflict(_))), "{gap:?}");
-    grow(&mut lineage, 2, 3).await.unwrap();
-    assert_eq!(load(&*store).await.unwrap(), *lineage.catalog().look());
+    grow(&mut manifest, 2, 3).await.unwrap();
+    assert_eq!(load(&*store).await.unwrap(), *manifest.catalog().read());
 }
 
 #[tokio::test]
 async fn another_place_than_before_is_refused_until_it_is_meant() {
     let (store, copy) = stores();
-    let mut lineage = open(&store, &copy, 1).await;
-    lineage.commit(vec![Change::Partition(partition(0))]).await.unwrap();
+    let mut manifest = open(&store, &copy, 1).await;
+    manifest.commit(vec![Change::Partition(partition(0))]).await.unwrap();
     let (other, _) = stores();
-    let refused = Lineage::open(other.clone(), copy.clone(), 1, false).await.err();
+    let refused = ManifestLog::open(other.clone(), copy.clone(), 1, false).await.err();
     assert!(matches!(refused, Some(TierError::Behind { found: 0, copied: 2, .. })), "{refused:?}");
-    let mut anew = Lineage::open(other.clone(), copy.clone(), 1, true).await.unwrap();
-    anew.own(|_| Vec::new()).await.unwrap();
+    let mut anew = ManifestLog::open(other.clone(), copy.clone(), 1, true).await.unwrap();
+    anew.take_ownership(|_| Vec::new()).await.unwrap();
     assert_eq!(load(&*copy).await.unwrap(), load(&*other).await.unwrap());
 }

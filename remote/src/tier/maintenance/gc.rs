@@ -1,0 +1,53 @@
+//! Garbage collection: unreferenced objects leave the manifest, and are deleted after a grace period.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::multipart::close_all;
+use crate::store::{CONCURRENT_REQUESTS, delete_all};
+use crate::tier::error::TierError;
+use crate::tier::manifest::edit::{Change, object_file};
+use crate::tier::worker::Worker;
+
+impl Worker {
+    /// Takes objects out of the catalog that no partition refers to.
+    pub(crate) async fn drop_unused(&mut self) -> Result<(), TierError> {
+        let unused: Vec<_> = {
+            let catalog = self.manifest.catalog().read();
+            let unused = catalog.objects.values().filter(|object| object.live_runs == 0);
+            unused.map(|object| Change::Removed(object.meta.file)).collect()
+        };
+        if unused.is_empty() { Ok(()) } else { self.manifest.commit(unused).await }
+    }
+
+    /// Deletes objects that nothing has referred to for a while: replaced ones, and those whose upload ended
+    /// in the middle. Nothing is on its way while this runs.
+    pub(crate) async fn collect_garbage(&mut self) -> Result<(), TierError> {
+        let epoch = self.manifest.catalog().read().epoch;
+        close_all(&self.store, epoch).await?;
+        // What another owner has uploaded is in no catalog of ours.
+        self.manifest.check_owner().await?;
+        let grace = Duration::from_millis(self.config.linger_ms);
+        let (mut unreferenced, mut due) = (std::collections::BTreeMap::new(), Vec::new());
+        for info in self.store.list("segment/", "", usize::MAX).await? {
+            let Some(file) = object_file(&info.name) else { continue };
+            // Who took over since has a higher epoch, and is asked no more: we may have slept for long.
+            if file.0 >> 32 > u64::from(epoch) || self.manifest.catalog().read().objects.contains_key(&file) {
+                continue;
+            }
+            let since = self.unreferenced.get(&info.name).copied().unwrap_or_else(Instant::now);
+            if since.elapsed() >= grace {
+                due.push(info);
+            } else {
+                unreferenced.insert(info.name, since);
+            }
+        }
+        for some in due.chunks(CONCURRENT_REQUESTS) {
+            delete_all(&*self.store, some).await?;
+            self.shared.collected(some.iter().map(|info| info.bytes).sum());
+        }
+        self.unreferenced = unreferenced;
+        Ok(())
+    }
+}
