@@ -1,25 +1,22 @@
-//! Copies of bytes from elsewhere, whose memory goes from one to the next.
+//! Copies of bytes in pooled memory.
 //!
-//! A reader of the history makes thousands a second, and one thread ends those that another has made. glibc
-//! has a heap for each: it grew the one page by page and gave the other back to the kernel, which took up to
-//! 4 ms at a time on a core that appends need.
+//! A reader of tiered storage makes thousands of copies a second, and another thread drops them. Without a
+//! pool, glibc grows one thread's heap page by page and trims the other's, which stalls a core for up to 4
+//! ms.
 
-use std::collections::VecDeque;
 use std::ops::{Deref, RangeInclusive};
-use std::sync::Mutex;
 
 use crate::BLOCK;
+use crate::pool::BufferPool;
 use crate::priority::stretches;
 
-/// Sizes that are kept, bytes: an entry of an index has about 64 KiB, or one large batch.
-const KEPT_BYTES: RangeInclusive<usize> = (32 << 10)..=(2 << 20);
-/// Bytes that are kept in all: what a reader is ahead, twice.
-const SPARE_BYTES_MAX: usize = 4 << 20;
-/// Memory may be larger than its copy by one part in so many: caches count the copy.
+/// Sizes that are pooled: an index entry covers about 64 KiB, or one large batch.
+const POOLED_BYTES: RangeInclusive<usize> = (32 << 10)..=(2 << 20);
+/// A buffer may exceed its copy by at most this fraction, because caches count only the copy.
 const WASTED_ONE_IN: usize = 8;
 
-/// Nobody waits for it: who holds it may be a thread that gives way.
-static SPARE: Mutex<Spare> = Mutex::new(Spare::new());
+/// Holds twice one reader's read-ahead.
+static POOL: BufferPool = BufferPool::new(4 << 20);
 
 /// A copy of some bytes, in plain memory.
 #[derive(Debug)]
@@ -28,8 +25,8 @@ pub struct Copied(Vec<u8>);
 impl Copied {
     pub(crate) fn of(bytes: &[u8]) -> Copied {
         let len = bytes.len();
-        let mut copy = if KEPT_BYTES.contains(&len) {
-            let used = SPARE.try_lock().ok().and_then(|mut spare| spare.take(len));
+        let mut copy = if POOLED_BYTES.contains(&len) {
+            let used = POOL.take(len, len + len / WASTED_ONE_IN);
             used.unwrap_or_else(|| Vec::with_capacity(len.next_multiple_of(BLOCK)))
         } else {
             Vec::with_capacity(len)
@@ -49,40 +46,8 @@ impl Deref for Copied {
 
 impl Drop for Copied {
     fn drop(&mut self) {
-        if KEPT_BYTES.contains(&self.0.len())
-            && let Ok(mut spare) = SPARE.try_lock()
-        {
-            spare.keep(std::mem::take(&mut self.0));
-        }
-    }
-}
-
-/// Memory that nobody uses, the oldest first.
-struct Spare {
-    free: VecDeque<Vec<u8>>,
-    bytes: usize,
-}
-
-impl Spare {
-    const fn new() -> Spare {
-        Spare { free: VecDeque::new(), bytes: 0 }
-    }
-
-    /// An empty vector with room for `len` bytes and not many more.
-    fn take(&mut self, len: usize) -> Option<Vec<u8>> {
-        let fitting = len..=len + len / WASTED_ONE_IN;
-        let at = self.free.iter().rposition(|each| fitting.contains(&each.capacity()))?;
-        self.free.remove(at).inspect(|taken| self.bytes -= taken.capacity())
-    }
-
-    fn keep(&mut self, mut memory: Vec<u8>) {
-        memory.clear();
-        self.bytes += memory.capacity();
-        self.free.push_back(memory);
-        while self.bytes > SPARE_BYTES_MAX
-            && let Some(oldest) = self.free.pop_front()
-        {
-            self.bytes -= oldest.capacity();
+        if POOLED_BYTES.contains(&self.0.len()) {
+            POOL.put(std::mem::take(&mut self.0));
         }
     }
 }
@@ -101,16 +66,5 @@ mod tests {
         drop(first);
         let second = Copied::of(&short);
         assert_eq!((&*second, second.0.capacity()), (&short[..], capacity));
-    }
-
-    #[test]
-    fn only_what_fits_is_taken_and_the_oldest_makes_room() {
-        let mut spare = Spare::new();
-        spare.keep(Vec::with_capacity(80_000));
-        assert!(spare.take(80_001).is_none() && spare.take(70_000).is_none());
-        (0..100).for_each(|_| spare.keep(Vec::with_capacity(1 << 20)));
-        assert!(spare.take(80_000).is_none());
-        assert_eq!(std::iter::from_fn(|| spare.take(1 << 20)).count(), SPARE_BYTES_MAX >> 20);
-        assert_eq!(spare.bytes, 0);
     }
 }

@@ -35,6 +35,7 @@ mod planted;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;
+pub mod pool;
 pub mod power;
 pub mod priority;
 mod pwrite;

@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backoff;
 pub mod leases;
 mod memory;
 pub mod store;

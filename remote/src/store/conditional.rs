@@ -3,17 +3,16 @@
 //! The answer to a create can be lost when the object is there already. The next try then finds the name
 //! taken, by ourselves. So who comes second reads what is there before he believes that he has lost.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::{Created, Failure, ObjectStore, Operation, StoreError};
+use crate::backoff::Backoff;
 
 /// How often a name is read that is taken and can't be read yet, or whose bytes change.
 const READS_MAX: u32 = 6;
 
-/// The wait after the first of these reads; it doubles.
-const READ_PAUSE: Duration = Duration::from_millis(20);
+/// The delay after a read that failed.
+const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 640 };
 
 /// Who has a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +53,7 @@ pub(super) async fn find_writer(
     name: &str,
     ours: &Bytes,
 ) -> Result<PutOutcome, StoreError> {
-    let mut pause = READ_PAUSE;
+    let mut failures = 0;
     let mut before = None;
     let mut failure = None;
     for _ in 0..READS_MAX {
@@ -68,8 +67,8 @@ pub(super) async fn find_writer(
             Err(error) if error.is_retryable() || error.failure == Failure::NotFound => failure = Some(error),
             Err(error) => return Err(error),
         }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
+        failures += 1;
+        tokio::time::sleep(BACKOFF.delay(failures)).await;
     }
     Err(StoreError {
         store: store.url().to_owned(),

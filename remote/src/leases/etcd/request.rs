@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::member::{Member, says};
 use super::options::EtcdOptions;
+use crate::backoff::Backoff;
 use crate::leases::{LeaseId, MetadataError};
 use crate::store::{self, StatsRecorder};
 
@@ -22,10 +23,8 @@ const HEDGE_AFTER: Duration = Duration::from_millis(250);
 pub(super) const ATTEMPT: Duration = Duration::from_secs(2);
 /// How long there may be no answer from any: several elections.
 const DEADLINE: Duration = Duration::from_secs(15);
-/// The first pause between two attempts; each is twice the one before.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// The longest.
-pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The delay between attempts.
+pub(super) const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
 
 /// gRPC's codes for what would be answered the same again: invalid argument, already exists, permission
 /// denied, failed precondition, out of range, unimplemented, unauthenticated.
@@ -141,11 +140,11 @@ impl Members {
         F: Future<Output = Result<T, Error>>,
     {
         let until = Instant::now() + DEADLINE;
-        let mut pause = PAUSE_MIN;
+        let mut failures = 0;
         loop {
             let began = Instant::now();
             let answer = self.ask_each(&request).await;
-            let is_retry = pause > PAUSE_MIN;
+            let is_retry = failures > 0;
             self.stats.record(operation, is_retry, began.elapsed(), answer.as_ref().err().map(Failure::kind));
             match answer {
                 Err(Failure::Silent(reason)) if Instant::now() < until => {
@@ -153,8 +152,8 @@ impl Members {
                 }
                 answer => return answer,
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            failures += 1;
+            sleep(BACKOFF.delay(failures)).await;
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::{Event, EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
 use tokio::time::sleep;
 
-use super::request::{Failure, PAUSE_MAX};
+use super::request::{BACKOFF, Failure};
 use super::store::{Shared, entry};
 use crate::leases::{Change, MetadataError, MetadataFuture, Revision, Watch, WatchEvent};
 
@@ -127,7 +127,7 @@ impl Watch for EtcdWatch {
                     Received::Ended(reason) => {
                         tracing::debug!(reason, prefix = self.prefix, "the watch is opened again");
                         self.stream = None;
-                        sleep(PAUSE_MAX).await;
+                        sleep(BACKOFF.longest()).await;
                     }
                 }
             }

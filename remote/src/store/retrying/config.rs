@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backoff::Backoff;
 use crate::store::name::USUAL_BYTES_MAX;
 
 /// How a [`RetryingStore`](super::RetryingStore) store is asked.
@@ -106,8 +107,7 @@ impl RetryConfig {
     /// The pause after so many failed tries: anything from half of its longest, so that those who failed
     /// together don't come back together.
     pub(super) fn backoff(&self, failures: u32) -> Duration {
-        let longest = self.pause_ms.saturating_mul(1 << (failures - 1).min(32)).min(self.pause_ms_max);
-        Duration::from_millis(fastrand::u64(longest.div_ceil(2)..=longest))
+        Backoff { first_ms: self.pause_ms, max_ms: self.pause_ms_max }.jittered(failures)
     }
 }
 

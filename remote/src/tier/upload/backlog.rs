@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::{Log, Untiered};
 use tokio::time::sleep;
 
-use crate::memory::Keeper;
+use crate::memory::PoolUser;
 use crate::tier::status::Shared;
 
 /// How old the figures get, about. Rounds that end soon measure twice as often: then nobody else has to.
@@ -27,7 +27,7 @@ pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<Untiered>> {
 /// and who has lost the history begins none. What waits stays on disk, and producers have to be slowed before
 /// that is full.
 pub(crate) async fn keep_measuring(log: Log, shared: Arc<Shared>) {
-    let memory = Keeper::new();
+    let memory = PoolUser::new();
     loop {
         memory.release_idle();
         let rest = AGE_MAX.saturating_sub(shared.age_of_backlog());
