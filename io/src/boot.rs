@@ -36,7 +36,7 @@ impl FromStr for BackendChoice {
             "auto" => Ok(BackendChoice::Auto),
             "uring" => Ok(BackendChoice::Uring),
             "blocking" => Ok(BackendChoice::Blocking),
-            other => Err(format!("{other:?}: not one of auto, uring, blocking")),
+            other => Err(format!("unknown backend {other:?}: use auto, uring or blocking")),
         }
     }
 }
@@ -150,7 +150,10 @@ pub(crate) fn explain(error: &SetupError) -> String {
         Some(Errno::NOMEM) => {
             let limit = getrlimit(Resource::Memlock).current;
             let limit = limit.map_or("unlimited".to_owned(), |bytes| format!("{} KiB", bytes / 1024));
-            format!("{what}: no memory for a ring; locked memory (RLIMIT_MEMLOCK) is limited to {limit}")
+            format!(
+                "{what}: not enough memory for an io_uring; raise the limit on locked memory \
+                 (RLIMIT_MEMLOCK), now {limit}"
+            )
         }
         _ => error.to_string(),
     }
@@ -188,7 +191,10 @@ fn filtered(status: &str) -> bool {
 fn forbidden(what: &str, host: &Host) -> String {
     match (host.disabled, host.group) {
         (Some(2..), _) => {
-            format!("{what} is forbidden: the sysctl kernel.io_uring_disabled is 2, off for everybody")
+            format!(
+                "{what} is forbidden: the sysctl kernel.io_uring_disabled is 2, which disables io_uring for \
+                 all processes"
+            )
         }
         (Some(1), Some(group @ 0..)) if !host.filtered => format!(
             "{what} is forbidden: the sysctl kernel.io_uring_disabled is 1, and this process is not in \
@@ -202,7 +208,7 @@ fn forbidden(what: &str, host: &Host) -> String {
             "{what} is forbidden by a seccomp filter: a container's or service manager's profile must \
              allow io_uring_setup, io_uring_enter and io_uring_register"
         ),
-        _ => format!("{what} is forbidden, by a security module of this host"),
+        _ => format!("{what} is forbidden by a security module of this host, such as SELinux or AppArmor"),
     }
 }
 

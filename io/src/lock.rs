@@ -120,7 +120,7 @@ impl fmt::Display for Holder {
         let seconds = real_files::wall_ms().saturating_sub(self.since_ms) / 1000;
         write!(f, "process {} ({}), {seconds} s ago", self.pid, self.program)?;
         if self.has_ended() {
-            write!(f, "; it has ended, but its last writes are still on their way to the disk")?;
+            write!(f, "; it has exited, but its last writes are still in flight")?;
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl DirLock {
         lock.wait(root, FlockOperation::NonBlockingLockExclusive, patience)?;
         if let Err(error) = write_holder(lock.as_fd(), &Holder::this_process()) {
             // A full disk must not keep its owner out.
-            tracing::warn!(%error, "the lock is taken, but who took it could not be written down");
+            tracing::warn!(%error, "acquired the directory lock, but cannot record this process as its holder");
         }
         Ok(lock)
     }

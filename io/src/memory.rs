@@ -45,9 +45,12 @@ impl Region {
     /// If `chunk_bytes` is not a multiple of [`BLOCK`], or nothing is asked for.
     pub fn new(chunk_bytes: usize, chunks: usize) -> io::Result<Arc<Region>> {
         assert!(chunk_bytes > 0 && chunk_bytes.is_multiple_of(BLOCK) && chunks > 0);
-        let len = chunk_bytes
-            .checked_mul(chunks)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "tail cache larger than memory"))?;
+        let len = chunk_bytes.checked_mul(chunks).ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the tail cache is larger than the address space: lower cache.bytes",
+            )
+        })?;
         let map = MmapRaw::from(MmapOptions::new().len(len).map_anon()?);
         let _ = map.advise(Advice::HugePage);
         let free = ArrayQueue::new(chunks);

@@ -253,8 +253,8 @@ fn use_direct_io(fd: BorrowedFd<'_>) -> io::Result<()> {
         Err(Errno::INVAL | Errno::OPNOTSUPP) => {
             if !SAID.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
-                    "the file system has no direct I/O: going on through the page cache, \
-                     as durable but slower"
+                    "the file system does not support direct I/O; using the page cache, which is as durable \
+                     but slower"
                 );
             }
             Ok(())
@@ -267,7 +267,9 @@ fn use_direct_io(fd: BorrowedFd<'_>) -> io::Result<()> {
 pub(crate) fn extend(fd: BorrowedFd<'_>, len: u64) -> io::Result<Reply> {
     static SAID: AtomicBool = AtomicBool::new(false);
     if !SAID.swap(true, Ordering::Relaxed) {
-        tracing::warn!("the file system has no fallocate: space is taken when files are first written");
+        tracing::warn!(
+            "the file system does not support fallocate; space is allocated when files are first written"
+        );
     }
     if rustix::fs::fstat(fd)?.st_size.unsigned_abs() < len {
         retry_on_intr(|| rustix::fs::ftruncate(fd, len))?;
@@ -277,7 +279,7 @@ pub(crate) fn extend(fd: BorrowedFd<'_>, len: u64) -> io::Result<Reply> {
 
 /// Tells that a backend makes commits of two parts from now on.
 pub(crate) fn say_dsync_is_refused(refused: Errno) {
-    tracing::warn!(%refused, "RWF_DSYNC is not supported here: commits are a write and an fdatasync");
+    tracing::warn!(%refused, "RWF_DSYNC is not supported here; commits use a write followed by fdatasync");
 }
 
 /// A path of something in the data directory, as the kernel wants it.

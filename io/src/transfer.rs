@@ -37,7 +37,7 @@ impl Transfer {
         if whole && fits {
             return Ok(Transfer { position, len: buf.len(), done: 0, stalls: 0 });
         }
-        let what = format!("{} B at byte {position}: not in whole blocks of {BLOCK} B", buf.len());
+        let what = format!("{} B at byte {position}: not aligned to blocks of {BLOCK} B", buf.len());
         Err(io::Error::new(io::ErrorKind::InvalidInput, what))
     }
 
@@ -84,8 +84,10 @@ impl Transfer {
 
     /// The error of a write that is [`stuck`](Self::stuck).
     pub(crate) fn stuck_error(&self) -> io::Error {
-        let what =
-            format!("short write: {} of {} B at byte {} and no more", self.done, self.len, self.position);
+        let what = format!(
+            "short write: only {} of {} B were written at byte {}",
+            self.done, self.len, self.position
+        );
         io::Error::new(io::ErrorKind::WriteZero, what)
     }
 }

@@ -78,7 +78,8 @@ impl GlommioBackend {
             Err(error) => {
                 tracing::warn!(
                     %error,
-                    "glommio has no direct I/O here: going on through the page cache, as durable but slower"
+                    "glommio cannot use direct I/O here; using the page cache, which is as durable but \
+                     slower"
                 );
                 false
             }

@@ -201,7 +201,7 @@ impl UringBackend {
     /// It may still write into the buffers, so those are given up for good, and others of the same
     /// length go back to the callers.
     pub(super) fn fail_all(&mut self, error: &io::Error) {
-        let reason = format!("the kernel no longer serves the ring: io_uring_enter: {error}");
+        let reason = format!("the io_uring is no longer usable: io_uring_enter: {error}");
         tracing::error!(in_flight = self.ops.len(), "{reason}");
         self.queue.clear();
         self.later.clear();
@@ -339,7 +339,8 @@ impl Backend for UringBackend {
         if let Err(error) = self.buffers.register(&self.ring.submitter(), region) {
             tracing::warn!(
                 %error,
-                "the ring took {} of the {} B of the tail cache, so large commits cost more CPU{}",
+                "io_uring registered only {} of the {} B of the tail cache, so large commits cost more \
+                 CPU{}",
                 self.buffers.bytes(),
                 region.span().1,
                 advice(&error)

@@ -154,7 +154,10 @@ macro_rules! on {
 /// Reads the next piece into `buffer`.
 pub(super) fn read(target: Target, transfer: &Transfer, buffer: &mut Buffer) -> io::Result<squeue::Entry> {
     let Buffer::Aligned(buf) = buffer else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a read into published memory"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "internal error: cannot read into a shared, read-only buffer",
+        ));
     };
     let (position, range) = transfer.next();
     let piece = &mut buf[range];

@@ -49,7 +49,8 @@ impl FileTable {
             let limit = limit_words(Resource::Nofile);
             tracing::warn!(
                 %error,
-                "the ring took no file table: the limit on open files (RLIMIT_NOFILE, `ulimit -n`) is {limit}"
+                "cannot register a file table with io_uring; raise the limit on open files (RLIMIT_NOFILE, \
+                 `ulimit -n`), now {limit}"
             );
         }
         FileTable { slots: 0, used: Vec::new(), held: 0 }
@@ -73,7 +74,7 @@ impl FileTable {
         if std::mem::take(used)
             && let Err(error) = update(submitter, file.0, -1)
         {
-            tracing::warn!(%error, slot = file.0, "a closed file stays in the ring until its slot is used");
+            tracing::warn!(%error, slot = file.0, "cannot unregister a closed file from io_uring; it stays open until its slot is reused");
         }
     }
 
@@ -90,8 +91,8 @@ impl FileTable {
         if self.slots == 0 || self.held == HELD_MAX {
             let limit = limit_words(Resource::Nofile);
             let what = format!(
-                "the ring's table of {} files has no room to hold one more: raise the limit on open files \
-                 (RLIMIT_NOFILE, `ulimit -n`), now {limit}, to {} or more",
+                "io_uring's table of {} files is full: raise the limit on open files (RLIMIT_NOFILE, \
+                 `ulimit -n`), now {limit}, to {} or more",
                 self.slots, SLOTS[0]
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, what));

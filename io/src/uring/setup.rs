@@ -34,7 +34,7 @@ impl fmt::Display for SetupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SetupError::Call { what, source } => write!(f, "{what}: {source}"),
-            SetupError::Missing(what) => write!(f, "this kernel's io_uring has no {what}"),
+            SetupError::Missing(what) => write!(f, "this kernel's io_uring does not support {what}"),
         }
     }
 }
@@ -163,10 +163,10 @@ pub(super) fn build(entries: u32, levels: &[Level]) -> Result<Built, SetupError>
     let (level, ring) = best(entries, levels)?;
     let params = ring.params();
     if !params.is_feature_nodrop() {
-        return Err(SetupError::Missing("guarantee to keep every completion (kernel 5.5)"));
+        return Err(SetupError::Missing("lossless completions (kernel 5.5)"));
     }
     if !params.is_feature_ext_arg() {
-        return Err(SetupError::Missing("wait with a timeout (kernel 5.11)"));
+        return Err(SetupError::Missing("waiting with a timeout (kernel 5.11)"));
     }
     let mut enter_flags = EnterFlags::GETEVENTS;
     if params.is_feature_no_iowait() {
@@ -219,7 +219,7 @@ pub(crate) fn trial() -> Result<Ring, SetupError> {
     let nop: squeue::Entry = opcode::Nop::new().build();
     // SAFETY: a no-op refers to no memory.
     let pushed = unsafe { built.ring.submission().push(&nop) };
-    pushed.map_err(|_| SetupError::Missing("room for a request"))?;
+    pushed.map_err(|_| SetupError::Missing("queueing a request"))?;
     loop {
         match built.ring.submit_and_wait(1) {
             Ok(_) if !built.ring.completion().is_empty() => return Ok(built.granted()),

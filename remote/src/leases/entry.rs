@@ -1,4 +1,4 @@
-//! What a store of metadata holds, and what is said about it.
+//! The entries, conditions and events of a metadata store.
 
 use bytes::Bytes;
 
@@ -145,11 +145,11 @@ impl Change {
     }
 }
 
-/// What a watch tells.
+/// An event from a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
-    /// These changes, in order, behind all that was told before. Those of one revision come together.
+    /// The next changes, in order. Those of one revision arrive together.
     Changes(Vec<Change>),
-    /// What was told before is out of date, as the watch has fallen too far behind: this is all there is.
+    /// A full resync: the watch fell too far behind, and this listing replaces all earlier events.
     Anew(Listing),
 }

@@ -1,11 +1,11 @@
-//! What a store of metadata may answer instead.
+//! Errors of a metadata store.
 
 use super::entry::{Entry, LeaseId};
 
 /// Metadata could not be read or changed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MetadataError {
-    /// A condition does not hold: somebody else was faster. Nothing was written.
+    /// A condition failed because of a concurrent write. Nothing was written.
     #[error("{key}: {}", found_at(.found.as_deref()))]
     Conflict {
         /// The key whose condition it is, the first of those that do not hold.
@@ -14,7 +14,7 @@ pub enum MetadataError {
         found: Option<Box<Entry>>,
     },
     /// The lease has ended, and its keys are gone.
-    #[error("lease {:x} has ended", .0.0)]
+    #[error("lease {:x} has expired or was revoked", .0.0)]
     NoSuchLease(LeaseId),
     /// The value is over the limit.
     #[error("{key}: a value of {size} B is over the limit of {limit} B")]
@@ -26,16 +26,16 @@ pub enum MetadataError {
         /// The most there may be.
         limit: usize,
     },
-    /// No answer: whether a write has happened is not known.
-    #[error("{store} gave no answer: {reason}")]
+    /// The store did not respond. A write may or may not have been applied.
+    #[error("{store} did not respond: {reason}")]
     Unavailable {
         /// Where the metadata is.
         store: String,
         /// What was tried last.
         reason: String,
     },
-    /// The store has answered, and asking again would change nothing.
-    #[error("{store} refuses: {reason}")]
+    /// The store rejected the request, and a retry would not help.
+    #[error("{store} rejected the request: {reason}")]
     Refused {
         /// Where the metadata is.
         store: String,
@@ -54,7 +54,7 @@ pub enum MetadataError {
 
 fn found_at(found: Option<&Entry>) -> String {
     match found {
-        Some(entry) => format!("it was changed, at revision {}", entry.revision.0),
-        None => "it is not there".to_owned(),
+        Some(entry) => format!("the key was changed concurrently, at revision {}", entry.revision.0),
+        None => "the key does not exist".to_owned(),
     }
 }

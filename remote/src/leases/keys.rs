@@ -1,6 +1,6 @@
-//! Where everything is: the one place that makes keys. `docs/format.md`, "Shared metadata".
+//! The layout of the keys. No other module builds them. See `docs/format.md`, "Shared metadata".
 //!
-//! A part of a key that comes from outside is [`escaped`], but for the last one, which may contain a `/`.
+//! Parts of a key that come from users are [`escaped`], except the last, which may contain a `/`.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ pub const LAYOUT: &str = "/thalweg/layout";
 /// The layout of this version.
 pub const LAYOUT_VERSION: &str = "1";
 
-/// Something that one process at a time may write for.
+/// A resource that has one owner at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Resource {
     /// What a shard uploads.
@@ -46,7 +46,7 @@ impl fmt::Display for Resource {
     }
 }
 
-/// Who may write for a thing: stays for ever, as its epoch must not begin anew.
+/// The key of a resource's owner. It is never deleted, because the epoch must not restart.
 #[must_use]
 pub fn owner(thing: &Resource) -> String {
     format!("{STORAGE}owners/{thing}")
@@ -93,7 +93,9 @@ pub async fn check_layout(metadata: &dyn Metadata) -> Result<(), MetadataError> 
         Err(MetadataError::Conflict { found: Some(entry), .. }) if entry.value == LAYOUT_VERSION => Ok(()),
         Err(MetadataError::Conflict { found: Some(entry), .. }) => {
             let found = String::from_utf8_lossy(&entry.value);
-            let reason = format!("layout {found}, and this is for {LAYOUT_VERSION}");
+            let reason = format!(
+                "the key layout has version {found}, but this build supports version {LAYOUT_VERSION}"
+            );
             Err(MetadataError::Malformed { key: LAYOUT.to_owned(), reason })
         }
         Err(other) => Err(other),

@@ -1,9 +1,9 @@
-//! Metadata: small values by key, which several processes change without losing each other's changes.
+//! Leases and ownership, on a small key-value store that several processes share.
 //!
-//! A store answers a few verbs. Every write can be made conditional on what is there, which is decided by the
-//! store and by nobody's clock: [`owner`] and [`progress`] are built on that. Two stores have the same
-//! contract: [`Embedded`] keeps everything in the engine's own log and needs no server, `Etcd` (feature
-//! `etcd`) is shared by many machines. [`keys`] has the layout.
+//! Every write can be conditional. The store evaluates the conditions, so safety does not depend on clocks;
+//! [`owner`] and [`progress`] build on that. Two stores implement [`Metadata`]: [`Embedded`] uses the
+//! engine's own log and needs no server, and `Etcd` (feature `etcd`) is shared by many machines. [`keys`] has
+//! the layout.
 
 mod embedded;
 mod entry;
@@ -28,10 +28,10 @@ pub use error::MetadataError;
 pub use etcd::{Etcd, EtcdOptions};
 pub use race::race;
 
-/// An answer on its way from a store.
+/// The pending result of a request to a metadata store.
 pub type MetadataFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, MetadataError>> + Send + 'a>>;
 
-/// A store of metadata. What it has answered survives a power cut and is seen by everybody.
+/// A metadata store. An acknowledged write is durable and visible to all clients.
 pub trait Metadata: Send + Sync + 'static {
     /// What is there under a key.
     ///
@@ -82,7 +82,7 @@ pub trait Metadata: Send + Sync + 'static {
     fn revoke(&self, lease: LeaseId) -> MetadataFuture<'_, ()>;
 }
 
-/// Changes under a prefix, as they come. An answer that is given up loses nothing.
+/// A stream of the changes under a prefix. Dropping a pending `next` loses no event.
 pub trait Watch: Send {
     /// What is new; waits until there is something, also while the store can't be reached.
     ///

@@ -1,9 +1,9 @@
-//! Who may write for a thing: one process at a time, and the store sees to it.
+//! Exclusive ownership of a resource, with fencing by the metadata store.
 //!
-//! A writer is alive while its lease is ([`Session`]). Of all who claim a thing whose last owner is not alive
-//! one gets it, with an epoch above all before ([`Session::claim`]). From then on whatever it writes is
-//! conditional on the owner's entry and on its own being alive ([`Ownership::put_if`]): who was paused past
-//! its lease and goes on as if nothing had happened is refused by the store, whatever its clock says.
+//! A writer is alive while its lease is ([`Session`]). If a resource has no live owner, exactly one claimant
+//! gets it, with a higher epoch than any before ([`Session::claim`]). Its writes are then conditional on the
+//! owner entry and on its lease ([`Ownership::put_if`]). The store therefore rejects a writer that was paused
+//! until its lease expired, whatever that writer's clock says.
 
 use std::fmt;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl fmt::Display for Owner {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClaimError {
     /// Another writer has it, and is alive.
-    #[error("{thing} belongs to {by}")]
+    #[error("{thing} is owned by {by}")]
     Held {
         /// What was claimed.
         thing: Resource,
@@ -52,7 +52,7 @@ pub enum ClaimError {
         by: Owner,
     },
     /// The session's lease has ended: begin another one.
-    #[error("the lease of {writer} has ended")]
+    #[error("the lease of {writer} has expired")]
     SessionOver {
         /// The session's name.
         writer: String,
@@ -66,7 +66,7 @@ pub enum ClaimError {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum OwnedError {
     /// It is the owner no more, and has to stop: nothing it does for this thing counts.
-    #[error("{thing} was taken away: {}", taken(.by.as_ref()))]
+    #[error("lost ownership of {thing}: {}", taken(.by.as_ref()))]
     Fenced {
         /// What it was the owner of.
         thing: Resource,
@@ -79,7 +79,7 @@ pub enum OwnedError {
 }
 
 fn taken(by: Option<&Owner>) -> String {
-    by.map_or("the lease has ended".to_owned(), |by| format!("it belongs to {by}"))
+    by.map_or("the lease has expired".to_owned(), |by| format!("it is now owned by {by}"))
 }
 
 /// A writer that is alive as long as its lease is kept.
@@ -175,10 +175,14 @@ async fn keep(metadata: Arc<dyn Metadata>, lease: LeaseId, every: Duration) {
         match metadata.keep_alive(lease).await {
             Ok(()) => {}
             Err(MetadataError::NoSuchLease(_)) => {
-                tracing::warn!(lease = lease.0, "a writer's lease has ended before it was renewed");
+                tracing::warn!(
+                    lease = lease.0,
+                    "a writer's lease expired before it could be renewed; check the connection to the \
+                     metadata store"
+                );
                 return;
             }
-            Err(error) => tracing::warn!(%error, "a writer's lease could not be renewed yet"),
+            Err(error) => tracing::warn!(%error, "cannot renew a writer's lease; retrying"),
         }
     }
 }

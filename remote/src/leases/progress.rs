@@ -1,4 +1,4 @@
-//! How far a subscription has come in each partition: by compare-and-swap, and never backwards.
+//! A subscription's position in each partition. It advances by compare-and-swap, and never moves back.
 
 use serde::{Deserialize, Serialize};
 

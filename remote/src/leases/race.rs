@@ -1,5 +1,5 @@
-//! Whether a store of metadata decides who was first, found out by trying. What speaks etcd's protocol is not
-//! always etcd.
+//! Tests that a metadata store enforces conditional writes, by racing writers. Not every server that
+//! implements etcd's protocol does.
 
 use std::sync::Arc;
 use std::time::Duration;

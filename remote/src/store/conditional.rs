@@ -1,33 +1,34 @@
-//! Taking a name that many want, and knowing who got it.
+//! Put-if-absent with a definite outcome.
 //!
-//! The answer to a create can be lost when the object is there already. The next try then finds the name
-//! taken, by ourselves. So who comes second reads what is there before he believes that he has lost.
+//! The response to a create can be lost after the object was written. The retry then finds that the object
+//! exists, although the caller wrote it. So a caller that finds an object reads it before concluding that it
+//! lost.
 
 use bytes::Bytes;
 
 use super::{Created, Failure, ObjectStore, Operation, StoreError};
 use crate::backoff::Backoff;
 
-/// How often a name is read that is taken and can't be read yet, or whose bytes change.
+/// Reads of an existing object that is not readable yet, or whose bytes differ between reads.
 const READS_MAX: u32 = 6;
 
 /// The delay after a read that failed.
 const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 640 };
 
-/// Who has a name.
+/// Which writer created an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PutOutcome {
-    /// We do.
+    /// The caller.
     Ours,
-    /// Somebody else, with these bytes.
+    /// Another writer, with these bytes.
     Theirs(Bytes),
 }
 
-/// Creates `name` unless somebody else has it. `bytes` hold something that no other attempt has, ours or
-/// another's: a writer's id and a number that he never uses twice.
+/// Creates `name` unless it exists. `bytes` must be unique to this attempt, for example by including a writer
+/// id and a sequence number.
 ///
 /// # Errors
-/// [`StoreError`]: it is not known who has the name, now or later. The same claim may be made again, with the
+/// [`StoreError`]: the outcome is unknown, and the write may still arrive. The call may be repeated with the
 /// same bytes.
 pub async fn put_if_absent(
     store: &dyn ObjectStore,
@@ -40,14 +41,14 @@ pub async fn put_if_absent(
         Err(lost) if lost.is_retryable() => match store.get(name).await {
             Ok(found) if found == bytes => Ok(PutOutcome::Ours),
             Ok(_) => find_writer(store, name, &bytes).await,
-            // It may be on its way still.
+            // The write may still be in flight.
             Err(_) => Err(lost),
         },
         Err(error) => Err(error),
     }
 }
 
-/// Reads a name that is taken. To have lost takes two reads that agree: one may have been damaged on its way.
+/// Reads an existing object. Losing takes two reads that agree, because one may be corrupted in transit.
 pub(super) async fn find_writer(
     store: &dyn ObjectStore,
     name: &str,
@@ -76,8 +77,11 @@ pub(super) async fn find_writer(
         name: name.to_owned(),
         failure: Failure::Unreachable,
         reason: match failure {
-            Some(error) => format!("the name is taken, and it can't be read by whom: {}", error.reason),
-            None => "the name is taken, and each read gives other bytes".to_owned(),
+            Some(error) => format!(
+                "the object already exists, but cannot be read to find out who wrote it: {}",
+                error.reason
+            ),
+            None => "the object already exists, but each read returns different bytes".to_owned(),
         },
     })
 }

@@ -1,19 +1,19 @@
-//! What an object store may answer instead.
+//! Errors of an object store.
 
-/// The kinds of failure that make a difference to whoever asked.
+/// The kinds of failure that callers treat differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Failure {
     /// There is no such object. Some stores say the same of a bucket that is missing.
     NotFound,
     /// The object is shorter than what was asked for.
     Short,
-    /// The store does not let us: a wrong key, a missing right or bucket, a name that no object may have.
+    /// Access is denied: wrong credentials, a missing permission or bucket, or an invalid name.
     Refused,
     /// The store asks for fewer requests.
     Throttled,
-    /// No answer in time, or none at all.
+    /// A timeout, or no connection.
     Unreachable,
-    /// What came is not what the store says it has.
+    /// The data is corrupt.
     Damaged,
     /// Anything else.
     Other,
@@ -35,7 +35,7 @@ impl Failure {
     }
 }
 
-/// An object store did not do what it was asked to.
+/// A request to an object store failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{store}: {operation} {name:?}: {reason}")]
 pub struct StoreError {
@@ -52,7 +52,7 @@ pub struct StoreError {
 }
 
 impl StoreError {
-    /// Whether the same request may succeed a little later.
+    /// Whether the failure is transient, so that a retry may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self.failure, Failure::Throttled | Failure::Unreachable | Failure::Damaged | Failure::Other)
@@ -65,7 +65,7 @@ impl StoreError {
         self.is_retryable()
     }
 
-    /// Whether the object is not there, or not as it was written: or it was damaged on its way.
+    /// Whether the object is missing, truncated or corrupt. The corruption may have happened in transit.
     #[must_use]
     pub fn is_loss(&self) -> bool {
         matches!(self.failure, Failure::NotFound | Failure::Short | Failure::Damaged)

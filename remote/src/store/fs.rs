@@ -1,8 +1,8 @@
-//! A store in a folder: durable, atomic among processes, and readable with `ls`.
+//! An object store in a directory: durable, atomic across processes, and readable with `ls`.
 //!
-//! An object is written aside (`drafts.rs`), flushed, and then moved to its name, which fails if there is
-//! one. After that every folder above it is flushed too. Where that is too much for the disk, small objects
-//! are records of one file (`journaled.rs`).
+//! An object is written to a temporary file (`drafts.rs`), synced, and moved to its name, which fails if the
+//! name exists. Each directory above it is then synced. Where those syncs cost too much, small objects are
+//! records in one file instead (`journaled.rs`).
 
 mod direct;
 mod drafts;

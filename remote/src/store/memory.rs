@@ -74,7 +74,12 @@ impl Memory {
     fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         let bytes = self.read(Operation::GetRange, name)?;
         if range.end > bytes.len() as u64 {
-            let reason = format!("{} B, asked for {}..{}", bytes.len(), range.start, range.end);
+            let reason = format!(
+                "the object has {} B, but bytes {}..{} were requested",
+                bytes.len(),
+                range.start,
+                range.end
+            );
             return Err(self.error(Operation::GetRange, name, Failure::Short, reason));
         }
         Ok(bytes.slice(range.start.min(range.end) as usize..range.end as usize))

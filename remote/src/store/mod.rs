@@ -1,7 +1,7 @@
-//! Object stores: what the log asks of one, and nothing more.
+//! Object stores, reduced to the operations that tiered storage needs.
 //!
-//! Objects are written once and never changed. The one thing that has to be atomic is
-//! [`create`](ObjectStore::create): of all who create a name one does, and what is there is whole.
+//! Objects are immutable. Only [`create`](ObjectStore::create) must be atomic: of several concurrent writers
+//! of one name exactly one succeeds, and readers never see a partial object.
 
 mod conditional;
 mod error;
@@ -38,7 +38,7 @@ pub use self::retrying::{OperationStats, RetryConfig, RetryConfigError, Retrying
 pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open, open_with_environment};
 use crate::stretches::checksum;
 
-/// An answer on its way from a store.
+/// The pending result of a request to an object store.
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
 
 /// An object, as a store lists it.
@@ -52,34 +52,34 @@ pub struct ObjectInfo {
     pub modified_ms: i64,
 }
 
-/// What became of creating an object.
+/// The outcome of creating an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Created {
-    /// It is there, as given.
+    /// The object was created.
     Yes,
-    /// The name was taken already: by somebody else, or by an earlier try whose answer was lost. Only
-    /// reading it tells.
+    /// The object already exists. Another writer created it, or an earlier attempt whose response was lost;
+    /// [`put_if_absent`] finds out which.
     Exists,
 }
 
-/// A place for immutable objects. Names are relative to the root that the store was opened with.
+/// A store of immutable objects. Names are relative to the root that the store was opened with.
 ///
-/// A name has up to [`NAME_BYTES_MAX`] bytes: letters, digits and `-_.=` in parts with `/` between, none of
-/// which begins with a dot. None is the folder of another: where there is `a/b`, there is no `a`.
+/// A name has up to [`NAME_BYTES_MAX`] bytes of letters, digits and `-_.=`, in parts separated by `/`. No
+/// part begins with a dot, and no name is the directory of another: `a` and `a/b` cannot both exist.
 pub trait ObjectStore: Send + Sync + 'static {
     /// Where it is, for messages: without secrets.
     fn url(&self) -> &str;
 
-    /// Writes a new object; whoever sees it sees all of it, and it survives a power cut when this returns.
+    /// Creates an object atomically, unless it exists. It is durable when this returns.
     ///
-    /// It has at most [`OBJECT_BYTES_MAX`] bytes and goes in one request: nothing can be left half-written,
-    /// and nothing has to be resumed.
+    /// The object has at most [`OBJECT_BYTES_MAX`] bytes and is sent in one request, so there is no partial
+    /// upload to resume or clean up.
     ///
     /// # Errors
-    /// [`StoreError`]. The object may be there all the same, now or later.
+    /// [`StoreError`]. The object may still have been created, or appear later.
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created>;
 
-    /// Takes a step in writing a new object in parts. The answer is empty unless [`Multipart`] names one.
+    /// Performs one step of a multipart upload. The result is empty unless [`Multipart`] says otherwise.
     ///
     /// # Errors
     /// [`StoreError`]; [`Failure::NotFound`] if the store has forgotten the upload, or a part of it.
@@ -99,8 +99,8 @@ pub trait ObjectStore: Send + Sync + 'static {
         Box::pin(async { self.get(name).await.map(|bytes| (bytes.len() as u64, checksum(&bytes))) })
     }
 
-    /// Length and CRC-32C of an object as the store found them when it took it, without reading it. None if
-    /// the store keeps no such thing, or is not known to check it: [`read_back`](Self::read_back) tells then.
+    /// The length and CRC-32C that the store verified on upload, without reading the object. `None` if the
+    /// store is not known to verify checksums: use [`read_back`](Self::read_back) then.
     ///
     /// # Errors
     /// As [`get`](Self::get), from a store that is asked.

@@ -1,7 +1,6 @@
-//! Objects that are too large for memory, written in parts.
+//! Multipart uploads, for objects that are too large for memory.
 //!
-//! An upload is nothing but its id and the receipts of its parts: whoever has kept those can go on with it,
-//! in another process too.
+//! An upload's state is its id and the receipts of its parts. Any process that has those can resume it.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! Which names an object may have, and how long it may be: the same in every store.
+//! Limits on object names and sizes, which are the same for every store.
 //!
-//! The characters are those that need no escape in a URL, in XML, in a file system or in a shell, and that
-//! every store sorts alike.
+//! The allowed characters need no escaping in URLs, XML, file systems or shells, and all stores sort them
+//! alike.
 
 use super::{Failure, Operation, StoreError};
 
@@ -23,11 +23,11 @@ pub(super) const USUAL_BYTES_MAX: u64 = 64 << 20;
 pub(super) fn check(store: &str, operation: Operation, name: &str, bytes: usize) -> Result<(), StoreError> {
     let reason = if !is_name(name) {
         format!(
-            "a name has 1 to {NAME_BYTES_MAX} bytes: letters, digits and -_.= in parts with / between, \
-             none of which begins with a dot"
+            "an object name must have 1 to {NAME_BYTES_MAX} bytes of letters, digits and -_.= in parts \
+             separated by /, and no part may begin with a dot"
         )
     } else if bytes as u64 > OBJECT_BYTES_MAX {
-        format!("{bytes} B are over the {OBJECT_BYTES_MAX} B of an object")
+        format!("an object of {bytes} B is over the limit of {OBJECT_BYTES_MAX} B")
     } else {
         return Ok(());
     };

@@ -1,7 +1,7 @@
-//! Whether a store keeps the one promise that everything is built on, found out by trying.
+//! Tests that a store enforces conditional writes, on which fencing depends.
 //!
-//! Some stores ignore the condition of a create, and some check it and write later. Both look well until two
-//! writers meet. So they are made to meet, often, before anything is kept there.
+//! Some stores ignore the condition, and some check it before writing without making the two atomic. Both
+//! appear to work until two writers collide, so this makes many writers race for the same names.
 
 use std::fmt;
 use std::sync::Arc;
@@ -50,9 +50,9 @@ impl fmt::Display for RaceReport {
         write!(f, "{} writers raced for each of {} names", self.writers, self.rounds)?;
         for (count, what) in [
             (self.without_winner, "had no winner"),
-            (self.several_winners, "had several winners: the condition of a write does not count there"),
-            (self.other_bytes, "held other bytes than the winner's"),
-            (self.not_seen, "could not be read or listed at once"),
+            (self.several_winners, "had several winners: the store does not enforce conditional writes"),
+            (self.other_bytes, "did not contain the winner's bytes"),
+            (self.not_seen, "could not be read or listed right after the write"),
         ] {
             if count > 0 {
                 write!(f, "; {count} {what}")?;

@@ -1,8 +1,7 @@
-//! Stores in a cloud, and whatever speaks like one: S3, Google Cloud Storage, Azure Blob Storage.
+//! Cloud object stores and compatible servers: S3, Google Cloud Storage and Azure Blob Storage.
 //!
-//! Each operation is one request, tried once; `patient.rs` tries again. A checksum is kept beside each
-//! object, so that who reads it whole is given what was written, or an error. A range has none, nor has
-//! an object that was written in parts.
+//! Each operation is one attempt; `retrying.rs` adds retries. A checksum is stored with each object and
+//! verified when the entire object is read. Ranges and multipart objects have none.
 
 mod address;
 mod attest;
@@ -117,7 +116,10 @@ impl Remote {
                 operation: OPERATION,
                 name: name.to_owned(),
                 failure: Failure::Short,
-                reason: format!("{length} B, asked for {}..{}", range.start, range.end),
+                reason: format!(
+                    "received {length} B, but bytes {}..{} were requested",
+                    range.start, range.end
+                ),
             }),
             (Ok(_), None) => Ok(Bytes::new()),
             (Ok(_), Some(error)) if is_partial(&error) => {

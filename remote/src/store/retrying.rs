@@ -1,4 +1,4 @@
-//! A store that is asked again: with limits on how long, how often, and how much at once.
+//! Adds retries, timeouts and a concurrency limit to any object store.
 
 mod config;
 mod stats;
@@ -24,33 +24,33 @@ use super::{
 };
 use crate::throttle::LogThrottle;
 
-/// A store puts parts together so many times faster than the slowest way to it is.
+/// How many times faster than the minimum transfer rate a store is assumed to assemble parts.
 const COMPOSED_FASTER: usize = 8;
 
-/// Any store, asked with patience: what fails in passing is tried again up to a deadline.
+/// An object store that retries transient failures with exponential backoff, up to a deadline.
 ///
-/// Time is tokio's and pauses are drawn by `fastrand`, so a simulation can have both in its hands.
+/// It uses tokio's clock and `fastrand`, so a simulation can control both.
 pub struct RetryingStore {
     store: Arc<dyn ObjectStore>,
     config: RetryConfig,
     permits: Semaphore,
     recorder: StatsRecorder<Operation>,
     warnings: LogThrottle,
-    /// What we created a moment ago, with the end of that moment: the store may not show it yet.
+    /// Objects that were just created, and until when the store may fail to show them.
     recently_created: Mutex<BTreeMap<String, Instant>>,
 }
 
-/// What is asked.
+/// A request, for timeouts and error messages.
 struct Request<'a> {
     operation: Operation,
     name: &'a str,
-    /// What it moves, none if only the answer tells.
+    /// The bytes to transfer, if known in advance.
     bytes: Option<u64>,
 }
 
 impl Request<'_> {
-    /// The most that a try may move after so many that failed. Most objects that are read whole are small,
-    /// and a store that hangs must not be given the time that the largest takes; who needs it gets it later.
+    /// The size to base the next attempt's timeout on. An unknown size is assumed to be small at first, so
+    /// that a hung request is noticed early, and larger after each failure.
     fn bytes(&self, failures: u32) -> u64 {
         self.bytes
             .unwrap_or(((USUAL_BYTES_MAX >> 6) << failures.saturating_mul(3).min(12)).min(OBJECT_BYTES_MAX))
@@ -58,7 +58,7 @@ impl Request<'_> {
 }
 
 impl RetryingStore {
-    /// Asks `store` as `config` says.
+    /// Wraps `store`.
     ///
     /// # Errors
     /// [`RetryConfigError`]
@@ -69,7 +69,7 @@ impl RetryingStore {
         Ok(Self { store, config, permits, recorder, warnings, recently_created: Mutex::default() })
     }
 
-    /// What was asked so far, and how it went.
+    /// Latencies, failures and retries since the store was opened.
     #[must_use]
     pub fn stats(&self) -> StoreStats {
         let under_way = self.config.requests_max - self.permits.available_permits() as u32;
@@ -83,8 +83,8 @@ impl RetryingStore {
         self.stats()
     }
 
-    /// Tries until it succeeds, can't, or there is no time for another try. `send` is told whether this is the
-    /// first one.
+    /// Retries until success, a permanent failure or the deadline. `send` is told whether the attempt is the
+    /// first.
     async fn retry<'a, T>(
         &'a self,
         request: Request<'_>,
@@ -104,7 +104,7 @@ impl RetryingStore {
                 let reason = format!("{} (tried {failures} times)", error.reason);
                 return Err(StoreError { reason, ..error });
             }
-            // The caller hears of it only at the deadline, which may be minutes away.
+            // The caller gets the error only at the deadline, which may be minutes away.
             if began.elapsed() >= Duration::from_millis(self.config.answer_ms) && self.warnings.allows() {
                 tracing::warn!(%error, attempts = failures, "an object store request keeps failing; retrying");
             } else {
@@ -130,7 +130,9 @@ impl RetryingStore {
         };
         let Ok(permit) = timeout_at(end, self.permits.acquire()).await else {
             let others = self.config.requests_max;
-            return Err(timed_out(format!("{others} other requests were under way all the time")));
+            return Err(timed_out(format!(
+                "timed out waiting for a request slot: {others} other requests were in flight"
+            )));
         };
         let _permit = permit.expect("it is never closed");
         let began = Instant::now();
@@ -138,7 +140,7 @@ impl RetryingStore {
         let response = timeout_at(last, answer).await;
         let took = began.elapsed();
         let result =
-            response.unwrap_or_else(|_| Err(timed_out(format!("no answer in {} ms", took.as_millis()))));
+            response.unwrap_or_else(|_| Err(timed_out(format!("timed out after {} ms", took.as_millis()))));
         let failure = result.as_ref().err().map(|error| error.failure);
         self.recorder.record(request.operation, failures > 0, took, failure);
         result
@@ -155,7 +157,7 @@ impl RetryingStore {
         self.recently_created.lock().expect("no holder of this lock panics").remove(name);
     }
 
-    /// Says that an object is not there, unless we have made it just now: then it is late.
+    /// Makes "not found" retryable for an object that was just created.
     fn allow_for_visibility_lag(&self, missing: StoreError) -> StoreError {
         let recently_created = self.recently_created.lock().expect("no holder of this lock panics");
         if missing.failure != Failure::NotFound
@@ -163,7 +165,7 @@ impl RetryingStore {
         {
             return missing;
         }
-        let reason = "it was created a moment ago, and is not there yet".to_owned();
+        let reason = "the object was just created, but the store does not show it yet".to_owned();
         StoreError { failure: Failure::Unreachable, reason, ..missing }
     }
 }
@@ -173,8 +175,8 @@ impl ObjectStore for RetryingStore {
         self.store.url()
     }
 
-    /// Like any store's, but [`Created::Yes`] also if an earlier try of this call did it. Two callers who
-    /// create the same bytes may then both be told so: see [`put_if_absent`](super::put_if_absent()).
+    /// Also returns [`Created::Yes`] if an earlier attempt of this call created the object. Two callers with
+    /// identical bytes may then both get it: see [`put_if_absent`](super::put_if_absent).
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         Box::pin(async move {
             let store = &*self.store;
@@ -183,7 +185,7 @@ impl ObjectStore for RetryingStore {
             let created = self.retry(request, |is_first| {
                 let bytes = bytes.clone();
                 Box::pin(async move {
-                    // Asked before: what is there need not be sent again to find the name taken.
+                    // Check before a retry, to avoid uploading an object that already exists.
                     if is_first || store.info(name).await?.is_none() {
                         let created = store.create(name, bytes.clone()).await?;
                         if is_first || created == Created::Yes {
@@ -279,7 +281,7 @@ impl ObjectStore for RetryingStore {
         Box::pin(self.retry(request, move |is_first| {
             let step = step.clone();
             Box::pin(async move {
-                // An upload whose last answer was lost is no longer known.
+                // If the response to completing was lost, the store no longer knows the upload.
                 let is_done = completes && !is_first && self.store.info(name).await?.is_some();
                 let answer = if is_done { String::new() } else { self.store.multipart(name, step).await? };
                 if completes {

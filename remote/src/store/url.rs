@@ -1,4 +1,4 @@
-//! From a URL to a store.
+//! Opens the object store that a URL names.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -36,8 +36,8 @@ impl fmt::Debug for Keys {
 pub enum OpenError {
     /// It says nothing that we know.
     #[error(
-        "the URL of an object store begins with memory:, file:///path, s3://bucket/prefix, \
-         gs://bucket/prefix or azblob://container/prefix{0}"
+        "an object store URL must begin with memory:, file:///path, s3://bucket/prefix, gs://bucket/prefix \
+         or azblob://container/prefix{0}"
     )]
     Scheme(String),
     /// There is no place in it.
@@ -49,7 +49,7 @@ pub enum OpenError {
         reason: String,
     },
     /// It has a parameter that this kind of store does not.
-    #[error("{scheme}://: there is no parameter {name:?}; there is {known}. {KEYS}")]
+    #[error("{scheme}://: unknown parameter {name:?}; supported: {known}. {KEYS}")]
     Parameter {
         /// What the URL begins with.
         scheme: &'static str,
@@ -75,7 +75,7 @@ pub enum OpenError {
 }
 
 pub(super) const KEYS: &str =
-    "Keys come from the environment, as for the cloud's own tools, and never from a URL";
+    "Credentials come from the environment, as for the cloud's own tools, and never from the URL";
 
 /// Opens the store that a URL names:
 ///
@@ -126,10 +126,10 @@ pub fn open_with_environment(
 fn open_folder(path: &str) -> Result<Arc<dyn ObjectStore>, OpenError> {
     let place = |reason: &str| Err(OpenError::Place { scheme: "file", reason: reason.to_owned() });
     if !path.starts_with('/') {
-        return place("the path begins at the root: file:///path, with three slashes");
+        return place("the path must be absolute: file:///path, with three slashes");
     }
     if path.contains(['?', '#']) {
-        return place("there are no parameters; ? and # in a path are written %3F and %23");
+        return place("parameters are not supported; write ? and # in a path as %3F and %23");
     }
     let path = decode("file", path)?;
     match Folder::open(Path::new(&path)) {
@@ -148,7 +148,8 @@ pub fn folder_of(url: &str) -> Option<PathBuf> {
 /// A part of a URL without its escapes.
 pub(super) fn decode(scheme: &'static str, text: &str) -> Result<String, OpenError> {
     let decoded = percent_decode_str(text).decode_utf8();
-    let decoded = decoded.map_err(|_| OpenError::Place { scheme, reason: "it is not UTF-8".to_owned() })?;
+    let decoded =
+        decoded.map_err(|_| OpenError::Place { scheme, reason: "the path is not valid UTF-8".to_owned() })?;
     Ok(decoded.into_owned())
 }
 
@@ -187,7 +188,10 @@ mod tests {
         assert!(refused("bucket").contains("begins with memory:, file:///path"));
         assert!(refused("http://x").contains("not with http://"));
         assert!(refused("file://relative").contains("three slashes"));
-        assert!(refused("file:///x?y=z").contains("there are no parameters"));
+        assert!(
+            refused("file:///x?y=z")
+                .contains("parameters are not supported; write ? and # in a path as %3F and %23")
+        );
     }
 
     #[test]

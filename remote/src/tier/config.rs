@@ -1,8 +1,8 @@
-//! How the history is kept: one typed tree, validated once.
+//! The settings of tiered storage.
 
 use serde::{Deserialize, Serialize};
 
-/// A setting that can't work, named by its path below `tier`.
+/// An invalid setting, named by its key below `tier`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("tier.{key}={value}: {rule}")]
 pub struct TierConfigError {
@@ -14,33 +14,35 @@ pub struct TierConfigError {
     pub rule: &'static str,
 }
 
-/// How records get into the history, and out of it again.
+/// The settings of tiered storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TierConfig {
-    /// Bytes of one object, about. 16 MiB: stores are as fast with it as with larger ones, and an upload that
-    /// fails has lost little. Batches are not cut, so an object may have one more.
+    /// Approximate object size. At the default, 16 MiB, stores are as fast as with larger objects, and a
+    /// failed upload wastes little. Batches are not split, so an object may exceed it by one batch.
     pub object_bytes_max: u64,
-    /// Records go when there are so many bytes of them on a shard. 8 MiB: half an object.
+    /// An upload starts when a shard has this many new bytes. Default: 8 MiB, half an object.
     pub upload_bytes_min: u64,
-    /// Or when the oldest of them has waited for so long, ms. 10 s: what a lost disk costs at most.
+    /// An upload also starts when the oldest new record has waited this long, in ms. Default: 10 s, which is
+    /// about what a lost disk loses.
     pub upload_age_max_ms: u64,
-    /// Objects that are sent at once. 4, and two more are read meanwhile, each in memory as a whole: 96 MiB
-    /// at the defaults.
+    /// Concurrent uploads. Half as many further objects are read from disk meanwhile, and each is held in
+    /// memory: 96 MiB at the defaults.
     pub uploads_max: u32,
-    /// Memory for what was read back, bytes. 64 MiB: some readers that are far behind, each a few MiB ahead.
+    /// Size of the cache for remote reads. Default: 64 MiB, enough for the read-ahead of several readers.
     pub cache_bytes: u64,
     /// Most that readers get from the store while records are appended, bytes/s for each core that is no
     /// shard's. 128 MiB/s: the appends' p99 was 1.0 to 1.2 times as long (`thalweg bench tier`). Together
     /// they may always have half as much again as is uploaded, and without commits there is no bound.
     pub read_bytes_per_core_s: u64,
-    /// Most bytes that may wait for the store: from 95 % on producers are slowed. 64 GiB: an hour at 18 MB/s.
+    /// Most bytes that may wait for upload. Backpressure starts at 95%. Default: 64 GiB, an hour at 18 MB/s.
     pub backlog_bytes_max: u64,
-    /// Longest that records may wait for it, ms; as above. A day.
+    /// The same limit by age, in ms. Default: a day.
     pub backlog_age_max_ms: u64,
-    /// How long an object stays that nothing refers to any more, ms: whoever reads it reads on. 10 min.
+    /// Grace period before an unreferenced object is deleted, in ms, so that its readers can finish. Default:
+    /// 10 min.
     pub linger_ms: u64,
-    /// How often retention, merging and clearing up look for work, ms. A minute.
+    /// How often retention, merging and garbage collection run, in ms. Default: a minute.
     pub check_interval_ms: u64,
     /// Objects smaller than half an `object_bytes_max` are merged when there are so many of them in a row.
     /// 16.
@@ -66,8 +68,8 @@ impl Default for TierConfig {
 }
 
 impl TierConfig {
-    /// Objects that are being sent, and those that are read from the disk meanwhile: half as many. The store
-    /// would wait for the disk otherwise.
+    /// The concurrent uploads, plus half as many objects that are read ahead so that uploads do not wait for
+    /// the disk.
     #[must_use]
     pub fn objects_in_memory(&self) -> usize {
         self.uploads_max as usize * 3 / 2
@@ -79,15 +81,25 @@ impl TierConfig {
     /// [`TierConfigError`] names the first setting that breaks one.
     pub fn validate(&self) -> Result<(), TierConfigError> {
         let rules = [
-            ("object_bytes_max", self.object_bytes_max, (64 << 10)..=(56 << 20), "between 64 KiB and 56 MiB"),
-            ("upload_bytes_min", self.upload_bytes_min, 1..=u64::MAX, "1 or more"),
-            ("uploads_max", u64::from(self.uploads_max), 1..=64, "between 1 and 64"),
-            ("cache_bytes", self.cache_bytes, (1 << 20)..=u64::MAX, "1 MiB or more"),
-            ("read_bytes_per_core_s", self.read_bytes_per_core_s, (1 << 20)..=u64::MAX, "1 MiB or more"),
-            ("backlog_bytes_max", self.backlog_bytes_max, 1..=u64::MAX, "1 or more"),
-            ("backlog_age_max_ms", self.backlog_age_max_ms, 1..=u64::MAX, "1 or more"),
-            ("check_interval_ms", self.check_interval_ms, 1..=u64::MAX, "1 or more"),
-            ("merge_fan_in", u64::from(self.merge_fan_in), 2..=1024, "between 2 and 1024"),
+            (
+                "object_bytes_max",
+                self.object_bytes_max,
+                (64 << 10)..=(56 << 20),
+                "must be between 64 KiB and 56 MiB",
+            ),
+            ("upload_bytes_min", self.upload_bytes_min, 1..=u64::MAX, "must be 1 or more"),
+            ("uploads_max", u64::from(self.uploads_max), 1..=64, "must be between 1 and 64"),
+            ("cache_bytes", self.cache_bytes, (1 << 20)..=u64::MAX, "must be 1 MiB or more"),
+            (
+                "read_bytes_per_core_s",
+                self.read_bytes_per_core_s,
+                (1 << 20)..=u64::MAX,
+                "must be 1 MiB or more",
+            ),
+            ("backlog_bytes_max", self.backlog_bytes_max, 1..=u64::MAX, "must be 1 or more"),
+            ("backlog_age_max_ms", self.backlog_age_max_ms, 1..=u64::MAX, "must be 1 or more"),
+            ("check_interval_ms", self.check_interval_ms, 1..=u64::MAX, "must be 1 or more"),
+            ("merge_fan_in", u64::from(self.merge_fan_in), 2..=1024, "must be between 2 and 1024"),
         ];
         for (key, value, range, rule) in rules {
             if !range.contains(&value) {
@@ -106,6 +118,6 @@ mod tests {
     fn defaults_are_valid_and_a_bad_value_is_named() {
         assert_eq!(TierConfig::default().validate(), Ok(()));
         let bad = TierConfig { uploads_max: 0, ..TierConfig::default() };
-        assert_eq!(bad.validate().unwrap_err().to_string(), "tier.uploads_max=0: between 1 and 64");
+        assert_eq!(bad.validate().unwrap_err().to_string(), "tier.uploads_max=0: must be between 1 and 64");
     }
 }

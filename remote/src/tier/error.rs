@@ -1,4 +1,4 @@
-//! Why the history does not go on, and what to do about it.
+//! Errors of tiered storage.
 
 use thalweg::{FetchError, Offset};
 
@@ -7,38 +7,41 @@ use crate::leases::MetadataError;
 use crate::leases::owner::{ClaimError, OwnedError};
 use crate::store::StoreError;
 
-/// Why the history did not go on.
+/// Why a tiered storage operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TierError {
-    /// The object store did not do what it was asked to.
+    /// A request to the object store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Records can't be read, so they are on disk only. All others are in the store.
+    /// Some records cannot be read from disk, so they were not uploaded. All others were.
     #[error(transparent)]
     Unread(#[from] FetchError),
-    /// Another owner has the history. Nothing is uploaded any more.
+    /// Another owner has taken over the store. Uploads have stopped.
     #[error(
-        "{store}: the history has another owner, {owner:032x}, since step {number} (epoch {epoch}); this \
-         log uploads nothing any more. Only one data directory may keep its history there: `thalweg recover` \
-         takes it over for a new one"
+        "{store}: fenced by another owner, {owner:032x}, at manifest version {number} (epoch {epoch}), so \
+         this log cannot upload. Only one data directory may use a store: give this one its own, or run \
+         `thalweg recover` to take the store over for a new directory"
     )]
     Fenced {
         /// Where the store is.
         store: String,
-        /// Who has it.
+        /// The identity of the owner's data directory.
         owner: u128,
         /// The owner's epoch.
         epoch: u32,
-        /// The step that was his.
+        /// The manifest version that the owner wrote.
         number: u64,
     },
-    /// The right to upload can't be had at present. It is asked for again.
-    #[error("uploads wait for their lease: {0}")]
+    /// The upload lease is not available at present. The request is retried.
+    #[error("uploads are waiting for their lease: {0}")]
     Lease(#[from] ClaimError),
-    /// The lease has ended, and another owner has come. Nothing is uploaded any more.
-    #[error("{0}; this log uploads nothing any more. Only one data directory may keep its history there")]
+    /// The lease expired and another owner took it. Uploads have stopped.
+    #[error(
+        "{0}; this log has stopped uploading. Only one data directory may use a store: check which broker \
+         should own it"
+    )]
     LeaseLost(OwnedError),
-    /// A step in the store is damaged, or of a newer version.
+    /// A manifest version is corrupt, or has a newer format.
     #[error("{store}: {name}: {reason}")]
     Damaged {
         /// Where the store is.
@@ -48,40 +51,40 @@ pub enum TierError {
         /// What is wrong.
         reason: String,
     },
-    /// The store lacks steps that this log has taken.
+    /// The store lacks manifest versions that this log has committed.
     #[error(
-        "{store}: the history ends with step {found}, and this log has taken step {copied} already: this is \
-         another place than before, or it has lost something. Going on would cut off what has left the \
-         disk. Give the place that it had; if that is lost for good, `thalweg tier begin` starts a new \
-         history with what is on disk"
+        "{store}: the remote manifest is at version {found}, but this data directory has committed version \
+         {copied}. Either the store's URL changed or the store lost objects. Continuing would lose \
+         offloaded records. Restore the previous URL; if that store is gone, run `thalweg tier begin` to \
+         start again from the records on disk"
     )]
     Behind {
         /// Where the store is.
         store: String,
-        /// The last step in the store.
+        /// The last version in the store.
         found: u64,
-        /// The last step of the copy on the log's own disk.
+        /// The last version in the local copy.
         copied: u64,
     },
-    /// The data directory is an older state of itself.
+    /// The data directory was restored from an older copy.
     #[error(
-        "{store}: the history has gone on to step {found}, and this data directory knows of {copied} steps: \
-         it is an older copy of itself, from a backup or a snapshot. Records appended to it would get \
-         offsets that the history has already. `thalweg recover` makes a new directory of all that it has"
+        "{store}: the remote manifest is at version {found}, but this data directory knows only version \
+         {copied}: it is an older copy, from a backup or a snapshot. New records would reuse offsets that \
+         are already in the store. Run `thalweg recover` to build a new directory from the store"
     )]
     Older {
         /// Where the store is.
         store: String,
-        /// The last step in the store.
+        /// The last version in the store.
         found: u64,
-        /// The last step of the copy on the log's own disk.
+        /// The last version in the local copy.
         copied: u64,
     },
-    /// A partition ends before its history does.
+    /// A partition ends earlier on disk than in the store.
     #[error(
-        "{partition} ends with offset {log_end} on disk and with {kept_end} in {store}: the data directory \
-         is an older copy of itself, or was cut. Records appended to it would get offsets that the history \
-         has already. `thalweg recover` makes a new directory of all that it has"
+        "{partition} ends at offset {log_end} on disk, but at {kept_end} in {store}: the data directory is \
+         an older copy, or was truncated. New records would reuse offsets that are already in the store. \
+         Run `thalweg recover` to build a new directory from the store"
     )]
     Shorter {
         /// Where the store is.
@@ -90,28 +93,28 @@ pub enum TierError {
         partition: String,
         /// Where it ends on disk.
         log_end: Offset,
-        /// Where its history ends.
+        /// Where it ends in the store.
         kept_end: Offset,
     },
-    /// The history has been stopped.
-    #[error("the history has been stopped")]
+    /// Tiered storage has been stopped.
+    #[error("tiered storage has been stopped")]
     Stopped,
-    /// A mistake of ours has ended it.
+    /// The worker panicked.
     #[error(
-        "the history ended by a mistake in this program; nothing leaves the disk until the log is opened \
-         again: {0}"
+        "tiered storage stopped after an internal error; records stay on disk until the log is reopened: \
+         {0}"
     )]
     Panicked(String),
-    /// A mistake of ours has ended an upload. It is tried again.
-    #[error("an upload ended by a mistake in this program: {0}")]
+    /// An upload panicked. It is retried.
+    #[error("an upload failed with an internal error and will be retried: {0}")]
     UploadPanicked(String),
-    /// A step would break a rule: a mistake of ours.
+    /// A manifest version would violate an invariant.
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }
 
 impl TierError {
-    /// Whether the same may succeed a little later.
+    /// Whether the failure is transient, so that a retry may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -130,7 +133,7 @@ impl TierError {
         self.is_retryable()
     }
 
-    /// The same once more, if nothing can go on behind it: everybody is told.
+    /// A copy of the error if it stops the worker, to return to all later callers.
     pub(crate) fn as_fatal(&self) -> Option<TierError> {
         match self {
             TierError::Fenced { store, owner, epoch, number } => {

@@ -1,4 +1,4 @@
-//! The history of an open log: started beside it, asked things, and stopped.
+//! The public handle, which starts, controls and stops tiered storage for one log.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,44 +22,44 @@ use crate::store::ObjectStore;
 
 /// Commands that may wait for the worker.
 const COMMANDS_MAX: usize = 64;
-/// Threads that gather, check and send: never a shard's.
+/// Threads for uploads and remote reads. That work never runs on a shard's thread.
 const THREADS: usize = 2;
 
-/// Why the history of a log did not start.
+/// Why tiered storage did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A setting can't work.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] TierConfigError),
-    /// Its catalog can't be had.
+    /// The remote manifest cannot be loaded or owned.
     #[error(transparent)]
     Tier(#[from] TierError),
-    /// No threads.
-    #[error("threads for uploads: {0}")]
+    /// Its threads cannot be started.
+    #[error("cannot start the tiered storage threads: {0}")]
     Threads(std::io::Error),
 }
 
-/// Keeps the history of a log's `tiered` partitions in an object store, and gives it back to readers.
+/// Uploads a log's `tiered` partitions to an object store, and serves reads from there.
 ///
-/// Threads of its own do all of it. Dropping it stops uploads and reads of what is no longer on disk; close
-/// the log after it.
+/// It works on its own threads. Dropping it stops uploads and remote reads; drop it before closing the log.
 pub struct Tier {
     store: Arc<dyn ObjectStore>,
     catalog: SharedCatalog,
     config: TierConfig,
     shared: Arc<Shared>,
     commands: mpsc::Sender<Command>,
-    /// What works for it, until it is dropped.
+    /// The background tasks, which are aborted on drop.
     _tasks: JoinSet<()>,
-    /// Those that it has of its own.
+    /// Its own runtime, unless it runs in the caller's.
     _threads: Option<Threads>,
 }
 
 impl Tier {
-    /// Loads the catalog, tells the log what is kept, and starts to upload. `copy` takes a copy of the
-    /// catalog: a [folder on the log's own disk](crate::store::Folder::open_journaled), so that it opens when
-    /// the store is out of reach. `takes_over`: also if another data directory has kept its history there so
-    /// far.
+    /// Loads the remote manifest, tells the log which offsets are remote, and starts uploading.
+    ///
+    /// `copy` holds a copy of the manifest, so that the log opens while the store is unreachable: use a
+    /// [directory on the log's disk](crate::store::Folder::open_journaled). With `takes_over`, the store is
+    /// taken over even if another data directory owns it.
     ///
     /// # Errors
     /// [`StartError`].
@@ -73,8 +73,8 @@ impl Tier {
         Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, takes_over, None))
     }
 
-    /// As [`start`](Self::start), but the history goes on only under a lease. Until that is had, records wait
-    /// on disk as they do for a store that is away; readers need none.
+    /// As [`start`](Self::start), but uploads need a lease. Until it is granted, records wait on disk as
+    /// during an outage. Reads need no lease.
     ///
     /// # Errors
     /// [`StartError`].
@@ -104,8 +104,8 @@ impl Tier {
         Ok(Tier { _threads: Some(threads), ..run_on(&runtime, starting)? })
     }
 
-    /// As [`start`](Self::start), in the tokio runtime that the caller is in, and by its clock. Reads of what
-    /// is no longer on disk go on there until it ends.
+    /// As [`start`](Self::start), but on the caller's tokio runtime and clock. Remote reads work until that
+    /// runtime ends.
     ///
     /// # Errors
     /// [`StartError`].
@@ -147,14 +147,14 @@ impl Tier {
         Ok(Tier { store, catalog, config, shared, commands, _tasks: tasks, _threads: None })
     }
 
-    /// How it is doing.
+    /// The current counters and backlog.
     #[must_use]
     pub fn status(&self) -> TierStatus {
         self.shared.status(self.store.url(), &self.catalog, &self.config)
     }
 
-    /// How much of the backlog that is allowed there is: 1.0 is all of it. From 0.95 on producers should be
-    /// slowed; nothing that is on disk only is ever dropped.
+    /// The upload backlog as a fraction of its limit. Apply backpressure to producers from 0.95: records that
+    /// are not uploaded are never deleted.
     #[must_use]
     pub fn pressure(&self) -> f64 {
         self.shared.pressure(&self.config)
@@ -166,27 +166,27 @@ impl Tier {
         self.catalog.read().of_id(partition).map(|kept| kept.meta.start..kept.end())
     }
 
-    /// The catalog as it is at the moment, to be looked at.
+    /// A copy of the remote manifest's current state.
     #[must_use]
     pub fn catalog(&self) -> super::manifest::catalog::Catalog {
         self.catalog.read().clone()
     }
 
-    /// Drops records below `to` from the history, for good. The caller trims the partition too.
+    /// Permanently drops the records below `to` from the store. The caller must also trim the partition.
     ///
     /// # Errors
-    /// [`TierError`]: they are still there.
+    /// [`TierError`]: the records were not dropped.
     pub async fn trim(&self, partition: PartitionId, to: Offset) -> Result<(), TierError> {
         self.submit(Job::Trim(partition, to)).await
     }
 
-    /// Says how much of a partition is kept in all: its own settings say how much of that stays on disk. Acts
-    /// within `check_interval_ms`, and is remembered with the history.
+    /// Sets a partition's total retention; its own settings control how much stays on disk. It takes effect
+    /// within `check_interval_ms`, and is saved in the remote manifest.
     pub fn retain(&self, partition: PartitionId, retention: Retention) {
         self.shared.retain(partition, retention);
     }
 
-    /// Uploads all that is flushed by now, however little it is.
+    /// Uploads all records that are flushed now, even if they are not due.
     ///
     /// # Errors
     /// [`TierError`]. [`TierError::Unread`] if some of it can't be read: the rest has been uploaded.
@@ -194,7 +194,7 @@ impl Tier {
         self.submit(Job::Flush).await
     }
 
-    /// Lets retention, merging and clearing up look for work now.
+    /// Runs retention, merging, garbage collection and scrubbing now.
     ///
     /// # Errors
     /// [`TierError`].
@@ -202,10 +202,10 @@ impl Tier {
         self.submit(Job::Maintenance).await
     }
 
-    /// Merges small objects into as few as their largest size allows, whatever that costs.
+    /// Merges small objects into as few as the size limit allows, regardless of write amplification.
     ///
     /// # Errors
-    /// [`TierError`]. What was merged so far stays so.
+    /// [`TierError`]. Completed merges remain.
     pub async fn compact_objects(&self) -> Result<(), TierError> {
         self.submit(Job::CompactObjects).await
     }
@@ -214,8 +214,8 @@ impl Tier {
     /// recovery. Retention drops such an object as a whole. Uploads wait meanwhile.
     ///
     /// # Errors
-    /// [`TierError`]. Asked again, also after a restart, it goes on with the parts that were sent, unless
-    /// clearing up has come in between.
+    /// [`TierError`]. A later call resumes from the uploaded parts, even after a restart, unless garbage
+    /// collection has removed them.
     pub async fn make_single_objects(&self) -> Result<(), TierError> {
         self.submit(Job::SingleObjects).await
     }
@@ -255,14 +255,13 @@ impl Tier {
     }
 }
 
-/// Ends when it is dropped, whatever the threads do. An upload that ends in the middle leaves an object that
-/// nobody refers to.
+/// Shuts the runtime down on drop. An interrupted upload leaves an unreferenced object.
 struct Threads(Option<Runtime>);
 
 impl Drop for Threads {
     fn drop(&mut self) {
         match self.0.take() {
-            // Who drops it in a runtime of his own may not wait there.
+            // Blocking is not allowed inside the caller's runtime.
             Some(runtime) if Handle::try_current().is_ok() => runtime.shutdown_background(),
             Some(runtime) => runtime.shutdown_timeout(Duration::from_secs(1)),
             None => {}
@@ -270,7 +269,7 @@ impl Drop for Threads {
     }
 }
 
-/// Starts it on its threads and waits for that, whether the caller is in a runtime of his own or not.
+/// Runs `starting` on `runtime` and waits for it. This works inside and outside another runtime.
 fn run_on(
     runtime: &Handle,
     starting: impl Future<Output = Result<Tier, StartError>> + Send + 'static,

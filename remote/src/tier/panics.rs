@@ -1,4 +1,4 @@
-//! A panic is a mistake of ours: whoever waits for the work is told of it.
+//! Turns a panic into an error, so that callers do not wait for ever.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use super::error::TierError;
 
-/// What the work gives, or [`TierError::Panicked`]: then what it worked on is not to be relied on any more.
+/// The result of `work`, or [`TierError::Panicked`], after which the state that it used cannot be trusted.
 pub(crate) async fn catch_panic<T>(work: impl Future<Output = Result<T, TierError>>) -> Result<T, TierError> {
     let mut work = pin!(work);
     poll_fn(|context| {
@@ -18,9 +18,9 @@ pub(crate) async fn catch_panic<T>(work: impl Future<Output = Result<T, TierErro
     .await
 }
 
-/// What a panic said.
+/// The message of a panic.
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let message = panic.downcast_ref::<&str>().copied();
     let message = message.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    message.unwrap_or("it did not say why").to_owned()
+    message.unwrap_or("the panic has no message").to_owned()
 }

@@ -1,4 +1,4 @@
-//! How the history is doing, for whoever looks: counters, and how much waits.
+//! Counters and the upload backlog, which the worker writes and the handle reads.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use super::manifest::log::SharedCatalog;
 use super::upload::object::Uploaded;
 use crate::throttle::LogThrottle;
 
-/// The history at the moment.
+/// A snapshot of the state of tiered storage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct TierStatus {
     /// Where it is kept.
@@ -28,7 +28,7 @@ pub struct TierStatus {
     pub backlog_bytes: u64,
     /// How long the oldest of them has waited, ms.
     pub backlog_age_ms: u64,
-    /// The larger part of what the backlog may have in bytes and in time: 1.0 is all of it.
+    /// The backlog as a fraction of its size or age limit, whichever is larger.
     pub pressure: f64,
     /// Objects uploaded since the log was opened.
     pub uploaded_objects: u64,
@@ -40,19 +40,19 @@ pub struct TierStatus {
     pub copied_bytes: u64,
     /// Bytes of objects deleted since then that nothing referred to any more.
     pub collected_bytes: u64,
-    /// Objects read again since then to see whether they are whole.
+    /// Objects scrubbed since then.
     pub scrubbed_objects: u64,
-    /// Objects found damaged since then. Each is replaced if its records are still on disk.
+    /// Objects found corrupt since then. Each is replaced if its records are still on disk.
     pub damaged_objects: u64,
-    /// Segments on the log's own disk that were read again since then.
+    /// Local segments scrubbed since then.
     pub scrubbed_segments: u64,
-    /// Those that were found damaged, each time. They stay as they are.
+    /// How often a local segment was found corrupt. Segments are not repaired.
     pub damaged_segments: u64,
-    /// Steps that failed since then. They are tried again.
+    /// Operations that failed since then. They are retried.
     pub failures: u64,
-    /// Why the last one did, until one succeeds.
+    /// The last failure, until an upload succeeds.
     pub last_failure: Option<String>,
-    /// Another owner has the history: nothing is uploaded any more.
+    /// Another owner has taken over the store, and uploads have stopped.
     pub fenced: bool,
 }
 
@@ -85,7 +85,7 @@ impl Counters {
     }
 }
 
-/// What the worker notes and others look at.
+/// State that the worker shares with the handle.
 #[derive(Default)]
 pub(crate) struct Shared(Mutex<Counters>);
 
@@ -94,7 +94,7 @@ impl Shared {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note of what a shard has on disk only.
+    /// Records a shard's upload backlog.
     pub(crate) fn measured(&self, shard: usize, untiered: &[Untiered]) {
         let (mut counted, now) = (self.lock(), Instant::now());
         if counted.waiting.len() <= shard {
@@ -107,7 +107,7 @@ impl Shared {
         counted.measured = Some(now);
     }
 
-    /// How long ago that was.
+    /// The time since the backlog was last measured.
     pub(crate) fn age_of_backlog(&self) -> Duration {
         self.lock().measured.map_or(Duration::MAX, |measured| measured.elapsed())
     }
@@ -118,7 +118,7 @@ impl Shared {
         since.map_or(0, |since| since.elapsed().as_millis() as u64)
     }
 
-    /// Something of a shard is in the store now: what is left counts as new.
+    /// Restarts the age of a shard's backlog, after an upload.
     pub(crate) fn reset_age(&self, shard: usize) {
         if let Some(waiting) = self.lock().waiting.get_mut(shard) {
             waiting.since = None;
@@ -192,7 +192,7 @@ impl Shared {
         self.lock().status.fenced = true;
     }
 
-    /// The larger part of what may wait: slowing producers begins at 0.95.
+    /// The backlog as a fraction of its limit. Backpressure starts at 0.95.
     pub(crate) fn pressure(&self, config: &TierConfig) -> f64 {
         let counted = self.lock();
         let part = |have: u64, most: u64| have as f64 / most as f64;

@@ -1,4 +1,4 @@
-//! The one task that moves the history on: uploads in rounds, what others ask for, and clearing up.
+//! The single task per log that runs upload rounds, commands from the handle, and maintenance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,24 +24,24 @@ use super::upload::backlog::measure;
 use super::upload::round::Round;
 use crate::store::{Failure, ObjectStore};
 
-/// The wait after a failure, until it is tried again.
+/// The delay before failed work is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What others ask of the worker.
+/// A job that the handle requests.
 pub(crate) enum Job {
-    /// Records below an offset go, for good.
+    /// Drop the records below an offset.
     Trim(PartitionId, Offset),
-    /// All that is flushed goes now, however little it is.
+    /// Upload all flushed records, even if they are not due.
     Flush,
-    /// Retention, merging and clearing up look for work now.
+    /// Run the periodic maintenance jobs now.
     Maintenance,
-    /// Small objects become as few as may be.
+    /// Merge small objects into as few as possible.
     CompactObjects,
-    /// Each partition gets one object.
+    /// Give each partition one object.
     SingleObjects,
 }
 
-/// It is answered when it is done and durable.
+/// A job, and the channel that gets its result once it is durable.
 pub(crate) struct Command {
     pub job: Job,
     pub reply: oneshot::Sender<Result<(), TierError>>,
@@ -55,32 +55,32 @@ pub(crate) struct Worker {
     pub(crate) config: TierConfig,
     pub(crate) shared: Arc<Shared>,
     commands: mpsc::Receiver<Command>,
-    /// Objects of this life so far.
+    /// Objects named since the worker started.
     pub(crate) objects: u32,
-    /// Whether this directory has said that the history is its own.
+    /// Whether this process has taken ownership of the manifest, with a new epoch.
     pub(crate) owns: bool,
-    /// Something failed: a step may have been taken all the same, and the shards do not know.
+    /// Set after a failure: a commit may have succeeded without the shards knowing.
     in_doubt: bool,
-    /// The shard that came first in the last round: each has its turn when there is more than can go.
+    /// The shard that was first in the last round. It rotates, so that no shard starves.
     pub(crate) first_shard: usize,
-    /// Of each shard the partition that had its turn last: as above.
+    /// For each shard, the partition that was planned last, for the same reason.
     pub(crate) last_turns: Vec<PartitionId>,
     maintained_at: Instant,
-    /// There was more to merge than uploads could wait for.
+    /// Merging was interrupted to let uploads run.
     pub(crate) merging: bool,
-    /// Objects that nothing refers to, since when they are known to be so.
+    /// Unreferenced objects, and when each was first seen.
     pub(crate) unreferenced: BTreeMap<String, Instant>,
-    /// The object that was last read again.
+    /// The object that was scrubbed last.
     pub(crate) scrubbed: FileNumber,
-    /// The one behind it, if it is too large to be read at once.
+    /// The scrub of the next object, if that is too large for one pass.
     pub(crate) checking: Option<Check>,
-    /// The segment on disk that is being read again, or was last.
+    /// The current or last scrub of a local segment.
     pub(crate) scrubbing: Option<JoinHandle<ScrubPosition>>,
     /// Partitions that could not be read to their end in the last round.
     pub(crate) unread: BTreeSet<PartitionId>,
-    /// Objects with short runs that nothing could be done about.
+    /// Objects with short runs that clustering could not improve.
     pub(crate) left: BTreeSet<FileNumber>,
-    /// Objects that were found damaged, and not replaced since: they are not merged.
+    /// Corrupt objects that have not been replaced. Merges skip them.
     pub(crate) damaged: BTreeSet<FileNumber>,
 }
 
@@ -120,11 +120,11 @@ impl Worker {
         }
     }
 
-    /// Tells the log what is kept of its partitions: before anybody reads from it. `takes_over`: of whose
-    /// history this has been so far, nothing is kept.
+    /// Tells the log which offsets are remote, before any read. With `takes_over`, the previous owner's
+    /// partitions are dropped.
     pub(crate) async fn begin(&mut self, takes_over: bool) -> Result<(), TierError> {
         if takes_over {
-            // Nor is what an earlier life of the history has told the log.
+            // Also clear the ranges that the log learned from a previous store.
             for partition in self.log.partitions() {
                 partition.kept_elsewhere(Offset(0)..Offset(0), Arc::new(self.reader.clone())).await;
             }
@@ -133,8 +133,8 @@ impl Worker {
         self.publish_all_ranges().await
     }
 
-    /// Tells the shards what there is of every partition. None may end before its history: readers would get
-    /// other records than those that are appended now, and these would never be uploaded.
+    /// Tells the shards the remote range of every partition. A partition must not end earlier on disk than in
+    /// the store: new records would reuse remote offsets, and would never be uploaded.
     async fn publish_all_ranges(&self) -> Result<(), TierError> {
         let all: Vec<_> = {
             let catalog = self.manifest.catalog().read();
@@ -161,13 +161,12 @@ impl Worker {
         Ok(())
     }
 
-    /// Works until nobody can ask it for anything any more, another owner has the history, or it panics.
+    /// Runs until the handle is dropped. After fencing or a panic, it only rejects commands.
     pub(crate) async fn run(mut self) {
         let look_again = Duration::from_millis((self.config.upload_age_max_ms / 4).clamp(20, 1000));
         let (mut next_look, mut looked) = (Instant::now(), false);
         loop {
-            // However many commands there are, uploads go on; and however much there is to upload, commands
-            // do.
+            // Alternate between commands and uploads, so that neither starves.
             let rest = next_look.saturating_duration_since(Instant::now());
             let command = match std::mem::take(&mut looked).then(|| self.commands.try_recv()) {
                 Some(Ok(command)) => Some(Some(command)),
@@ -199,23 +198,23 @@ impl Worker {
                 let _ = reply.send(done);
             }
             if let Some(fatal) = fatal {
-                tracing::error!(error = %fatal, "this log uploads nothing any more");
+                tracing::error!(error = %fatal, "uploads have stopped; new records stay on disk only");
                 if matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_)) {
                     self.shared.fenced();
                 }
-                self.manifest.lease = None; // whoever comes next waits for it to end
+                self.manifest.lease = None; // release it: the next owner is waiting
                 return self.refuse_all(&fatal).await;
             }
         }
     }
 
-    /// An object that is missing may have been cleared away by the next owner: then that is what went wrong.
+    /// Reports fencing as the cause if an object is missing because a new owner deleted it.
     async fn explain(&self, done: Result<(), TierError>) -> Result<(), TierError> {
         let is_missing = matches!(&done, Err(TierError::Store(error)) if error.failure == Failure::NotFound);
         if is_missing
             && self.owns
             && let Err(fatal @ TierError::Fenced { owner, .. }) = catch_panic(self.manifest.check_owner()).await
-            // Else it is a step of ours whose answer was lost.
+            // Otherwise it is our own commit, whose response was lost.
             && owner != self.log.identity()
         {
             return Err(fatal);
@@ -223,15 +222,15 @@ impl Worker {
         done
     }
 
-    /// Tells everybody what has ended it.
+    /// Fails all further commands with the error that stopped the worker.
     async fn refuse_all(&mut self, fatal: &TierError) {
         while let Some(Command { reply, .. }) = self.commands.recv().await {
             fatal.as_fatal().map(|error| reply.send(Err(error)));
         }
     }
 
-    /// Finds out what became of a step that failed, before anything is planned on what the catalog says.
-    /// While the store is away that is one small request, and no object is gathered in vain.
+    /// Resolves a failed commit before planning from the manifest. During an outage this costs one small
+    /// request, instead of building objects that cannot be uploaded.
     async fn catch_up(&mut self) -> Result<(), TierError> {
         if self.in_doubt && self.owns {
             self.manifest.hold().await?;
@@ -254,7 +253,7 @@ impl Worker {
         }
     }
 
-    /// What there is to do without being asked. Returns whether there is more of it.
+    /// Runs one upload round, and any maintenance that is due. Returns whether more work is waiting.
     async fn background_step(&mut self) -> Result<bool, TierError> {
         self.catch_up().await?;
         let more = matches!(self.upload(None).await?, Round::Progressed);
@@ -268,7 +267,7 @@ impl Worker {
     }
 
     async fn flush(&mut self) -> Result<(), TierError> {
-        // What comes later is not waited for: there may always be more.
+        // Fix the end offsets first: under constant ingest the backlog is never empty.
         let untiered = measure(&self.log, &self.shared).await.into_iter().flatten();
         let mut ends: BTreeMap<_, _> = untiered.map(|each| (each.partition, each.to)).collect();
         let mut unread = None;
@@ -276,7 +275,7 @@ impl Worker {
             match self.upload(Some(&ends)).await? {
                 Round::Progressed => {}
                 Round::Idle => return unread.map_or(Ok(()), |error| Err(TierError::Unread(error))),
-                // The others go all the same.
+                // Upload the other partitions anyway.
                 Round::Unreadable(error, partitions) => {
                     ends.retain(|partition, _| !partitions.contains(partition));
                     unread = Some(error);
@@ -285,12 +284,11 @@ impl Worker {
         }
     }
 
-    /// Says once that the history is this directory's, and tells the shards what it has: it may be more than
-    /// was known.
+    /// Takes ownership of the manifest once, then publishes its ranges, which may be ahead of the local copy.
     pub(crate) async fn take_ownership(&mut self) -> Result<(), TierError> {
         if !self.owns {
             let identity = self.log.identity();
-            // Partitions of another directory are others, whatever their names and ids are.
+            // Another directory's partitions are not ours, even if their names and ids match.
             let foreign = |catalog: &Catalog| match catalog.owner == identity {
                 true => Vec::new(),
                 false => catalog.partitions.keys().copied().map(Change::Dropped).collect(),
@@ -302,7 +300,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Tells the shards what is kept of partitions, so that it may leave their disks.
+    /// Tells the shards which offsets of these partitions are remote, and so may be deleted from disk.
     pub(crate) async fn publish_ranges(&self, partitions: impl Iterator<Item = PartitionId>) {
         let mut told = Vec::new();
         for id in partitions {
@@ -322,7 +320,7 @@ impl Worker {
         }
     }
 
-    /// Changes what is known of a partition. One that the history has nothing of is left as it is.
+    /// Updates a partition's manifest entry, if it has one.
     async fn change(
         &mut self,
         id: PartitionId,
@@ -344,7 +342,7 @@ impl Worker {
         self.change(id, |meta| meta.start = meta.start.max(to)).await
     }
 
-    /// Lets the history follow the log: partitions that were deleted, and settings that have changed.
+    /// Applies the log's partition deletions and setting changes to the manifest.
     pub(crate) async fn sync_partitions(&mut self) -> Result<(), TierError> {
         let known: Vec<_> =
             self.manifest.catalog().read().partitions.values().map(|kept| kept.meta.clone()).collect();

@@ -1,4 +1,4 @@
-//! What becomes of requests: decided in order, in memory, each on what those before it would leave.
+//! Evaluates requests in order, in memory. Each sees the changes of those before it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

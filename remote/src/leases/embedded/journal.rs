@@ -1,4 +1,5 @@
-//! Changes of metadata as records with keys, in one compacted partition. `docs/format.md`, "Shared metadata".
+//! Stores metadata changes as keyed records in one compacted partition. See `docs/format.md`, "Shared
+//! metadata".
 
 use bytes::Bytes;
 use thalweg::{
@@ -18,13 +19,16 @@ const LEASE_HEADER: &str = "lease";
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The partition could not be made.
-    #[error("the partition {PARTITION} could not be made: {0}")]
+    #[error("cannot create the metadata partition {PARTITION}: {0}")]
     Create(#[from] ControlError),
     /// It could not be read.
-    #[error("the partition {PARTITION} can't be read: {0}")]
+    #[error("cannot read the metadata partition {PARTITION}: {0}")]
     Read(#[from] FetchError),
     /// A record that this version does not understand.
-    #[error("the partition {PARTITION}, offset {offset}: {reason}; was it written by a newer version?")]
+    #[error(
+        "invalid record at offset {offset} of the metadata partition {PARTITION}: {reason}; was it written \
+         by a newer version?"
+    )]
     Malformed {
         /// Where it is.
         offset: Offset,
@@ -32,10 +36,10 @@ pub enum OpenError {
         reason: &'static str,
     },
     /// The engine was closed meanwhile, or the partition deleted.
-    #[error("the partition {PARTITION} is gone")]
+    #[error("the metadata partition {PARTITION} was deleted")]
     Gone,
     /// There is no thread to be had.
-    #[error("no thread for metadata: {0}")]
+    #[error("cannot start the metadata thread: {0}")]
     Thread(std::io::Error),
 }
 
@@ -112,14 +116,14 @@ fn change(offset: Offset, record: Record) -> Result<Change, OpenError> {
     let malformed = |reason| OpenError::Malformed { offset, reason };
     let revision = Revision(offset.0 + 1);
     let key = record.key.and_then(|key| String::from_utf8(key.into()).ok());
-    let key = key.ok_or_else(|| malformed("the key is no text"))?;
+    let key = key.ok_or_else(|| malformed("the key is not valid UTF-8"))?;
     let Some(value) = record.value else { return Ok(Change::Deleted { key, revision }) };
     let mut lease = None;
     for header in record.headers {
         let number = header.value.as_deref().and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
         match number {
             Some(number) if header.name == LEASE_HEADER => lease = Some(LeaseId(number)),
-            _ => return Err(malformed("a header that is not known")),
+            _ => return Err(malformed("the record has an unknown header")),
         }
     }
     Ok(Change::Put(Entry { key, value, revision, lease }))

@@ -1,4 +1,4 @@
-//! When leases end, by a clock that only goes forward. Their entries are in the table; this is not kept.
+//! Lease expiry times, by a monotonic clock. They are not persisted; the leases themselves are in the table.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
-//! Metadata in the engine's own log: no server, and as durable as the records beside it.
+//! A metadata store in the engine's own log. It needs no server, and is as durable as the log's records.
 //!
-//! All changes go through one thread, a turn at a time: it decides what has been asked in order, in memory
-//! (`decide.rs`), appends the changes as one batch (`journal.rs`), and then shows and answers them
-//! (`table.rs`). What was not flushed is seen by nobody.
+//! One thread applies all changes. It evaluates the pending requests in order (`decide.rs`), appends their
+//! changes as one batch (`journal.rs`), and then publishes them (`table.rs`) and responds. Readers see only
+//! flushed changes.
 
 mod decide;
 mod journal;

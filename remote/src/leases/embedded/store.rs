@@ -1,4 +1,4 @@
-//! The store of metadata that needs no server.
+//! The handle of the embedded metadata store.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What is flushed: the entries, and the last changes for those who watch.
+//! The flushed state: the current entries, and the recent changes for watches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! The one thread through which all changes go.
+//! The thread that applies all changes.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -46,7 +46,7 @@ impl Published {
 
     /// Why the thread takes nothing any more.
     pub(super) fn ending(&self) -> MetadataError {
-        unavailable(self.ended.get().map_or("it is closed", String::as_str))
+        unavailable(self.ended.get().map_or("the store is closed", String::as_str))
     }
 }
 
@@ -90,7 +90,7 @@ impl Turns {
                 Err(error) if !is_the_end(&error) => RETRY,
                 Err(AppendError::Closed) => return,
                 Err(error) => {
-                    tracing::error!(%error, "metadata takes no changes any more");
+                    tracing::error!(%error, "the metadata store has stopped accepting writes; reopen the log");
                     return;
                 }
             };

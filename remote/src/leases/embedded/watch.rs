@@ -1,4 +1,4 @@
-//! Following what is flushed. A watch has a place in the history that all share, and no queue of its own.
+//! Watches of the embedded store. Each is a position in the shared list of recent changes.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Writes that happen once, whatever becomes of the answers.
+//! Exactly-once writes, even if responses are lost.
 //!
-//! An answer may be lost after the write has happened. Asking again would then find the key changed, by
-//! ourselves, and take that for a lost race; and a request that was given up may still arrive much later. So
-//! each write also changes a mark, a key of this client's own, and happens only if the mark is as it was:
+//! A response can be lost after the write was applied. A retry would then see its own change and report a
+//! conflict. An abandoned request can also arrive much later. So each write also updates a *mark*, a key that
+//! belongs to this client, and is applied only if the mark is unchanged:
 //!
 //! ```text
 //! if the mark is at the revision we know:
@@ -11,7 +11,7 @@
 //! else:                        what does the mark say?
 //! ```
 //!
-//! Whoever reads its own number there knows what became of it. Marks end with a lease.
+//! A client that finds its own attempt number in the mark knows the outcome. Marks expire with a lease.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};

@@ -1,8 +1,8 @@
-//! Metadata in etcd, which many machines share.
+//! A metadata store in etcd, shared by many machines.
 //!
-//! A request goes to whichever member answers, again and again for a while (`request.rs`). A write is one
-//! transaction that leaves a mark, so that an answer that was lost is found there and nothing is written
-//! twice (`attempt.rs`). A watch goes on where it was after any interruption (`watch.rs`).
+//! Requests are retried across members (`request.rs`). Each write is one transaction that records its
+//! outcome, so a lost response never causes a second write (`attempt.rs`). A watch resumes after any
+//! interruption (`watch.rs`).
 
 mod attempt;
 mod member;

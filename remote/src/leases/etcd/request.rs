@@ -1,7 +1,7 @@
-//! Asking until there is an answer: the member that gave the last one, and the others if that takes long.
+//! Sends a request with retries and hedging: first to the member that last responded, then to the others.
 //!
-//! A member that starts or stands still takes connections and says nothing. To wait that out would cost a
-//! lease its life while all the others are well.
+//! A member that is starting or frozen accepts connections but does not respond. Waiting for its timeout
+//! could let a lease expire while the other members are healthy.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,11 +17,12 @@ use crate::backoff::Backoff;
 use crate::leases::{LeaseId, MetadataError};
 use crate::store::{self, StatsRecorder};
 
-/// How long a member is the only one asked: many commits of etcd's, and a small part of its shortest lease.
+/// How long to wait before also trying the next member: many etcd commits, but a small part of its shortest
+/// lease.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// How long one member may take to answer. It may be dead, or have no leader.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(2);
-/// How long there may be no answer from any: several elections.
+/// How long to retry while no member responds: enough for several elections.
 const DEADLINE: Duration = Duration::from_secs(15);
 /// The delay between attempts.
 pub(super) const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
@@ -82,7 +83,7 @@ impl Failure {
 
     pub(super) fn into_reason(self) -> String {
         match self {
-            Failure::NoLease => "it knows nothing of the request's lease".to_owned(),
+            Failure::NoLease => "the request's lease does not exist".to_owned(),
             Failure::Refused(reason) | Failure::Silent(reason) | Failure::Untrusted(reason) => reason,
         }
     }
@@ -120,7 +121,9 @@ impl Members {
     /// Those at `endpoints`. None of them has to be there yet.
     pub(super) async fn at(endpoints: &[String], options: &EtcdOptions) -> Result<Members, Failure> {
         if endpoints.is_empty() {
-            return Err(Failure::Refused("no member is named: give one as http://host:2379".to_owned()));
+            return Err(Failure::Refused(
+                "no etcd member is configured: give one as http://host:2379".to_owned(),
+            ));
         }
         let mut all = Vec::with_capacity(endpoints.len());
         for endpoint in endpoints {
@@ -129,8 +132,7 @@ impl Members {
         Ok(Members { all, answered: AtomicUsize::new(0), stats: StatsRecorder::default() })
     }
 
-    /// Asks until there is an answer. A request that changes something must bear being made twice, also at
-    /// the same time.
+    /// Retries until a member responds. A write must be safe to send twice, even concurrently.
     pub(super) async fn ask<T, F>(
         &self,
         operation: &'static str,
@@ -148,7 +150,7 @@ impl Members {
             self.stats.record(operation, is_retry, began.elapsed(), answer.as_ref().err().map(Failure::kind));
             match answer {
                 Err(Failure::Silent(reason)) if Instant::now() < until => {
-                    tracing::debug!(reason, "asking etcd again");
+                    tracing::debug!(reason, "an etcd request failed; retrying");
                 }
                 answer => return answer,
             }
@@ -175,7 +177,7 @@ impl Members {
                 return Err(silence.map_or(Failure::Refused(distrust), Failure::Silent));
             };
             match answer {
-                Err(_) => silence = Some(format!("nothing within {ATTEMPT:?}")),
+                Err(_) => silence = Some(format!("timed out after {ATTEMPT:?}")),
                 Ok(Err(Failure::Silent(reason))) => silence = Some(reason),
                 Ok(Err(Failure::Untrusted(reason))) => distrust = reason,
                 Ok(answer) => {

@@ -1,4 +1,4 @@
-//! The store of metadata that many machines share.
+//! The handle of the etcd metadata store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -127,7 +127,7 @@ impl Shared {
                 }
             }
         }
-        let reason = format!("a write was not decided in {ROUNDS_MAX} rounds");
+        let reason = format!("the outcome of a write is still unknown after {ROUNDS_MAX} attempts");
         Err(MetadataError::Unavailable { store: self.name.clone(), reason })
     }
 

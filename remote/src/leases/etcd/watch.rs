@@ -1,4 +1,4 @@
-//! Following changes over broken connections, elections and compactions.
+//! Watches that survive broken connections, elections and compactions.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl EtcdWatch {
                 self.cancelled(answer.cancel_reason()).await
             }
             Ok(Some(answer)) => Ok(read(&answer)),
-            Ok(None) => Ok(Received::Ended("the stream has ended".to_owned())),
+            Ok(None) => Ok(Received::Ended("etcd closed the watch stream".to_owned())),
             Err(error) => self.ended(Failure::of(&error)),
         }
     }
@@ -125,7 +125,11 @@ impl Watch for EtcdWatch {
                     }
                     Received::TooFarBehind => (self.after, self.stream) = (None, None),
                     Received::Ended(reason) => {
-                        tracing::debug!(reason, prefix = self.prefix, "the watch is opened again");
+                        tracing::debug!(
+                            reason,
+                            prefix = self.prefix,
+                            "an etcd watch was interrupted; reconnecting"
+                        );
                         self.stream = None;
                         sleep(BACKOFF.longest()).await;
                     }

@@ -1,5 +1,6 @@
-//! Large pieces of objects, past the page cache where the file system has a way: they are not asked for again
-//! soon, and would drive out what others read. What is read back to be compared shows what the disk has.
+//! Direct I/O for large parts of objects, where the file system supports it. They are rarely read again soon
+//! and would evict other data from the page cache. It also makes verification read the disk rather than the
+//! cache.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

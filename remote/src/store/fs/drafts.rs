@@ -1,7 +1,7 @@
-//! Objects that have no name yet: files in a folder of their own, where no name can lead.
+//! Temporary files for objects that are being written, in a directory that no object name can refer to.
 //!
-//! Its writer holds a lock on a draft, which the kernel lets go with him. So whatever can be locked was left
-//! by a crash, however old it is and whatever the clock says.
+//! The writer holds a lock on its file, which the kernel releases when the process exits. A file that can be
+//! locked was therefore left by a crash, whatever its age.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The folders that lead to an object.
+//! The directories on the path to an object.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

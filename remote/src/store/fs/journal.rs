@@ -1,5 +1,5 @@
-//! Small objects as records of one file. A record is written over zeros that are on the disk already, so the
-//! file system has nothing to note: one write and one flush, as for a commit.
+//! Small objects as records in one file. The file is zero-filled in advance, so a record changes no file
+//! system metadata and costs one write and one sync.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

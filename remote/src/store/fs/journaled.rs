@@ -1,4 +1,4 @@
-//! A folder whose small objects are in a [journal](super::journal), and the others files as ever.
+//! A directory store whose small objects are in a [journal](super::journal). Larger ones are files.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -73,7 +73,7 @@ impl Journaled {
         if clashes {
             return Err(io::Error::new(
                 ErrorKind::NotADirectory,
-                "one object's name is the folder of another",
+                "an object's name cannot also be the directory of another object",
             ));
         }
         Ok(())

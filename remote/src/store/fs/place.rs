@@ -1,4 +1,4 @@
-//! A folder in which each object is a file.
+//! A directory store in which each object is a file.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -66,7 +66,7 @@ impl FileStore {
                 done => return done,
             }
         }
-        Err(io::Error::other("its folder was removed each time it was made"))
+        Err(io::Error::other("the object's directory was removed each time it was created"))
     }
 
     fn try_create<'a>(
@@ -88,7 +88,7 @@ impl FileStore {
         if !free && find(&way, last)?.is_some_and(|stat| !is_object(&stat)) {
             return Err(io::Error::new(
                 ErrorKind::IsADirectory,
-                "there are objects whose names go on from this one",
+                "this name is the directory of other objects",
             ));
         }
         // Also for who comes second: he builds on what he finds, so it must not go with the power.
@@ -166,7 +166,8 @@ impl Objects for FileStore {
 pub(super) fn within(range: Option<Range<u64>>, length: u64) -> io::Result<Range<u64>> {
     let range = range.unwrap_or(0..length);
     if range.end > length {
-        let reason = format!("{length} B, asked for {}..{}", range.start, range.end);
+        let reason =
+            format!("the object has {length} B, but bytes {}..{} were requested", range.start, range.end);
         return Err(io::Error::new(ErrorKind::UnexpectedEof, reason));
     }
     Ok(range)

@@ -1,5 +1,5 @@
-//! A record of a folder's journal: an object comes, or goes. Each begins a block, so a torn write tears no
-//! other.
+//! A journal record, which creates or deletes an object. Each starts on a block boundary, so a torn write
+//! cannot corrupt another record.
 //!
 //! | bytes  | field         | meaning (little-endian)                                        |
 //! |--------|---------------|----------------------------------------------------------------|
@@ -63,7 +63,7 @@ pub(super) fn decode(position: u64, bytes: &[u8]) -> Result<(String, Option<Obje
     if value != position {
         return Err(Malformed::Impossible { field: "journal position", value });
     }
-    let (modified_ms, comes) = (fields.i64("journal modified_ms")?, fields.u8("journal comes")? == 1);
+    let (modified_ms, comes) = (fields.i64("journal modified_ms")?, fields.u8("journal operation")? == 1);
     let name = String::from_utf8_lossy(fields.prefixed("journal name")?).into_owned();
     let object = comes.then(|| Object { bytes: body[fields.position()..].to_vec().into(), modified_ms });
     Ok((name, object, (HEADER_BYTES + length).next_multiple_of(BLOCK)))

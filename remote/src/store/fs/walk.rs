@@ -1,4 +1,4 @@
-//! Objects in order of their whole names, from folders that each know only parts of them.
+//! Walks a directory tree in the order of the objects' full names.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};

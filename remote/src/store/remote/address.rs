@@ -1,4 +1,4 @@
-//! What a URL says of a bucket.
+//! Parses the bucket, prefix and parameters of a URL.
 
 use std::collections::BTreeMap;
 
@@ -45,14 +45,16 @@ pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, Open
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     if bucket.contains(['@', ':']) {
-        return Err(place(format!("only a bucket comes first. {KEYS}")));
+        return Err(place(format!("only a bucket name may follow the scheme. {KEYS}")));
     }
     if bucket.is_empty() {
         return Err(place(format!("the bucket is missing: {scheme}://bucket/prefix")));
     }
     let prefix = decode(scheme, prefix.trim_matches('/'))?;
     if !name::can_begin(&prefix) {
-        return Err(place("a prefix has letters, digits and -_.= in parts with / between".to_owned()));
+        return Err(place(
+            "a prefix may contain only letters, digits and -_.= in parts separated by /".to_owned(),
+        ));
     }
     let mut parameters = BTreeMap::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -62,10 +64,10 @@ pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, Open
         }
         let value = decode(scheme, value)?;
         if value.is_empty() || parameters.contains_key(name) {
-            return Err(place(format!("the parameter {name} has one value")));
+            return Err(place(format!("the parameter {name} needs exactly one value")));
         }
         if name == "endpoint" && !is_endpoint(&value) {
-            return Err(place(format!("endpoint is http://host:port or https://host:port. {KEYS}")));
+            return Err(place(format!("endpoint must be http://host:port or https://host:port. {KEYS}")));
         }
         parameters.insert(name.to_owned(), value);
     }
@@ -96,7 +98,10 @@ mod tests {
         );
         assert!(refused("bucket?region=").contains("region has one value"));
         for endpoint in ["host:9000", "HTTP://host:9000"] {
-            assert!(refused(&format!("bucket?endpoint={endpoint}")).contains("endpoint is http://host:port"));
+            assert!(
+                refused(&format!("bucket?endpoint={endpoint}"))
+                    .contains("endpoint must be http://host:port or https://host:port. {KEYS}")
+            );
         }
         assert!(refused("bucket/a b").contains("a prefix has"));
     }

@@ -1,7 +1,7 @@
-//! The checksum that S3 keeps of an object: it saves reading the object back, if the service has checked it.
+//! S3's server-side checksums, which make it unnecessary to read an upload back.
 //!
-//! Some that speak like S3 keep whatever they are told. So a service is believed only once it has refused
-//! bytes with a wrong checksum.
+//! Some S3-compatible servers store the checksum without verifying it. A server is therefore trusted only
+//! after it has rejected an upload with a wrong checksum.
 //!
 //! Source: Amazon S3 API, `x-amz-checksum-crc32c` of `PutObject` and `x-amz-checksum-mode` of `HeadObject`.
 
@@ -67,7 +67,7 @@ async fn refuses_a_wrong_one(operator: &Operator) -> Result<bool> {
         _ => false,
     };
     if !refuses {
-        tracing::info!("the object store is not seen to check checksums: objects are read back");
+        tracing::info!("the object store does not appear to verify checksums, so each upload is read back");
     }
     // Some keep even what they refuse.
     match operator.delete(TRIAL).await {

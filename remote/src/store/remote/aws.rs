@@ -126,7 +126,7 @@ impl Settings<'_> {
             Some("path") => false,
             Some("virtual") => true,
             Some(_) => {
-                return Err("style is path, or virtual for the bucket as a part of the host".to_owned());
+                return Err("style must be path, or virtual to put the bucket in the host name".to_owned());
             }
             // FIPS endpoints do not support path style.
             None => is_fips || self.profile.s3("addressing_style") == Some("virtual"),

@@ -67,7 +67,10 @@ fn locate(
     }
     // A key only signs requests. A token is sent as it is, and could be read on the way.
     if endpoint.starts_with("http://") {
-        return Err("an endpoint without TLS is sent no token: set AZURE_STORAGE_ACCOUNT_KEY".to_owned());
+        return Err(
+            "tokens are not sent to an endpoint without TLS: use https, or set AZURE_STORAGE_ACCOUNT_KEY"
+                .to_owned(),
+        );
     }
     let sas = connection.sas_token.as_deref().map(|token| (CONNECTION_STRING, token));
     let source = match (sas.or_else(|| env.first(&[SAS_TOKEN])), env.get(BEARER_TOKEN)) {

@@ -53,14 +53,14 @@ impl<K: Send + Sync + Unpin + 'static> Source<K> {
             let (provider, context) = (self.provider.clone(), context.clone());
             tokio::spawn(async move {
                 let fetched = tokio::time::timeout(FETCH_TIMEOUT, provider.provide_credential_dyn(&context));
-                let late = || transient(format!("no result within {} s", FETCH_TIMEOUT.as_secs()));
+                let late = || transient(format!("timed out after {} s", FETCH_TIMEOUT.as_secs()));
                 fetched.await.unwrap_or_else(|_| Err(late()))
             })
         });
         let fetched = task.await;
         *fetching = None;
         let fetched = fetched.map_err(|error| transient(error.to_string()))??;
-        fetched.ok_or_else(|| Error::credential_invalid("it returned none"))
+        fetched.ok_or_else(|| Error::credential_invalid("it returned no credentials"))
     }
 }
 

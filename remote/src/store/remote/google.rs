@@ -24,7 +24,8 @@ pub(super) fn open(
     env: &Environment,
 ) -> Result<(Gcs, Dialect, Transport), String> {
     if keys.is_some() {
-        return Err("Google has a file with the key: name it in GOOGLE_APPLICATION_CREDENTIALS".to_owned());
+        return Err("Google Cloud Storage needs a key file: set GOOGLE_APPLICATION_CREDENTIALS to its path"
+            .to_owned());
     }
     let endpoint = endpoint(parts, env)?;
     let has_tls = endpoint.starts_with("https://");

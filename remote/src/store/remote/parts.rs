@@ -1,4 +1,4 @@
-//! Uploads in parts, as each of the three services has them.
+//! Multipart uploads in the dialect of each service.
 //!
 //! Sources: Amazon S3 API reference, `CreateMultipartUpload` and what it refers to; Azure Blob Storage REST
 //! API, "Put Block" and "Put Block List"; Google Cloud Storage, "Composite objects".

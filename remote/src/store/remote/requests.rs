@@ -1,7 +1,7 @@
 //! Requests that opendal has no call for, and what their error responses mean.
 //!
-//! It writes in parts too, but keeps the id of an upload to itself: after a crash nobody could go on with it,
-//! or give its parts back.
+//! opendal has multipart uploads, but hides the upload id, so an upload could not be resumed or aborted after
+//! a crash.
 
 use std::time::Duration;
 

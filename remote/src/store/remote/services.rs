@@ -1,4 +1,4 @@
-//! The three services, by the parts of a URL.
+//! Selects and opens the service that a URL names.
 
 use super::super::url::{Keys, OpenError};
 use super::address::take_apart;

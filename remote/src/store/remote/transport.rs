@@ -33,9 +33,9 @@ const ANNOUNCED_BYTES_MAX: usize = 64 << 20;
 /// An answer that is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoResponse {
-    #[error("the connection broke, or there was none")]
+    #[error("the connection failed or was interrupted")]
     Broken,
-    #[error("the object does not have the checksum it was written with")]
+    #[error("the object does not match the checksum it was written with")]
     Damaged,
     #[error("the request was not sent")]
     Unsigned,
@@ -86,7 +86,7 @@ impl HttpTransport for Transport {
         let status = answer.status();
         if method == Method::GET && status == StatusCode::OK && !has_checksum(answer.headers(), answer.body())
         {
-            return Err(no_answer(NoResponse::Damaged, "the answer was damaged".to_owned()));
+            return Err(no_answer(NoResponse::Damaged, "the response is corrupt".to_owned()));
         }
         // opendal drops the status of a failed read, and treats a timeout as permanent.
         let is_failed_read = matches!(method, Method::GET | Method::HEAD) && !status.is_success();

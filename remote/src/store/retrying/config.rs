@@ -1,4 +1,4 @@
-//! How long a store is waited for, and how hard it may be pressed.
+//! Timeouts, backoff and the concurrency limit for object store requests.
 
 use std::time::Duration;
 
@@ -7,29 +7,25 @@ use serde::{Deserialize, Serialize};
 use crate::backoff::Backoff;
 use crate::store::name::USUAL_BYTES_MAX;
 
-/// How a [`RetryingStore`](super::RetryingStore) store is asked.
+/// The settings of a [`RetryingStore`](super::RetryingStore).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetryConfig {
-    /// Longest wait for an answer, ms, without the time its bytes may take. A store that has not begun to
-    /// answer after ten seconds has most likely forgotten the request; a busy one takes one or two.
+    /// Timeout for one attempt, in ms, excluding transfer time. A busy store responds within a second or two.
     pub answer_ms: u64,
-    /// Slowest way to the store that is still good, bytes a second: it adds to the wait for an answer. At
-    /// 2 MiB/s an object of 64 MiB has half a minute.
+    /// Slowest acceptable transfer rate, which sets the transfer time added to the timeout. At 2 MiB/s, an
+    /// object of 64 MiB gets 32 s.
     pub bytes_per_second_min: u64,
-    /// Longest time for an operation with all its tries, ms. Two tries of an object of 64 MiB fit; a larger
-    /// one has as much more as it needs for two. Who has more time asks again.
+    /// Timeout for an operation including its retries, in ms. It allows two attempts at 64 MiB, and is
+    /// extended for larger objects.
     pub deadline_ms: u64,
-    /// Longest pause before the second try, ms; it doubles with each. About what a request takes that is
-    /// answered.
+    /// Longest backoff before the first retry, in ms. It doubles with each retry.
     pub pause_ms: u64,
-    /// Longest pause of all, ms: how late it is noticed that a store is back.
+    /// Upper limit of the backoff, in ms, and so of the time to notice that a store is back.
     pub pause_ms_max: u64,
-    /// Most requests under way. With 64 MiB each they are the most memory that writing can take; a store
-    /// gives one connection about 50 MB/s, and these fill 10 Gbit/s.
+    /// Most requests in flight. One connection gives about 50 MB/s, so the default fills 10 Gbit/s.
     pub requests_max: u32,
-    /// How long an object that we made may be missing before we believe that it was deleted, ms. Stores with
-    /// several nodes, or a cache in front, may need a moment.
+    /// How long a new object may appear to be missing, in ms, for eventually consistent stores.
     pub settle_ms: u64,
 }
 
@@ -47,7 +43,7 @@ impl Default for RetryConfig {
     }
 }
 
-/// A setting that can't work.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}={value}: {rule}")]
 pub struct RetryConfigError {
@@ -92,20 +88,19 @@ impl RetryConfig {
         )
     }
 
-    /// How long one try may take that moves so many bytes.
+    /// The timeout of one attempt that transfers this many bytes.
     pub(super) fn attempt_timeout(&self, bytes: u64) -> Duration {
         Duration::from_millis(self.answer_ms)
             + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second_min as f64)
     }
 
-    /// How long all tries may take together.
+    /// The timeout of all attempts together.
     pub(super) fn total_timeout(&self, bytes: u64) -> Duration {
         let more = bytes.saturating_sub(USUAL_BYTES_MAX) as f64 / self.bytes_per_second_min as f64;
         Duration::from_millis(self.deadline_ms) + Duration::from_secs_f64(2.0 * more)
     }
 
-    /// The pause after so many failed tries: anything from half of its longest, so that those who failed
-    /// together don't come back together.
+    /// The delay after this many failed attempts.
     pub(super) fn backoff(&self, failures: u32) -> Duration {
         Backoff { first_ms: self.pause_ms, max_ms: self.pause_ms_max }.jittered(failures)
     }

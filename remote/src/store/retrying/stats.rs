@@ -1,4 +1,4 @@
-//! What a store was asked, and how it answered.
+//! Latency, failure and retry statistics of a store.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -8,14 +8,14 @@ use hdrhistogram::Histogram;
 
 use super::super::{Failure, Operation};
 
-/// The figures of one operation since the store was opened.
+/// The statistics of one operation since the store was opened.
 #[derive(Clone, Debug)]
 pub struct OperationStats {
-    /// How long the store took to do it, µs: tries that succeeded, each by itself.
+    /// The latency of successful attempts, in µs.
     pub latency_us: Histogram<u64>,
-    /// Tries that failed, by what went wrong. [`Failure::NotFound`] is often no trouble at all.
+    /// Failed attempts, by kind. [`Failure::NotFound`] is often expected.
     pub failures: BTreeMap<Failure, u64>,
-    /// Tries that followed on a failed one.
+    /// Attempts that followed a failed one.
     pub retries: u64,
 }
 
@@ -27,16 +27,16 @@ impl Default for OperationStats {
     }
 }
 
-/// The figures of a store.
+/// The statistics of a store.
 #[derive(Clone, Debug)]
 pub struct StoreStats {
-    /// For each operation that was asked for.
+    /// For each operation that was used.
     pub operations: BTreeMap<Operation, OperationStats>,
-    /// Requests under way at this moment.
+    /// Requests in flight.
     pub under_way: u32,
 }
 
-/// Where they are gathered, for each kind of request `K`.
+/// Collects statistics for each kind of request `K`.
 pub(crate) struct StatsRecorder<K>(Mutex<BTreeMap<K, OperationStats>>);
 
 impl<K> Default for StatsRecorder<K> {
@@ -50,7 +50,7 @@ impl<K: Copy + Ord> StatsRecorder<K> {
         self.0.lock().expect("no holder of this lock panics")
     }
 
-    /// Notes a try that ended after `took`.
+    /// Records an attempt.
     pub(crate) fn record(&self, operation: K, is_retry: bool, took: Duration, failure: Option<Failure>) {
         let mut operations = self.lock();
         let stats = operations.entry(operation).or_default();

@@ -1,9 +1,9 @@
-//! Objects of many partitions have a little of each. Written anew, what a partition has in dozens of them
-//! lies together: a reader of old records asks once for what took dozens of requests, and the catalog, which
-//! knows of every run, stays small.
+//! Clusters records by partition.
 //!
-//! One object of the new kind at a time: a step of the catalog takes its partitions out of the old ones,
-//! which go when nobody needs them any more.
+//! An object that many partitions share has a short run of each. Rewriting dozens of such objects by
+//! partition saves readers as many requests, and keeps the manifest small, since it lists every run. Each
+//! commit adds one new object and moves its partitions out of the old ones, which are deleted once they are
+//! unreferenced.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,11 +22,11 @@ use crate::tier::read::ranges::{cut, cut_index, index_range};
 use crate::tier::upload::object::{corrupt, empty_image, send};
 use crate::tier::worker::Worker;
 
-/// A run is short if an object has room for so many.
+/// A run is short if this many fit in an object.
 const SHORT: u64 = 16;
-/// Objects whose runs become one, at most: each of them is asked for a part of every new one.
+/// Most input objects: each new object costs a request to each of them.
 const OBJECTS_MAX: u64 = 64;
-/// Runs become one on average, at least: each byte is written once more for it.
+/// Least average number of runs that become one, to justify rewriting their bytes.
 const GAIN_MIN: usize = 4;
 /// Parts of an object that are so near to each other are read together.
 const GAP_BYTES: u64 = 64 << 10;
@@ -90,7 +90,7 @@ fn pick(
     let mut all: Vec<_> = catalog.partitions.iter().map(|(number, kept)| (*number, of_files(kept))).collect();
     all.retain(|(_, runs)| !runs.is_empty());
     let runs: usize = all.iter().map(|(_, runs)| runs.len()).sum();
-    // Once it has begun it is seen through: what is half empty takes as much room as before.
+    // Finish what was started: a half-empty object takes as much space as a full one.
     if runs < GAIN_MIN * all.len() && !some.iter().any(|object| is_half_empty(object)) {
         return None;
     }
@@ -99,7 +99,7 @@ fn pick(
 }
 
 fn is_half_empty(object: &Object) -> bool {
-    // Padding is no room that would be won.
+    // Padding cannot be reclaimed.
     const PADDING_BYTES: u64 = 8 << 10;
     object.meta.footer_position.saturating_sub(object.live_bytes) > object.live_bytes.max(PADDING_BYTES)
 }
@@ -185,7 +185,7 @@ impl Worker {
             for placed in runs {
                 let part = parts.iter_mut().find(|part| part.meta.file == placed.file);
                 let copied = part
-                    .ok_or_else(|| "it was not read".to_owned())
+                    .ok_or_else(|| "internal error: the object was not loaded".to_owned())
                     .and_then(|part| part.copy_next(placed, &mut image));
                 copied.map_err(|reason| corrupt(&*self.store, &object_name(placed.file), &reason))?;
             }
@@ -266,10 +266,12 @@ impl ObjectPart {
     /// Copies the next run, each batch checked.
     fn copy_next(&mut self, placed: &Placed, image: &mut SegmentImage) -> Result<(), String> {
         for _ in 0..placed.run.entry_count {
-            let entry = self.entries.next().ok_or("its index comes short")?;
+            let entry = self.entries.next().ok_or("the object's index is truncated")?;
             let at = self.pieces.partition_point(|(start, _)| *start <= entry.position);
-            let (start, piece) =
-                at.checked_sub(1).and_then(|at| self.pieces.get(at)).ok_or("a piece is missing")?;
+            let (start, piece) = at
+                .checked_sub(1)
+                .and_then(|at| self.pieces.get(at))
+                .ok_or("the object's index refers to bytes that were not read")?;
             cut(piece, *start, placed.run.partition, &entry)?.iter().for_each(|batch| image.add(batch));
         }
         Ok(())

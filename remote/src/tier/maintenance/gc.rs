@@ -11,7 +11,7 @@ use crate::tier::manifest::edit::{Change, object_file};
 use crate::tier::worker::Worker;
 
 impl Worker {
-    /// Takes objects out of the catalog that no partition refers to.
+    /// Removes from the manifest the objects that no partition refers to.
     pub(crate) async fn drop_unused(&mut self) -> Result<(), TierError> {
         let unused: Vec<_> = {
             let catalog = self.manifest.catalog().read();
@@ -21,18 +21,19 @@ impl Worker {
         if unused.is_empty() { Ok(()) } else { self.manifest.commit(unused).await }
     }
 
-    /// Deletes objects that nothing has referred to for a while: replaced ones, and those whose upload ended
-    /// in the middle. Nothing is on its way while this runs.
+    /// Deletes objects that have been unreferenced for the grace period: replaced ones, and those of
+    /// interrupted uploads. No upload is in flight while this runs.
     pub(crate) async fn collect_garbage(&mut self) -> Result<(), TierError> {
         let epoch = self.manifest.catalog().read().epoch;
         close_all(&self.store, epoch).await?;
-        // What another owner has uploaded is in no catalog of ours.
+        // A new owner's objects would look unreferenced.
         self.manifest.check_owner().await?;
         let grace = Duration::from_millis(self.config.linger_ms);
         let (mut unreferenced, mut due) = (std::collections::BTreeMap::new(), Vec::new());
         for info in self.store.list("segment/", "", usize::MAX).await? {
             let Some(file) = object_file(&info.name) else { continue };
-            // Who took over since has a higher epoch, and is asked no more: we may have slept for long.
+            // This process may have been paused and fenced since that check, so skip objects of higher
+            // epochs.
             if file.0 >> 32 > u64::from(epoch) || self.manifest.catalog().read().objects.contains_key(&file) {
                 continue;
             }

@@ -1,5 +1,7 @@
-//! The history of a compacted partition has every value that its keys ever had. When that is much more than
-//! the partition has on disk, or a part of it is damaged, it is written anew from there: all of it at once.
+//! Key compaction of remote data.
+//!
+//! The store has every value that a compacted partition's keys ever had. When that is much larger than the
+//! compacted data on disk, or is partly corrupt, one commit replaces all of it with a new upload from disk.
 
 use thalweg::manifest::SegmentKind;
 use thalweg::{PartitionId, ShardId, Untiered};
@@ -11,7 +13,7 @@ use crate::tier::upload::pipeline::Completed;
 use crate::tier::upload::plan::plan;
 use crate::tier::worker::Worker;
 
-/// So many times what is on disk, and this on top, is too much.
+/// Remote data is rewritten when it exceeds this multiple of the local size, plus `MORE_BYTES`.
 const TIMES_MAX: u64 = 4;
 const MORE_BYTES: u64 = 4 << 20;
 
@@ -28,8 +30,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Writes all of a partition's history anew, if the disk has all of it, and if `is_due` says so of their
-    /// bytes. False if it has to be tried again.
+    /// Replaces a partition's remote data, if all of it is on disk and `is_due` accepts the remote and local
+    /// sizes. Returns false if it must be retried.
     pub(crate) async fn rewrite_partition(
         &mut self,
         id: PartitionId,
@@ -40,7 +42,7 @@ impl Worker {
         let partition = self.log.partition(&kept.meta.name).ok().filter(|found| found.id() == id);
         let Some(partition) = partition else { return Ok(true) };
         let Some(info) = partition.describe().await else { return Ok(true) };
-        // What came from another disk is in the store only.
+        // After a recovery, older records are only in the store.
         let all_on_disk = info.local_start <= kept.meta.start;
         if !all_on_disk || !is_due(kept.bytes(), info.bytes) {
             return Ok(true);
@@ -64,7 +66,7 @@ impl Worker {
                 replaces: std::mem::take(&mut replaces),
             }));
         }
-        // What was read in part before a compaction and in part after it may lack the tombstone of a value.
+        // If a compaction ran during the upload, the objects may have a value but lack its tombstone.
         let merged = partition.describe().await.map(|info| info.merged);
         if !pipeline.is_complete() || changes.is_empty() || merged != Some(info.merged) {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! What keeps the history small and whole: retention, merging, and objects that nobody wants any more.
+//! Merges several small objects into one.
 
 use bytes::Bytes;
 use thalweg::manifest::SegmentKind;
@@ -17,7 +17,7 @@ use crate::tier::worker::Worker;
 type Joined = Vec<(u32, PartitionId, Vec<Placed>)>;
 
 impl Worker {
-    /// Makes one object of several, or of parts of them. Returns whether there was anything to merge.
+    /// Merges or clusters one set of objects. Returns whether there was anything to do.
     pub(crate) async fn merge_next(&mut self) -> Result<bool, TierError> {
         let (fan_in, bytes_max) = (self.config.merge_fan_in as usize, self.config.object_bytes_max);
         let picked = pick_merge(&self.manifest.catalog().read(), fan_in, bytes_max, &self.damaged);
@@ -28,8 +28,8 @@ impl Worker {
         }
     }
 
-    /// Finds out which of the objects can't be read: it must not keep the others from anything. Returns
-    /// whether there is one: else the same would be tried again at once.
+    /// Scrubs the objects of a failed merge, so that later merges skip the corrupt ones. Returns whether it
+    /// found any; if not, an immediate retry would pick the same objects.
     pub(crate) async fn find_corrupt(&mut self, files: &[FileNumber]) -> Result<bool, TierError> {
         let before = self.damaged.len();
         for file in files {
@@ -41,7 +41,7 @@ impl Worker {
         Ok(self.damaged.len() > before)
     }
 
-    /// Makes one object of several.
+    /// Replaces these objects with one.
     pub(crate) async fn merge(&mut self, files: &[FileNumber]) -> Result<(), TierError> {
         let (joined, created_ms) = {
             let catalog = self.manifest.catalog().read();
@@ -69,7 +69,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Copies the batches of runs behind each other, each checked.
+    /// Concatenates each partition's runs, verifying every batch.
     async fn join(&self, files: &[FileNumber], joined: &Joined) -> Result<SegmentImage, TierError> {
         let mut objects = Vec::with_capacity(files.len());
         for file in files {
@@ -96,8 +96,18 @@ impl Worker {
         objects: &[(FileNumber, Bytes)],
         image: &mut SegmentImage,
     ) -> Result<(), String> {
-        let (_, bytes) = objects.iter().find(|(read, _)| read == file).ok_or("it was not read")?;
-        let object = self.manifest.catalog().read().objects.get(file).ok_or("it is not in the catalog")?.meta;
+        let (_, bytes) = objects
+            .iter()
+            .find(|(read, _)| read == file)
+            .ok_or("internal error: the object was not loaded")?;
+        let object = self
+            .manifest
+            .catalog()
+            .read()
+            .objects
+            .get(file)
+            .ok_or("the object is not in the remote manifest")?
+            .meta;
         for entry in ranges::cut_index(bytes, 0, &object, run)? {
             ranges::cut(bytes, 0, run.partition, &entry)?.iter().for_each(|batch| image.add(batch));
         }

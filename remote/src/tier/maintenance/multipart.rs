@@ -1,5 +1,5 @@
-//! An upload in parts, with all that is needed to go on with it noted in the store itself: so whoever owns
-//! the history next finds it, also on another disk, and finishes it or gives its parts back.
+//! A resumable multipart upload. Its state is saved in the store itself, so the next owner can finish or
+//! abort it, even from another disk.
 //!
 //! Source: `docs/format.md`, "Uploads in parts".
 
@@ -24,7 +24,7 @@ const VERSION: u32 = 1;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Intent {
     version: u32,
-    /// Only its own next life goes on with it: any other directory may still be at work.
+    /// Only the same data directory may resume the upload: another one might still be running.
     owner: String,
     partition: u32,
     /// The object that has its first run.
@@ -62,7 +62,7 @@ impl Notes {
         format!("{UPLOADS}{}/{note}", self.object)
     }
 
-    /// One that is not understood is none: what it is about is done again.
+    /// An unreadable note counts as missing, so its work is repeated.
     async fn read<T: DeserializeOwned>(&self, note: &str) -> Result<Option<T>, StoreError> {
         match self.store.get(&self.name(note)).await {
             Err(error) if error.failure == Failure::NotFound => Ok(None),
@@ -87,9 +87,10 @@ impl Notes {
         self.delete_below(&parts_of(&self.object)).await?;
         match self.store.multipart(&self.object, Multipart::Close { id: id.as_deref() }).await {
             Ok(_) => self.delete_below(&self.name("")).await,
-            // Nothing else is to wait for a right that is missing.
+            // A missing permission must not block other work.
             Err(error) if error.failure == Failure::Refused => {
-                tracing::warn!(%error, "the parts of an upload stay until the keys may abort it");
+                tracing::warn!(%error, "cannot abort a multipart upload, so its parts remain; give the credentials permission \
+                     to abort uploads");
                 Ok(())
             }
             Err(error) => Err(error),
@@ -100,7 +101,7 @@ impl Notes {
         delete_all(&*self.store, &self.store.list(prefix, "", usize::MAX).await?).await
     }
 
-    /// Sends a part, unless an earlier life has. Returns its number and receipt.
+    /// Uploads a part, unless an earlier process did. Returns its number and receipt.
     async fn send(self, id: String, number: u32, bytes: Bytes) -> Result<(u32, String), StoreError> {
         let (note, len, crc32c) = (format!("sent/{number:05}"), bytes.len(), stretches::checksum(&bytes));
         match self.read::<Sent>(&note).await? {
@@ -178,7 +179,7 @@ impl Session {
         Ok(())
     }
 
-    /// Makes the object of all parts, unless an earlier life has.
+    /// Assembles the object from its parts, unless an earlier process did.
     ///
     /// # Errors
     /// [`TierError`].
@@ -191,7 +192,7 @@ impl Session {
         Ok(())
     }
 
-    /// Nobody goes on with it after this. What it has left goes with [`close`].
+    /// Prevents the upload from being resumed. [`close`] deletes its leftovers.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -199,7 +200,7 @@ impl Session {
         self.notes.store.delete(&self.notes.name("intent")).await
     }
 
-    /// Lets the parts arrive that are on their way: they need not be sent again, nor come when all is over.
+    /// Waits for the parts in flight, so that they are neither sent again nor arrive after the cleanup.
     pub(crate) async fn settle(&mut self) {
         while self.sending.join_next().await.is_some() {}
     }
@@ -227,8 +228,8 @@ pub(crate) async fn close(store: &Arc<dyn ObjectStore>, file: FileNumber) -> Res
     Notes::of(store, file).close().await
 }
 
-/// Ends all uploads of owners up to this epoch. Who is the owner still after this may delete what nothing
-/// refers to: nobody can go on with it.
+/// Ends all uploads of owners up to this epoch. None can be resumed afterwards, so a caller that is still the
+/// owner may delete unreferenced objects.
 ///
 /// # Errors
 /// [`StoreError`].

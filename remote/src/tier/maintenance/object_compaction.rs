@@ -1,5 +1,5 @@
-//! Small objects become as few as may be, because somebody asked for it. By itself a history merges only
-//! where each byte is written a few times in all.
+//! Object compaction on request: merges small objects into as few as possible. Automatic merging does less,
+//! to bound write amplification.
 
 use thalweg::FileNumber;
 
@@ -25,7 +25,7 @@ impl Worker {
 /// Rows of small objects, each as long as one object can take.
 fn pick_all(catalog: &Catalog, bytes_max: u64) -> Vec<Vec<FileNumber>> {
     let mut objects: Vec<_> = catalog.objects.values().filter(|object| object.live_runs > 0).collect();
-    // A merged one stands where its first part stood.
+    // A merged object takes the position of its first input.
     objects.sort_by_key(|object| (object.meta.created_ms, object.meta.file));
     let (mut groups, mut left) = (Vec::new(), &objects[..]);
     while !left.is_empty() {

@@ -1,4 +1,4 @@
-//! Objects that no partition refers to, cleared up while the log is closed: nobody reads from them then.
+//! Garbage collection without a grace period, for use while tiered storage is stopped and has no readers.
 
 use std::sync::Arc;
 
@@ -54,7 +54,8 @@ pub async fn delete_unused(
     mut progress: impl FnMut(u64),
 ) -> Result<u64, TierError> {
     let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), false).await?;
-    // A step that the last life has sent may still arrive, and may refer to one of them: not behind ours.
+    // A commit from the previous process may still be in flight and refer to one of them. A new epoch fences
+    // it.
     manifest.take_ownership(|_| Vec::new()).await?;
     let epoch = manifest.catalog().read().epoch;
     close_all(&store, epoch).await?;

@@ -1,4 +1,4 @@
-//! What goes and what is merged: decided from the catalog, by pure functions.
+//! Pure functions that decide what retention drops and which objects are merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,8 +6,8 @@ use thalweg::{FileNumber, Offset, PartitionId, Retention};
 
 use crate::tier::manifest::catalog::{Catalog, Object, PartitionEntry, Placed};
 
-/// The first offset that retention keeps: whole runs go, oldest first. `behind` are bytes that are not in the
-/// history yet; `newest_ms` gives the time of a run's newest record.
+/// The first offset that retention keeps. It drops entire runs, oldest first. `behind` is the number of bytes
+/// not uploaded yet, and `newest_ms` gives the time of a run's newest record.
 pub(crate) fn retained_start(
     kept: &PartitionEntry,
     behind: u64,
@@ -30,8 +30,8 @@ pub(crate) fn retained_start(
     start
 }
 
-/// Objects to make one of: so many small ones in a row that none of them is most of it, for each byte is to
-/// be written again a few times only. None of `damaged`.
+/// Picks consecutive small objects to merge, skipping `damaged`. None may be more than half of the result,
+/// which bounds write amplification.
 pub(crate) fn pick_merge(
     catalog: &Catalog,
     fan_in: usize,
@@ -39,7 +39,7 @@ pub(crate) fn pick_merge(
     damaged: &BTreeSet<FileNumber>,
 ) -> Option<Vec<FileNumber>> {
     let mut objects: Vec<_> = catalog.objects.values().filter(|object| object.live_runs > 0).collect();
-    // A merged one stands where its first part stood.
+    // A merged object takes the position of its first input.
     objects.sort_by_key(|object| (object.meta.created_ms, object.meta.file));
     let is_small =
         |object: &&Object| object.meta.bytes < bytes_max / 2 && !damaged.contains(&object.meta.file);

@@ -8,7 +8,7 @@ use crate::tier::manifest::edit::Change;
 use crate::tier::worker::Worker;
 
 impl Worker {
-    /// Moves the starts of partitions that have more than they are to keep, in the history and on disk.
+    /// Advances the start of each partition that exceeds its retention, in the store and on disk.
     pub(crate) async fn enforce_retention(&mut self) -> Result<(), TierError> {
         let mut changes = Vec::new();
         let now_ms = wall_ms();
@@ -30,11 +30,12 @@ impl Worker {
         self.publish_ranges(changes.iter().map(|meta| meta.id)).await;
         for meta in &changes {
             let partition = self.log.partition(&meta.name).ok().filter(|found| found.id() == meta.id);
-            // The disk may have begun later all the time.
+            // The local log may already start later.
             if let Some(partition) = partition
                 && let Err(error) = partition.trim(meta.start).await
             {
-                tracing::warn!(partition = meta.name, %error, "what retention dropped stays on disk");
+                tracing::warn!(partition = meta.name, %error, "cannot trim the local copy of records that remote retention has deleted; they remain \
+                     on disk");
             }
         }
         Ok(())

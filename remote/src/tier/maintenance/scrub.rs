@@ -1,5 +1,6 @@
-//! Objects are read again from time to time. One that is no longer what was written is made anew, as long as
-//! its records are still on disk. So are the segments there; what is wrong with them is said, and they stay.
+//! Scrubbing: periodically reads objects and local segments to detect corruption.
+//!
+//! A corrupt object is replaced if its records are still on disk. A corrupt segment is only reported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use crate::tier::upload::object::{BuiltObject, build_object, send, verify};
 use crate::tier::upload::plan::{Part, Plan};
 use crate::tier::worker::Worker;
 
-/// Bytes that are read again at a time: uploads wait meanwhile. A usual object has fewer.
+/// Bytes scrubbed per pass, during which uploads wait. Most objects are smaller.
 const TURN_BYTES: u64 = 64 << 20;
 
-/// Where reading the log's own disk again goes on.
+/// The next local segment to scrub.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ScrubPosition {
     shard: usize,
@@ -36,7 +37,7 @@ async fn scrub_segment(log: Log, shared: Arc<Shared>, mut place: ScrubPosition) 
         };
         let is_intact = checked.is_ok();
         let file = checked.unwrap_or_else(|damaged| {
-            tracing::error!(error = %damaged, "a segment on disk can't be read, or is not what was written");
+            tracing::error!(error = %damaged, "a local segment is corrupt or unreadable; stop the log and run `thalweg verify`");
             shared.failed(&damaged);
             damaged.file
         });
@@ -58,7 +59,7 @@ impl Worker {
         self.scrubbing = Some(tokio::spawn(scrub_segment(self.log.clone(), self.shared.clone(), place)));
     }
 
-    /// Reads the object behind `last` again, or more of it. Returns the last one that is done.
+    /// Scrubs the object after `last`, or continues doing so. Returns the last object that is finished.
     pub(crate) async fn scrub(&mut self, last: FileNumber) -> Result<FileNumber, TierError> {
         let next = {
             let catalog = self.manifest.catalog().read();
@@ -89,7 +90,7 @@ impl Worker {
         read
     }
 
-    /// Reads an object again, and makes it anew if it is not what was written.
+    /// Verifies an object, and replaces it if it is corrupt.
     pub(crate) async fn scrub_object(&mut self, object: &ObjectMeta) -> Result<(), TierError> {
         let read = verify(&*self.store, object).await;
         self.judge(object, read).await
@@ -102,7 +103,8 @@ impl Worker {
                 self.shared.scrubbed(true);
             }
             Err(error) if error.is_loss() => {
-                tracing::error!(%error, "an object of the history is not what was written");
+                tracing::error!(%error, "an object in the store is corrupt or missing; it will be replaced if its records are \
+                     still on disk");
                 self.shared.scrubbed(false);
                 self.shared.failed(&error);
                 self.damaged.insert(object.file);
@@ -113,7 +115,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes an object anew from what is on disk, if all of it is.
+    /// Replaces an object with a new upload, if all its records are on disk.
     async fn replace(&mut self, file: FileNumber) -> Result<(), TierError> {
         // A disk that has all of a compacted partition may lack tombstones of what is in other objects.
         let compacted: Vec<_> = {
@@ -149,7 +151,8 @@ impl Worker {
                     partition = &*part.name,
                     from = part.from.0,
                     to = part.to.0,
-                    "it can't be replaced"
+                    "cannot replace a corrupt object, because its records are no longer on disk; restore \
+                     the object from a backup"
                 );
                 return Ok(());
             }
@@ -157,8 +160,8 @@ impl Worker {
         self.send_instead(file, plan, &numbers).await
     }
 
-    /// Has what is planned take the place of an object: a large one becomes several. `numbers` are those that
-    /// partitions have in the catalog.
+    /// Uploads a plan in place of an object, as several objects if it is large. `numbers` maps partition ids
+    /// to their numbers in the manifest.
     async fn send_instead(
         &mut self,
         file: FileNumber,

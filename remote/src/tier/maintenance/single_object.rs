@@ -1,5 +1,5 @@
-//! All of a partition as one object, because somebody asked for it. It goes from the store through memory
-//! and back in parts, and an upload that was cut off goes on where it was.
+//! Rewrites a partition as one object, on request. The data streams from the store through memory into a
+//! multipart upload, which resumes after an interruption.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,8 +18,8 @@ use crate::tier::upload::object::{ObjectIdentity, Uploaded, empty_image, send};
 use crate::tier::worker::Worker;
 use crate::{memory, stretches};
 
-/// Bytes of batches from which on a partition gets another object. Whoever makes or checks it has the index
-/// of all of them in memory, 12 MiB.
+/// The size at which a partition gets a further object. Writing or checking one holds its index in memory: 12
+/// MiB at this size.
 const SINGLE_BYTES_MAX: u64 = 16 << 30;
 
 /// What becomes one object: runs of a partition that follow each other, one at least.
@@ -87,7 +87,7 @@ impl Worker {
             let is_source =
                 |name: &str| single.runs.iter().any(|(object, _)| object_name(object.file) == name);
             let mut made = self.make_single(&single).await;
-            // The store has forgotten the upload, or has made something else of it: another object.
+            // The store lost the upload or assembled it wrongly: retry with a new object.
             if loss(&made).is_some_and(|error| !is_source(&error.name)) {
                 made = self.make_single(&single).await;
             }
@@ -103,7 +103,8 @@ impl Worker {
             self.manifest.commit(vec![Change::Added { object, runs, replaces }]).await?;
             self.shared.merged(more);
             if single.has_parts() {
-                // Now: what all partitions leave would be too much to list, and some stores keep the parts.
+                // Clean up now: the leftovers of all partitions would be too many to list, and some stores
+                // keep the parts.
                 multipart::close(&self.store, object.file).await?;
             }
         }

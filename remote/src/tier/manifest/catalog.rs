@@ -1,4 +1,4 @@
-//! What all steps so far add up to: which offsets of which partition are in which object.
+//! The current state of the remote manifest: which offsets of which partition are in which object.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,25 +7,27 @@ use thalweg::{FileNumber, HistoryFrom, Offset, PartitionId};
 
 use super::edit::{Change, Edit, ObjectMeta, TieredPartition, TieredRun};
 
-/// A step that must not be taken.
+/// Why a manifest version cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// It follows another state.
-    #[error("step {found} follows another state than step {last} left")]
+    /// It does not follow the current version.
+    #[error("version {found} of the remote manifest does not follow version {last}")]
     Order {
-        /// The last step taken.
+        /// The current version.
         last: u64,
         /// The one refused.
         found: u64,
     },
     /// An object is added twice, or removed without being there.
-    #[error("object {0} is not in the state that the step needs")]
+    #[error("a change to the remote manifest conflicts with the state of object {0}")]
     Object(FileNumber),
     /// A partition is changed without being there.
-    #[error("partition {0} is not in the state that the step needs")]
+    #[error("a change to the remote manifest conflicts with the state of partition {0}")]
     Partition(u32),
     /// Offsets would be missing, or there twice.
-    #[error("{name}: a run of {file} begins at {base}, and the one before it ends at {end}")]
+    #[error(
+        "{name}: the records in object {file} begin at offset {base}, but the previous ones end at {end}"
+    )]
     Seam {
         /// The partition's name.
         name: String,
@@ -81,14 +83,14 @@ pub struct Object {
     pub live_bytes: u64,
 }
 
-/// The catalog after some step.
+/// The state of the remote manifest at one version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// The last step.
+    /// The version.
     pub number: u64,
-    /// The newest step that says everything.
+    /// The newest version that is a snapshot.
     pub snapshot: u64,
-    /// Checksum of the last step.
+    /// The checksum of this version.
     pub crc: u32,
     /// The owner's epoch.
     pub epoch: u32,
@@ -160,7 +162,7 @@ impl Catalog {
         partitions.chain(objects.collect::<Vec<_>>()).collect()
     }
 
-    /// Takes a step.
+    /// Applies the next version.
     ///
     /// # Errors
     /// [`Conflict`] if it follows another state or breaks a rule; nothing has changed then.
@@ -197,7 +199,7 @@ impl Catalog {
         touched.change_all(changes, false)
     }
 
-    /// `anew`: they say again what is known already.
+    /// With `anew`, the changes are a snapshot that restates known state.
     fn change_all(&mut self, changes: &[Change], anew: bool) -> Result<(), Conflict> {
         changes.iter().try_for_each(|change| self.change(change))?;
         let added = changes.iter().filter_map(|change| match change {
@@ -279,8 +281,8 @@ impl Catalog {
         }
     }
 
-    /// Offsets are there once, and objects that are added leave no gap: but in compacted partitions, where
-    /// gaps mean something, also when they are compacted no more.
+    /// Checks that no offset is stored twice and that new objects leave no gap. Partitions that are or were
+    /// compacted may have gaps.
     fn check_seams(&self, changes: &[Change], added: &BTreeSet<FileNumber>) -> Result<(), Conflict> {
         for kept in partitions_of(changes).iter().filter_map(|number| self.partitions.get(number)) {
             let mut before: Option<&Placed> = None;

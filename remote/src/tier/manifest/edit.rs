@@ -1,4 +1,4 @@
-//! A step of the history's catalog, as an object: numbered, written once, by whoever creates its name.
+//! The encoding of one version of the remote manifest. Each is a numbered, immutable object.
 //!
 //! | bytes   | field      | meaning (little-endian)                                               |
 //! |---------|------------|-----------------------------------------------------------------------|
@@ -44,7 +44,7 @@ pub struct TieredPartition {
 /// An object that holds a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectMeta {
-    /// Names it: the epoch of who wrote it in the upper half, so that no two owners write the same name.
+    /// Its number. The upper half is the writer's epoch, so that two owners never use the same name.
     pub file: FileNumber,
     /// Its length.
     pub bytes: u64,
@@ -69,11 +69,11 @@ pub struct TieredRun {
 /// One change of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A partition joins, or something about it is different now.
+    /// Adds or updates a partition.
     Partition(TieredPartition),
-    /// A partition goes, with its runs.
+    /// Removes a partition and its runs.
     Dropped(u32),
-    /// An object joins.
+    /// Adds an object.
     Added {
         /// The object.
         object: ObjectMeta,
@@ -82,30 +82,30 @@ pub enum Change {
         /// Objects whose runs of the same partitions it takes the place of.
         replaces: Vec<FileNumber>,
     },
-    /// An object goes that no partition refers to.
+    /// Removes an object that no partition refers to.
     Removed(FileNumber),
 }
 
-/// A step from one state of the catalog to the next.
+/// One version of the remote manifest: the changes since the previous one, or a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
-    /// Its place in the line.
+    /// Its version number.
     pub number: u64,
-    /// The newest step that says everything.
+    /// The newest version that is a snapshot.
     pub snapshot: u64,
-    /// Checksum of the step before.
+    /// The checksum of the previous version.
     pub previous: u32,
     /// Epoch of its writer.
     pub epoch: u32,
     /// Identity of the data directory it was written for.
     pub owner: u128,
-    /// Random.
+    /// Random, to distinguish this attempt from any other for the same version.
     pub attempt: u128,
     /// The changes, in order.
     pub changes: Vec<Change>,
 }
 
-/// The name of a step's object.
+/// The object name of a manifest version.
 pub(crate) fn edit_name(number: u64) -> String {
     format!("catalog/{number:020}")
 }
@@ -277,29 +277,30 @@ impl Edit {
         (out, crc)
     }
 
-    /// Reads a step, and its checksum.
+    /// Decodes a version, and returns it with its checksum.
     ///
     /// # Errors
     /// [`Malformed`] if it is not a whole, undamaged one of a version this build knows.
     pub fn decode(bytes: &[u8]) -> Result<(Edit, u32), Malformed> {
         let mut fields = Fields::new(bytes);
-        let magic = fields.take(8, "history magic")?;
+        let magic = fields.take(8, "remote manifest magic")?;
         if magic[..7] != EDIT_MAGIC[..7] {
-            return Err(Malformed::Impossible { field: "history magic", value: u64::from(magic[0]) });
+            return Err(Malformed::Impossible { field: "remote manifest magic", value: u64::from(magic[0]) });
         }
         if magic[7] != EDIT_MAGIC[7] {
             return Err(Malformed::Version { what: "history", found: u16::from(magic[7]), known: 1 });
         }
-        let crc = fields.u32("history crc32c")?;
-        check_crc("history catalog", crc, crc32c::crc32c(&bytes[12..]))?;
-        let previous = fields.u32("history previous")?;
-        let (number, snapshot) = (fields.u64("history number")?, fields.u64("history snapshot")?);
-        let (epoch, count) = (fields.u32("history epoch")?, fields.u32("history count")?);
+        let crc = fields.u32("remote manifest crc32c")?;
+        check_crc("remote manifest version", crc, crc32c::crc32c(&bytes[12..]))?;
+        let previous = fields.u32("remote manifest previous")?;
+        let (number, snapshot) =
+            (fields.u64("remote manifest number")?, fields.u64("remote manifest snapshot")?);
+        let (epoch, count) = (fields.u32("remote manifest epoch")?, fields.u32("remote manifest count")?);
         let mut wide = |field| fields.take(16, field).map(|taken| taken.iter().rev().fold(0, shift_in));
-        let (owner, attempt) = (wide("history owner")?, wide("history attempt")?);
+        let (owner, attempt) = (wide("remote manifest owner")?, wide("remote manifest attempt")?);
         // The smallest change has five bytes, which bounds what a wrong count can allocate.
         if count as usize > fields.remaining() / 5 {
-            return Err(Malformed::Impossible { field: "history count", value: u64::from(count) });
+            return Err(Malformed::Impossible { field: "remote manifest count", value: u64::from(count) });
         }
         let changes = (0..count).map(|_| read_change(&mut fields)).collect::<Result<_, _>>()?;
         if fields.remaining() > 0 {

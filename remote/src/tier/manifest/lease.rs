@@ -1,8 +1,9 @@
-//! A history whose owner is known in a store of metadata: he holds each of his shards there by a lease, and
-//! says how far the catalog has come.
+//! The optional upload lease. The owner holds a lease on each shard in a metadata store, and publishes the
+//! manifest version there.
 //!
-//! Who finds a shard held waits, and who has lost one to another is refused by that store before his next
-//! step. It adds to what the object store decides (`manifest.rs`): he may fall asleep between the two.
+//! A second owner waits while the lease is held, and an owner that lost it is rejected before its next
+//! commit. The lease only avoids contention: an owner can be paused between the check and the commit, so
+//! safety comes from the fencing in `log.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +14,15 @@ use crate::leases::owner::{ClaimError, OwnedError, Owner, Ownership, Session};
 use crate::leases::{Metadata, Put};
 use crate::tier::error::TierError;
 
-/// Where the right to upload is had from.
+/// Where the upload lease comes from.
 pub struct LeaseTerms {
-    /// All who could own the history ask the same one.
+    /// The metadata store, which all potential owners must share.
     pub metadata: Arc<dyn Metadata>,
-    /// How long an owner keeps others out who is no longer heard of.
+    /// How long an unresponsive owner keeps others out.
     pub ttl: Duration,
 }
 
-/// The right to upload, whether it is held at the moment or not.
+/// The upload lease, whether or not it is currently held.
 pub(crate) struct UploadLease {
     terms: LeaseTerms,
     /// The history's name: the URL of its store.
@@ -88,12 +89,12 @@ impl UploadLease {
 
     async fn as_owner(&mut self, put: Option<Put>) -> Result<(), TierError> {
         let writer = self.claim().await?;
-        // Everybody claims in the same order: who has the first has all.
+        // All owners claim shards in the same order, so the first shard stands for all.
         let done = match put {
             Some(put) => self.held[0].put_if(put, &[]).await.map(drop),
             None => self.held[0].confirm().await,
         };
-        // An earlier life of ours, in metadata that was restored from a backup.
+        // An earlier process of this directory, in metadata that was restored from a backup.
         let is_ours = |by: &Owner| by.writer.as_ref().is_some_and(|writer| writer.starts_with(&self.owner));
         done.map_err(|error| match error {
             OwnedError::Fenced { by, .. } if by.as_ref().is_none_or(is_ours) => {

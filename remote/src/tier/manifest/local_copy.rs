@@ -1,5 +1,5 @@
-//! The catalog's copy on the log's own disk: with it the log opens when the store is out of reach, and knows
-//! how far it had come when it meets the store again.
+//! A copy of the remote manifest in the data directory. It lets the log open during a store outage, and
+//! detect a store that has lost versions.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::log::{VERSIONS, decode_version, last_number, load};
 use crate::store::{CONCURRENT_REQUESTS, ObjectStore, PutOutcome, StoreError, delete_all, put_if_absent};
 use crate::tier::error::TierError;
 
-/// Says which store it is a copy of.
+/// The object that holds the URL of the copied store.
 const PLACE: &str = "store";
 
 pub(crate) struct CatalogCopy {
@@ -65,7 +65,7 @@ impl CatalogCopy {
         Ok(())
     }
 
-    /// Forgets every step: another history begins.
+    /// Deletes all versions, to start on another manifest.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -77,8 +77,8 @@ impl CatalogCopy {
         Ok(())
     }
 
-    /// Takes the steps that it lacks, up to the last one of `catalog`; `newest` may be in memory still.
-    /// Returns whether one of them says everything, and those before it have gone.
+    /// Copies the missing versions up to `number`; `newest` saves a read. Returns whether the copy moved to a
+    /// new snapshot and deleted the versions before it.
     ///
     /// # Errors
     /// [`TierError`].
@@ -117,7 +117,7 @@ impl CatalogCopy {
     }
 }
 
-/// Removes the steps before `first`.
+/// Deletes the versions before `first`.
 ///
 /// # Errors
 /// [`StoreError`].

@@ -1,7 +1,7 @@
-//! The line of steps that a catalog takes: loading it, adding to it, and losing it to another owner.
+//! The sequence of manifest versions: loading it, committing to it, and fencing.
 //!
-//! The one commit primitive is creating the object of the next number. Who creates it has taken the step; who
-//! finds it taken by somebody else has lost the history, whatever his clock or his lease says.
+//! A commit is the conditional create of the next version's object. A writer that finds another writer's
+//! object there has been fenced, whatever its clock or lease says.
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -15,16 +15,17 @@ use super::local_copy::{CatalogCopy, delete_versions};
 use crate::store::{CONCURRENT_REQUESTS, Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::error::TierError;
 
-/// Steps that are read one by one before the next one says everything anew.
+/// Most versions between two snapshots.
 const DELTAS_MAX: u64 = 256;
-/// Bytes of such steps, however small the catalog is. A larger one is written anew for as many as it has.
+/// A snapshot is also written once the versions since the last one reach its size, or this if larger.
 const DELTA_BYTES_MIN: usize = 1 << 20;
-/// Times that a new owner finds steps that he does not know yet: of his last life, or of whoever he follows.
+/// How often a new owner reloads after finding unknown versions, from its own last process or the previous
+/// owner.
 const CATCH_UPS_MAX: u32 = 8;
-/// The folder of steps.
+/// The prefix of the versions' objects.
 pub(crate) const VERSIONS: &str = "catalog/";
 
-/// A catalog that others look at while it takes steps.
+/// The manifest's state, shared with readers.
 #[derive(Clone, Default)]
 pub(crate) struct SharedCatalog(Arc<RwLock<Catalog>>);
 
@@ -42,33 +43,33 @@ impl SharedCatalog {
     }
 }
 
-/// A step whose outcome is not known: the next one waits until it is.
+/// A commit whose outcome is unknown. It must be resolved before the next one.
 struct PendingCommit {
     edit: Edit,
     bytes: Bytes,
     crc: u32,
 }
 
-/// The line of steps, as its owner has it.
+/// The owner's handle for committing to the manifest.
 pub(crate) struct ManifestLog {
     store: Arc<dyn ObjectStore>,
     copy: CatalogCopy,
     owner: u128,
-    /// Whether somebody else's history may become ours.
+    /// Whether another directory's manifest may be taken over.
     takes_over: bool,
-    /// Whether the store was there since the log was opened: until then the catalog is that of the copy.
+    /// Whether the manifest has been loaded from the store. Until then the state is that of the local copy.
     met: bool,
-    /// Whether the copy is of another history, which goes on if this one does not begin.
+    /// Whether the local copy belongs to another manifest. It is kept until the first commit succeeds.
     stale: bool,
     catalog: SharedCatalog,
     pending: Option<PendingCommit>,
-    /// Bytes of steps since the last that says everything.
+    /// Bytes of the versions since the last snapshot.
     delta_bytes: usize,
-    /// Bytes of that one.
+    /// Bytes of that snapshot.
     snapshot_bytes: usize,
-    /// The last step taken, and its bytes.
+    /// The last committed version and its bytes.
     last: (u64, Bytes),
-    /// Asked before each step, and told of it.
+    /// Checked before each commit, and updated after it.
     pub(crate) lease: Option<UploadLease>,
 }
 
@@ -101,7 +102,7 @@ impl ManifestLog {
         match load(&*manifest.store).await {
             Err(TierError::Store(error)) if error.is_retryable() && !takes_over => {
                 let kept = manifest.copy.load(manifest.store.url()).await?.ok_or(error.clone())?;
-                tracing::warn!(%error, "the store is out of reach; going on with the copy of the catalog");
+                tracing::warn!(%error, "the object store is unreachable; starting from the local copy of the remote manifest");
                 manifest.catalog.replace(kept);
             }
             loaded => manifest.adopt(loaded?).await?,
@@ -109,7 +110,7 @@ impl ManifestLog {
         Ok(manifest)
     }
 
-    /// Goes on with what the store has, if that is what this directory left there.
+    /// Adopts the store's manifest, if it is consistent with the local copy.
     async fn adopt(&mut self, loaded: Catalog) -> Result<(), TierError> {
         let (store, found, copied) = (self.store.url().to_owned(), loaded.number, self.copy.last());
         if self.takes_over {
@@ -119,7 +120,7 @@ impl ManifestLog {
         } else if copied > found {
             return Err(TierError::Behind { store, found, copied });
         } else if found > copied + 1 {
-            // The copy has each step before the next is taken.
+            // The copy gets each version before the next is committed, so it lags by at most one.
             return Err(TierError::Older { store, found, copied });
         }
         if !self.stale {
@@ -134,8 +135,8 @@ impl ManifestLog {
         &self.catalog
     }
 
-    /// Makes this directory the owner, or says again that it is: whoever was it before is refused from now
-    /// on. `changes` are made in the same step, of the catalog as it is then.
+    /// Commits a new epoch with this directory as the owner, which fences all earlier writers. `changes`
+    /// computes further changes for the same version.
     ///
     /// # Errors
     /// [`TierError`].
@@ -153,8 +154,8 @@ impl ManifestLog {
                 (catalog.epoch + 1, changes(&catalog))
             };
             match self.step(epoch, changes).await {
-                // Steps of our own last life, which ended before they were in the copy that we opened with;
-                // or of the one whom we follow, who goes on until he is refused.
+                // The versions are from our previous process, which ended before copying them, or from the
+                // previous owner, which writes until it is fenced.
                 Err(TierError::Fenced { owner, .. }) if owner == self.owner || self.takes_over => {
                     self.pending = None;
                     let loaded = load(&*self.store).await?;
@@ -169,7 +170,7 @@ impl ManifestLog {
         Err(fenced(&*self.store, &self.catalog.read()))
     }
 
-    /// Asks the store whether the history is still ours: whoever deletes objects must know.
+    /// Checks that this owner has not been fenced. Call it before deleting objects.
     ///
     /// # Errors
     /// [`TierError::Fenced`], and others.
@@ -178,14 +179,14 @@ impl ManifestLog {
         self.check_last(number).await
     }
 
-    /// Nobody has taken a step behind this one. It is not enough that the next number is free: whoever went
-    /// on far enough has cleared his first steps away.
+    /// Checks that there is no version after `number`. Testing only the next number is not enough: a new
+    /// owner eventually deletes its old versions.
     async fn check_last(&self, number: u64) -> Result<(), TierError> {
         let behind = self.store.list(VERSIONS, &edit_name(number), 1).await?;
         let Some(step) = behind.first() else { return Ok(()) };
         match self.store.get(&step.name).await {
             Ok(theirs) => Err(self.lost_to(&step.name, &theirs)),
-            // It was his oldest, and he has just cleared it away.
+            // The new owner has just deleted that version.
             Err(error) if error.failure == Failure::NotFound => {
                 let newer = load(&*self.store).await?;
                 Err(if newer.number > number { fenced(&*self.store, &newer) } else { error.into() })
@@ -194,7 +195,7 @@ impl ManifestLog {
         }
     }
 
-    /// The error for having found somebody else's step, or that it can't be read.
+    /// The error for finding another writer's version: fenced, or corrupt.
     fn lost_to(&self, name: &str, theirs: &[u8]) -> TierError {
         match decode_version(&*self.store, name, theirs) {
             Ok((Edit { owner, epoch, number, .. }, _)) => {
@@ -204,7 +205,7 @@ impl ManifestLog {
         }
     }
 
-    /// Takes a step as another owner, who has the history from then on.
+    /// Commits a version that makes `owner` the owner.
     ///
     /// # Errors
     /// [`TierError`].
@@ -213,10 +214,10 @@ impl ManifestLog {
         self.commit(changes).await
     }
 
-    /// Takes a step with these changes.
+    /// Commits the next version.
     ///
     /// # Errors
-    /// [`TierError`]. Where the outcome is not known the step is tried again before the next one.
+    /// [`TierError`]. If the outcome is unknown, the commit is retried before the next one.
     pub(crate) async fn commit(&mut self, changes: Vec<Change>) -> Result<(), TierError> {
         let epoch = self.catalog.read().epoch;
         self.step(epoch, changes).await
@@ -231,7 +232,7 @@ impl ManifestLog {
         if lease.is_held().await? {
             return Ok(());
         }
-        // One who was replaced must not take it: the owner would stop for good.
+        // A fenced owner must not take the lease: that would stop the current owner permanently.
         let known = self.catalog.read().number;
         if last_number(&*self.store).await? > Some(known) {
             let newer = load(&*self.store).await?;
@@ -242,7 +243,7 @@ impl ManifestLog {
         lease.take().await
     }
 
-    /// Says in the store of metadata how far the catalog has come, if there is one.
+    /// Publishes the current version to the metadata store, if there is one.
     async fn publish(&mut self) -> Result<(), TierError> {
         let Some(lease) = &mut self.lease else { return Ok(()) };
         let head = head(&self.catalog.read());
@@ -252,7 +253,7 @@ impl ManifestLog {
     async fn step(&mut self, epoch: u32, changes: Vec<Change>) -> Result<(), TierError> {
         self.hold().await?;
         self.settle().await?;
-        // What the copy lacks a log would not find that opens without the store: one step at most.
+        // A log that opens during an outage sees only the copy, so it must lag by at most one version.
         if self.last.0 > 0 || !self.stale {
             self.update_copy().await?;
         }
@@ -261,16 +262,16 @@ impl ManifestLog {
         self.pending = Some(PendingCommit { edit, bytes: bytes.into(), crc });
         self.settle().await?;
         if let Err(error) = self.update_copy().await {
-            // The step is taken. On a full disk it is what makes room.
-            tracing::warn!(%error, "the copy of the catalog lacks a step");
+            // The commit stands. On a full disk, it is what allows space to be freed.
+            tracing::warn!(%error, "cannot update the local copy of the remote manifest; retrying before the next commit");
         }
         if let Err(error) = self.publish().await {
-            tracing::warn!(%error, "the store of metadata was not told of a step");
+            tracing::warn!(%error, "cannot publish the manifest version to the metadata store; retrying at the next commit");
         }
         Ok(())
     }
 
-    /// The edit behind the last, which says everything if it is time for that.
+    /// The next version, as a snapshot if one is due.
     fn next_edit(&self, epoch: u32, changes: Vec<Change>) -> Result<Edit, TierError> {
         let catalog = self.catalog.read();
         let number = catalog.number + 1;
@@ -286,7 +287,7 @@ impl ManifestLog {
         };
         let delta_bytes_max = self.snapshot_bytes.max(DELTA_BYTES_MIN);
         if number > 1 && self.delta_bytes < delta_bytes_max && number - catalog.snapshot < DELTAS_MAX {
-            // What is in the store stays there: nobody could load the catalog any more.
+            // Validate first: an invalid version cannot be withdrawn, and would make the manifest unloadable.
             catalog.check(&edit.changes)?;
             return Ok(edit);
         }
@@ -297,7 +298,7 @@ impl ManifestLog {
         Ok(Edit { snapshot: number, changes: next.as_changes(), ..edit })
     }
 
-    /// Finds out what became of the last step, trying it again if need be.
+    /// Resolves a pending commit, retrying it if necessary.
     ///
     /// # Errors
     /// [`TierError`]: it is still not known.
@@ -320,8 +321,8 @@ impl ManifestLog {
         Ok(())
     }
 
-    /// Brings the copy up to the last step, and removes steps that nobody needs any more. In the store those
-    /// since the snapshot before stay: somebody may be reading them.
+    /// Updates the local copy and deletes obsolete versions. The store keeps those since the previous
+    /// snapshot, because a reader may be loading them.
     async fn update_copy(&mut self) -> Result<(), TierError> {
         if self.stale {
             self.copy.clear().await?;
@@ -349,7 +350,7 @@ fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
     TierError::Fenced { store: store.url().to_owned(), owner, epoch, number }
 }
 
-/// A step from its bytes, with their checksum.
+/// Decodes a version, and returns it with its checksum.
 ///
 /// # Errors
 /// [`TierError::Damaged`].
@@ -365,7 +366,7 @@ pub(crate) fn decode_version(
     })
 }
 
-/// The number of the last step in a store.
+/// The last version in a store.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -383,9 +384,9 @@ pub(crate) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> 
     for last_try in (0..TRIES_MAX).map(|at| at + 1 == TRIES_MAX) {
         let Some(last) = last_number(store).await? else { return Ok(Catalog::default()) };
         match load_to(store, last).await {
-            // The owner went on, and removed what we were reading.
+            // The owner committed a new snapshot and deleted the versions that were being read.
             Err(TierError::Store(error)) if error.failure == Failure::NotFound && !last_try => {}
-            // Perhaps on its way to us.
+            // The bytes may have been corrupted in transit.
             Err(TierError::Damaged { .. }) if !last_try => {}
             loaded => return loaded,
         }

@@ -1,4 +1,4 @@
-//! Whether one object is what was written: its length, its index, each batch, and the checksum of all.
+//! Verifies one object: its length, its index, each batch, and its overall checksum.
 
 use bytes::Bytes;
 use thalweg::PartitionId;
@@ -22,8 +22,8 @@ pub(crate) async fn check(
     Check::begin(store, *object, runs).await?.go_on(store, u64::MAX).await.map(drop)
 }
 
-/// An object that is being read from its start, some MiB at a time. Each batch is compared with the index,
-/// which knows where damage is; the checksum of the whole finds the rest.
+/// An incremental check of an object, a few MiB at a time. Comparing each batch with the index locates
+/// corruption, and the overall checksum covers the remaining bytes.
 pub(crate) struct Check {
     pub object: ObjectMeta,
     /// All entries, and how many of them are done.
@@ -46,10 +46,14 @@ impl Check {
     ) -> Result<Check, StoreError> {
         let name = object_name(object.file);
         let missing =
-            || StoreError { failure: Failure::NotFound, ..corrupt(store, &name, "it is not there") };
+            || StoreError { failure: Failure::NotFound, ..corrupt(store, &name, "the object is missing") };
         let bytes = store.info(&name).await?.ok_or_else(missing)?.bytes;
         if bytes != object.bytes {
-            return Err(corrupt(store, &name, &format!("it has {bytes} B, written were {}", object.bytes)));
+            return Err(corrupt(
+                store,
+                &name,
+                &format!("the object has {bytes} B, expected {}", object.bytes),
+            ));
         }
         let decode = |bytes: Bytes| read_footer(&bytes, &object, runs);
         let footer = ranges::read(store, object.file, object.footer_position..bytes, decode).await?;
@@ -76,7 +80,7 @@ impl Check {
                 }
                 let crc = checksum_on(self.crc, &bytes);
                 if end == object.bytes && crc != object.crc {
-                    return Err(format!("its checksum is {crc:08x}, written was {:08x}", object.crc));
+                    return Err(format!("the object has checksum {crc:08x}, expected {:08x}", object.crc));
                 }
                 Ok(crc)
             };
@@ -92,17 +96,19 @@ fn read_footer(bytes: &[u8], object: &ObjectMeta, runs: &[Run]) -> Result<Footer
     let trailer = bytes.len().checked_sub(TRAILER_BYTES).and_then(|at| bytes.get(at..));
     let trailer = Trailer::read(trailer.unwrap_or_default()).map_err(|error| error.to_string())?;
     if trailer.footer_position != object.footer_position {
-        return Err("its index is not where the catalog says".to_owned());
+        return Err("the object's index is not at the position that the remote manifest records".to_owned());
     }
     let footer = decode_footer(bytes, &trailer).map_err(|error| error.to_string())?;
-    // The catalog does not say whether a run is compacted, and has offsets without records before it.
+    // The manifest does not record whether a run is compacted, and may extend a run back over empty offsets.
     let is = |found: &Run, run: &Run| {
         run.base_offset <= found.base_offset
             && *run == Run { compacted: false, base_offset: run.base_offset, ..*found }
     };
     if let Some(run) = runs.iter().find(|run| !footer.runs.iter().any(|found| is(found, run))) {
         let (from, to) = (run.base_offset, run.end_offset);
-        return Err(format!("its index has no run with the offsets {from}..{to} that the catalog says"));
+        return Err(format!(
+            "the object's index lacks the offsets {from}..{to} that the remote manifest records"
+        ));
     }
     Ok(footer)
 }

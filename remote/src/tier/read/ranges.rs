@@ -1,4 +1,4 @@
-//! An object of any size, read a range at a time.
+//! Verified range reads of an object.
 
 use std::ops::Range;
 
@@ -12,10 +12,10 @@ use crate::tier::upload::object::corrupt;
 
 /// Bytes that are read at a time, unless a single entry of the index has more.
 const WINDOW_BYTES: u64 = 8 << 20;
-/// How often a range is read before it counts as damaged: it may have been on its way to us.
+/// Reads of a range before it counts as corrupt: the bytes may have been corrupted in transit.
 const READS: u32 = 3;
 
-/// A range, and what `check` makes of it.
+/// Reads a range, and returns what `check` decodes from it.
 ///
 /// # Errors
 /// [`StoreError`]; with what `check` says, as [`Failure::Damaged`](crate::store::Failure::Damaged).
@@ -30,7 +30,7 @@ pub(crate) async fn read<T>(
         let bytes = store.get_range(&name, range.clone()).await?;
         let checked = match range.start + bytes.len() as u64 == range.end {
             true => check(bytes),
-            false => Err(format!("{} B came of the bytes {range:?}", bytes.len())),
+            false => Err(format!("received {} B, but bytes {range:?} were requested", bytes.len())),
         };
         match checked {
             Ok(found) => return Ok(found),
@@ -69,7 +69,7 @@ pub(crate) fn cut_index(
     object: &ObjectMeta,
     run: &Run,
 ) -> Result<Vec<IndexEntry>, String> {
-    let index = within(bytes, start, index_range(object, run)).ok_or("its index comes short")?;
+    let index = within(bytes, start, index_range(object, run)).ok_or("the object's index is truncated")?;
     let entries = index.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
     entries.collect::<Result<_, _>>().map_err(|error| error.to_string())
 }
@@ -111,7 +111,7 @@ pub(crate) fn cut(
     entry: &IndexEntry,
 ) -> Result<Vec<BatchView>, String> {
     let range = entry.position..entry.position.saturating_add(entry.bytes.into());
-    let piece = within(bytes, start, range).ok_or("its index names bytes that did not come")?;
+    let piece = within(bytes, start, range).ok_or("the object's index refers to bytes that were not read")?;
     read_entry(entry, partition, piece).map_err(|error| error.to_string())
 }
 

@@ -1,8 +1,8 @@
-//! Reading it back: what a shard no longer has on disk, in pieces that are kept for a while.
+//! Serves fetches for offsets that are no longer on disk, with a cache and read-ahead.
 //!
-//! A fetch costs two requests at most: the index of the run, and a piece of it. Both are cached, and asked
-//! for once by however many readers wait for them. Only a run with a very long index costs more: it is halved
-//! first, by one entry each time.
+//! A fetch costs at most two requests: the run's index, and one piece of the run. Both are cached, and
+//! concurrent readers share a request. A very long index costs more, because it is first narrowed by binary
+//! search.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,12 +29,12 @@ const INDEX_BYTES_MAX: u64 = 576 << 10;
 const INDEX_ONE_IN: u64 = 8;
 /// Pieces that are asked for ahead of a reader that goes on where it was: 2 MiB of small batches.
 const AHEAD_PIECES: usize = 8;
-/// The part of the cache that is for what was used again. What is read ahead waits for its reader in the
-/// rest: in the usual 3 % it was gone before he came.
+/// The share of the cache for entries that were used more than once. Read-ahead waits in the rest; with the
+/// default of 3% it would be evicted before its reader arrived.
 const HOT_PART: f64 = 0.5;
 /// One reader is ahead by one part in so many of the cache at most.
 const AHEAD_ONE_IN: u64 = 4;
-/// Readers whose place is remembered, to see whether they go on.
+/// How many reader positions are remembered, to detect sequential reads.
 const PLACES_MAX: usize = 4096;
 
 /// What is cached, by object and first entry of the run; an index also by its entries, a piece by its place.
@@ -66,7 +66,7 @@ impl Weighter<Key, Cached> for ByBytes {
     }
 }
 
-/// Gives readers what is in the store. Cloning shares it.
+/// Reads from the store on behalf of the shards. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Reader(Arc<Inner>);
 
@@ -81,7 +81,7 @@ struct Inner {
 }
 
 fn unwanted() -> String {
-    "nobody waits for it any more".to_owned()
+    "the fetch was cancelled".to_owned()
 }
 
 fn bytes_of(entries: &[IndexEntry]) -> u64 {
@@ -145,11 +145,11 @@ impl Reader {
         let Some(placed) = placed else {
             return match fetch.from() {
                 HistoryFrom::Timestamp(_) => fetch.pass_on(),
-                HistoryFrom::Offset(_) => fetch.fail("the history's catalog does not have it"),
+                HistoryFrom::Offset(_) => fetch.fail("the offset is not in the remote manifest"),
             };
         };
         let mut read = self.read(&placed, &fetch).await;
-        // Merged into another object meanwhile, and gone.
+        // The object may have been merged into another and deleted meanwhile.
         let now = self.0.catalog.read().locate(fetch.partition(), fetch.from());
         if let Some(now) = now.filter(|now| read.is_err() && *now != placed) {
             read = self.read(&now, &fetch).await;
@@ -180,7 +180,8 @@ impl Reader {
             && let Some(before) = self.went_on(fetch.partition(), offset)
         {
             asked_to = if self.0.quota.is_crowded() { before } else { self.reach(&index, piece + 1) };
-            // Each once: where readers drive out what others have read ahead, asking again makes it worse.
+            // Read each piece ahead only once: when readers evict each other's pieces, repeating makes it
+            // worse.
             self.read_ahead(fetch.partition(), placed, &index, before.max(piece + 1)..asked_to);
         }
         let found = self.piece(placed, &index, piece, Some(fetch)).await?;
@@ -233,17 +234,24 @@ impl Reader {
         Ok((part, self.index(&part, wanted).await?))
     }
 
-    /// The index of a run. Who waits for another's answer may be `wanted` no more when his turn comes.
+    /// The index of a run. `wanted` is checked just before the request, because the fetch may have been
+    /// cancelled while it waited.
     async fn index(&self, placed: &Placed, wanted: impl Fn() -> bool) -> Result<Index, String> {
         let key = Key::Index(placed.file, placed.run.first_entry, placed.run.entry_count);
         let read = async { if wanted() { self.read_index(placed).await } else { Err(unwanted()) } };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
-        if let Cached::Index(index) = cached { Ok(index) } else { Err("another thing was cached".to_owned()) }
+        if let Cached::Index(index) = cached {
+            Ok(index)
+        } else {
+            Err("internal error: the cache entry has the wrong type".to_owned())
+        }
     }
 
     async fn read_index(&self, placed: &Placed) -> Result<Cached, String> {
         let object = self.0.catalog.read().objects.get(&placed.file).copied();
-        let Some(object) = object else { return Err(format!("object {} is no longer there", placed.file)) };
+        let Some(object) = object else {
+            return Err(format!("object {} is no longer in the remote manifest", placed.file));
+        };
         let entries = ranges::index(&*self.0.store, &object.meta, &placed.run).await;
         Ok(Cached::Index(in_pieces(entries.map_err(|error| error.to_string())?)))
     }
@@ -261,8 +269,9 @@ impl Reader {
             if fetch.is_some_and(|fetch| !fetch.is_wanted()) {
                 return Err(unwanted());
             }
-            // Who looks for a time asks once for each partition, one after the other. What has waited here is
-            // read whether it is still wanted or not: a fetch that has given up finds it the next time.
+            // Timestamp lookups are exempt from the rate limit: a client makes one per partition, in
+            // sequence. A read that has waited for the limit goes ahead even if its fetch was cancelled, so
+            // that the retry finds it cached.
             if !fetch.is_some_and(|fetch| matches!(fetch.from(), HistoryFrom::Timestamp(_))) {
                 self.0.quota.take(bytes_of(&index[piece])).await;
             }
@@ -272,7 +281,7 @@ impl Reader {
         if let Cached::Piece(batches) = cached {
             Ok(batches)
         } else {
-            Err("another thing was cached".to_owned())
+            Err("internal error: the cache entry has the wrong type".to_owned())
         }
     }
 
@@ -281,7 +290,7 @@ impl Reader {
         Ok(Cached::Piece(batches.map_err(|error| error.to_string())?.into()))
     }
 
-    /// If a fetch goes on where another one ended: up to which piece that one has asked ahead.
+    /// If this fetch continues an earlier one, the end of that one's read-ahead.
     fn went_on(&self, partition: PartitionId, from: Offset) -> Option<usize> {
         let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
         places.remove(&(partition, from))
@@ -311,7 +320,7 @@ impl Reader {
             let key = Key::Piece(placed.file, placed.run.first_entry, piece);
             if self.0.cache.peek(&key).is_none() {
                 let (reader, placed, index) = (self.clone(), *placed, index.clone());
-                // Whoever needs it asks again if this fails.
+                // If this fails, the fetch that needs the piece requests it again.
                 self.0.runtime.spawn(async move { drop(reader.piece(&placed, &index, piece, None).await) });
             }
         }

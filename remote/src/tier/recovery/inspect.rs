@@ -1,4 +1,4 @@
-//! A history looked at from outside, with nothing but its store: what it has, and whether it is whole.
+//! Reads and verifies tiered data without a data directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub struct Held {
     pub to: Offset,
 }
 
-/// An object that is not what was written.
+/// An object that is corrupt or missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CorruptObject {
     /// Its name in the store.
@@ -52,7 +52,7 @@ pub struct CorruptObject {
 /// catalog says is in it. `progress` hears of the bytes done so far.
 ///
 /// # Errors
-/// [`TierError`] if the store does not answer; damage is no error.
+/// [`TierError`] if the store fails. Corruption is reported in the result instead.
 pub async fn verify(
     store: &Arc<dyn ObjectStore>,
     catalog: &Catalog,

@@ -1,4 +1,4 @@
-//! A log from its history alone: when the disk is gone, list and get are enough.
+//! Rebuilds a log from its object store after the disk is lost.
 
 use std::sync::Arc;
 
@@ -9,20 +9,20 @@ use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::log::ManifestLog;
 
-/// Why a log was not made from its history.
+/// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// There are partitions already.
-    #[error("the data directory has {0} partitions: recover into a new one")]
+    #[error("the data directory already has {0} partitions: recover into a new one")]
     NotEmpty(usize),
     /// Nothing was ever kept there.
-    #[error("{0}: there is no history of a log")]
+    #[error("{0}: the store contains no tiered data; check the URL and its prefix")]
     Nothing(String),
     /// The store, or what is in it.
     #[error(transparent)]
     Tier(#[from] TierError),
     /// The log took no partition.
-    #[error("{name}: {source}")]
+    #[error("cannot create partition {name}: {source}")]
     Create {
         /// The partition.
         name: String,
@@ -42,9 +42,9 @@ pub struct Recovered {
     pub bytes: u64,
 }
 
-/// Makes every partition of a history in an empty log: each begins where its history ends, and readers get
-/// what is before that from the store. The history is this log's from then on; whoever had it is refused.
-/// `progress` hears of partitions made, and of how many there are.
+/// Creates the store's partitions in an empty log. Each starts where its remote data ends, and earlier
+/// offsets are read from the store. The log becomes the owner, and the previous owner is fenced. `progress`
+/// gets the number of partitions created and the total.
 ///
 /// # Errors
 /// [`RecoverError`]. What was made so far stays: begin again with a new directory.
@@ -59,13 +59,14 @@ pub async fn recover(
         return Err(RecoverError::NotEmpty(there));
     }
     let url = store.url().to_owned();
-    // Until all is made the history is nobody's: a log that lacks some of it would let go of that.
+    // Use a temporary owner until all partitions exist: a log that owned the manifest would drop those it
+    // lacks.
     let nobody = u128::from_le_bytes(*uuid::Uuid::new_v4().as_bytes());
     let mut manifest = ManifestLog::open(store, copy, nobody, true).await?;
     if manifest.catalog().read().number == 0 {
         return Err(RecoverError::Nothing(url));
     }
-    // First of all: a log that still lives must not go on while its partitions are taken over.
+    // Fence first: the previous owner may still be running.
     manifest.take_ownership(|_| Vec::new()).await?;
     let all: Vec<_> = manifest.catalog().read().partitions.values().cloned().collect();
     let mut recovered = Recovered::default();

@@ -1,4 +1,4 @@
-//! What waits for the store: how much it is, and for how long.
+//! Measures the upload backlog: the size and age of the records that are only on disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use crate::memory::PoolUser;
 use crate::tier::status::Shared;
 
-/// How old the figures get, about. Rounds that end soon measure twice as often: then nobody else has to.
+/// How stale a measurement may get. Upload rounds normally measure more often than this.
 const AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Asks the shards what they have on disk only, and notes how much it is.
+/// Asks each shard for its backlog, and records it.
 pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<Untiered>> {
     let mut all = Vec::with_capacity(log.shards());
     for shard in 0..log.shards() {
@@ -23,9 +23,8 @@ pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<Untiered>> {
     all
 }
 
-/// Measures whenever no round has for a while: a store that does not answer may keep one waiting for minutes,
-/// and who has lost the history begins none. What waits stays on disk, and producers have to be slowed before
-/// that is full.
+/// Measures the backlog when no round has done so recently. A round can wait minutes for an unresponsive
+/// store, and a fenced worker runs none, but backpressure must still start before the disk fills.
 pub(crate) async fn keep_measuring(log: Log, shared: Arc<Shared>) {
     let memory = PoolUser::new();
     loop {

@@ -1,4 +1,4 @@
-//! One object: gathered from the log, sent, and verified before anybody relies on it.
+//! Builds one object from the log, uploads it and verifies it.
 
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::{Run, SegmentIdentity, SegmentImage};
@@ -9,20 +9,20 @@ use crate::store::{Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
 use crate::{memory, stretches};
 
-/// Bytes asked of a shard at a time. While commits are under way it gives fewer.
+/// Bytes per fetch. A shard returns fewer while commits are in flight.
 const FETCH_BYTES: u32 = 1 << 20;
-/// Bytes of which an object takes no more, whatever was planned: records may be of very different sizes, and
-/// memory has limits. A batch that is larger has an object of its own.
+/// The hard limit on an object in memory. Plans only estimate sizes, and records can differ widely. A larger
+/// batch gets an object of its own.
 const OBJECT_BYTES_LIMIT: usize = 56 << 20;
 
-/// An object that is in the store as it should be, and in no catalog yet.
+/// An uploaded and verified object that the manifest does not refer to yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Uploaded {
     pub object: ObjectMeta,
     pub runs: Vec<Run>,
 }
 
-/// Who makes objects, and when.
+/// The number, origin and creation time of a new object.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ObjectIdentity {
     pub file: FileNumber,
@@ -38,32 +38,32 @@ impl From<ObjectIdentity> for SegmentIdentity {
     }
 }
 
-/// What was planned, as far as it could be had.
+/// The records of a plan that could be read.
 pub(crate) struct BuiltObject {
-    /// None if nothing of it is left.
+    /// `None` if there are none.
     pub image: Option<SegmentImage>,
-    /// Partitions of which the last part is missing: it can't be read, or there was no room.
+    /// Partitions whose part is incomplete, with the error if a read failed.
     pub unfinished: Vec<(PartitionId, Option<FetchError>)>,
 }
 
-/// An object in the making, of about `bytes` and its footer.
+/// An empty object with capacity for about `bytes` and a footer.
 pub(crate) fn empty_image(bytes: usize) -> SegmentImage {
     SegmentImage::within(memory::take(bytes + FETCH_BYTES as usize))
 }
 
-/// Gathers what was planned.
+/// Reads a plan's records from the log.
 pub(crate) async fn build_object(log: &Log, plan: &Plan, capacity: u64) -> BuiltObject {
     let mut image = empty_image(capacity as usize);
     let mut unfinished = Vec::new();
     for part in plan {
-        // It may have been deleted since, and made again.
+        // The partition may have been deleted and recreated since planning.
         let found = log.partition(&part.name).ok().filter(|found| found.id() == part.partition);
         let Some(partition) = found else { continue };
         match add_part(&partition, part, &mut image).await {
             Ok(true) => {}
             Ok(false) => unfinished.push((part.partition, None)),
             Err(error) => {
-                tracing::warn!(%error, "records can't be read for the history; trying again");
+                tracing::warn!(%error, "cannot read records for upload; retrying");
                 unfinished.push((part.partition, Some(error)));
             }
         }
@@ -71,11 +71,11 @@ pub(crate) async fn build_object(log: &Log, plan: &Plan, capacity: u64) -> Built
     BuiltObject { image: Some(image).filter(|image| image.batch_bytes() > 0), unfinished }
 }
 
-/// Adds the batches that begin within a part. Returns whether there was room for all of them.
+/// Adds the batches that start within a part. Returns whether all of them were added.
 async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) -> Result<bool, FetchError> {
     let options = FetchOptions { bytes_max: FETCH_BYTES, for_history: true, ..FetchOptions::default() };
     let (mut at, mut begun) = (part.from, false);
-    // Offsets without records belong to the run behind them: after a repair, or a compaction.
+    // Offsets that a repair or compaction emptied belong to the following run.
     let mut base = part.from;
     let outcome = 'all: loop {
         if at >= part.to || image.batch_bytes() >= OBJECT_BYTES_LIMIT {
@@ -83,7 +83,7 @@ async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) 
         }
         let fetched = match partition.fetch(at, options).await {
             Ok(fetched) => fetched,
-            // Trimmed meanwhile: what was taken stays, and the next plan begins behind the gap.
+            // Trimmed or deleted meanwhile. Keep what was read; the next plan starts after the gap.
             Err(FetchError::BelowLogStart { .. } | FetchError::NoSuchPartition(_)) => break Ok(false),
             Err(error) => break Err(error),
         };
@@ -120,10 +120,10 @@ async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) 
     outcome
 }
 
-/// Sends a segment as an object. It is read back unless the store has found the same checksum.
+/// Uploads a segment as an object, and reads it back unless the store has verified its checksum.
 ///
 /// # Errors
-/// [`StoreError`]. The object may be there: nobody will refer to it.
+/// [`StoreError`]. The object may exist, but nothing will refer to it.
 pub(crate) async fn send(
     store: &dyn ObjectStore,
     image: SegmentImage,
@@ -142,7 +142,7 @@ pub(crate) async fn send(
         created_ms,
     };
     if let PutOutcome::Theirs(_) = put_if_absent(store, &name, bytes).await? {
-        return Err(corrupt(store, &name, "there is another object of this name"));
+        return Err(corrupt(store, &name, "an object with this name and different contents already exists"));
     }
     if store.attest(&name).await? != Some((object.bytes, object.crc)) {
         verify(store, &object).await?;
@@ -153,26 +153,26 @@ pub(crate) async fn send(
 /// Reads an object back and compares its checksum.
 ///
 /// # Errors
-/// [`StoreError`], of kind [`Failure::Damaged`] if it is not what was written.
+/// [`StoreError`], of kind [`Failure::Damaged`] if the object is corrupt.
 pub(crate) async fn verify(store: &dyn ObjectStore, object: &ObjectMeta) -> Result<(), StoreError> {
     const READS: u32 = 2;
     let name = object_name(object.file);
     let mut reason = String::new();
-    // Once more if it differs: it may have been damaged on its way to us.
+    // Read again after a mismatch: the bytes may have been corrupted in transit.
     for _ in 0..READS {
         let (bytes, crc) = store.read_back(&name).await?;
         if (bytes, crc) == (object.bytes, object.crc) {
             return Ok(());
         }
         reason = format!(
-            "has {bytes} B with checksum {crc:08x}, written were {} B with {:08x}",
+            "the object has {bytes} B with checksum {crc:08x}, expected {} B with {:08x}",
             object.bytes, object.crc
         );
     }
     Err(corrupt(store, &name, &reason))
 }
 
-/// The error for an object that is not what was written.
+/// The error for a corrupt object.
 pub(crate) fn corrupt(store: &dyn ObjectStore, name: &str, reason: &str) -> StoreError {
     StoreError {
         store: store.url().to_owned(),

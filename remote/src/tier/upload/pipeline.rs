@@ -1,5 +1,8 @@
-//! Objects on their way, side by side. They are given in the order in which they were planned, some at
-//! a time: the catalog takes these while others are still being sent.
+//! Builds and uploads objects concurrently, and returns them in plan order.
+//!
+//! The order matters because the manifest allows no gaps: if one object fails, the runs of its partitions in
+//! later objects are left out. Objects are returned in batches, so that one batch can be committed while the
+//! next uploads.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
@@ -20,52 +23,52 @@ use crate::tier::error::TierError;
 use crate::tier::panics::panic_message;
 use crate::tier::worker::Worker;
 
-/// Objects that were sent, as many as there are in a row.
+/// Consecutive objects that have finished uploading.
 pub(crate) struct Completed {
     pub uploaded: Vec<Uploaded>,
-    /// The last reason why something is not in them, if it is a failure.
+    /// The last failure among their plans.
     pub failure: Option<TierError>,
 }
 
-/// What became of a plan.
+/// The outcome of one plan.
 struct Outcome {
     uploaded: Option<Uploaded>,
-    /// Partitions of which something is missing.
+    /// Partitions whose part is incomplete.
     unfinished: Vec<(PartitionId, Option<FetchError>)>,
 }
 
-/// Objects on their way. Dropping it gives them up.
+/// Uploads in flight. Dropping it cancels them.
 pub(crate) struct UploadPipeline {
     log: Log,
     store: Arc<dyn ObjectStore>,
     config: TierConfig,
-    /// Plans that were not begun yet.
+    /// Plans that have not been started.
     waiting: VecDeque<(ObjectIdentity, Plan)>,
-    /// None of them is begun any more after this, if something went.
+    /// After this time no plan is started, provided that an upload has succeeded.
     until: Option<Instant>,
     progressed: bool,
-    /// One for each object that is being sent. Closed when the store has failed: no more are tried on it.
+    /// One permit per concurrent upload. Closed after a store failure, so that no more are attempted.
     slots: Arc<Semaphore>,
     tasks: JoinSet<Result<Outcome, StoreError>>,
-    /// Which plan a task is for.
+    /// The index in `started` of each task's plan.
     plan_indexes: BTreeMap<Id, usize>,
-    /// Plans that are not waiting any more.
+    /// How many plans have left `waiting`, started or skipped.
     taken: usize,
-    /// Partitions of which nothing further is begun: it would be left out.
+    /// Partitions with an incomplete part. Their later parts are not started, because they would be left out.
     pub(crate) blocked: BTreeSet<PartitionId>,
-    /// The partitions of each plan that was begun.
+    /// The partitions of each started plan.
     started: Vec<Vec<PartitionId>>,
     done: BTreeMap<usize, Result<Outcome, TierError>>,
-    /// Plans whose objects were given already.
+    /// How many outcomes `next` has returned.
     returned: usize,
-    /// Partitions of which something is missing: what comes behind it is left out too.
+    /// Partitions with a gap in the returned objects. Their later runs are left out.
     incomplete: BTreeSet<PartitionId>,
     unread: BTreeSet<PartitionId>,
 }
 
 impl Worker {
-    /// Uploads objects, `uploads_max` at a time, while the next are gathered; begins none after `within`, if
-    /// that is given and something went.
+    /// Starts uploading `uploads_max` objects at a time while the next ones are built. Once an upload has
+    /// succeeded, no plan is started later than `within` from now.
     pub(crate) fn start_uploads(
         &mut self,
         plans: Vec<(ShardId, Plan)>,
@@ -94,22 +97,22 @@ impl Worker {
 }
 
 impl UploadPipeline {
-    /// Plans that had their turn, in their order.
+    /// How many plans, from the first, were started or skipped.
     pub(crate) fn taken(&self) -> usize {
         self.taken
     }
 
-    /// Whether all that was planned has been given.
+    /// Whether every planned record has been uploaded and returned.
     pub(crate) fn is_complete(&self) -> bool {
         self.incomplete.is_empty() && self.waiting.is_empty() && self.returned == self.started.len()
     }
 
-    /// Partitions that can't be read to their end.
+    /// Partitions with a read error.
     pub(crate) fn unread(&self) -> &BTreeSet<PartitionId> {
         &self.unread
     }
 
-    /// The next objects: as many as are sent at once, or all that are left. None behind the last.
+    /// The next `uploads_max` or more objects, or all that remain. `None` after the last.
     pub(crate) async fn next(&mut self) -> Option<Completed> {
         while self.ready() < self.config.uploads_max as usize {
             self.start_more();
@@ -117,7 +120,7 @@ impl UploadPipeline {
                 break;
             }
         }
-        // They go on while these get into the catalog.
+        // Keep uploading while the caller commits these.
         self.start_more();
         let first = self.returned;
         let mut completed = Completed { uploaded: Vec::new(), failure: None };
@@ -129,7 +132,7 @@ impl UploadPipeline {
         (self.returned > first).then_some(completed)
     }
 
-    /// Does `work`, and goes on sending meanwhile.
+    /// Awaits `work` while keeping the uploads going.
     pub(crate) async fn drive_while<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
@@ -142,7 +145,7 @@ impl UploadPipeline {
         }
     }
 
-    /// Waits until one of them is there, or has failed. False if none is on its way.
+    /// Waits for one task to finish. Returns false if none is running.
     async fn wait_for_one(&mut self) -> bool {
         let (id, outcome) = match self.tasks.join_next_with_id().await {
             Some(Ok((id, outcome))) => (id, outcome.map_err(TierError::Store)),
@@ -154,7 +157,7 @@ impl UploadPipeline {
             None => return false,
         };
         if outcome.is_err() {
-            self.slots.close(); // one that has panicked has not done so
+            self.slots.close(); // a task that panicked has not closed it
         }
         let unfinished = outcome.iter().flat_map(|outcome| &outcome.unfinished);
         self.blocked.extend(unfinished.map(|(partition, _)| *partition));
@@ -164,7 +167,7 @@ impl UploadPipeline {
         true
     }
 
-    /// Objects that can be given: none before them is missing.
+    /// How many consecutive outcomes are ready to return.
     fn ready(&self) -> usize {
         (self.returned..).take_while(|at| self.done.contains_key(at)).count()
     }
@@ -181,7 +184,8 @@ impl UploadPipeline {
             }
             let (log, store, capacity) = (self.log.clone(), self.store.clone(), self.config.object_bytes_max);
             self.started.push(plan.iter().map(|part| part.partition).collect());
-            // By plan, not as they are gathered: an object is of no use without those before it.
+            // Take permits in plan order, not as objects are built: an object is useless without its
+            // predecessors.
             let (free, slots) = (self.slots.clone().try_acquire_owned(), self.slots.clone());
             let task = self.tasks.spawn(async move {
                 let slot = async {
@@ -193,7 +197,7 @@ impl UploadPipeline {
                 if slot.is_err() {
                     unfinished.extend(plan.iter().map(|part| (part.partition, None)));
                 } else if let Some(image) = image {
-                    // Closed before the next one gets this slot.
+                    // On failure, close the semaphore before the next task gets this permit.
                     uploaded = Some(send(&*store, image, identity).await.inspect_err(|_| slots.close())?);
                 }
                 Ok(Outcome { uploaded, unfinished })
@@ -213,7 +217,7 @@ impl UploadPipeline {
         };
         if let Some(mut uploaded) = uploaded {
             uploaded.runs.retain(|run| !self.incomplete.contains(&run.partition));
-            // One that nobody has a use for is no success.
+            // An object with no usable run does not count as progress.
             completed.uploaded.extend(Some(uploaded).filter(|uploaded| !uploaded.runs.is_empty()));
         }
         for (partition, error) in unfinished {

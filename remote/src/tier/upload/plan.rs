@@ -1,4 +1,4 @@
-//! What goes next, and into which object: decided from what the shards have, by pure functions.
+//! Pure functions that decide when to upload, and which records go into which object.
 
 use std::sync::Arc;
 
@@ -11,36 +11,36 @@ use crate::tier::config::TierConfig;
 pub(crate) struct Part {
     pub partition: PartitionId,
     pub name: Arc<str>,
-    /// Batches that begin before it belong to the object before, if that is `cut`.
+    /// The first offset. If `cut` is set, a batch that starts before it belongs to the previous object.
     pub from: Offset,
-    /// Batches that begin at or behind it belong to the next.
+    /// Batches that start at or after this offset belong to the next object.
     pub to: Offset,
-    /// Whether `from` is a guess at where a batch begins.
+    /// Whether this continues a part in the previous object, so that `from` may be inside a batch.
     pub cut: bool,
 }
 
-/// What becomes one object: parts by ascending partition.
+/// The contents of one object, sorted by partition.
 pub(crate) type Plan = Vec<Part>;
 
-/// Whether what a shard has is worth an object now. `waited_ms`: how long the oldest of it has.
+/// Whether a shard's backlog is large or old enough to upload. `waited_ms` is its age.
 pub(crate) fn is_due(untiered: &[Untiered], waited_ms: u64, config: &TierConfig) -> bool {
     let bytes: u64 = untiered.iter().map(|each| each.bytes).sum();
     !untiered.is_empty() && (bytes >= config.upload_bytes_min || waited_ms >= config.upload_age_max_ms)
 }
 
-/// The place of a partition in the line: those behind the last one that had its turn come first.
+/// A partition's position in the round-robin order, which starts after `last`.
 fn place(partition: PartitionId, last: PartitionId) -> (bool, PartitionId) {
     (partition <= last, partition)
 }
 
-/// Which partition has had its turn last, now that these are planned.
+/// The partition that these plans reach last in the round-robin order.
 pub(crate) fn last_turn(plans: &[Plan], last: PartitionId) -> PartitionId {
     let planned = plans.last().into_iter().flatten().map(|part| part.partition);
     planned.max_by_key(|partition| place(*partition, last)).unwrap_or(last)
 }
 
-/// Distributes what a shard has over at most `objects_max` objects of about `bytes_max`, each partition in
-/// its turn behind the `last` one. What does not fit waits for the next time, and comes first then.
+/// Distributes a shard's backlog over at most `objects_max` objects of about `bytes_max`, starting with the
+/// partition after `last`. Partitions that do not fit come first in the next round.
 pub(crate) fn plan(
     mut untiered: Vec<Untiered>,
     last: PartitionId,
@@ -62,7 +62,7 @@ pub(crate) fn plan(
                 room = bytes_max;
             }
             let (offsets, left) = (to.0 - from.0, to.0 - at.0);
-            // As if all records were of one size.
+            // Estimate as if all records had the same size.
             let left_bytes = scaled(bytes, left, offsets).max(1);
             let fits = if left_bytes <= room { left } else { scaled(left, room, left_bytes).max(1) };
             let next = at.plus(fits);

@@ -1,4 +1,4 @@
-//! One round: what is due on all shards becomes objects, side by side, and one step of the catalog.
+//! One upload round: plans what is due on all shards, uploads it, and commits it to the remote manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,30 +16,31 @@ use crate::tier::manifest::catalog::PartitionEntry;
 use crate::tier::manifest::edit::{Change, TieredPartition, TieredRun};
 use crate::tier::worker::Worker;
 
-/// Objects of a round, in so many times those that are sent at once: between two rounds nothing is.
+/// Objects per round, as a multiple of `uploads_max`. The pipeline is empty between rounds, so a round should
+/// fill it several times.
 const PLANS_PER_UPLOAD_SLOT: usize = 4;
-/// After so long a round begins no further object: trims and others wait for its end.
+/// A round starts no object after this time, because commands wait for the round to end.
 const START_WITHIN: Duration = Duration::from_secs(1);
 
-/// What became of a round.
+/// The outcome of a round.
 pub(crate) enum Round {
-    /// Something went: there may be more.
+    /// The round made progress, and more may be due.
     Progressed,
     /// There was nothing to do.
     Idle,
-    /// Nothing went, because these partitions can't be read.
+    /// Nothing was uploaded, because these partitions cannot be read.
     Unreadable(FetchError, BTreeSet<PartitionId>),
 }
 
 impl Worker {
-    /// One round: what is due on all shards, as many objects at once as may be. `wanted`: all
-    /// that begins before these offsets instead, due or not.
+    /// Uploads the records that are due. If `wanted` is given, it instead uploads the partitions that have a
+    /// backlog below these offsets, due or not.
     pub(crate) async fn upload(
         &mut self,
         wanted: Option<&BTreeMap<PartitionId, Offset>>,
     ) -> Result<Round, TierError> {
         let mut plans: Vec<(ShardId, Plan)> = Vec::new();
-        // With each plan, whose turn was last when it is sent.
+        // For each plan: its shard, and the round-robin position once the plan has been started.
         let mut turns = Vec::new();
         let mut starts = BTreeMap::new();
         let mut shards: Vec<_> = measure(&self.log, &self.shared).await.into_iter().enumerate().collect();
@@ -67,11 +68,11 @@ impl Worker {
         }
         if !self.owns {
             self.take_ownership().await?;
-            return Ok(Round::Progressed); // to plan again, behind what the history turned out to have
+            return Ok(Round::Progressed); // plan again: the store may be ahead of the local copy
         }
         let (mut progressed, mut failure) = (false, None);
         let mut pipeline = self.start_uploads(plans, SegmentKind::Shared, Some(START_WITHIN));
-        // Perhaps it can be read now. What is behind it waits until that is known.
+        // Retry the first part of partitions that failed last time, but do not start their later parts.
         pipeline.blocked.clone_from(&self.unread);
         while let Some(completed) = pipeline.next().await {
             let changes = self.changes(&starts, &completed.uploaded).await;
@@ -89,7 +90,7 @@ impl Worker {
         turns[..pipeline.taken()].iter().for_each(|(shard, last)| self.last_turns[*shard] = *last);
         match failure {
             Some(failure) if progressed => {
-                // Behind what went: it would look as if all were well again.
+                // Record the failure last: a successful upload clears it, which would hide a failing store.
                 self.shared.failed(&failure);
                 Ok(Round::Progressed)
             }
@@ -103,7 +104,8 @@ impl Worker {
         }
     }
 
-    /// Names the next object: nobody else gives it the same name.
+    /// Numbers the next object. The epoch in the upper half makes the number unique across owners and
+    /// restarts.
     pub(crate) fn next_object(&mut self, shard: ShardId, kind: SegmentKind) -> ObjectIdentity {
         self.objects += 1;
         let epoch = self.manifest.catalog().read().epoch;
@@ -111,9 +113,8 @@ impl Worker {
         ObjectIdentity { file, directory: self.log.identity(), shard, kind, created_ms: wall_ms() }
     }
 
-    /// What the catalog has to learn of new objects: of partitions it does not know, and of each run that
-    /// goes on where the one before it ended. Others are of partitions that were trimmed or deleted
-    /// meanwhile.
+    /// The manifest changes for new objects: new partitions, and each run that continues its partition. Other
+    /// runs belong to partitions that were trimmed or deleted meanwhile, and are left out.
     async fn changes(&self, starts: &BTreeMap<PartitionId, Untiered>, uploaded: &[Uploaded]) -> Vec<Change> {
         let mut changes = Vec::new();
         let mut known: BTreeMap<PartitionId, RemoteEnd> = BTreeMap::new();
@@ -125,7 +126,7 @@ impl Worker {
                 known.insert(each.partition, RemoteEnd { number, end, is_empty });
                 continue;
             }
-            // New, or trimmed beyond what the history has.
+            // The partition is new, or was trimmed past its remote end.
             let Some(meta) = self.describe(each, kept.as_ref(), next_number).await else { continue };
             next_number = next_number.max(meta.number + 1);
             known.insert(each.partition, RemoteEnd { number: meta.number, end: meta.start, is_empty: true });
@@ -136,7 +137,8 @@ impl Worker {
             for run in runs {
                 let Some(known) = known.get_mut(&run.partition) else { continue };
                 if known.continues_with(run) {
-                    // There are no records between: what comes behind one that was left out is left out too.
+                    // Any offsets in between have no records: after a failed part, the pipeline leaves out
+                    // all later runs.
                     let run = Run { base_offset: run.base_offset.min(known.end), ..*run };
                     taken.push(TieredRun { partition: known.number, run });
                     (known.end, known.is_empty) = (run.end_offset, false);
@@ -170,7 +172,7 @@ impl Worker {
     }
 }
 
-/// Where a partition's history ends.
+/// Where a partition ends in the store.
 struct RemoteEnd {
     number: u32,
     end: Offset,
@@ -178,7 +180,8 @@ struct RemoteEnd {
 }
 
 impl RemoteEnd {
-    /// Whether a run is what comes next. Only the first may begin before it has to: in the middle of a batch.
+    /// Whether a run continues the partition. Only the first run may start before `end`, which a trim can put
+    /// inside a batch.
     fn continues_with(&self, run: &Run) -> bool {
         run.end_offset > self.end && (run.base_offset >= self.end || self.is_empty)
     }

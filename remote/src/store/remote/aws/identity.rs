@@ -120,7 +120,8 @@ impl Selector<'_> {
             provider = provider.with_external_id(id.to_owned());
         }
         if let Some(seconds) = profile.get("duration_seconds") {
-            let seconds = seconds.parse().map_err(|_| invalid("has a duration_seconds that is no number"))?;
+            let seconds =
+                seconds.parse().map_err(|_| invalid("has a duration_seconds that is not a number"))?;
             provider = provider.with_duration_seconds(seconds);
         }
         Ok(Source::new(format!("the role {role}"), provider))
