@@ -54,7 +54,7 @@ pub enum BrokerError {
     #[error(transparent)]
     Listen(#[from] ListenError),
     /// The engine had stopped before it was closed.
-    #[error("the log ended with an error: {0}")]
+    #[error("the log did not close cleanly: {0}")]
     Close(#[from] thalweg::AppendError),
 }
 
@@ -115,7 +115,7 @@ impl Broker {
         let security = tokio::runtime::Handle::current().block_on(opening)?;
         let producer_ids = ProducerIds::open(journal, &mut found)?;
         if let Some(key) = found.left() {
-            let reason = "is not known to this version".to_owned();
+            let reason = "unknown to this version".to_owned();
             return Err(JournalError::Malformed { key: key.to_owned(), reason }.into());
         }
         let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
@@ -152,7 +152,7 @@ impl Broker {
             return Err(SettingsError {
                 key: "remote.storage.enable".into(),
                 value: "true".into(),
-                rule: "must be false here: the broker has no object store (store.url)".into(),
+                rule: "must be false: the broker has no object store; set store.url to add one".into(),
             });
         }
         check_message_size(&self.config, settings)
@@ -167,7 +167,7 @@ impl Broker {
         if !self.groups.forget_topic(name).await {
             tracing::warn!(
                 topic = name,
-                "offsets committed to a deleted topic are still there; the next start drops them"
+                "could not remove the committed offsets of a deleted topic; the next startup removes them"
             );
         }
         Ok(())
@@ -294,12 +294,14 @@ impl Running {
         let _ = stopping.send(true);
         let ended = async { while tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(GOODBYE_MAX, ended).await.is_err() {
-            tracing::warn!("some connections did not take their last answers");
+            tracing::warn!(
+                "shutdown timeout: closing connections whose clients have not read their last responses"
+            );
         }
         tasks.shutdown().await;
         noting.abort();
         if let Err(error) = broker.topics.note_producers(true).await {
-            tracing::warn!(%error, "the next start reads more of the log");
+            tracing::warn!(%error, "could not snapshot the producer state; the next startup will rebuild it");
         }
         if let Some(admin) = admin {
             admin.end().await;
@@ -328,7 +330,7 @@ async fn note_producers(broker: Arc<Broker>) {
             history.watch();
         }
         if let Err(error) = broker.topics.note_producers(false).await {
-            tracing::warn!(%error, "what idempotent producers did could not be noted");
+            tracing::warn!(%error, "could not snapshot the producer state; will retry");
         }
         broker.topics.bound_producers(PRODUCERS_IN_ALL_MAX).await;
     }

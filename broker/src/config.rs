@@ -317,7 +317,7 @@ impl SecurityConfig {
     fn validate(&self) -> Result<(), ConfigError> {
         for (index, name) in self.super_users.iter().enumerate() {
             if name.strip_prefix("User:").is_none_or(str::is_empty) {
-                let rule = "must be User: and a name, as access lists have it";
+                let rule = "must have the form User:NAME, as in ACLs";
                 return Err(ConfigError::new(format!("security.super_users[{index}]"), name, rule));
             }
         }
@@ -329,7 +329,9 @@ impl SecurityConfig {
         let is_super =
             self.super_users.iter().any(|name| name.strip_prefix("User:") == Some(first.name.as_str()));
         if self.authorization && !is_super {
-            return refused("must be in security.super_users too, or he could not make another user");
+            return refused(
+                "must also be in security.super_users, or this user could not create other users",
+            );
         }
         Ok(())
     }
@@ -345,7 +347,7 @@ impl BrokerConfig {
             return Err(ConfigError::new("node_id", self.node_id, "must be 0 or more"));
         }
         if self.listeners.is_empty() {
-            return Err(ConfigError::new("listeners", "[]", "must have one listener at least"));
+            return Err(ConfigError::new("listeners", "[]", "must have at least one listener"));
         }
         for (index, listener) in self.listeners.iter().enumerate() {
             listener.validate(index)?;
@@ -363,9 +365,9 @@ impl BrokerConfig {
         if let Some(member) = self.store.etcd.first() {
             let refused = |rule| Err(ConfigError::new("store.etcd", member, rule));
             if !cfg!(feature = "etcd") {
-                return refused("needs a program that was built with --features etcd");
+                return refused("requires a binary built with --features etcd");
             } else if self.store.url.is_none() {
-                return refused("is for a history: set store.url beside it");
+                return refused("is used only with tiered storage: also set store.url");
             }
         }
         let requests = self.store.requests.validate();
@@ -426,16 +428,18 @@ impl ListenerConfig {
     fn validate(&self, index: usize) -> Result<(), ConfigError> {
         let key = |name: &str| format!("listeners[{index}].{name}");
         if self.address.ip().is_unspecified() && self.advertised.is_none() {
-            let rule =
-                "set `advertised` beside it: clients can't connect to an address that means all of them";
+            let rule = "clients cannot connect to a wildcard address: also set `advertised` to \
+                this broker's host:port";
             return Err(ConfigError::new(key("address"), self.address, rule));
         }
         let Some(advertised) = &self.advertised else { return Ok(()) };
         match host_and_port(advertised) {
             Some(_) => Ok(()),
-            None => {
-                Err(ConfigError::new(key("advertised"), advertised, "must be host:port, as clients reach it"))
-            }
+            None => Err(ConfigError::new(
+                key("advertised"),
+                advertised,
+                "must be the host:port that clients connect to",
+            )),
         }
     }
 }

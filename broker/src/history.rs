@@ -32,7 +32,7 @@ pub enum HistoryError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The place for the catalog's copy.
-    #[error("{path}: {source}")]
+    #[error("cannot use {path} for the local copy of the remote manifest: {source}")]
     Copy {
         /// The folder.
         path: String,
@@ -46,7 +46,7 @@ pub enum HistoryError {
     #[error(transparent)]
     Tier(#[from] TierError),
     /// The metadata partition could not be changed.
-    #[error("the metadata log: {0}")]
+    #[error("cannot configure the metadata log: {0}")]
     Metadata(#[from] ControlError),
     /// The metadata log can't be read or written.
     #[error(transparent)]
@@ -196,7 +196,8 @@ impl History {
                 backlog_bytes = status.backlog_bytes,
                 backlog_age_ms = status.backlog_age_ms,
                 last_failure = status.last_failure,
-                "the object store does not keep up; from 95 % of tier.backlog_* on producers are slowed"
+                "uploads to the object store are falling behind; producers are throttled once the backlog \
+                 reaches 95% of a tier.backlog_* limit"
             );
         }
     }

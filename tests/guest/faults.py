@@ -12,15 +12,15 @@ CLOCK = "/sys/devices/system/clocksource/clocksource0/current_clocksource"
 SETTINGS = [
     ("scheduler", f"{QUEUE}/scheduler", "none", "mq-deadline", "nvme0n1: mq-deadline"),
     ("write-back-throttling", f"{QUEUE}/wbt_lat_usec", "2000", "0", "off"),
-    ("completion-core", f"{QUEUE}/rq_affinity", "1", "0", "wherever the interrupt is"),
+    ("completion-core", f"{QUEUE}/rq_affinity", "1", "0", "on the interrupted core"),
     ("io-timeout", f"{QUEUE}/io_timeout", "3600000", "30000", "nvme0n1: 30 s"),
     ("frequency", f"{CORE}/cpufreq/scaling_governor", "performance", "schedutil", "schedutil on 2"),
     ("idle-states", f"{CORE}/cpuidle/state2/disable", "1", "0", "C2 allowed"),
     ("huge-pages", f"{HUGE}/enabled", "madvise", "never", "never"),
     ("huge-page-defrag", f"{HUGE}/defrag", "madvise", "always", "always"),
     ("swappiness", "/proc/sys/vm/swappiness", "1", "60", "60"),
-    ("dirty-pages", "/proc/sys/vm/dirty_background_ratio", "1", "90", "GiB on"),
-    ("zone-reclaim", "/proc/sys/vm/zone_reclaim_mode", "0", "1", "avoided"),
+    ("dirty-pages", "/proc/sys/vm/dirty_background_ratio", "1", "90", " GiB"),
+    ("zone-reclaim", "/proc/sys/vm/zone_reclaim_mode", "0", "1", "on"),
     ("numa-balancing", "/proc/sys/kernel/numa_balancing", "0", "1", "on"),
     # A file of the host's says 100, and nobody else looks at this one.
     ("kept-settings", "/proc/sys/vm/vfs_cache_pressure", "100", "50", "vm.vfs_cache_pressure is 50"),
@@ -81,7 +81,7 @@ def polling(queues):
 
 
 FAULTS = [
-    Fault("io-uring", "can't be used", "sysctl -w kernel.io_uring_disabled=2", "sysctl -w kernel.io_uring_disabled=0"),
+    Fault("io-uring", "unavailable", "sysctl -w kernel.io_uring_disabled=2", "sysctl -w kernel.io_uring_disabled=0"),
     Fault("memlock", "64 KiB", """ulimit -l 64
         thalweg() { setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock /usr/bin/thalweg "$@"; }"""),
     Fault("open-files", "1024", "ulimit -Sn 1024"),
@@ -89,7 +89,7 @@ FAULTS = [
     Fault("memory-limit", "128 MiB", in_group("memory.max", 128 << 20), verdict="fail"),
     Fault("io-limit", "wbps=1073741824", in_group("io.max", "$(cat /sys/block/nvme0n1/dev) wbps=1073741824")),
     # Behind the file system. Busybox has a command of that name, which can do less.
-    Fault("neighbours", "written a second", """setsid taskset -c 0 sh -c '
+    Fault("neighbours", "written per second", """setsid taskset -c 0 sh -c '
         while /usr/bin/blkdiscard --force --zeroout --offset 2G /dev/nvme0n1; do :; done' 2> /dev/null &
         echo $! > /run/neighbour""", "kill -- -$(cat /run/neighbour)"),
     Fault("poll-queues", "1 of 2, for 2 cores", polling(1), polling(0)),
@@ -101,10 +101,10 @@ FAULTS = [
     Fault("pre-written", "missing", """export THALWEG_DATA_DIR=/nvme/sparse; cp -r /nvme/log /nvme/sparse
         for file in $(find /nvme/sparse/shard-0 -size +4095k); do truncate -s 0 $file; truncate -s 4M $file; done""",
           "rm -r /nvme/sparse"),
-    Fault("siblings", "2, 3 are one", """echo 'shards = 2' > /run/two.toml
+    Fault("siblings", "2, 3 share a physical core", """echo 'shards = 2' > /run/two.toml
         export THALWEG_CONFIG=/run/two.toml THALWEG_DATA_DIR=/nvme/another"""),
     Fault("isolation disk-node", "2, 3", "taskset -pc 0,1 $$"),
-    Fault("time-sync", "on its own", "adjtimex --status 65"),
+    Fault("time-sync", "not synchronised", "adjtimex --status 65"),
     Fault("unit", "forbids io_uring", """mkdir /etc/systemd/system/thalweg.service.d
         echo 'SystemCallFilter=~@aio' > /etc/systemd/system/thalweg.service.d/safe.conf""",
           "rm -r /etc/systemd/system/thalweg.service.d"),

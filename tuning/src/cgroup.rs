@@ -29,14 +29,15 @@ impl Groups {
                 (own, unified) = (Some(path), true);
             }
         }
-        let own =
-            own.ok_or_else(|| Unseen::new("cgroup", format!("the process is in no group for {controller}")))?;
+        let own = own.ok_or_else(|| {
+            Unseen::new("cgroup", format!("the process is in no cgroup with the {controller} controller"))
+        })?;
         let mounts = Mount::all(host)?;
         let mount = mounts.iter().find(|mount| match unified {
             true => mount.file_system == "cgroup2",
             false => mount.file_system == "cgroup" && mount.has(controller),
         });
-        let how = "no control groups are mounted here; look at the limits from outside of the container";
+        let how = "no cgroup file system is mounted; check the limits from outside the container";
         let mount = mount.ok_or_else(|| Unseen::new("/sys/fs/cgroup", how))?;
         Ok(Groups { unified, dirs: dirs(mount, own) })
     }

@@ -10,25 +10,29 @@ const FAST: [&str; 5] = ["tsc", "kvm-clock", "hyperv_clocksource_tsc_page", "arc
 pub(crate) fn source(host: &Host) -> Result<Finding, Unseen> {
     let now = host.read(format!("{SOURCE}/current_clocksource"))?;
     if FAST.contains(&now.as_str()) {
-        return Ok(Finding::pass(now, "a reading is no system call"));
+        return Ok(Finding::pass(now, "reading the clock needs no system call"));
     }
-    let finding = Finding::warn(now, "each reading asks the kernel, and it a device or the hypervisor")
-        .measured("with the TSC a reading takes 34 ns; others take microseconds");
+    let finding =
+        Finding::warn(now, "each clock read is a system call that queries a device or the hypervisor")
+            .measured("a clock read takes 34 ns with the TSC, and microseconds with other sources");
     let available = host.read(format!("{SOURCE}/available_clocksource")).unwrap_or_default();
     let better = FAST.into_iter().find(|fast| available.split_whitespace().any(|each| each == *fast));
     Ok(match better {
         Some(better) => finding.sysfs(&format!("{SOURCE}/current_clocksource"), better),
-        None => finding.advice("the kernel found the TSC unreliable here: `dmesg | grep -i tsc` says why"),
+        None => finding.advice("the kernel found the TSC unreliable; `dmesg | grep -i tsc` shows why"),
     })
 }
 
 pub(crate) fn synchronised(host: &Host) -> Result<Finding, Unseen> {
     Ok(match host.answers.synchronised.ok_or_else(|| host.unanswered("the clock"))? {
-        true => Finding::pass("synchronised", "records get the right time"),
-        false => Finding::warn("on its own", "nobody corrects this clock, and records carry its time")
-            .cited("retention by age and reads by time follow the clock", "docs/retention.md")
-            .by_hand("systemctl enable --now systemd-timesyncd")
-            .advice("chrony does as well, and better in virtual machines"),
+        true => Finding::pass("synchronised", "records get accurate timestamps"),
+        false => Finding::warn(
+            "not synchronised",
+            "no time service corrects this clock, and record timestamps come from it",
+        )
+        .cited("retention by age and reads by timestamp depend on the clock", "docs/retention.md")
+        .by_hand("systemctl enable --now systemd-timesyncd")
+        .advice("chrony also works, and is better in virtual machines"),
     })
 }
 

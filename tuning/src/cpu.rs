@@ -15,8 +15,9 @@ pub(crate) fn frequency(host: &Host) -> Result<Finding, Unseen> {
     for core in &shards {
         let path = format!("{CORES}/cpu{core}/cpufreq/scaling_governor");
         if !host.exists(&path) {
-            let how = "this kernel does not set it: in a virtual machine the hypervisor does";
-            return Err(Unseen::new("not set here", how));
+            let how =
+                "this kernel does not control the CPU frequency; in a virtual machine the hypervisor does";
+            return Err(Unseen::new("not available", how));
         }
         let governor = host.read(&path)?;
         if governor != "performance" {
@@ -27,9 +28,9 @@ pub(crate) fn frequency(host: &Host) -> Result<Finding, Unseen> {
         return Ok(Finding::pass("performance", format!("on the shards' cores, {}", cores(shards))));
     }
     let names: Vec<_> = others.iter().map(|(name, on)| format!("{name} on {}", cores(on.clone()))).collect();
-    let reason = "a core that was idle starts slowly, and a log with little to do is idle between commits";
+    let reason = "an idle core is slow to speed up, and a lightly loaded log is idle between commits";
     let mut finding = Finding::warn(names.join(", "), reason).unmeasured(
-        "shorter commits when there are few, for more power",
+        "lower commit latency under light load, at the cost of more power",
         "thalweg doctor experiment frequency",
     );
     for core in others.into_values().flatten() {
@@ -52,8 +53,8 @@ pub(crate) fn deep_states(host: &Host) -> Result<Vec<DeepState>, Unseen> {
         let states = format!("{CORES}/cpu{core}/cpuidle");
         let names = host.names(&states);
         if names.is_empty() {
-            let how = "this kernel shows no idle states: in a virtual machine the hypervisor has them";
-            return Err(Unseen::new("not set here", how));
+            let how = "this kernel exposes no idle states; in a virtual machine the hypervisor controls them";
+            return Err(Unseen::new("not available", how));
         }
         for state in names.iter().filter(|name| name.starts_with("state")) {
             let at = format!("{states}/{state}");
@@ -73,9 +74,11 @@ pub(crate) fn idle_states(host: &Host) -> Result<Finding, Unseen> {
         return Ok(Finding::pass("light", format!("the shards' cores wake within {WAKE_US_MAX} µs")));
     };
     let name = host.read(format!("{}/name", slowest.at)).unwrap_or_else(|_| "a deep state".to_owned());
-    let mut finding =
-        Finding::warn(format!("{name} allowed"), "a shard that sleeps wakes up as late as its core does");
-    let effect = format!("up to {} µs for each wake-up, by the kernel's own table", slowest.latency_us);
+    let mut finding = Finding::warn(
+        format!("{name} allowed"),
+        "a sleeping shard must wait for its core to leave the idle state",
+    );
+    let effect = format!("up to {} µs per wake-up, according to the kernel", slowest.latency_us);
     finding.cost = Some(Cost::Cited { effect, by: "/sys/devices/system/cpu/cpu0/cpuidle" });
     Ok(deep.iter().fold(finding, |finding, state| finding.sysfs(&format!("{}/disable", state.at), "1")))
 }
@@ -86,15 +89,16 @@ pub(crate) fn siblings(host: &Host) -> Result<Finding, Unseen> {
         let together = core_list(&host.read(format!("{CORES}/cpu{core}/topology/thread_siblings_list"))?);
         let shared: Vec<_> = shards.iter().copied().filter(|other| together.contains(other)).collect();
         if shared.len() > 1 {
-            let reason = "these are threads of one core: their shards take turns on it";
-            return Ok(Finding::warn(format!("{} are one", cores(shared)), reason)
-                .unmeasured("more appends a second from the same shards", "thalweg bench append")
+            let reason = "these are hardware threads of one physical core, so their shards compete for it";
+            return Ok(Finding::warn(format!("{} share a physical core", cores(shared)), reason)
+                .unmeasured("higher append throughput from the same shards", "thalweg bench append")
                 .advice(
-                    "start the log on cores of their own: `CPUAffinity=` in a unit, `taskset -c` in a shell",
+                    "run the log on separate physical cores: `CPUAffinity=` in a unit, \
+                     `taskset -c` in a shell",
                 ));
         }
     }
-    Ok(Finding::pass(cores(shards), "each shard has a core of its own"))
+    Ok(Finding::pass(cores(shards), "each shard has its own physical core"))
 }
 
 pub(crate) fn isolation(host: &Host) -> Result<Finding, Unseen> {
@@ -103,16 +107,16 @@ pub(crate) fn isolation(host: &Host) -> Result<Finding, Unseen> {
     let outside: Vec<_> = shards.iter().copied().filter(|core| !isolated.contains(core)).collect();
     if isolated.is_empty() {
         let how =
-            "as on most hosts; `thalweg doctor noise` measures how much the shards' cores are disturbed";
+            "this is normal; `thalweg doctor noise` measures how often the shards' cores are interrupted";
         return Ok(Finding::pass("none", how));
     }
     if outside.is_empty() {
         return Ok(Finding::pass(cores(isolated), "the scheduler puts nothing else on the shards' cores"));
     }
-    let reason = format!("they are kept free, and shards run on {} all the same", cores(outside));
+    let reason = format!("these cores are isolated, but shards run on {}", cores(outside));
     let list = isolated.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
     Ok(Finding::warn(cores(isolated), reason).unmeasured("shorter stalls", "thalweg doctor noise").advice(
-        format!("start the log there: `CPUAffinity={list}` in a unit, `taskset -c {list}` in a shell"),
+        format!("run the log on those cores: `CPUAffinity={list}` in a unit, `taskset -c {list}` in a shell"),
     ))
 }
 
@@ -146,7 +150,7 @@ mod tests {
             fake = fake.file(&format!("{CORES}/cpu{core}/topology/thread_siblings_list"), "0-1");
         }
         fake.expect("siblings", Pass, "0");
-        fake.shards(2).expect("siblings", Warn, "0, 1 are one");
+        fake.shards(2).expect("siblings", Warn, "0, 1 share a physical core");
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl Disk {
             let device = host.resolve(source).unwrap_or_else(|| source.to_owned());
             host.resolve(Path::new("/sys/class/block").join(device.file_name()?))
         };
-        let how = format!("{} on {} lies on no disk of this host", mount.file_system, mount.point.display());
+        let how = format!("{} on {} is not backed by a local disk", mount.file_system, mount.point.display());
         let top = by_number.or_else(by_name).ok_or_else(|| Unseen::new("the disk", how))?;
         let mut disks = Vec::new();
         below(host, &top, LAYERS_MAX, &mut disks);
@@ -190,7 +190,7 @@ mod tests {
         let fake = fake.file("/proc/self/mountinfo", &mount("253:0"));
         assert_eq!(names(&fake), ["nvme0n1", "nvme1n1"]);
         let fake = fake.file("/proc/self/mountinfo", &mount("0:31"));
-        assert!(Disk::of_data(&fake.host()).unwrap_err().to_string().contains("no disk"));
+        assert!(Disk::of_data(&fake.host()).unwrap_err().to_string().contains("not backed by a local disk"));
         let fake = fake.link("/sys/class/block/x", "../../devices/pci/nvme1/nvme1n1");
         assert_eq!(names(&fake), ["nvme1n1"]);
     }

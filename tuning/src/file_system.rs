@@ -19,37 +19,39 @@ pub(crate) fn kind(host: &Host) -> Result<Finding, Unseen> {
     let mount = Mount::of_data(host)?;
     let found = format!("{} on {}", mount.file_system, mount.point.display());
     Ok(match mount.file_system.as_str() {
-        "ext4" | "xfs" | "ext3" => Finding::pass(found, "it writes log files over in place"),
-        "tmpfs" | "ramfs" | "rootfs" => Finding::fail(found, "nothing in memory survives a power cut")
-            .cited("every record is lost", "tmpfs(5)")
-            .advice("give a --data-dir on a disk"),
-        "overlay" => Finding::warn(found, "this is a container's own layer: it goes when the container does")
+        "ext4" | "xfs" | "ext3" => Finding::pass(found, "it overwrites log files in place"),
+        "tmpfs" | "ramfs" | "rootfs" => {
+            Finding::fail(found, "this file system is in memory and does not survive a power cut")
+                .cited("every record is lost", "tmpfs(5)")
+                .advice("set --data-dir to a directory on a disk")
+        }
+        "overlay" => Finding::warn(found, "this is the container's writable layer, which is deleted with it")
             .cited("every record is lost with the container", "https://docs.docker.com/engine/storage/")
             .advice("mount a volume and put the data directory there: `-v /srv/thalweg:/var/lib/thalweg`"),
         "btrfs" | "zfs" | "bcachefs" | "nilfs2" | "f2fs" => Finding::warn(
             found,
-            "it never writes a block where it was, so blocks written beforehand are of no use",
+            "this file system is copy-on-write, so preallocating WAL files has no effect",
         )
-        .measured("1.4 to 2.9 times the latency of a commit, as for any block that is new")
-        .advice(
-            "make an ext4 or XFS file system for the log; on btrfs `chattr +C` on the empty directory helps",
-        ),
+        .measured("1.4 to 2.9 times the commit latency, as for any newly allocated block")
+        .advice("put the log on ext4 or XFS; on btrfs, `chattr +C` on the empty directory helps"),
         "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "virtiofs" | "fuse" | "fuseblk" => {
-            Finding::warn(found, "what a sync is worth is up to the server behind it")
-                .unmeasured("each commit is a round trip at least", "thalweg probe")
-                .advice("use a disk of this host; the log is made for one")
+            Finding::warn(found, "the durability of a sync depends on the file server")
+                .unmeasured("each commit takes at least one round trip", "thalweg probe")
+                .advice("use a local disk, which the log is designed for")
         }
-        _ => Finding::unknown(found, "the log was never tried on it: `thalweg probe` and `thalweg soak` do"),
+        _ => Finding::unknown(
+            found,
+            "this file system is untested; test it with `thalweg probe` and `thalweg soak`",
+        ),
     })
 }
 
 pub(crate) fn options(host: &Host) -> Result<Finding, Unseen> {
     let mount = Mount::of_data(host)?;
     let remount = |options: &str| format!("mount -o remount,{options} {}", shell_word(&mount.point));
-    let fstab = "for good: change the options in /etc/fstab";
+    let fstab = "to make it persistent, change the options in /etc/fstab";
     if let Some(option) = ["nobarrier", "barrier=0"].into_iter().find(|option| mount.has(option)) {
-        let reason =
-            "the file system's own records are not flushed: a power cut may take files, or all of it";
+        let reason = "write barriers are off: a power cut may lose files or corrupt the file system";
         return Ok(Finding::fail(option, reason)
             .cited("acknowledged records may be lost", GUIDE)
             .by_hand(remount("barrier=1"))
@@ -58,55 +60,53 @@ pub(crate) fn options(host: &Host) -> Result<Finding, Unseen> {
     if mount.has("ro") {
         return Ok(Finding::fail(
             "ro",
-            "nothing can be written; the kernel may have done that after an error",
+            "the file system is read-only; the kernel may have remounted it after an error",
         )
-        .cited("the log can't be opened", "mount(8)")
+        .cited("the log cannot be opened", "mount(8)")
         .by_hand(remount("rw"))
-        .advice("look into `dmesg` for errors of the disk first"));
+        .advice("first check `dmesg` for disk errors"));
     }
     if mount.has("data=journal") {
         return Ok(Finding::warn(
             "data=journal",
-            "every record is written twice, and never past the page cache",
+            "every record is written twice, and always through the page cache",
         )
-        .cited("direct I/O is switched off", GUIDE)
+        .cited("direct I/O is disabled", GUIDE)
         .advice("mount it with data=ordered: `umount`, change /etc/fstab, `mount`"));
     }
     if mount.has("sync") || mount.has("dirsync") {
-        return Ok(Finding::warn(
-            "sync",
-            "the file system waits for the disk where the log does not ask it to",
-        )
-        .unmeasured("background work takes longer", "thalweg bench append")
-        .by_hand(remount("async"))
-        .advice(fstab));
+        return Ok(Finding::warn("sync", "the file system syncs writes that the log does not need synced")
+            .unmeasured("background work takes longer", "thalweg bench append")
+            .by_hand(remount("async"))
+            .advice(fstab));
     }
     if mount.has("discard") && matches!(mount.file_system.as_str(), "ext4" | "xfs") {
         let finding = Finding::warn(
             "discard",
-            "the device is told of every deleted segment right away, beside commits",
+            "each deleted segment is discarded immediately, which competes with commits",
         )
-        .measured("a commit waits about 1 ms behind a step of 1 MiB, on a virtual disk");
-        let fstab = "take it out of /etc/fstab, and let `systemctl enable --now fstrim.timer` do it weekly";
+        .measured("a commit waits about 1 ms for each 1 MiB discard, on a virtual disk");
+        let fstab =
+            "remove discard from /etc/fstab, and trim weekly with `systemctl enable --now fstrim.timer`";
         return Ok(match mount.file_system.as_str() {
             "xfs" => finding.advice(format!("{fstab}; then unmount and mount it: XFS ignores a remount")),
-            _ => finding.by_hand(remount("nodiscard")).advice(format!("for good: {fstab}")),
+            _ => finding.by_hand(remount("nodiscard")).advice(format!("to make it persistent, {fstab}")),
         });
     }
-    Ok(Finding::pass(mount.options.join(","), "nothing there that hurts"))
+    Ok(Finding::pass(mount.options.join(","), "no harmful options"))
 }
 
 pub(crate) fn space(host: &Host) -> Result<Finding, Unseen> {
-    let space = host.answers.space.ok_or_else(|| host.unanswered("room"))?;
+    let space = host.answers.space.ok_or_else(|| host.unanswered("free space"))?;
     let found = format!("{} of {}", bytes(space.free), bytes(space.total));
-    let advice = "make room, or have partitions keep less: `thalweg log configure NAME --retention-bytes`";
+    let advice = "free up space, or lower retention: `thalweg log configure NAME --retention-bytes`";
     Ok(if space.free < FREE_BYTES_MIN {
-        let reason = "a new log takes 65 MiB at once, and one that runs needs them for its next files";
+        let reason = "a new log needs 65 MiB, and a running log needs as much for its next files";
         Finding::fail(found, reason)
             .cited("appends are refused when the disk is full", "docs/retention.md")
             .advice(advice)
     } else if space.free < FREE_BYTES_GOOD.max(space.total / FREE_PART) {
-        Finding::warn(found, "less than a twentieth, or than merging segments needs")
+        Finding::warn(found, "less than 5% is free, or less than merging segments needs")
             .cited("appends are refused when the disk is full", "docs/retention.md")
             .advice(advice)
     } else {
@@ -116,19 +116,18 @@ pub(crate) fn space(host: &Host) -> Result<Finding, Unseen> {
 
 pub(crate) fn pre_written(host: &Host) -> Result<Finding, Unseen> {
     let Some(files) = host.answers.written else {
-        let how =
-            "there is no log yet, or its file system does not tell; the engine writes its files beforehand";
-        return Ok(Finding::pass("no log to look at", how));
+        let how = "there is no log yet, or its file system does not report extents; the engine \
+            preallocates its files";
+        return Ok(Finding::pass("no log to inspect", how));
     };
     let missing = files.len.saturating_sub(files.written);
     if missing <= files.len / MISSING_PART {
-        return Ok(Finding::pass(bytes(files.len), "commits go into blocks that were written before"));
+        return Ok(Finding::pass(bytes(files.len), "commits overwrite preallocated, zero-filled blocks"));
     }
-    let reason =
-        "some blocks of its files are holes or only reserved, as after a copy that makes files sparse";
+    let reason = "some blocks of the log's files are holes or unwritten extents, as after a sparse copy";
     Ok(Finding::warn(format!("{} of {} missing", bytes(missing), bytes(files.len)), reason)
-        .measured("1.4 to 2.9 times the latency of a commit into such blocks")
-        .advice("copy the closed data directory once more with `cp -a --sparse=never`, and use the copy"))
+        .measured("1.4 to 2.9 times the latency for commits to such blocks")
+        .advice("stop the log, copy the data directory with `cp -a --sparse=never`, and use the copy"))
 }
 
 #[cfg(test)]
@@ -186,7 +185,7 @@ mod tests {
         };
         room(60 << 20, 1 << 30).expect("free-space", Fail, "60 MiB of 1 GiB");
         room(200 << 20, 1 << 30).expect("free-space", Warn, "200 MiB of 1 GiB");
-        room(1 << 30, 100 << 30).expect("free-space", Warn, "twentieth");
+        room(1 << 30, 100 << 30).expect("free-space", Warn, "less than 5%");
         room(50 << 30, 100 << 30).expect("free-space", Pass, "50 GiB");
     }
 

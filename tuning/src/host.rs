@@ -171,8 +171,8 @@ impl Host {
     /// Why something that only the kernel can answer has no answer.
     pub(crate) fn unanswered(&self, what: &str) -> Unseen {
         let how = match self.is_live() {
-            true => "the kernel would not say; a seccomp filter may have kept it from being asked",
-            false => "only a running kernel can tell: run doctor on that host",
+            true => "the kernel query failed; a seccomp filter may have blocked it",
+            false => "this check needs the running kernel: run doctor on that host",
         };
         Unseen::new(what, how)
     }
@@ -191,9 +191,10 @@ impl Host {
         match fs::read(self.place(path)) {
             Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim().to_owned()),
             Err(error) => Err(match error.kind() {
-                io::ErrorKind::NotFound => {
-                    Unseen::new(name, "this kernel does not have it, or it is not mounted")
-                }
+                io::ErrorKind::NotFound => Unseen::new(
+                    name,
+                    "this kernel does not provide the file, or its file system is not mounted",
+                ),
                 io::ErrorKind::PermissionDenied => {
                     Unseen::new(name, "only root may read it: run doctor with sudo")
                 }
@@ -206,7 +207,7 @@ impl Host {
     pub(crate) fn value<T: FromStr>(&self, path: impl AsRef<Path>) -> Result<T, Unseen> {
         let text = self.read(&path)?;
         let what = path.as_ref().display().to_string();
-        text.parse().map_err(|_| Unseen::new(what, format!("{text:?} is not what was expected there")))
+        text.parse().map_err(|_| Unseen::new(what, format!("unexpected content {text:?}")))
     }
 
     /// The process that is looked at, if it is another one than this.
@@ -223,7 +224,7 @@ impl Host {
     pub(crate) fn status(&self, field: &str) -> Result<String, Unseen> {
         let status = self.process_file("status")?;
         let found = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        let missing = || Unseen::new(field, "the status of the process does not say");
+        let missing = || Unseen::new(field, "this field is missing from the process's status file");
         Ok(found.ok_or_else(missing)?.trim().to_owned())
     }
 

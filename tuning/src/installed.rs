@@ -12,7 +12,7 @@ const UNITS: [&str; 3] = [
 
 pub(crate) fn unit(host: &Host) -> Result<Finding, Unseen> {
     let Some(path) = UNITS.into_iter().find(|path| host.exists(path)) else {
-        return Ok(Finding::pass("none", "the log is not a service of this host"));
+        return Ok(Finding::pass("none", "no thalweg.service is installed"));
     };
     let changes = "/etc/systemd/system/thalweg.service.d";
     let names = host.names(changes).into_iter().filter(|name| name.ends_with(".conf"));
@@ -27,18 +27,18 @@ pub(crate) fn unit(host: &Host) -> Result<Finding, Unseen> {
         .filter_map(|calls| calls.strip_prefix('~'))
         .any(|calls| calls.split_whitespace().any(|call| call == "@aio" || call.starts_with("io_uring")));
     let finding = if forbidden {
-        Finding::warn("forbids io_uring", "its SystemCallFilter takes the calls away that the ring needs")
-            .measured("blocking calls take its place: more processor time, no overlap")
+        Finding::warn("forbids io_uring", "its SystemCallFilter blocks the io_uring system calls")
+            .measured("the engine falls back to blocking calls: more CPU time, and no concurrent I/O")
     } else if !locks_freely(&last)
         && last("LimitMEMLOCK").and_then(size).is_none_or(|limit| limit < locked_bytes(host))
     {
-        Finding::warn("limits locked memory", "the kernel can't write from the tail cache itself")
-            .measured("15 % more latency and twice the processor time for groups of 1 MiB")
+        Finding::warn("limits locked memory", "the tail cache cannot be registered with io_uring")
+            .measured("15% more latency and twice the CPU time for 1 MiB commits")
     } else {
-        return Ok(Finding::pass(path, "lets the log have what it needs"));
+        return Ok(Finding::pass(path, "it allows io_uring and enough locked memory"));
     };
-    let advice = "`systemctl edit thalweg`: under [Service], `LimitMEMLOCK=infinity`, and no \
-                  SystemCallFilter that forbids @aio or io_uring. `tuning/thalweg.service` has both right";
+    let advice = "run `systemctl edit thalweg`; under [Service], set `LimitMEMLOCK=infinity` and remove any \
+        SystemCallFilter that blocks @aio or io_uring. See `tuning/thalweg.service`";
     Ok(finding.advice(advice))
 }
 
@@ -84,22 +84,22 @@ mod tests {
             limited(limit).expect("unit", Warn, "locked memory");
         }
         for limit in ["129M", "1G", "135266304:135266304", "infinity"] {
-            limited(limit).expect("unit", Pass, "needs");
+            limited(limit).expect("unit", Pass, "enough locked memory");
         }
         limited("1G").shards(8).expect("unit", Warn, "locked memory");
-        limited("8M\nAmbientCapabilities=CAP_IPC_LOCK").expect("unit", Pass, "needs");
-        unit("[Service]\nLimitMEMLOCK=8M").expect("unit", Pass, "needs");
+        limited("8M\nAmbientCapabilities=CAP_IPC_LOCK").expect("unit", Pass, "enough locked memory");
+        unit("[Service]\nLimitMEMLOCK=8M").expect("unit", Pass, "enough locked memory");
         unit("[Service]\nDynamicUser=yes").expect("unit", Warn, "locked memory");
         let bounded = |set: &str| unit(&format!("[Service]\nCapabilityBoundingSet={set}"));
-        bounded("~CAP_SYS_ADMIN").expect("unit", Pass, "needs");
+        bounded("~CAP_SYS_ADMIN").expect("unit", Pass, "enough locked memory");
         bounded("~CAP_SYS_ADMIN CAP_IPC_LOCK").expect("unit", Warn, "locked memory");
         bounded("CAP_SYS_ADMIN").expect("unit", Warn, "locked memory");
         let mended = limited("8M");
         let mended =
             mended.file("/etc/systemd/system/thalweg.service.d/a.conf", "[Service]\nLimitMEMLOCK=infinity");
-        mended.expect("unit", Pass, "needs");
+        mended.expect("unit", Pass, "enough locked memory");
         unit("LimitMEMLOCK=infinity\nSystemCallFilter=~@aio").expect("unit", Warn, "forbids io_uring");
-        unit("User = thalweg\nLimitMEMLOCK = infinity").expect("unit", Pass, "needs");
+        unit("User = thalweg\nLimitMEMLOCK = infinity").expect("unit", Pass, "enough locked memory");
         unit("User = thalweg\nLimitMEMLOCK = 8M").expect("unit", Warn, "locked memory");
         unit("SystemCallFilter = ~@aio").expect("unit", Warn, "forbids io_uring");
         // An older systemd has no io_uring in its set, and what it does not have would kill the log.

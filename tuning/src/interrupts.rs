@@ -8,7 +8,7 @@ use crate::host::{Host, Unseen, core_list, cores};
 
 /// Interrupts that have come from the disk's controller, by their number.
 fn numbers(host: &Host, disk: &Disk) -> Result<Vec<String>, Unseen> {
-    let how = "its controller has no interrupts of its own in sysfs: see /proc/interrupts";
+    let how = "sysfs lists no interrupts for its controller: see /proc/interrupts";
     let dir = disk.controller(host, "msi_irqs").ok_or_else(|| Unseen::new(&disk.name, how))?;
     let own = host.names(dir);
     let table = host.read("/proc/interrupts")?;
@@ -46,17 +46,17 @@ pub(crate) fn disk(host: &Host) -> Result<Finding, Unseen> {
             quiet.push(found);
             continue;
         }
-        let reason = "a shard runs there too, and its polling delays the end of its own commits";
+        let reason = "a shard runs on that core, and its polling delays its own commit completions";
         return Ok(Finding::warn(found, reason)
             .measured(
-                "a shard that polls there needs 1.03 times the device's own latency instead of 0.86 times",
+                "a shard that polls on that core takes 1.03 times the raw device latency instead of 0.86",
             )
             .advice(
-                "keep the log off that core with `CPUAffinity=` in its unit: the kernel does not let the \
-                 interrupts of virtio and NVMe disks be moved",
+                "keep the log off that core with `CPUAffinity=` in its unit; the kernel does not allow \
+                 moving the interrupts of virtio and NVMe disks",
             ));
     }
-    Ok(Finding::pass(quiet.join(", "), "no shard is in the way of the disk's answers"))
+    Ok(Finding::pass(quiet.join(", "), "no shard delays the disk's interrupts"))
 }
 
 #[cfg(test)]

@@ -12,22 +12,23 @@ pub(crate) fn usable(host: &Host) -> Result<Finding, Unseen> {
     let disabled = host.value("/proc/sys/kernel/io_uring_disabled").unwrap_or(0);
     let ring = host.answers.ring.as_ref().ok_or_else(|| host.unanswered("io_uring"))?;
     if let Some(how) = says_little(host, ring.is_ok(), filtered, disabled) {
-        return Err(Unseen::new("only tried by doctor", how));
+        return Err(Unseen::new("not tested for the log's process", how));
     }
     let reason = match ring {
         Ok(_) if filtered => {
-            return Ok(Finding::pass("works", "the seccomp filter around this process lets it pass"));
+            return Ok(Finding::pass("works", "this process's seccomp filter allows it"));
         }
-        Ok(_) => return Ok(Finding::pass("works", "a ring was made and used just now")),
+        Ok(_) => return Ok(Finding::pass("works", "doctor created and used a ring")),
         Err(reason) => reason,
     };
-    let finding = Finding::warn("can't be used", reason.as_str()).measured(
-        "blocking calls take its place: the same latency one at a time, more processor time, no overlap",
+    let finding = Finding::warn("unavailable", reason.as_str()).measured(
+        "the engine falls back to blocking calls: the same latency for single requests, more CPU time, \
+         and no concurrent I/O",
     );
     Ok(if disabled > 0 {
         finding.by_hand("sysctl -w kernel.io_uring_disabled=0").advice(
-            "somebody switched it off, perhaps for security: ask first. To keep the change, put \
-             `kernel.io_uring_disabled = 0` into /etc/sysctl.d/90-thalweg.conf",
+            "it may have been disabled for security: ask the administrator first. To make the change \
+             persistent, put `kernel.io_uring_disabled = 0` into /etc/sysctl.d/90-thalweg.conf",
         )
     } else if filtered {
         finding.advice(
@@ -43,14 +44,14 @@ pub(crate) fn usable(host: &Host) -> Result<Finding, Unseen> {
 fn says_little(host: &Host, works: bool, filtered: bool, disabled: u32) -> Option<String> {
     let other = host.other_process();
     if disabled == TO_SOME && (other.is_some() || works && host.is_capable(CAP_SYS_ADMIN)) {
-        let how = "kernel.io_uring_disabled=1 allows it to root and to the group kernel.io_uring_group only: \
-                   run doctor as the log's user, without --pid";
+        let how = "kernel.io_uring_disabled=1 allows io_uring only for root and the group \
+            kernel.io_uring_group: run doctor as the log's user, without --pid";
         return Some(how.to_owned());
     }
     let other = other.filter(|_| works && filtered)?;
     Some(format!(
-        "process {other} has a seccomp filter, which may refuse it; it has a ring if \
-         `ls -l /proc/{other}/fd` shows one"
+        "process {other} has a seccomp filter, which may block io_uring; `ls -l /proc/{other}/fd` shows \
+         whether it has a ring"
     ))
 }
 
@@ -58,14 +59,12 @@ pub(crate) fn features(host: &Host) -> Result<Finding, Unseen> {
     match host.answers.ring.as_ref().ok_or_else(|| host.unanswered("io_uring"))? {
         Err(_) => Err(Unseen::new("no ring", "see `io-uring`")),
         Ok(ring) if ring.deferred => {
-            Ok(Finding::pass(&ring.summary, "completions run only when a shard asks for them"))
+            Ok(Finding::pass(&ring.summary, "completion work is deferred until a shard polls for it"))
         }
         Ok(ring) => {
-            let reason = "this kernel can't leave completions until a shard asks for them";
+            let reason = "this kernel cannot defer completion work until a shard polls for it";
             let finding = Finding::warn(&ring.summary, reason);
-            Ok(finding
-                .measured("10 to 20 % more processor time for a commit")
-                .advice("a kernel from 6.1 on can"))
+            Ok(finding.measured("10 to 20% more CPU time per commit").advice("upgrade to Linux 6.1 or later"))
         }
     }
 }
@@ -92,7 +91,7 @@ mod tests {
         let filtered = refused().file("/proc/self/status", "Seccomp:\t2");
         filtered.expect("io-uring", Warn, "seccomp=");
         let fine = Fake::server().file("/proc/self/status", "Seccomp:\t2");
-        fine.expect("io-uring", Pass, "lets it pass");
+        fine.expect("io-uring", Pass, "filter allows it");
     }
 
     #[test]

@@ -33,9 +33,9 @@ pub(crate) fn kept(host: &Host) -> Result<Finding, Unseen> {
                 let name = path.strip_prefix("/proc/sys/").map(|name| name.replace('/', "."));
                 Finding::warn(
                     format!("{} is {}", name.as_ref().unwrap_or(path), chosen(&now)),
-                    format!("{file} says {value}: something changed it{tuned}"),
+                    format!("{file} sets {value}, but the value has been changed{tuned}"),
                 )
-                .unmeasured("what the setting is worth", "thalweg bench append")
+                .unmeasured("depends on the setting", "thalweg bench append")
             });
             finding = Some(warn.set(path, value));
         }
@@ -44,12 +44,14 @@ pub(crate) fn kept(host: &Host) -> Result<Finding, Unseen> {
     Ok(match (finding, installed, profile) {
         (Some(finding), ..) => finding,
         (None, Some(file), Some(name)) => {
-            Finding::warn(format!("tuned's profile is {name}"), format!("{file} is there and not in force"))
-                .unmeasured("what its settings are worth", "thalweg bench append")
+            Finding::warn(format!("tuned's profile is {name}"), format!("{file} is installed but not active"))
+                .unmeasured("depends on the profile's settings", "thalweg bench append")
                 .by_hand("tuned-adm profile thalweg")
         }
-        _ if files.is_empty() => Finding::pass("none", format!("no file keeps settings for the log{tuned}")),
-        _ => Finding::pass("in force", format!("all of {}{tuned}", files.join(", "))),
+        _ if files.is_empty() => {
+            Finding::pass("none", format!("no persistent settings are installed for the log{tuned}"))
+        }
+        _ => Finding::pass("applied", format!("all of {}{tuned}", files.join(", "))),
     })
 }
 
@@ -155,15 +157,15 @@ mod tests {
     #[test]
     fn a_kept_setting_that_is_not_in_force_is_told() {
         let kept = Fake::server().file(SYSCTL_FILE, "# why\nvm.swappiness = 60\nvm.none_such = 1\nodd");
-        kept.expect("kept-settings", Pass, "in force");
+        kept.expect("kept-settings", Pass, "applied");
         let changed = kept.file("/proc/sys/vm/swappiness", "100");
         let finding = changed.expect("kept-settings", Warn, "vm.swappiness is 100");
         assert_eq!(finding.fix.unwrap().now[0].value, "60");
         let twice = Fake::server().file(SYSCTL_FILE, "vm.swappiness = 10\nvm.swappiness = 60");
-        twice.file("/proc/sys/vm/swappiness", "60").expect("kept-settings", Pass, "in force");
+        twice.file("/proc/sys/vm/swappiness", "60").expect("kept-settings", Pass, "applied");
         let several = Fake::server().file(SYSCTL_FILE, "net.ipv4.tcp_rmem = 4096 131072 6291456");
         let several = several.file("/proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t6291456");
-        several.expect("kept-settings", Pass, "in force");
+        several.expect("kept-settings", Pass, "applied");
         let pair = |bytes| {
             let (ratio, bytes) = (("ratio", "0"), ("bytes", bytes));
             let kept = Fake::server().file(SYSCTL_FILE, "vm.dirty_background_ratio = 1");
@@ -171,7 +173,7 @@ mod tests {
                 fake.file(&format!("/proc/sys/vm/dirty_background_{unit}"), value)
             })
         };
-        pair("268435456").expect("kept-settings", Pass, "in force");
+        pair("268435456").expect("kept-settings", Pass, "applied");
         pair("0").expect("kept-settings", Warn, "vm.dirty_background_ratio is 0");
     }
 
@@ -195,7 +197,7 @@ mod tests {
         let host = server.host();
         let own = Disk::of_data(&host).unwrap()[0].rule(&host, "scheduler", "none");
         for rules in [include_str!("../udev.rules"), own.as_str()] {
-            Fake::server().file(UDEV_FILE, rules).expect("kept-settings", Pass, "in force");
+            Fake::server().file(UDEV_FILE, rules).expect("kept-settings", Pass, "applied");
             let finding = changed().file(UDEV_FILE, rules).expect("kept-settings", Warn, "is mq-deadline");
             let fix = finding.fix.unwrap();
             assert_eq!(fix.now.len(), 1);
@@ -203,7 +205,7 @@ mod tests {
         }
         for other in [r#"KERNEL=="sd[a-z]*""#, r#"ATTR{wwid}=="eui.another""#] {
             let rule = format!(r#"{other}, ATTR{{queue/scheduler}}="none""#);
-            changed().file(UDEV_FILE, &rule).expect("kept-settings", Pass, "in force");
+            changed().file(UDEV_FILE, &rule).expect("kept-settings", Pass, "applied");
         }
     }
 
@@ -216,7 +218,7 @@ mod tests {
             assert!(!finding.reason.contains("tuned"), "{finding:?}");
         }
         let changed = tuned("balanced").file(SYSCTL_FILE, "vm.swappiness = 1");
-        changed.expect("kept-settings", Warn, "something changed it; tuned's profile is balanced");
+        changed.expect("kept-settings", Warn, "the value has been changed; tuned's profile is balanced");
         for place in TUNED_PROFILES {
             let installed = |names: &str| tuned(names).file(place, include_str!("../tuned.conf"));
             installed("thalweg").expect("kept-settings", Pass, "none");

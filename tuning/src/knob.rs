@@ -43,8 +43,12 @@ impl Knob {
         for Setting { path, .. } in &sides.settings[0] {
             if let Err(error) = access(host.place(path), Access::WRITE_OK) {
                 let why = match error {
-                    rustix::io::Errno::ACCESS | rustix::io::Errno::PERM => "only root may set it".to_owned(),
-                    rustix::io::Errno::ROFS => "it can't be set from inside a container".to_owned(),
+                    rustix::io::Errno::ACCESS | rustix::io::Errno::PERM => {
+                        "only root may set it: run doctor with sudo".to_owned()
+                    }
+                    rustix::io::Errno::ROFS => {
+                        "it is read-only, as in a container: run doctor on the host".to_owned()
+                    }
                     other => other.to_string(),
                 };
                 return Err(format!("{}: {why}", path.display()));
@@ -93,7 +97,7 @@ fn scheduler(host: &Host) -> Result<Sides, Unseen> {
         let wanted = |name: &&str| *name != "none" && other.as_ref().is_none_or(|other| other == name);
         let found = known.iter().copied().find(wanted).filter(|_| known.contains(&"none"));
         let Some(found) = found else {
-            return Err(Unseen::new(&disk.name, "its driver leaves no choice between two schedulers"));
+            return Err(Unseen::new(&disk.name, "its driver does not offer two schedulers to compare"));
         };
         let found = found.to_owned();
         sides = sides.file(disk.queue("scheduler"), "none", &found);
@@ -108,7 +112,7 @@ fn throttling(host: &Host) -> Result<Sides, Unseen> {
 }
 
 fn completion_core(host: &Host) -> Result<Sides, Unseen> {
-    let names = ["near the core that asked", "wherever the interrupt is"];
+    let names = ["near the submitting core", "on the interrupted core"];
     Sides::of_disks(host, "rq_affinity", names, ["1", "0"])
 }
 
@@ -117,14 +121,18 @@ fn frequency(host: &Host) -> Result<Sides, Unseen> {
     for core in host.shard_cores()? {
         let at = format!("{CORES}/cpu{core}/cpufreq");
         if !host.exists(&at) {
-            let how = "this kernel does not set it: in a virtual machine the hypervisor does";
-            return Err(Unseen::new("the cores' frequency", how));
+            let how =
+                "this kernel does not control the CPU frequency; in a virtual machine the hypervisor does";
+            return Err(Unseen::new("CPU frequency", how));
         }
         let known = host.read(format!("{at}/scaling_available_governors"))?;
         let known: Vec<_> = known.split_whitespace().collect();
         let usual = ["schedutil", "powersave", "ondemand"].into_iter().find(|name| known.contains(name));
         let Some(usual) = usual.filter(|_| known.contains(&"performance")) else {
-            return Err(Unseen::new(format!("core {core}"), "its driver leaves no choice"));
+            return Err(Unseen::new(
+                format!("core {core}"),
+                "its driver does not offer two governors to compare",
+            ));
         };
         sides = sides.file(format!("{at}/scaling_governor"), "performance", usual);
         other = Some(usual);
@@ -136,7 +144,7 @@ fn frequency(host: &Host) -> Result<Sides, Unseen> {
 fn idle_states(host: &Host) -> Result<Sides, Unseen> {
     let deep = deep_states(host)?;
     if deep.is_empty() {
-        return Err(Unseen::new("idle states", "the shards' cores have none that takes long to leave"));
+        return Err(Unseen::new("idle states", "the shards' cores have no deep idle state"));
     }
     let sides = Sides::named("light", "deep");
     Ok(deep.iter().fold(sides, |sides, state| sides.file(format!("{}/disable", state.at), "1", "0")))
@@ -216,8 +224,12 @@ mod tests {
             let why = sides(&fake, id).unwrap_err();
             assert!(why.contains(word), "{id}: {why}");
         };
-        check(Fake::server().file(&format!("{NVME}/queue/scheduler"), "[none]"), "scheduler", "no choice");
+        check(
+            Fake::server().file(&format!("{NVME}/queue/scheduler"), "[none]"),
+            "scheduler",
+            "does not offer two",
+        );
         check(Fake::server().without(&format!("{CORES}/cpu0/cpufreq")), "frequency", "hypervisor");
-        check(Fake::new(), "huge-pages", "does not have it");
+        check(Fake::new(), "huge-pages", "does not provide the file");
     }
 }

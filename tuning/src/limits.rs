@@ -12,7 +12,7 @@ const CAP_IPC_LOCK: u32 = 14;
 /// The limit in force and the one it can be raised to, from a line of `limits`.
 fn limit(host: &Host, name: &str) -> Result<(u64, u64), Unseen> {
     let limits = host.process_file("limits")?;
-    let missing = || Unseen::new(name, "the limits of the process do not say");
+    let missing = || Unseen::new(name, "this limit is missing from the process's limits file");
     let line = limits.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(missing)?;
     let mut values = line.split_whitespace().map(|value| match value {
         "unlimited" => Some(u64::MAX),
@@ -34,28 +34,31 @@ pub(crate) fn memlock(host: &Host) -> Result<Finding, Unseen> {
     let (soft, _) = limit(host, "Max locked memory")?;
     let wanted = locked_bytes(host);
     if soft == u64::MAX {
-        return Ok(Finding::pass("no limit", "the kernel writes from the tail cache itself"));
+        return Ok(Finding::pass("no limit", "the tail cache can be registered with io_uring"));
     }
-    let reason = format!("tail cache and ring of {} take {}", shards(host.log.shards.max(1)), bytes(wanted));
+    let reason =
+        format!("the tail cache and ring of {} need {}", shards(host.log.shards.max(1)), bytes(wanted));
     if soft >= wanted {
         return Ok(Finding::pass(bytes(soft), reason));
     }
     let finding = Finding::warn(bytes(soft), reason)
-        .measured("15 % more latency and twice the processor time for groups of 1 MiB");
-    let for_good = "`LimitMEMLOCK=infinity` in a unit, `--ulimit memlock=-1:-1` for a container, \
-                    `thalweg - memlock unlimited` in /etc/security/limits.conf for logins of a user thalweg";
+        .measured("15% more latency and twice the CPU time for 1 MiB commits");
+    let for_good = "set `LimitMEMLOCK=infinity` in a unit, `--ulimit memlock=-1:-1` for a container, or \
+        `thalweg - memlock unlimited` in /etc/security/limits.conf for logins of the user thalweg";
     Ok(match host.other_process() {
         None if host.may_raise_limits() => finding
             .by_hand("prlimit --pid $$ --memlock=unlimited:unlimited")
-            .advice(format!("for good: {for_good}")),
-        None => finding.advice(format!("from outside: {for_good}")),
-        Some(_) => finding.advice(format!("{for_good}; then restart it: memory is locked at the start")),
+            .advice(format!("to make it persistent, {for_good}")),
+        None => finding.advice(format!("this process cannot raise the limit itself: {for_good}")),
+        Some(_) => finding
+            .advice(format!("{for_good}; then restart the process, because it locks memory at startup")),
     })
 }
 
 pub(crate) fn open_files(host: &Host) -> Result<Finding, Unseen> {
     let (soft, hard) = limit(host, "Max open files")?;
-    let reason = format!("a shard keeps segments open, and each connection is a file: {FILES_MIN} or more");
+    let reason =
+        format!("each open segment and each connection uses a file descriptor: allow {FILES_MIN} or more");
     if soft >= FILES_MIN {
         return Ok(Finding::pass(soft.to_string(), reason));
     }
@@ -68,7 +71,10 @@ pub(crate) fn open_files(host: &Host) -> Result<Finding, Unseen> {
     };
     let finding = Finding::warn(soft.to_string(), reason)
         .cited("connections and reads of old segments fail at the limit", "EMFILE in open(2)")
-        .advice("for good: `LimitNOFILE=65536` in a unit, `--ulimit nofile=65536` for a container");
+        .advice(
+            "to make it persistent, set `LimitNOFILE=65536` in a unit, or \
+             `--ulimit nofile=65536` for a container",
+        );
     Ok(match command {
         Some(command) => finding.by_hand(command),
         None => finding,
@@ -90,7 +96,7 @@ mod tests {
         limited("65536").expect("memlock", Warn, "64 KiB");
         limited("135266304").expect("memlock", Pass, "129 MiB");
         limited("135266304").shards(2).expect("memlock", Warn, "257 MiB");
-        limited("odd").expect("memlock", Unknown, "do not say");
+        limited("odd").expect("memlock", Unknown, "limit is missing");
     }
 
     #[test]

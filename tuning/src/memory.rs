@@ -13,7 +13,7 @@ pub(crate) fn huge_pages(host: &Host) -> Result<Finding, Unseen> {
     let path = format!("{HUGE}/enabled");
     let text = host.read(&path)?;
     Ok(match chosen(&text) {
-        "never" => Finding::warn("never", "the tail cache asks for huge pages and gets small ones")
+        "never" => Finding::warn("never", "the tail cache requests huge pages but gets regular pages")
             .measured("registering the cache with a ring takes six times as long")
             .sysfs(&path, "madvise"),
         other => Finding::pass(other, "the tail cache gets huge pages"),
@@ -25,11 +25,11 @@ pub(crate) fn defrag(host: &Host) -> Result<Finding, Unseen> {
     let text = host.read(&path)?;
     Ok(match chosen(&text) {
         "always" => {
-            Finding::warn("always", "any program's first touch of memory may wait until a huge page is free")
-                .unmeasured("fewer stalls of milliseconds", "thalweg doctor experiment huge-page-defrag")
+            Finding::warn("always", "a page fault in any program may stall until a huge page is free")
+                .unmeasured("fewer millisecond stalls", "thalweg doctor experiment huge-page-defrag")
                 .sysfs(&path, "madvise")
         }
-        other => Finding::pass(other, "only who asks for huge pages waits for them"),
+        other => Finding::pass(other, "only programs that request huge pages wait for them"),
     })
 }
 
@@ -45,18 +45,18 @@ pub(crate) fn swappiness(host: &Host) -> Result<Finding, Unseen> {
     }
     let priority = |line: &&str| line.split_whitespace().next_back()?.parse::<i32>().ok();
     if compressed.iter().map(priority).max() > disks.iter().map(priority).max() {
-        return Ok(Finding::pass("compressed memory first", "a disk is only used when that is full"));
+        return Ok(Finding::pass(
+            "compressed memory first",
+            "disk swap is used only when compressed memory is full",
+        ));
     }
     let now: u32 = host.value("/proc/sys/vm/swappiness")?;
     if now <= SWAPPINESS_MAX {
-        return Ok(Finding::pass(now.to_string(), "programs stay in memory while there is room"));
+        return Ok(Finding::pass(now.to_string(), "the kernel avoids swapping while memory is available"));
     }
-    Ok(Finding::warn(
-        now.to_string(),
-        "the log's tables may be swapped out to keep other programs' files in memory",
-    )
-    .unmeasured("no appends that wait for the swap device", "thalweg bench append")
-    .sysctl("vm.swappiness", "1"))
+    Ok(Finding::warn(now.to_string(), "the log's memory may be swapped out to cache other programs' files")
+        .unmeasured("appends do not wait for the swap device", "thalweg bench append")
+        .sysctl("vm.swappiness", "1"))
 }
 
 pub(crate) fn dirty_pages(host: &Host) -> Result<Finding, Unseen> {
@@ -65,20 +65,23 @@ pub(crate) fn dirty_pages(host: &Host) -> Result<Finding, Unseen> {
     let meminfo = host.read("/proc/meminfo")?;
     let available =
         meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
-    let missing = || Unseen::new("/proc/meminfo", "it does not say how much memory is available");
+    let missing = || Unseen::new("/proc/meminfo", "MemAvailable is missing");
     let available: u64 = available.and_then(|kib| kib.parse().ok()).ok_or_else(missing)?;
     let starts_at = match fixed {
         0 => (u128::from(available) * 1024 * u128::from(percent) / 100).min(u128::from(u64::MAX)) as u64,
         fixed => fixed,
     };
-    let found = format!("written back from {} on", bytes(starts_at));
+    let found = format!("writeback starts at {}", bytes(starts_at));
     // A lower number of bytes could not be taken back by writing the old percentage.
     if starts_at <= DIRTY_BYTES_MAX || fixed > 0 || percent <= 1 {
         return Ok(Finding::pass(found, "other programs' writes reach the disk in small portions"));
     }
-    Ok(Finding::warn(found, "other programs' writes gather in memory, then keep the disk busy for seconds")
-        .unmeasured("a shorter tail beside programs that write files", "thalweg bench mixed")
-        .sysctl("vm.dirty_background_ratio", "1"))
+    Ok(Finding::warn(
+        found,
+        "other programs' writes accumulate in memory, then keep the disk busy for seconds",
+    )
+    .unmeasured("lower tail latency while other programs write files", "thalweg bench mixed")
+    .sysctl("vm.dirty_background_ratio", "1"))
 }
 
 #[cfg(test)]
@@ -93,7 +96,7 @@ mod tests {
         set("enabled", "always madvise [never]").expect("huge-pages", Warn, "six times");
         set("enabled", "[always] madvise never").expect("huge-pages", Pass, "always");
         set("defrag", "[always] defer madvise never").expect("huge-page-defrag", Warn, "madvise");
-        Fake::new().expect("huge-pages", Unknown, "does not have it");
+        Fake::new().expect("huge-pages", Unknown, "does not provide the file");
     }
 
     #[test]
@@ -118,8 +121,8 @@ mod tests {
     #[test]
     fn write_back_should_begin_early() {
         let ratio = |percent: &str| Fake::server().file("/proc/sys/vm/dirty_background_ratio", percent);
-        ratio("10").expect("dirty-pages", Warn, "from 1.1 GiB on");
-        ratio("5").expect("dirty-pages", Pass, "from 585.9 MiB on");
+        ratio("10").expect("dirty-pages", Warn, "starts at 1.1 GiB");
+        ratio("5").expect("dirty-pages", Pass, "starts at 585.9 MiB");
         ratio("0").file("/proc/sys/vm/dirty_background_bytes", "4096").expect("dirty-pages", Pass, "4 KiB");
     }
 }

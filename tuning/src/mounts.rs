@@ -31,7 +31,7 @@ impl Mount {
         let mounts = Mount::all(host)?.into_iter().filter(|mount| dir.starts_with(&mount.point));
         // Of two on one point the later one covers the other, and `max_by_key` takes the last.
         let found = mounts.max_by_key(|mount| mount.point.components().count());
-        found.ok_or_else(|| Unseen::new("mountinfo", format!("no mount has {}", dir.display())))
+        found.ok_or_else(|| Unseen::new("mountinfo", format!("no mount contains {}", dir.display())))
     }
 
     pub(crate) fn has(&self, option: &str) -> bool {

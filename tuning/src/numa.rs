@@ -21,16 +21,14 @@ fn nodes(host: &Host) -> Vec<(i32, BTreeSet<usize>)> {
 }
 
 fn one_node() -> Finding {
-    Finding::pass("one node", "all memory is equally near")
+    Finding::pass("one node", "all memory is local")
 }
 
 pub(crate) fn zone_reclaim(host: &Host) -> Result<Finding, Unseen> {
     let now: u32 = host.value("/proc/sys/vm/zone_reclaim_mode")?;
     Ok(match now {
-        0 => {
-            Finding::pass("used when the own is full", "nobody waits for memory while another node has some")
-        }
-        _ => Finding::warn("avoided", "the kernel empties the own node's memory before it takes another's")
+        0 => Finding::pass("off", "allocations use another node's memory instead of waiting for reclaim"),
+        _ => Finding::warn("on", "the kernel reclaims the local node's memory before it uses another node's")
             .cited("allocations wait for pages to be freed", GUIDE)
             .sysctl("vm.zone_reclaim_mode", "0"),
     })
@@ -42,10 +40,10 @@ pub(crate) fn balancing(host: &Host) -> Result<Finding, Unseen> {
     }
     let now: u32 = host.value("/proc/sys/kernel/numa_balancing")?;
     Ok(match now {
-        0 => Finding::pass("off", "the shards are pinned, and their memory is near them already"),
+        0 => Finding::pass("off", "the shards are pinned, and their memory is already local"),
         _ => Finding::warn(
             "on",
-            "pages are taken away for a moment to see who uses them; pinned shards gain nothing",
+            "the kernel unmaps pages periodically to sample accesses, which does not help pinned shards",
         )
         .unmeasured("no page faults in the middle of an append", "thalweg bench append")
         .sysctl("kernel.numa_balancing", "0"),
@@ -65,16 +63,19 @@ pub(crate) fn disk_node(host: &Host) -> Result<Finding, Unseen> {
         };
         let Some((_, near)) = nodes.iter().find(|(number, _)| *number == at) else { continue };
         if !shards.iter().all(|core| near.contains(core)) {
-            let reason = "the shards' groups travel between the nodes on their way to the disk";
-            return Ok(Finding::warn(format!("{} is at node {at}, shards elsewhere", disk.name), reason)
-                .unmeasured("less latency for each commit", "thalweg bench append")
-                .advice(format!(
-                    "start the log there: `numactl --cpunodebind={at} --membind={at} thalweg serve`, or \
-                                 `NUMAPolicy=bind`, `NUMAMask={at}` and `CPUAffinity=numa` in a unit"
-                )));
+            let reason = "the shards' writes cross NUMA nodes to reach the disk";
+            return Ok(Finding::warn(
+                format!("{} is on node {at}, but some shards are not", disk.name),
+                reason,
+            )
+            .unmeasured("lower commit latency", "thalweg bench append")
+            .advice(format!(
+                "run the log on that node: `numactl --cpunodebind={at} --membind={at} thalweg serve`, \
+                 or `NUMAPolicy=bind`, `NUMAMask={at}` and `CPUAffinity=numa` in a unit"
+            )));
         }
     }
-    Ok(Finding::pass("near the shards", "nothing travels between the nodes"))
+    Ok(Finding::pass("local to the shards", "writes do not cross NUMA nodes"))
 }
 
 #[cfg(test)]
@@ -105,10 +106,10 @@ mod tests {
 
     #[test]
     fn shards_belong_near_their_disk() {
-        two_nodes().expect("disk-node", Pass, "near");
+        two_nodes().expect("disk-node", Pass, "local to the shards");
         let far = two_nodes().file("/sys/devices/pci0000:00/0000:00:04.0/numa_node", "1");
         far.expect("disk-node", Warn, "--cpunodebind=1");
         let nowhere = two_nodes().file("/sys/devices/pci0000:00/0000:00:04.0/numa_node", "-1");
-        nowhere.expect("disk-node", Pass, "near");
+        nowhere.expect("disk-node", Pass, "local to the shards");
     }
 }

@@ -14,7 +14,7 @@ use crate::finding::{Line, Setting};
 use crate::host::Host;
 use crate::shell::{comment, shell_word, write_file};
 
-const HEAD: &str = "# Written by `thalweg doctor --fix`; `thalweg doctor undo` takes it back.";
+const HEAD: &str = "# Written by `thalweg doctor --fix`; `thalweg doctor undo` reverts it.";
 
 /// A configuration file with its new content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -101,21 +101,21 @@ impl Plan {
         let mut script = String::new();
         let mut line = |text: std::fmt::Arguments<'_>| writeln!(script, "{text}").unwrap_or_default();
         if !self.settings.is_empty() {
-            line(format_args!("# Now, until the next start:"));
+            line(format_args!("# Until the next reboot:"));
         }
         for setting in &self.settings {
             line(format_args!("{}", script_line(host, setting)));
         }
         for Kept { path, text } in &self.files {
-            line(format_args!("# For good:\n{}", write_file(host.place(path).as_os_str(), text)));
+            line(format_args!("# Persistent:\n{}", write_file(host.place(path).as_os_str(), text)));
         }
         for path in &self.not_kept {
-            let text = format!("Not kept over a restart: this host has no folder for {}", path.display());
+            let text = format!("Not persistent: this host has no directory for {}", path.display());
             line(format_args!("{}", comment(&text)));
         }
         for ByHand { id, command, advice } in &self.by_hand {
             let words = command.iter().map(|command| format!("`{command}`")).chain(advice.clone());
-            let text = format!("By hand, {id}: {}", words.collect::<Vec<_>>().join("; "));
+            let text = format!("Manual step, {id}: {}", words.collect::<Vec<_>>().join("; "));
             line(format_args!("{}", comment(&text)));
         }
         script
@@ -191,7 +191,7 @@ mod tests {
             .file("/proc/self/limits", "Max locked memory 65536 65536 bytes");
         let (plan, host) = (plan(&fake), fake.host());
         let script = plan.script(&host);
-        assert!(script.contains("# By hand, memlock: `prlimit"), "{script}");
+        assert!(script.contains("# Manual step, memlock: `prlimit"), "{script}");
         assert!(std::process::Command::new("sh").args(["-ec", &script]).status().unwrap().success());
         assert_eq!(host.read("/proc/sys/vm/zone_reclaim_mode").unwrap(), "0");
         let kept = fs::read_to_string(host.place(SYSCTL_FILE)).unwrap();

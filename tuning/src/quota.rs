@@ -32,16 +32,19 @@ pub(crate) fn cpu(host: &Host) -> Result<Finding, Unseen> {
     let stopped: u64 =
         groups.files(host, "cpu.stat").iter().map(|(_, text)| throttled(text)).max().unwrap_or(0);
     let count = host.log.shards.max(1);
-    let found = format!("{granted:.1} cores, used up {stopped} times so far");
+    let found = format!("{granted:.1} cores, throttled {stopped} times so far");
     if granted >= count as f64 + 1.0 && stopped == 0 {
-        return Ok(Finding::pass(found, "enough for the shards and their helpers"));
+        return Ok(Finding::pass(found, "enough for the shards and the helper threads"));
     }
-    let reason = format!("{} and their helpers can use up the quota; then all of them wait", shards(count));
+    let reason = format!(
+        "{} and the helper threads can exhaust the quota, which throttles all of them",
+        shards(count)
+    );
     Ok(Finding::warn(found, reason)
-        .cited("commits wait for the rest of a period, which is 100 ms unless set otherwise", GUIDE)
+        .cited("commits wait for the rest of the quota period, 100 ms by default", GUIDE)
         .advice(
-            "take the quota off and give the log cores of its own: `CPUQuota=` and `AllowedCPUs=` in a \
-             unit, `--cpus` and `--cpuset-cpus` for a container, `limits.cpu` of a pod",
+            "remove the quota and give the log dedicated cores: `CPUQuota=` and `AllowedCPUs=` in a unit, \
+             `--cpus` and `--cpuset-cpus` for a container, `limits.cpu` of a pod",
         ))
 }
 
@@ -61,7 +64,7 @@ pub(crate) fn memory(host: &Host) -> Result<Finding, Unseen> {
     let cache = host.log.cache_bytes.saturating_mul(host.log.shards.max(1) as u64);
     let advice = "raise `MemoryMax=` of the unit, `--memory` of the container, or `limits.memory` of the \
                   pod; or set a smaller cache.bytes";
-    let killed = "the kernel ends the process when it reaches the limit";
+    let killed = "the kernel kills the process when it reaches the limit";
     let reason = format!("the tail caches alone take {}", bytes(cache));
     Ok(if limit <= cache {
         Finding::fail(bytes(limit), reason).cited(killed, GUIDE).advice(advice)
@@ -93,12 +96,12 @@ pub(crate) fn io(host: &Host) -> Result<Finding, Unseen> {
         numbers.iter().any(|number| number == device) && limits.split_whitespace().any(counts)
     });
     Ok(match limited {
-        None => Finding::pass("no limit", "commits reach the disk at once"),
-        Some(line) => Finding::warn(line.as_str(), "past the limit, commits wait in the kernel")
-            .cited("requests over the limit are held back", GUIDE)
+        None => Finding::pass("no limit", "commits are not throttled"),
+        Some(line) => Finding::warn(line.as_str(), "above the limit, commits wait in the kernel")
+            .cited("requests over the limit are throttled", GUIDE)
             .advice(
-                "take `IOWriteBandwidthMax=` and `IOWriteIOPSMax=` off the unit, or `--device-write-bps` off \
-                     the container: the log paces what is no commit by itself",
+                "remove `IOWriteBandwidthMax=` and `IOWriteIOPSMax=` from the unit, or `--device-write-bps` \
+                 from the container; the log rate-limits its own background I/O",
             ),
     })
 }

@@ -26,7 +26,7 @@ pub fn shell_word(word: impl AsRef<OsStr>) -> String {
             for &byte in &bytes[..end] {
                 match char::from(byte) {
                     c if is_plain(c) && c != '-' => format.push(c),
-                    _ => write!(format, "\\{byte:03o}").expect("a string takes any text"),
+                    _ => write!(format, "\\{byte:03o}").expect("writing to a String cannot fail"),
                 }
             }
             format!("\"$(printf '{format}')\"{}", r"$'\n'".repeat(bytes.len() - end))

@@ -24,38 +24,36 @@ pub(crate) fn write_cache(host: &Host) -> Result<Finding, Unseen> {
         let cache: String = disk.queue_value(host, "write_cache")?;
         let volatile = device_cache(host, &disk).is_some_and(|own| own.starts_with("write back"));
         if cache == "write through" && volatile {
-            let reason = "the device has a volatile cache and the kernel was told that it has none: nobody \
-                          flushes it, and a power cut takes acknowledged records";
+            let reason = "the device has a volatile cache, but the kernel is set to write through and never \
+                flushes it: a power cut loses acknowledged records";
             return Ok(Finding::fail(format!("{}: {cache}", disk.name), reason)
-                .cited("records that were acknowledged are lost", SYSFS)
+                .cited("acknowledged records are lost", SYSFS)
                 .set(disk.queue("write_cache"), "write back"));
         }
         let fua = disk.queue_value(host, "fua").is_ok_and(|fua: u8| fua == 1);
         found.push(match (cache.as_str(), fua) {
             ("write through", _) => format!("{}: nothing to flush", disk.name),
-            (_, true) => format!("{}: written past (FUA)", disk.name),
+            (_, true) => format!("{}: bypassed (FUA)", disk.name),
             (_, false) => format!("{}: flushed after each write", disk.name),
         });
     }
     Ok(Finding::pass(
         found.join(", "),
-        "this is the device's nature, and the log measures what is best with it",
+        "this is a property of the device; the log measures the best commit mode for it",
     ))
 }
 
 pub(crate) fn neighbours(host: &Host) -> Result<Finding, Unseen> {
     let traffic = host.answers.traffic.ok_or_else(|| host.unanswered("traffic"))?;
-    let found = format!("{} read, {} written a second", bytes(traffic.read), bytes(traffic.written));
+    let found = format!("{} read, {} written per second", bytes(traffic.read), bytes(traffic.written));
     if traffic.read.max(traffic.written) <= TRAFFIC_MAX {
-        return Ok(Finding::pass(found, "commits have the disk nearly to themselves"));
+        return Ok(Finding::pass(found, "little other I/O competes with commits"));
     }
-    Ok(Finding::warn(found, "whatever else uses the disk stands in front of commits; the log's own is paced")
+    Ok(Finding::warn(found, "other I/O on the disk delays commits; the log rate-limits only its own")
         .measured(
-            "reads of 100 MB/s double the 99th percentile of a commit; at full speed it is 30 to 110 times",
+            "reads at 100 MB/s double the p99 commit latency; at full speed they multiply it by 30 to 110",
         )
-        .advice(
-            "`iotop -o` shows whose it is: move it to another disk, or limit it by `IOReadBandwidthMax=`",
-        ))
+        .advice("find the process with `iotop -o`; move it to another disk, or set `IOReadBandwidthMax=`"))
 }
 
 /// Whether a disk has the scheduler that it should, by the kernel's list with the one in use marked.
@@ -73,16 +71,18 @@ pub(crate) fn scheduler(host: &Host) -> Result<Finding, Unseen> {
             fine.push(format!("{}: {now}", disk.name));
             continue;
         }
-        let reason = "a device that takes many requests at once gains nothing from having them put in order";
+        let reason = "a device that serves many requests in parallel gains nothing from reordering them";
         let warn = finding.take().unwrap_or_else(|| {
-            Finding::warn(format!("{}: {now}", disk.name), reason)
-                .unmeasured("a shorter tail beside other traffic; little when alone", "thalweg bench mixed")
+            Finding::warn(format!("{}: {now}", disk.name), reason).unmeasured(
+                "lower tail latency alongside other traffic; little effect otherwise",
+                "thalweg bench mixed",
+            )
         });
         finding = Some(
             warn.set(disk.queue("scheduler"), "none").keep(UDEV_FILE, disk.rule(host, "scheduler", "none")),
         );
     }
-    Ok(finding.unwrap_or_else(|| Finding::pass(fine.join(", "), "right for this kind of device")))
+    Ok(finding.unwrap_or_else(|| Finding::pass(fine.join(", "), "suitable for this kind of device")))
 }
 
 /// Direct writes, as commits are, are never throttled: it only holds the others back.
@@ -98,24 +98,20 @@ pub(crate) fn throttling(host: &Host) -> Result<Finding, Unseen> {
         // With it the kernel keeps this off.
         let schedulers: String = disk.queue_value(host, "scheduler").unwrap_or_default();
         if chosen(&schedulers) == "bfq" && is_right(host, &disk, &schedulers) {
-            found = "left to bfq";
+            found = "handled by bfq";
             continue;
         }
         let usual = if disk.turns(host) { "75000" } else { "2000" };
         let warn = finding.take().unwrap_or_else(|| {
-            Finding::warn(
-                "off",
-                "what other programs write by way of the page cache reaches the disk in floods",
-            )
-            .unmeasured(
-                "commits wait less behind other programs' write-back",
+            Finding::warn("off", "other programs' buffered writes reach the disk in large bursts").unmeasured(
+                "commits wait less for other programs' writeback",
                 "thalweg doctor experiment write-back-throttling",
             )
         });
         finding = Some(warn.set(disk.queue(name), usual).keep(UDEV_FILE, disk.rule(host, name, usual)));
     }
     Ok(finding.unwrap_or_else(|| {
-        Finding::pass(found, "other programs' buffered writes are held back, commits are not")
+        Finding::pass(found, "other programs' buffered writes are throttled; commits are not")
     }))
 }
 
@@ -126,17 +122,18 @@ pub(crate) fn completion_core(host: &Host) -> Result<Finding, Unseen> {
             continue;
         }
         let warn = finding.take().unwrap_or_else(|| {
-            Finding::warn("wherever the interrupt is", "the core that asked has the request in its caches")
-                .unmeasured(
-                    "less processor time for each request",
-                    "thalweg doctor experiment completion-core",
-                )
+            Finding::warn(
+                "on the interrupted core",
+                "requests complete away from the core that has them cached",
+            )
+            .unmeasured("less CPU time per request", "thalweg doctor experiment completion-core")
         });
         finding = Some(
             warn.set(disk.queue("rq_affinity"), "1").keep(UDEV_FILE, disk.rule(host, "rq_affinity", "1")),
         );
     }
-    Ok(finding.unwrap_or_else(|| Finding::pass("near the core that asked", "the request is in its caches")))
+    Ok(finding
+        .unwrap_or_else(|| Finding::pass("near the submitting core", "that core has the request cached")))
 }
 
 pub(crate) fn block_size(host: &Host) -> Result<Finding, Unseen> {
@@ -146,46 +143,46 @@ pub(crate) fn block_size(host: &Host) -> Result<Finding, Unseen> {
         let physical = disk.queue_value(host, "physical_block_size").unwrap_or(logical);
         let name = &disk.name;
         if logical > BLOCK {
-            let reason = "the log writes 4 KiB past the page cache, which this device refuses";
+            let reason = "the log uses 4 KiB direct writes, which this device rejects";
             return Ok(Finding::fail(format!("{name}: {}", bytes(logical)), reason)
-                .cited("the log can't be opened", "O_DIRECT in open(2)")
+                .cited("the log cannot be opened", "O_DIRECT in open(2)")
                 .advice(
                     "format the device with blocks of 4 KiB or less (`nvme format --lbaf=…` erases it)",
                 ));
         }
         if physical > BLOCK {
-            let reason = "the device reads and writes a whole block of its own for each smaller write";
-            return Ok(Finding::warn(format!("{name}: {} inside", bytes(physical)), reason)
+            let reason = "each write smaller than a physical block causes a read-modify-write";
+            return Ok(Finding::warn(format!("{name}: {} physical", bytes(physical)), reason)
                 .unmeasured("small commits cost two accesses", "thalweg probe")
-                .advice("put the log on another device; this one can't be changed"));
+                .advice("put the log on another device; the physical block size cannot be changed"));
         }
         let atomic = disk.queue_value(host, "atomic_write_unit_max_bytes").unwrap_or(0);
         let whole =
-            if atomic > 0 { format!(", whole or not at all up to {}", bytes(atomic)) } else { String::new() };
+            if atomic > 0 { format!(", atomic writes up to {}", bytes(atomic)) } else { String::new() };
         found.push(format!("{name}: {}{whole}", bytes(logical)));
     }
-    Ok(Finding::pass(
-        found.join(", "),
-        "the log writes 4 KiB or more; torn writes are found by their checksum",
-    ))
+    Ok(Finding::pass(found.join(", "), "the log writes 4 KiB or more, and checksums detect torn writes"))
 }
 
 /// The engine polls for completions in memory and never on the device, so such queues serve nobody.
 pub(crate) fn poll_queues(host: &Host) -> Result<Finding, Unseen> {
     let disks = Disk::of_data(host)?;
     let Some(disk) = disks.iter().find(|disk| disk.name.starts_with("nvme")) else {
-        return Ok(Finding::pass("none", "only NVMe devices set queues aside for that"));
+        return Ok(Finding::pass("none", "only NVMe devices have poll queues"));
     };
     let reserved: usize = host.value("/sys/module/nvme/parameters/poll_queues")?;
     let queues = host.names(format!("/sys/block/{}/mq", disk.name)).len();
     let cores = host.allowed_cores()?.len();
     if reserved == 0 || queues.saturating_sub(reserved) >= cores {
-        return Ok(Finding::pass(format!("{reserved} of {queues}"), "they take none from the cores"));
+        return Ok(Finding::pass(
+            format!("{reserved} of {queues}"),
+            "poll queues take no regular queue from any core",
+        ));
     }
-    let reason = "cores share the other queues, and these serve only programs that poll the device";
+    let reason = "cores must share the remaining queues, and the log does not use poll queues";
     Ok(Finding::warn(format!("{reserved} of {queues}, for {cores} cores"), reason)
-        .unmeasured("commits wait less behind other cores' requests", "thalweg bench mixed")
-        .advice("start the kernel with nvme.poll_queues=0, unless another program polls"))
+        .unmeasured("commits wait less for other cores' requests", "thalweg bench mixed")
+        .advice("boot with nvme.poll_queues=0, unless another program uses polled I/O"))
 }
 
 #[cfg(test)]
@@ -252,7 +249,7 @@ mod tests {
     fn blocks_over_4_kib_are_refused_or_slow() {
         queue("logical_block_size", "4096").expect("block-size", Pass, "4 KiB");
         queue("logical_block_size", "16384").expect("block-size", Fail, "16 KiB");
-        queue("physical_block_size", "16384").expect("block-size", Warn, "16 KiB inside");
+        queue("physical_block_size", "16384").expect("block-size", Warn, "16 KiB physical");
     }
 
     #[test]

@@ -41,10 +41,10 @@ pub enum UndoError {
         source: io::Error,
     },
     /// Another doctor is at work.
-    #[error("another `thalweg doctor` changes this host just now")]
+    #[error("another `thalweg doctor` is changing this host; retry when it has finished")]
     Busy,
     /// The record can't be understood, so nothing is changed.
-    #[error("{} is damaged: {source}", path.display())]
+    #[error("the undo record {} is corrupt: {source}", path.display())]
     Damaged {
         /// The record.
         path: PathBuf,
@@ -431,7 +431,7 @@ fn set(host: &Host, place: &Path, value: &str) -> io::Result<()> {
     if same(chosen(&now), value) {
         return Ok(());
     }
-    Err(io::Error::other(format!("the kernel did not take {value:?}, it has {:?}", chosen(&now))))
+    Err(io::Error::other(format!("the kernel did not accept {value:?}; the value is {:?}", chosen(&now))))
 }
 
 /// How the kernel shows a file after `value` was written into it.

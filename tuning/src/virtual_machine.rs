@@ -17,17 +17,17 @@ pub(crate) fn steal(host: &Host) -> Result<Finding, Unseen> {
     let times: Vec<f64> =
         first.unwrap_or_default().split_whitespace().filter_map(|time| time.parse().ok()).collect();
     let [user, nice, system, _idle, _wait, irq, soft_irq, stolen, ..] = times[..] else {
-        return Err(Unseen::new("/proc/stat", "it does not have the times that were expected"));
+        return Err(Unseen::new("/proc/stat", "the CPU times are missing or malformed"));
     };
     let wanted = user + nice + system + irq + soft_irq + stolen;
     let percent = if wanted > 0.0 { 100.0 * stolen / wanted } else { 0.0 };
-    let found = format!("{percent:.1} % since the start");
+    let found = format!("{percent:.1}% since boot");
     if percent <= STOLEN_PERCENT_MAX {
-        return Ok(Finding::pass(found, "the cores are there when they are wanted"));
+        return Ok(Finding::pass(found, "the hypervisor rarely takes the cores away"));
     }
-    Ok(Finding::warn(found, "a core that had work was given to another machine, and a commit waits for it")
-        .unmeasured("the floor below every tail of this log", "thalweg doctor noise")
-        .advice("ask for cores that are not shared: a dedicated host, or a size without burst credits"))
+    Ok(Finding::warn(found, "the hypervisor gives busy cores to other machines, which stalls commits")
+        .unmeasured("steal time sets a lower bound on tail latency", "thalweg doctor noise")
+        .advice("use dedicated cores: a dedicated host, or an instance type without burst credits"))
 }
 
 /// After a request that failed the log stops and the file system may, and network disks are late at times.
@@ -40,18 +40,18 @@ pub(crate) fn io_timeout(host: &Host) -> Result<Finding, Unseen> {
         }
         let timeout_ms: u64 = disk.queue_value(host, name)?;
         if timeout_ms < TIMEOUT_MS_MIN {
-            let reason = "a request that takes longer fails, and the file system may take no writes any more";
+            let reason = "a request that takes longer fails, and the file system may become read-only";
             let value = TIMEOUT_MS_MIN.to_string();
             return Ok(Finding::warn(format!("{}: {} s", disk.name, timeout_ms / 1000), reason)
-                .cited("AWS advises the greatest value there is", EBS)
+                .cited("AWS recommends the maximum value", EBS)
                 .set(disk.queue(name), &value)
                 .keep(UDEV_FILE, disk.rule(host, name, &value))
                 .advice(
-                    "the log itself gives up after commit.stuck_ms, 30 s by default: raise that as well",
+                    "the log has its own I/O timeout, commit.stuck_ms (30 s by default): raise that too",
                 ));
         }
     }
-    Ok(Finding::pass("long enough", "no disk here is known to need more"))
+    Ok(Finding::pass("long enough", "no disk here is known to need a longer timeout"))
 }
 
 #[cfg(test)]
@@ -62,10 +62,10 @@ mod tests {
     #[test]
     fn stolen_time_is_told_as_a_part_of_what_was_wanted() {
         let times = |text: &str| Fake::server().file("/proc/stat", text);
-        times("cpu  900 0 0 99999 0 0 0 100 0 0").expect("steal", Warn, "10.0 %");
-        times("cpu  900 0 0 99999 0 0 0 5 0 0").expect("steal", Pass, "0.6 %");
-        times("cpu  0 0 0 0 0 0 0 0 0 0").expect("steal", Pass, "0.0 %");
-        times("cpu  900").expect("steal", Unknown, "expected");
+        times("cpu  900 0 0 99999 0 0 0 100 0 0").expect("steal", Warn, "10.0%");
+        times("cpu  900 0 0 99999 0 0 0 5 0 0").expect("steal", Pass, "0.6%");
+        times("cpu  0 0 0 0 0 0 0 0 0 0").expect("steal", Pass, "0.0%");
+        times("cpu  900").expect("steal", Unknown, "missing or malformed");
     }
 
     #[test]

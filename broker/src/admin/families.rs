@@ -82,7 +82,7 @@ fn engine(shards: &[ShardStats]) -> Vec<Family> {
     });
     let stages = Family {
         name: "append_stage",
-        help: "Time that records spent in a stage of their append, since the start.",
+        help: "Time that records spent in each append stage since startup.",
         unit: Some(Unit::Seconds),
         kind: MetricType::Gauge,
         series: stages.collect(),
@@ -90,30 +90,35 @@ fn engine(shards: &[ShardStats]) -> Vec<Family> {
     let bytes = || Some(Unit::Bytes);
     vec![
         stages,
-        counter("wal_groups", "Groups: one durable write each.", None, each(|stats| stats.groups)),
+        counter("wal_groups", "Group commits, one durable write each.", None, each(|stats| stats.groups)),
         counter(
             "wal_records",
-            "Records in groups, the broker's own included. By groups: how many share a write.",
+            "Records committed to the WAL, including the broker's metadata.",
             None,
             each(|stats| stats.records),
         ),
         counter(
             "wal_written",
-            "Bytes of groups, padding included.",
+            "Bytes written to the WAL, including padding.",
             bytes(),
             each(|stats| stats.group_bytes),
         ),
         counter(
             "wal_groups_overdue",
-            "Groups that the device took suspiciously long for.",
+            "Group commits that took longer than a tenth of commit.stuck_ms.",
             None,
             each(|stats| stats.groups_overdue),
         ),
-        gauge("wal_unsealed", "Bytes to read after a crash.", bytes(), each(|stats| stats.unsealed_bytes)),
+        gauge(
+            "wal_unsealed",
+            "WAL bytes that recovery would read after a crash.",
+            bytes(),
+            each(|stats| stats.unsealed_bytes),
+        ),
         gauge("segments", "Segments on disk.", None, each(|stats| stats.segments)),
         counter(
             "background_errors",
-            "Steps in the background that failed and were tried again.",
+            "Background operations that failed and were retried.",
             None,
             each(|stats| stats.background_errors),
         ),
@@ -130,15 +135,15 @@ fn requests(metrics: &Metrics) -> Vec<Family> {
     let errors = metrics.requests.errors();
     let errors = errors.into_iter().map(|(error, count)| (vec![("error", format!("{error:?}"))], count));
     vec![
-        counter("requests", "Requests.", None, figures.iter().map(|one| (api(one), one.begun))),
+        counter("requests", "Requests received.", None, figures.iter().map(|one| (api(one), one.begun))),
         Family {
             name: "request_duration",
-            help: "Time from a request to its answer. A fetch waits at the end of a log.",
+            help: "Time from request to response. For Fetch this includes the long poll.",
             unit: Some(Unit::Seconds),
             kind: MetricType::Histogram,
             series: figures.iter().map(|one| (api(one), times(one))).collect(),
         },
-        counter("errors", "Errors in answers; one answer may carry several.", None, errors),
+        counter("errors", "Error codes in responses; one response may carry several.", None, errors),
     ]
 }
 
@@ -167,24 +172,29 @@ fn traffic(metrics: &Metrics) -> Vec<Family> {
     let ratio = totals.cached_batches as f64 / totals.fetched_batches.max(1) as f64;
     let bytes = || Some(Unit::Bytes);
     vec![
-        gauge("connections", "Connections of clients.", None, one(traffic.connected())),
-        counter("connections_accepted", "Connections taken.", None, one(traffic.connections.get())),
+        gauge("connections", "Open client connections.", None, one(traffic.connected())),
+        counter("connections_accepted", "Client connections accepted.", None, one(traffic.connections.get())),
         counter(
             "connections_refused",
-            "Connections beyond limits.connections_max.",
+            "Client connections refused because of limits.connections_max.",
             None,
             one(traffic.connections_refused.get()),
         ),
-        counter("received", "Bytes of requests.", bytes(), one(traffic.received_bytes.get())),
-        counter("sent", "Bytes of answers.", bytes(), one(traffic.sent_bytes.get())),
+        counter("received", "Request bytes received.", bytes(), one(traffic.received_bytes.get())),
+        counter("sent", "Response bytes sent.", bytes(), one(traffic.sent_bytes.get())),
         counter("produced_records", "Records stored for producers.", None, one(totals.produced_records)),
         counter("produced", "Bytes of batches stored for producers.", bytes(), one(totals.produced_bytes)),
         counter("fetched_records", "Records sent to consumers.", None, one(totals.fetched_records)),
         counter("fetched", "Bytes of batches sent to consumers.", bytes(), one(totals.fetched_bytes)),
-        counter("fetched_batches", "Batches sent to consumers, by where they were found.", None, batches),
+        counter(
+            "fetched_batches",
+            "Batches sent to consumers, by source: the tail cache or disk.",
+            None,
+            batches,
+        ),
         Family {
             name: "tail_cache_hit",
-            help: "Share of fetched batches that came out of the tail cache, since the start.",
+            help: "Share of fetched batches served from the tail cache since startup.",
             unit: Some(Unit::Other("ratio".into())),
             kind: MetricType::Gauge,
             series: vec![(Labels::new(), Value::Measure(ratio))],
@@ -214,11 +224,11 @@ fn topics(topics: &[TopicFigures]) -> Vec<Family> {
     let starts = logs.iter().map(|(labels, start, _)| (labels.clone(), *start));
     let ends = logs.iter().map(|(labels, _, end)| (labels.clone(), *end));
     vec![
-        gauge("topics", "Topics.", None, one(topics.len() as u64)),
-        gauge("partitions", "Partitions of all topics.", None, one(count as u64)),
-        gauge("log_start_offset", "First offset kept.", None, starts),
-        gauge("log_end_offset", "Offset after the last record that consumers see.", None, ends),
-        gauge("topic_size", "Bytes of a topic's batches on disk.", Some(Unit::Bytes), sizes),
+        gauge("topics", "Number of topics.", None, one(topics.len() as u64)),
+        gauge("partitions", "Number of partitions in all topics.", None, one(count as u64)),
+        gauge("log_start_offset", "First retained offset.", None, starts),
+        gauge("log_end_offset", "Offset after the last record visible to consumers.", None, ends),
+        gauge("topic_size", "Bytes of a topic's batches on local disk.", Some(Unit::Bytes), sizes),
     ]
 }
 
@@ -239,36 +249,51 @@ fn groups(groups: &[GroupFigures]) -> Vec<Family> {
     let members =
         shown().map(|group| (vec![("group", group.name.as_ref().to_owned())], group.members as u64));
     vec![
-        gauge("consumer_groups", "Consumer groups.", None, one(groups.len() as u64)),
+        gauge("consumer_groups", "Number of consumer groups.", None, one(groups.len() as u64)),
         gauge("consumer_group_members", "Members of a consumer group.", None, members),
-        gauge("consumer_group_lag_records", "Records that a group has not committed yet.", None, lags),
+        gauge(
+            "consumer_group_lag_records",
+            "Records after a consumer group's committed offsets.",
+            None,
+            lags,
+        ),
     ]
 }
 
 fn history(status: &TierStatus) -> Vec<Family> {
     let bytes = || Some(Unit::Bytes);
     vec![
-        gauge("history_objects", "Objects in the store.", None, one(status.objects)),
-        gauge("history_size", "Bytes of objects in the store.", bytes(), one(status.object_bytes)),
-        gauge("history_backlog", "Bytes that are on disk only.", bytes(), one(status.backlog_bytes)),
+        gauge("history_objects", "Objects in tiered storage.", None, one(status.objects)),
+        gauge("history_size", "Bytes in tiered storage.", bytes(), one(status.object_bytes)),
+        gauge(
+            "history_backlog",
+            "Bytes waiting to be uploaded to tiered storage.",
+            bytes(),
+            one(status.backlog_bytes),
+        ),
         Family {
             name: "history_pressure",
-            help: "Part of the backlog that is allowed. From 0.95 on producers are slowed; alert at 0.8.",
+            help: "Upload backlog as a fraction of its limit. Backpressure starts at 0.95; alert at 0.8.",
             unit: Some(Unit::Other("ratio".into())),
             kind: MetricType::Gauge,
             series: vec![(Labels::new(), Value::Measure(status.pressure))],
         },
-        counter("history_uploaded", "Bytes uploaded.", bytes(), one(status.uploaded_bytes)),
-        counter("history_failures", "Steps that failed and were tried again.", None, one(status.failures)),
+        counter("history_uploaded", "Bytes uploaded to tiered storage.", bytes(), one(status.uploaded_bytes)),
+        counter(
+            "history_failures",
+            "Tiered storage operations that failed and were retried.",
+            None,
+            one(status.failures),
+        ),
         counter(
             "history_damaged_objects",
-            "Objects found damaged. Each is made anew if its records are still on disk.",
+            "Corrupt objects found. Each is replaced if its records are still on disk.",
             None,
             one(status.damaged_objects),
         ),
         counter(
             "damaged_segments",
-            "Segments on disk found damaged, each time they are read again. The log says which, and where.",
+            "Corrupt local segments, counted each time one is found. The log names the file and position.",
             None,
             one(status.damaged_segments),
         ),

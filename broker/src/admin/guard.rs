@@ -27,7 +27,7 @@ pub(super) async fn check(State(address): State<SocketAddr>, request: Request, n
     let mut response = if host.is_none_or(|host| is_ours(host, address)) {
         next.run(request).await
     } else {
-        let why = "this port answers to localhost and to addresses, not to other names\n";
+        let why = "host name not allowed: reach the admin port as localhost or by IP address\n";
         (StatusCode::MISDIRECTED_REQUEST, why).into_response()
     };
     for (name, value) in HEADERS {

@@ -13,13 +13,13 @@ use crate::broker::Broker;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unavailable {
     /// It has just been started.
-    #[error("the log is being opened")]
+    #[error("the broker is starting and is still opening the log")]
     Opening,
     /// It is about to end.
-    #[error("the broker stops")]
+    #[error("the broker is shutting down")]
     Stopping,
     /// A part of the log takes nothing any more. Only a new start helps.
-    #[error("a shard of the log has ended: {0}")]
+    #[error("a shard has stopped and the broker needs a restart: {0}")]
     Ended(thalweg::AppendError),
 }
 

@@ -18,12 +18,12 @@ type Names = [(&'static str, &'static str); 3];
 const STORE: Names = [
     ("store_request_duration", "Latency of successful object store requests."),
     ("store_retries", "Object store requests that were retries of a failed one."),
-    ("store_errors", "Failed object store requests, retries included. not_found is often no fault."),
+    ("store_errors", "Failed object store requests, including retries. not_found is often harmless."),
 ];
 const ETCD: Names = [
     ("etcd_request_duration", "Latency of successful etcd requests."),
     ("etcd_retries", "etcd requests that were retries of a failed one."),
-    ("etcd_errors", "Failed etcd requests, retries included."),
+    ("etcd_errors", "Failed etcd requests, including retries."),
 ];
 
 pub(super) fn families(stats: &RemoteStats) -> Vec<Family> {

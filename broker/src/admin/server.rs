@@ -87,7 +87,7 @@ impl Admin {
         tasks.spawn(async move {
             let serving = axum::serve(Bounded::new(listener), routes).with_graceful_shutdown(ended);
             if let Err(error) = serving.await {
-                tracing::error!(%error, "the admin port has ended");
+                tracing::error!(%error, "the admin server failed; restart the broker to restore it");
             }
         });
         Ok(Admin { address, stage, tasks })
@@ -165,7 +165,10 @@ mod tests {
         for path in ["/readyz", "/metrics", "/overview", "/debug/latency"] {
             let answer = get(&admin, path, "localhost").await;
             assert!(answer.starts_with("HTTP/1.1 503 "), "{path}: {answer}");
-            assert!(answer.ends_with("the log is being opened\n"), "{path}: {answer}");
+            assert!(
+                answer.ends_with("the broker is starting and is still opening the log\n"),
+                "{path}: {answer}"
+            );
         }
         admin.end().await;
     }

@@ -26,10 +26,10 @@ pub enum Rejected {
     #[error(transparent)]
     Malformed(#[from] BatchError),
     /// There are none, where each partition of a request has one batch.
-    #[error("a partition without a record batch")]
+    #[error("the request has no record batch for this partition")]
     Missing,
     /// It ends before its end.
-    #[error("the record batch states {stated} B, only {found} came")]
+    #[error("the record batch is truncated: its header declares {stated} B, but {found} B were received")]
     Cut {
         /// In the header.
         stated: usize,
@@ -37,10 +37,12 @@ pub enum Rejected {
         found: usize,
     },
     /// More than one, which is for consumers only.
-    #[error("{0} B behind the record batch: one request takes one batch for each partition")]
+    #[error("{0} B of trailing data after the record batch: send one batch per partition in a request")]
     Several(usize),
     /// Larger than the topic allows.
-    #[error("a record batch of {size} B is over the limit of {limit} B (max.message.bytes)")]
+    #[error(
+        "a record batch of {size} B is over the limit of {limit} B: send less, or raise max.message.bytes"
+    )]
     TooLarge {
         /// Bytes of it.
         size: usize,
@@ -48,7 +50,7 @@ pub enum Rejected {
         limit: u32,
     },
     /// Offsets and records don't agree.
-    #[error("{count} records whose last has offset {last_offset_delta} within its batch")]
+    #[error("the record count {count} does not match the batch's last offset delta {last_offset_delta}")]
     Offsets {
         /// Records it states.
         count: i32,
@@ -56,7 +58,7 @@ pub enum Rejected {
         last_offset_delta: i32,
     },
     /// More records than can be in it.
-    #[error("{count} records, where {bytes} B have room for {max}")]
+    #[error("the batch declares {count} records, but its {bytes} B can hold at most {max}")]
     Crowded {
         /// Records it states.
         count: i32,
@@ -69,7 +71,7 @@ pub enum Rejected {
     #[error("a producer may not send control batches")]
     Control,
     /// An idempotent producer says who it is, and counts.
-    #[error("producer {id} of epoch {epoch} with sequence {sequence}")]
+    #[error("producer id {id}, epoch {epoch} and sequence {sequence} must not be negative")]
     Producer {
         /// Its id.
         id: i64,
@@ -79,10 +81,10 @@ pub enum Rejected {
         sequence: i32,
     },
     /// Only a broker sets it.
-    #[error("a producer may not set log append time")]
+    #[error("a producer may not set the timestamp type LogAppendTime; use CreateTime")]
     AppendTime,
     /// The records are too old, or of the future.
-    #[error("timestamp {timestamp_ms} is outside of what the topic accepts, {from_ms} to {to_ms}")]
+    #[error("timestamp {timestamp_ms} is outside the range that the topic accepts, {from_ms} to {to_ms}")]
     Timestamp {
         /// The first outside, ms since the Unix epoch.
         timestamp_ms: i64,

@@ -35,13 +35,13 @@ pub enum Compression {
 #[derive(Debug, thiserror::Error)]
 pub enum DecompressError {
     /// They would take too much memory.
-    #[error("the records have more than {limit} B when decompressed")]
+    #[error("the decompressed records exceed the limit of {limit} B: send smaller batches")]
     TooLarge {
         /// The limit.
         limit: usize,
     },
     /// The bytes are not what they are said to be.
-    #[error("not {codec:?}: {source}")]
+    #[error("cannot decompress the records as {codec:?}: {source}")]
     Malformed {
         /// What they are said to be.
         codec: Compression,

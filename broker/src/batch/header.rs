@@ -23,19 +23,19 @@ const CONTROL: i16 = 1 << 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     /// There is not even a header.
-    #[error("{0} B are no record batch: its header alone has {HEADER_BYTES}")]
+    #[error("the record batch is truncated: {0} B is less than its {HEADER_BYTES} B header")]
     Short(usize),
     /// A format of before 2017, or one to come.
-    #[error("record batch of format {0}: only 2 is known")]
+    #[error("record format version {0} is not supported: use version 2 (Kafka 0.11 or later)")]
     Magic(i8),
     /// The length it states can't be.
-    #[error("the record batch states a length of {0}, less than its header has")]
+    #[error("the record batch declares a length of {0} B, which is less than its header")]
     Length(i32),
     /// Its records are compressed with something that is not known.
-    #[error("compression {0} is not known")]
+    #[error("unknown compression codec {0}")]
     Compression(u8),
     /// The bytes are not those that the producer sent.
-    #[error("checksum {found:#010x} of the record batch, which states {stated:#010x}")]
+    #[error("the record batch is corrupt: its checksum is {found:#010x}, but its header says {stated:#010x}")]
     Checksum {
         /// Of the bytes.
         found: u32,

@@ -36,7 +36,7 @@ pub enum RecordsError {
         len: usize,
     },
     /// What is left of them can't be compressed.
-    #[error("{codec:?}: {source}")]
+    #[error("cannot compress the records as {codec:?}: {source}")]
     Compress {
         /// What they were compressed with.
         codec: Compression,
@@ -44,7 +44,7 @@ pub enum RecordsError {
         source: io::Error,
     },
     /// Something follows the last.
-    #[error("{0} B behind the last record of the batch")]
+    #[error("{0} B of trailing data after the last record of the batch")]
     Rest(usize),
 }
 

@@ -88,7 +88,7 @@ impl Cluster {
             let connection = Connection::open(address, &self.settings).await?;
             self.others.insert(node, connection);
         }
-        Ok(self.others.get_mut(&node).expect("it was there, or was put there just now"))
+        Ok(self.others.get_mut(&node).expect("the connection was inserted above"))
     }
 
     /// Who looks after a group. The first group of a cluster waits until the topic for its offsets is made.

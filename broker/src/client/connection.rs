@@ -146,7 +146,12 @@ impl Connection {
             version,
             reason: error.to_string(),
         })?;
-        let gone = || io::Error::new(io::ErrorKind::NotConnected, "an earlier request had no answer");
+        let gone = || {
+            io::Error::new(
+                io::ErrorKind::NotConnected,
+                "an earlier request on this connection got no response",
+            )
+        };
         let closed = |source| ClientError::Closed { address: address.clone(), api: api.clone(), source };
         // Taken out: whoever drops this future half way leaves no answer behind for the next request.
         let mut stream = self.stream.take().ok_or_else(gone).map_err(closed)?;
@@ -168,7 +173,7 @@ impl Connection {
         let header =
             ResponseHeader::decode(&mut answer, header).map_err(|error| self.malformed::<R>(error))?;
         if header.correlation_id != self.sent {
-            return Err(self.malformed::<R>("it answers another request"));
+            return Err(self.malformed::<R>("the correlation id does not match the request"));
         }
         self.stream = Some(stream);
         Ok(answer)
@@ -213,7 +218,7 @@ fn encode<R: Request>(request: &R, version: i16, correlation_id: i32) -> Result<
 async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let bytes = stream.read_u32().await?;
     if bytes > ANSWER_BYTES_MAX {
-        let text = format!("{bytes} B, more than {ANSWER_BYTES_MAX}");
+        let text = format!("the response of {bytes} B is over the limit of {ANSWER_BYTES_MAX} B");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     let mut answer = Vec::new();

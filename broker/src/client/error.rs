@@ -11,10 +11,10 @@ use crate::client::{Mechanism, ScramError};
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No `host:port`.
-    #[error("{0:?} is no address: it must be host:port, as 127.0.0.1:9092")]
+    #[error("invalid address {0:?}: use host:port, such as 127.0.0.1:9092")]
     Address(String),
     /// Nobody answers there.
-    #[error("can't connect to {address}: {source}")]
+    #[error("cannot connect to {address}: {source}")]
     Connect {
         /// Where to.
         address: String,
@@ -22,7 +22,7 @@ pub enum ClientError {
         source: io::Error,
     },
     /// The other side speaks no TLS, or can't prove who it is.
-    #[error("no TLS with {address}: {source}")]
+    #[error("the TLS handshake with {address} failed: {source}")]
     Tls {
         /// Who.
         address: String,
@@ -31,7 +31,7 @@ pub enum ClientError {
     },
     /// No answer in time. The connection is closed: the answer may still come, and is not that of the next
     /// request.
-    #[error("{address} did not answer {api} within {after:?}")]
+    #[error("{address} did not respond to {api} within {after:?}")]
     Late {
         /// Who.
         address: String,
@@ -41,7 +41,7 @@ pub enum ClientError {
         after: Duration,
     },
     /// The connection ended instead of an answer.
-    #[error("{address} closed the connection instead of answering {api}: {source}")]
+    #[error("{address} closed the connection before responding to {api}: {source}")]
     Closed {
         /// Who.
         address: String,
@@ -51,7 +51,7 @@ pub enum ClientError {
         source: io::Error,
     },
     /// What came is no answer to what was asked.
-    #[error("{address} answered {api} with something else: {reason}; is it a Kafka broker?")]
+    #[error("{address} sent an invalid {api} response: {reason}; is it a Kafka broker?")]
     Malformed {
         /// Who.
         address: String,
@@ -61,7 +61,7 @@ pub enum ClientError {
         reason: String,
     },
     /// A request that can't be put into bytes.
-    #[error("{api} version {version} can't say this: {reason}")]
+    #[error("cannot encode the request as {api} version {version}: {reason}")]
     Request {
         /// What was to be asked.
         api: String,
@@ -71,7 +71,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The broker does not have this request, or only versions that we do not know.
-    #[error("{address} does not know {api} as this program does: it has {theirs}, we have {ours}")]
+    #[error("no common version of {api}: {address} supports {theirs}, and this client supports {ours}")]
     Unsupported {
         /// Who.
         address: String,
@@ -83,7 +83,7 @@ pub enum ClientError {
         ours: String,
     },
     /// The broker takes other ways of saying who one is.
-    #[error("{address} does not take {mechanism}; it takes {offered}")]
+    #[error("{address} does not support the SASL mechanism {mechanism}; it offers {offered}")]
     Mechanism {
         /// Who.
         address: String,
@@ -103,7 +103,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The broker could not prove that it knows the password, or asks for something unreasonable.
-    #[error("{address} can't prove that it knows user {user:?}: {source}")]
+    #[error("{address} failed SCRAM server authentication for user {user:?}: {source}")]
     Impostor {
         /// Who.
         address: String,

@@ -16,16 +16,16 @@ const ITERATIONS_MAX: u32 = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScramError {
     /// A message without what must be in it.
-    #[error("its message {0:?} is not SCRAM")]
+    #[error("the server's SCRAM message {0:?} is malformed")]
     Malformed(String),
     /// A nonce that is not an answer to ours: somebody plays an old login again.
-    #[error("its nonce does not begin with ours")]
+    #[error("the server's nonce does not begin with the client's nonce")]
     Nonce,
     /// Too few rounds to protect the password, or so many that they are an attack.
-    #[error("it asks for {0} rounds of hashing, not {ITERATIONS_MIN} to {ITERATIONS_MAX}")]
+    #[error("the server requires {0} iterations; the accepted range is {ITERATIONS_MIN} to {ITERATIONS_MAX}")]
     Iterations(u32),
     /// It does not know the password.
-    #[error("its signature is wrong")]
+    #[error("the server's signature is invalid")]
     Signature,
 }
 

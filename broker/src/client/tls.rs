@@ -31,7 +31,7 @@ pub enum TlsError {
         reason: String,
     },
     /// The host has no roots.
-    #[error("this host has no root certificates: {0}")]
+    #[error("no system CA certificates were found: {0}")]
     Host(String),
 }
 
@@ -51,7 +51,7 @@ impl Tls {
                     store.add(certificate).map_err(|error| wrong(error.to_string()))?;
                 }
                 if store.is_empty() {
-                    return Err(wrong("has no certificate in PEM form".to_owned()));
+                    return Err(wrong("contains no certificate in PEM format".to_owned()));
                 }
             }
             None => {

@@ -65,7 +65,10 @@ impl Share {
         if fits {
             self.bytes += bytes;
         } else if !full.swap(true, Ordering::Relaxed) {
-            warn!(limit = bytes_max, "no memory for more members and offsets of groups: groups.bytes_max");
+            warn!(
+                limit = bytes_max,
+                "consumer group memory is full: rejecting new members or offsets; raise groups.bytes_max"
+            );
         }
         fits
     }

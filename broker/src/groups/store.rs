@@ -52,7 +52,7 @@ pub(super) fn load(
     }
     for (key, committed) in found.take::<Committed>(OFFSET)? {
         let Some((partition, group)) = parse_offset_key(&key) else {
-            let reason = "is not TOPIC/PARTITION/GROUP behind the first /".into();
+            let reason = "expected TOPIC/PARTITION/GROUP after the first /".into();
             return Err(JournalError::Malformed { key: format!("{OFFSET}{key}"), reason });
         };
         if !groups.contains_key(group) {
@@ -90,7 +90,7 @@ pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
         let durable = match written {
             Ok(()) => true,
             Err(error) => {
-                error!(group = &*entry.id, %error, "changes of a consumer group did not become durable");
+                error!(group = &*entry.id, %error, "could not persist the changes to a consumer group");
                 false
             }
         };

@@ -130,7 +130,11 @@ impl Shared {
         }
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         if !table.contains_key(id) && table.len() >= self.config.groups_max as usize {
-            warn!(group = id, limit = self.config.groups_max, "no room for another group: groups.groups_max");
+            warn!(
+                group = id,
+                limit = self.config.groups_max,
+                "rejected a new consumer group: delete unused groups, or raise groups.groups_max"
+            );
             return Err(ResponseError::PolicyViolation);
         }
         let id: Arc<str> = id.into();

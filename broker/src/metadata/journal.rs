@@ -30,7 +30,7 @@ impl Change {
     /// The key gets this value.
     pub fn put(key: impl Into<String>, value: &impl Serialize) -> Change {
         // Values are our own types, with keys that are strings.
-        let value = serde_json::to_vec(value).expect("a value of metadata is JSON");
+        let value = serde_json::to_vec(value).expect("metadata values serialize to JSON");
         Change { key: key.into(), value: Some(value.into()) }
     }
 
@@ -44,16 +44,16 @@ impl Change {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum JournalError {
     /// A change did not become durable.
-    #[error("the metadata log took no change: {0}")]
+    #[error("cannot write to the metadata log: {0}")]
     Append(#[from] AppendError),
     /// The partition could not be made.
-    #[error("the metadata log could not be made: {0}")]
+    #[error("cannot create the metadata log: {0}")]
     Create(#[from] ControlError),
     /// It could not be read.
-    #[error("the metadata log can't be read: {0}")]
+    #[error("cannot read the metadata log: {0}")]
     Read(#[from] FetchError),
     /// A record that this version does not understand.
-    #[error("the metadata log, key {key:?}: {reason}; was it written by a newer version?")]
+    #[error("cannot load key {key:?} of the metadata log: {reason}; was it written by a newer version?")]
     Malformed {
         /// The key.
         key: String,
@@ -89,7 +89,7 @@ impl Journal {
             let key = record.key.and_then(|key| String::from_utf8(key.into()).ok());
             let key = key.ok_or_else(|| JournalError::Malformed {
                 key: format!("at offset {offset}"),
-                reason: "is no text".into(),
+                reason: "the key is missing or is not UTF-8".into(),
             })?;
             match record.value {
                 Some(value) => drop(found.insert(key, value)),

@@ -16,7 +16,7 @@ const ELEMENTS_MAX: usize = 1 << 22;
 /// wrong otherwise. Bytes behind it do no harm.
 pub(crate) fn check(key: i16, version: i16, body: &[u8]) -> Result<(), String> {
     let known = ApiKey::try_from(key).ok().and_then(|key| Some((key, fields(key)?)));
-    let (key, fields) = known.ok_or("it is not written down what such an answer consists of")?;
+    let (key, fields) = known.ok_or("this client cannot validate responses of this API")?;
     let flexible = key.request_header_version(version) == 2;
     let walked = bounds::walk(fields, version, flexible, ELEMENTS_MAX, body);
     walked.map(drop).map_err(|error| error.to_string())

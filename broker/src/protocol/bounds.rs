@@ -35,7 +35,7 @@ pub const fn decoded_bytes_max(frame: usize) -> usize {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// A length or count says more than there is.
-    #[error("`{field}` claims {claimed} B or elements, {left} B are left")]
+    #[error("`{field}` declares {claimed} bytes or elements, but only {left} B remain")]
     Short {
         /// Where, as Kafka's schema names it.
         field: &'static str,
@@ -45,7 +45,7 @@ pub enum BodyError {
         left: usize,
     },
     /// A compact length that does not fit 32 bits.
-    #[error("`{field}` has an impossible length")]
+    #[error("`{field}` has an invalid length")]
     Length {
         /// Where.
         field: &'static str,
@@ -57,7 +57,7 @@ pub enum BodyError {
         left: usize,
     },
     /// More elements or tagged fields than there may be at once.
-    #[error("`{field}` has more elements than there may be in all ({limit}): ask in parts")]
+    #[error("`{field}` exceeds the limit of {limit} elements per message: split the request")]
     TooMany {
         /// Where the limit was passed.
         field: &'static str,

@@ -151,7 +151,7 @@ impl Frame {
     fn batch(&mut self, batch: &StoredBatch) -> Result<(), EncodeError> {
         let len = batch.bytes.len();
         if len < REPLACED_BYTES {
-            return Err(self.own.error(format!("a stored batch of {len} B is too short to be one")));
+            return Err(self.own.error(format!("a stored batch of {len} B is shorter than a batch header")));
         }
         self.own.out.put_i64(batch.base_offset);
         self.own.out.put_slice(&batch.bytes[8..12]); // its length from here on

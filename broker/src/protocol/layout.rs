@@ -28,7 +28,8 @@ impl Layout {
             self.count(text.len());
         } else {
             let len = i16::try_from(text.len());
-            self.out.put_i16(len.map_err(|_| self.error(format!("a text of {} B is too long", text.len())))?);
+            self.out
+                .put_i16(len.map_err(|_| self.error(format!("a string of {} B is too long", text.len())))?);
         }
         self.out.put_slice(text.as_bytes());
         Ok(())

@@ -42,7 +42,7 @@ pub struct Request {
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     /// A version that is not served.
-    #[error("{api} version {version} is not served: versions {min} to {max} are")]
+    #[error("{api} version {version} is not supported: use a version from {min} to {max}")]
     Version {
         /// The API's name.
         api: &'static str,
@@ -72,7 +72,7 @@ pub enum Refused {
         source: BodyError,
     },
     /// The header ends too early or makes no sense.
-    #[error("a request header of {len} B makes no sense: is the peer a Kafka client?")]
+    #[error("malformed request header in a frame of {len} B: is the peer a Kafka client?")]
     Header {
         /// Bytes in the frame.
         len: usize,

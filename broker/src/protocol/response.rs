@@ -17,7 +17,7 @@ pub enum EncodeError {
         reason: String,
     },
     /// Longer than a frame can be.
-    #[error("{key:?} version {version}: {len} B are more than a frame can hold")]
+    #[error("{key:?} version {version}: the response of {len} B does not fit in a frame")]
     TooLong {
         /// What was asked.
         key: ApiKey,

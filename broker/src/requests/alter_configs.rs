@@ -93,7 +93,7 @@ async fn alter_all(
     let mut outcomes = Vec::new();
     for one in alterations {
         outcomes.push(match repeated.contains(&(one.resource_type, one.name)) {
-            true => Err(invalid_request("the resource is in the request more than once")),
+            true => Err(invalid_request("the resource appears more than once in the request")),
             false => alter(call, one, only_check).await,
         });
     }
@@ -175,6 +175,10 @@ fn apply(settings: &mut Settings, key: &str, edit: &Edit<'_>) -> Result<(), Sett
             let list = items.join(",");
             settings.set(key, &list)
         }
-        _ => Err(SettingsError::new(key, value, "the operation must be 0 to 3")),
+        _ => Err(SettingsError::new(
+            key,
+            value,
+            "the operation must be 0 (set), 1 (delete), 2 (append) or 3 (subtract)",
+        )),
     }
 }

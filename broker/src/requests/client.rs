@@ -109,7 +109,7 @@ impl Client {
 
     fn refuse(&self, refused: &Refused) -> Result<Answer, String> {
         let answer = refused.answer().ok_or_else(|| refused.to_string())?;
-        tracing::debug!(peer = %self.caller.session.peer, %refused, "answered with an error");
+        tracing::debug!(peer = %self.caller.session.peer, %refused, "rejected a request");
         Ok(Answer { pieces: vec![answer], ..Answer::default() })
     }
 }
@@ -221,7 +221,7 @@ async fn log_in(login: Arc<Login>, request: Request, timed: Timed) -> Answer {
     let response = match body {
         RequestKind::SaslHandshake(request) => sasl_handshake(&login, version, &request).into(),
         RequestKind::SaslAuthenticate(request) => sasl_authenticate(&login, version, request).await.into(),
-        _ => return Answer { close: Some(format!("{key:?} is no login")), ..Answer::default() },
+        _ => return Answer { close: Some(format!("{key:?} is not a SASL request")), ..Answer::default() },
     };
     timed.end(&response);
     let mut answer = match protocol::encode(correlation_id, key, version, &response) {

@@ -35,12 +35,10 @@ impl<'a> ConfigResource<'a> {
             }
             BROKER if name.is_empty() => Ok(ConfigResource::Broker(Scope::Cluster)),
             BROKER if name.parse() == Ok(node_id) => Ok(ConfigResource::Broker(Scope::Broker)),
-            BROKER => {
-                invalid(format!("unknown broker id: use {node_id}, or none for the cluster's defaults"))
-            }
-            other => {
-                invalid(format!("resource type {other} is not supported; topics (2) and brokers (4) are"))
-            }
+            BROKER => invalid(format!(
+                "unknown broker id: use {node_id}, or an empty name for the cluster's defaults"
+            )),
+            other => invalid(format!("resource type {other} is not supported; use topic (2) or broker (4)")),
         }
     }
 }

@@ -16,7 +16,10 @@ pub(crate) async fn answer(call: &Call, request: CreatePartitionsRequest) -> Cre
     let (mut results, mut reported) = (Vec::new(), HashSet::new());
     for topic in request.topics.iter().filter(|topic| reported.insert(&topic.name)) {
         let (code, message) = outcome(match repeated.contains(&topic.name) {
-            true => Err(Refusal::new(ResponseError::InvalidRequest, "the topic is in the request twice")),
+            true => Err(Refusal::new(
+                ResponseError::InvalidRequest,
+                "the topic appears more than once in the request",
+            )),
             false => grow(call, topic, request.validate_only).await,
         });
         let result = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
@@ -36,8 +39,7 @@ async fn grow(call: &Call, topic: &CreatePartitionsTopic, only_check: bool) -> R
         let new = topic.count as usize
             - topics.topic(&topic.name).map_or(0, |known| known.partitions.len()).min(topic.count as usize);
         if assignments.len() != new || assignments.iter().any(|one| one.broker_ids != [node]) {
-            let why =
-                format!("each of the {new} new partitions needs an assignment to broker {} alone", node.0);
+            let why = format!("each of the {new} new partitions must be assigned to broker {} only", node.0);
             return Err(Refusal::new(ResponseError::InvalidReplicaAssignment, why));
         }
     }

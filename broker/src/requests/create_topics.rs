@@ -19,7 +19,10 @@ pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateT
         let name = topic.name.clone();
         if repeated.contains(&name) {
             if reported.insert(&topic.name) {
-                let error = Refusal::new(ResponseError::InvalidRequest, "the topic is in the request twice");
+                let error = Refusal::new(
+                    ResponseError::InvalidRequest,
+                    "the topic appears more than once in the request",
+                );
                 results.push(refused(error).with_name(name));
             }
             continue;
@@ -84,14 +87,18 @@ fn partitions_of(call: &Call, topic: &CreatableTopic) -> Result<i32, Refusal> {
     let node = BrokerId(call.broker.config.node_id);
     if !topic.assignments.is_empty() {
         if topic.num_partitions != -1 || topic.replication_factor != -1 {
-            let why = "give partitions and replicas as numbers or as a list, not both";
+            let why =
+                "specify either a partition count and replication factor or a replica assignment, not both";
             return Err(Refusal::new(ResponseError::InvalidRequest, why));
         }
         let mut indexes: Vec<_> = topic.assignments.iter().map(|one| one.partition_index).collect();
         indexes.sort_unstable();
         let in_a_row = indexes.iter().zip(0..).all(|(index, wanted)| *index == wanted);
         if !in_a_row || topic.assignments.iter().any(|one| one.broker_ids != [node]) {
-            let why = format!("partitions count from 0, and each is on broker {} alone", node.0);
+            let why = format!(
+                "partitions must be numbered consecutively from 0 and assigned to broker {} only",
+                node.0
+            );
             return Err(Refusal::new(ResponseError::InvalidReplicaAssignment, why));
         }
         return Ok(indexes.len() as i32);

@@ -54,7 +54,7 @@ async fn delete(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Res
         if let Some(history) = &call.broker.history {
             let trimmed = history.trim(partition.log(), Offset(to as u64)).await;
             trimmed.map_err(|error| {
-                tracing::warn!(topic, %error, "records could not be deleted");
+                tracing::warn!(topic, %error, "could not delete records from tiered storage");
                 ResponseError::KafkaStorageError
             })?;
         }

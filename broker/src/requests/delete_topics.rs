@@ -23,7 +23,10 @@ pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteT
         let mut result =
             DeletableTopicResult::default().with_name(asked.name.clone()).with_topic_id(asked.topic_id);
         let found = match repeated.contains(&(&asked.name, asked.topic_id)) {
-            true => Err(Refusal::new(ResponseError::InvalidRequest, "the topic is in the request twice")),
+            true => Err(Refusal::new(
+                ResponseError::InvalidRequest,
+                "the topic appears more than once in the request",
+            )),
             false => find(call, asked),
         };
         let done = match found {
@@ -50,7 +53,12 @@ fn find(call: &Call, asked: &DeleteTopicState) -> Result<Arc<Topic>, Refusal> {
         (Some(name), true) if !may(Operation::Describe, name) => Err(ResponseError::TopicAuthorizationFailed),
         (Some(name), true) => topics.topic(name).ok_or(ResponseError::UnknownTopicOrPartition),
         (None, false) => topics.topic_by_id(asked.topic_id).ok_or(ResponseError::UnknownTopicId),
-        _ => return Err(Refusal::new(ResponseError::InvalidRequest, "give either a topic's name or its id")),
+        _ => {
+            return Err(Refusal::new(
+                ResponseError::InvalidRequest,
+                "specify either the topic's name or its id",
+            ));
+        }
     };
     match topic.map_err(Refusal::of)? {
         topic if may(Operation::Delete, &topic.name) => Ok(topic),

@@ -106,7 +106,7 @@ async fn make(call: &Call, name: &str, may_create: bool) -> Result<Arc<Topic>, R
         // Somebody else was faster.
         Err(TopicError::Exists(_)) => call.broker.topics.topic(name).ok_or(ResponseError::LeaderNotAvailable),
         Err(error) => {
-            tracing::warn!(topic = name, %error, "a topic could not be made");
+            tracing::warn!(topic = name, %error, "could not auto-create a topic");
             Err(error.code())
         }
     }

@@ -107,11 +107,14 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
 /// A topic, if this request may append to it.
 fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>, Refusal> {
     if !(-1..=1).contains(&request.acks) {
-        let why = format!("acks={}: 0, 1 or -1", request.acks);
+        let why = format!("acks={} is invalid: use 0, 1 or -1 (all)", request.acks);
         return Err(Refusal::new(ResponseError::InvalidRequiredAcks, why));
     }
     if request.transactional_id.is_some() {
-        return Err(Refusal::new(ResponseError::InvalidRequest, "there are no transactions"));
+        return Err(Refusal::new(
+            ResponseError::InvalidRequest,
+            "transactions are not supported: remove transactional.id from the producer",
+        ));
     }
     if !call.access.allows(Operation::Write, Resource::Topic(name)) {
         return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
@@ -124,11 +127,11 @@ fn check_features(call: &Call, bytes: &[u8]) -> Result<(), Refusal> {
     // Validation reports a malformed header.
     let Ok(header) = BatchHeader::read(bytes) else { return Ok(()) };
     if call.version < ZSTD_SINCE && header.compression() == Ok(Compression::Zstd) {
-        let why = format!("zstd needs version {ZSTD_SINCE} of Produce");
+        let why = format!("zstd compression requires Produce version {ZSTD_SINCE} or later");
         return Err(Refusal::new(ResponseError::UnsupportedCompressionType, why));
     }
     if header.is_transactional() {
-        let why = "a transactional batch in a request without a transactional id";
+        let why = "the batch is transactional, but the request has no transactional id";
         return Err(Refusal::new(ResponseError::TransactionalIdAuthorizationFailed, why));
     }
     Ok(())
@@ -143,7 +146,7 @@ async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<
         validate(&bytes, &policy, now_ms(), &mut { usize::MAX })
     });
     validating.await.ok().and_then(Result::transpose).unwrap_or_else(|| {
-        let message = "the validation of the batch was interrupted".to_owned();
+        let message = "batch validation was interrupted; send the batch again".to_owned();
         Err(Invalid { code: ResponseError::UnknownServerError, message, records: Vec::new() })
     })
 }

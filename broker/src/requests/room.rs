@@ -97,7 +97,7 @@ pub(super) async fn answer(
             }
         };
     }
-    Answer { close: Some(format!("{key:?} is not served")), ..Answer::default() }
+    Answer { close: Some(format!("{key:?} is not supported")), ..Answer::default() }
 }
 
 /// Of what a member hears when it joins, as much as it takes to tell it again; of any other response nothing.
@@ -132,6 +132,6 @@ pub(super) async fn send_frame(call: &Call, frame: Bytes) -> Answer {
 
 /// A response that can't be written is a mistake of ours: the client finds out by the end of the connection.
 pub(super) fn broken(error: &protocol::EncodeError) -> Answer {
-    tracing::error!(%error, "a response could not be encoded");
+    tracing::error!(%error, "internal error: could not encode a response; closing the connection");
     Answer { close: Some(error.to_string()), ..Answer::default() }
 }

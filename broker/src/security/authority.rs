@@ -34,7 +34,7 @@ pub enum SecurityError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// The system gives no random bytes, and without them nothing is secret.
-    #[error("the system gives no random bytes: {0}")]
+    #[error("cannot get random bytes from the operating system: {0}")]
     Random(#[from] getrandom::Error),
     /// The first user has no password.
     #[error("security.first_user.password_file={file:?}: {reason}")]
@@ -45,7 +45,7 @@ pub enum SecurityError {
         reason: String,
     },
     /// The broker stops: whether the change was stored is seen after its next start.
-    #[error("the broker stops")]
+    #[error("the broker is shutting down")]
     Stopping,
 }
 
@@ -111,7 +111,7 @@ impl Security {
             let user = first_user(first)?;
             let name = first.name.clone();
             security.change(move |_| (vec![Edit::User(name, user)], ())).await?;
-            tracing::info!(name = first.name, "made the first user");
+            tracing::info!(name = first.name, "created the first user");
         }
         Ok(security)
     }
@@ -148,7 +148,7 @@ impl Security {
             drop(place);
             done
         });
-        work.await.unwrap_or((None, Step::Refused("the broker stops")))
+        work.await.unwrap_or((None, Step::Refused("the broker is shutting down")))
     }
 
     /// Makes changes durable, then visible. `decide` sees everything that was changed before, and
@@ -194,7 +194,7 @@ impl Edit {
     /// As the metadata log holds it. A line of the access lists is its own key: there is nothing else to it.
     fn stored(&self) -> Change {
         let key = |entry| {
-            let text = serde_json::to_string(entry).expect("a line of an access list is JSON");
+            let text = serde_json::to_string(entry).expect("an ACL entry serializes to JSON");
             format!("acl/{text}")
         };
         match self {
@@ -218,7 +218,7 @@ fn first_user(first: &FirstUser) -> Result<User, SecurityError> {
     let text = std::fs::read_to_string(&first.password_file).map_err(|error| {
         refused(match error.kind() {
             io::ErrorKind::NotFound => {
-                "there is no such file, and no user yet: write a password into it".into()
+                "the file does not exist; create it with the first user's password".into()
             }
             _ => error.to_string(),
         })
@@ -227,7 +227,7 @@ fn first_user(first: &FirstUser) -> Result<User, SecurityError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let password = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
     if password.is_empty() || password.contains(['\n', '\0']) {
-        return Err(refused("must hold one line, the password".into()));
+        return Err(refused("must contain exactly one line, the password".into()));
     }
     let mut user = User::default();
     for hash in Hash::ALL {

@@ -6,7 +6,7 @@ use super::users::Challenge;
 use crate::session::Principal;
 
 /// What whoever is not let in hears, whatever he got wrong: the name, or the password.
-pub(crate) const REFUSED: &str = "authentication failed: the name or the password is wrong";
+pub(crate) const REFUSED: &str = "authentication failed: invalid user name or password";
 
 /// How a client proves who he is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ fn prove(
     // librdkafka before 2.6.1 puts its own nonce in front once more, and Kafka accepts that. The proof still
     // covers the whole message, and with it the server's nonce.
     if last.header != header.as_bytes() || !last.nonce.ends_with(nonce) {
-        return Err("the last SCRAM message belongs to another exchange");
+        return Err("the final SCRAM message belongs to another exchange");
     }
     let signed = format!("{signed}{}", last.unproven);
     scram::server_final(challenge, signed.as_bytes(), &last.proof).map(String::into_bytes).ok_or(REFUSED)
@@ -126,7 +126,7 @@ fn plain(text: &str, find: impl FnOnce(&str, Option<Hash>) -> Challenge) -> Resu
         return Err("the SASL/PLAIN message is malformed: it must have three fields separated by NUL");
     };
     if name.is_empty() || password.is_empty() {
-        return Err("SASL/PLAIN needs a name and a password");
+        return Err("SASL/PLAIN requires a user name and a password");
     }
     if !acts_as.is_empty() && acts_as != name {
         return Err("the authorization id must be empty or equal to the user name");

@@ -112,7 +112,7 @@ impl Login {
     pub(super) fn begin(&self, mechanism: &str, raw: bool) -> Result<(), NoExchange> {
         let mechanism = self.mechanisms().find(|known| known.name() == mechanism);
         let Some(mechanism) = mechanism else {
-            tracing::info!(peer = %self.peer.address, "login refused: unsupported SASL mechanism");
+            tracing::info!(peer = %self.peer.address, "authentication failed: unsupported SASL mechanism");
             self.state().refused = true;
             return Err(NoExchange::Mechanism);
         };
@@ -128,7 +128,7 @@ impl Login {
         let exchange = self.state().exchange.take();
         let (exchange, mut step) = match exchange {
             _ if token.len() > TOKEN_BYTES_MAX => {
-                (None, Step::Refused("a SASL message may have 16384 bytes at most"))
+                (None, Step::Refused("the SASL message is over the limit of 16384 bytes"))
             }
             Some((exchange, raw)) => {
                 let (exchange, step) = self.security.step(exchange, token).await;
@@ -149,7 +149,7 @@ impl Login {
                 state.expires = self.lifetime().map(|lifetime| now + lifetime);
             }
             Step::Refused(reason) => {
-                tracing::info!(peer = %self.peer.address, reason, "login refused");
+                tracing::info!(peer = %self.peer.address, reason, "authentication failed");
                 state.refused = true;
             }
         }

@@ -67,7 +67,7 @@ impl<'a> ClientFinal<'a> {
     /// # Errors
     /// What is wrong with it, in words for the client.
     pub(super) fn read(text: &'a str) -> Result<ClientFinal<'a>, &'static str> {
-        const MALFORMED: &str = "the last SCRAM message is malformed";
+        const MALFORMED: &str = "the final SCRAM message is malformed";
         let (unproven, proof) = text.rsplit_once(",p=").ok_or(MALFORMED)?;
         let mut fields = unproven.split(',');
         let header = fields.next().and_then(|field| field.strip_prefix("c=")).ok_or(MALFORMED)?;

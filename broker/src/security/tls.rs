@@ -34,7 +34,7 @@ pub enum TlsError {
         reason: String,
     },
     /// They can be read, and don't go together.
-    #[error("tls.certificate={certificate:?} with tls.key={key:?}: {source}")]
+    #[error("cannot use tls.certificate={certificate:?} with tls.key={key:?}: {source}")]
     Pair {
         /// The certificate.
         certificate: PathBuf,
@@ -98,14 +98,14 @@ impl Loaded {
         }
         match acceptor(config) {
             Ok(acceptor) => {
-                tracing::info!(certificate = ?config.certificate, "took the new certificate");
+                tracing::info!(certificate = ?config.certificate, "reloaded the TLS certificate");
                 *self = Loaded { acceptor, stamps, checked: self.checked, trouble: None };
             }
             // Tried again at the next check: a certificate may be written before its key.
             Err(error) => {
                 let trouble = Some(error.to_string());
                 if trouble != self.trouble {
-                    tracing::warn!(%error, "can't use the new certificate, the old one stays");
+                    tracing::warn!(%error, "cannot load the new TLS certificate; still using the old one");
                     self.trouble = trouble;
                 }
             }
@@ -165,8 +165,8 @@ fn certificates(key: &'static str, file: &Path) -> Result<Vec<CertificateDer<'st
 fn unreadable(key: &'static str, file: &Path, what: &str, error: &pem::Error) -> TlsError {
     let reason = match error {
         pem::Error::Io(error) => error.to_string(),
-        pem::Error::NoItemsFound => format!("holds no {what} in PEM form (-----BEGIN ...)"),
-        error => format!("is no good PEM: {error}"),
+        pem::Error::NoItemsFound => format!("contains no {what} in PEM format (-----BEGIN ...)"),
+        error => format!("invalid PEM: {error}"),
     };
     TlsError::File { key, file: file.to_owned(), reason }
 }

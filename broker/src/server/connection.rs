@@ -29,10 +29,10 @@ pub(crate) enum End {
     #[error("no request for {0:?} (limits.idle_ms)")]
     Idle(Duration),
     /// A request did not arrive within `limits.slow_ms`, or its answer was not taken.
-    #[error("the client did not finish a request or its login, or read a response, within {0:?}")]
+    #[error("the client did not finish a request, authenticate or read a response within {0:?}")]
     Slow(Duration),
     /// The broker stops.
-    #[error("the broker stops")]
+    #[error("the broker is shutting down")]
     Stopping,
     /// What the client sent can't be answered.
     #[error("{0}")]

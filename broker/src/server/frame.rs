@@ -30,7 +30,7 @@ thread_local! {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// Not a length that a request can have here.
-    #[error("a request of {len} bytes, where the limit is {limit}: {}", likely_cause(*len))]
+    #[error("a request of {len} bytes is not within 1 to {limit} bytes: {}", likely_cause(*len))]
     Length { len: i32, limit: u32 },
     /// It ended in the middle of a request.
     #[error("the connection ended in the middle of a request")]
@@ -45,7 +45,7 @@ fn likely_cause(len: i32) -> &'static str {
     match &len.to_be_bytes() {
         [0x16, 0x03, ..] => "the client uses TLS, and this listener does not",
         b"GET " | b"POST" | b"HEAD" | b"PUT " => "the client uses HTTP, and this is the Kafka port",
-        _ => "see limits.frame_bytes_max, or limits.unauthenticated_frame_bytes_max before a login",
+        _ => "see limits.frame_bytes_max, or limits.unauthenticated_frame_bytes_max before authentication",
     }
 }
 

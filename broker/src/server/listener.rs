@@ -20,7 +20,7 @@ use crate::server::disconnects::DisconnectLog;
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// The address can't be had.
-    #[error("can't listen on {address}{}", hint(.source))]
+    #[error("cannot listen on {address}{}", hint(.source))]
     Address {
         /// The address.
         address: SocketAddr,
@@ -29,8 +29,8 @@ pub enum ListenError {
     },
     /// The same of the admin port, which is there without being asked for.
     #[error(
-        "the admin port can't have {address}; give it another one with admin.address, or none with \
-         admin.enabled=false"
+        "the admin server cannot listen on {address}; choose another address with admin.address, or disable \
+         it with admin.enabled=false"
     )]
     Admin {
         /// The address.
@@ -45,8 +45,8 @@ pub enum ListenError {
 
 fn hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        std::io::ErrorKind::AddrInUse => "; another program has it: choose another port",
-        std::io::ErrorKind::PermissionDenied => "; ports below 1024 need a privilege",
+        std::io::ErrorKind::AddrInUse => "; the port is in use: choose another one",
+        std::io::ErrorKind::PermissionDenied => "; ports below 1024 require root or CAP_NET_BIND_SERVICE",
         _ => "",
     }
 }
@@ -111,7 +111,7 @@ impl Bound {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Out of descriptors: those who are there go on, and some will leave.
-                    tracing::warn!(%error, "a connection could not be taken");
+                    tracing::warn!(%error, "could not accept a connection; will retry");
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                     continue;
                 }
@@ -119,7 +119,7 @@ impl Bound {
             let Ok(place) = places.clone().try_acquire_owned() else {
                 // Those who are refused come again at once: one line is enough.
                 if !std::mem::replace(&mut full, true) {
-                    tracing::warn!(%peer, "refused: there are limits.connections_max connections");
+                    tracing::warn!(%peer, "refusing new connections: limits.connections_max is reached");
                 }
                 broker.metrics.traffic.connections_refused.add(1);
                 continue;

@@ -37,7 +37,7 @@ impl Buf for Pieces {
     }
 
     fn advance(&mut self, mut count: usize) {
-        assert!(count <= self.remaining, "advanced by {count} of {}", self.remaining);
+        assert!(count <= self.remaining, "advanced by {count} B, but only {} B remain", self.remaining);
         self.remaining -= count;
         while let Some(first) = self.pieces.front_mut() {
             if count < first.len() {

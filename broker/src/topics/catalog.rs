@@ -39,16 +39,16 @@ struct TopicRecord {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TopicError {
     /// There is one of this name.
-    #[error("topic {0:?} exists")]
+    #[error("topic {0:?} already exists")]
     Exists(String),
     /// There is none of this name.
-    #[error("there is no topic {0:?}")]
+    #[error("topic {0:?} does not exist")]
     Unknown(String),
     /// The name breaks a rule.
     #[error("{0}")]
     BadName(String),
     /// So many partitions can't be.
-    #[error("topic {topic:?}: {wanted} partitions: {rule}")]
+    #[error("topic {topic:?} cannot have {wanted} partitions: the count {rule}")]
     BadCount {
         /// The topic.
         topic: String,
@@ -58,9 +58,7 @@ pub enum TopicError {
         rule: String,
     },
     /// It has records in an object store, and none is set.
-    #[error(
-        "topic {0:?} has records in an object store (remote.storage.enable): set store.url to where they are"
-    )]
+    #[error("topic {0:?} has records in tiered storage (remote.storage.enable): set store.url to that store")]
     NoStore(String),
     /// A setting was refused.
     #[error(transparent)]
@@ -148,7 +146,10 @@ impl Catalog {
         for partition in log.partitions() {
             let Some((topic, index)) = name::of_engine(partition.name()) else { continue };
             if counts.get(topic).is_none_or(|count| !(0..*count).contains(&index)) {
-                tracing::info!(partition = partition.name(), "removing what is left of a topic");
+                tracing::info!(
+                    partition = partition.name(),
+                    "removing a leftover partition that belongs to no topic"
+                );
                 log.delete(partition.name())?;
             }
         }
@@ -389,7 +390,7 @@ impl Catalog {
             names.iter().filter_map(|name| Some((name, self.log.start_delete(name).ok()?))).collect();
         for (name, deleting) in started {
             if let Err(error) = deleting.await {
-                tracing::warn!(partition = name, %error, "left to the next start");
+                tracing::warn!(partition = name, %error, "deletion failed; the next startup will retry it");
             }
         }
     }
@@ -435,7 +436,7 @@ fn find(
             Err(_) => {
                 // They were not in the object store that the log was recovered from, or somebody removed
                 // them.
-                tracing::error!(topic, index, "the partition's records are gone: it starts anew, empty");
+                tracing::error!(topic, index, "the partition's records are missing; recreating it empty");
                 log.create(&name, config)?
             }
         };
@@ -453,7 +454,7 @@ fn find(
             if !matches!(error, ControlError::StaysTiered(_)) {
                 return Err(error);
             }
-            tracing::error!(topic, %error, "a partition has other settings than its topic");
+            tracing::error!(topic, %error, "could not apply the topic's settings to one of its partitions");
         }
         let extent = triggered.wait().and(extent.wait()).ok_or(AppendError::Closed)?;
         partitions.push((partition, extent));

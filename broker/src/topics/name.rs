@@ -8,14 +8,14 @@ const PREFIX: &str = "topics/";
 /// Says what is wrong with a topic's name. Kafka's rule: letters, digits, `.`, `_`, `-`.
 pub(crate) fn check(name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > TOPIC_BYTES_MAX {
-        return Err(format!("a topic's name has 1 to {TOPIC_BYTES_MAX} characters, not {}", name.len()));
+        return Err(format!("a topic name must have 1 to {TOPIC_BYTES_MAX} characters, not {}", name.len()));
     }
     if name == "." || name == ".." {
-        return Err(format!("{name:?} is no name for a topic"));
+        return Err(format!("{name:?} is not a valid topic name"));
     }
     match name.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))) {
         Some(other) => {
-            Err(format!("a topic's name has letters, digits, '.', '_' and '-', not {other:?}: {name:?}"))
+            Err(format!("topic name {name:?} contains {other:?}: use only letters, digits, '.', '_' and '-'"))
         }
         None => Ok(()),
     }

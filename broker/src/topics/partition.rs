@@ -267,9 +267,9 @@ impl Future for Guarded {
     type Output = Result<Placed, ResponseError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let under_way = self.0.as_mut().expect("polled until it resolves, and not after");
+        let under_way = self.0.as_mut().expect("the append is not polled after it completes");
         let Poll::Ready(answer) = Pin::new(&mut under_way.ticket).poll(context) else { return Poll::Pending };
-        let under_way = self.0.take().expect("it was there");
+        let under_way = self.0.take().expect("the append was in flight above");
         Poll::Ready(under_way.end(answer))
     }
 }

@@ -230,8 +230,8 @@ impl Settings {
         if self.is_tiered() || !self.compacts() || !before.is_tiered() {
             return Ok(());
         }
-        let rule = "must stay true where cleanup.policy has compact: keys that were deleted could come back \
-                    from the object store one day. Copy the topic to a new one";
+        let rule = "cannot be disabled while cleanup.policy includes compact: deleted keys could reappear \
+            from the object store. Copy the records to a new topic instead";
         Err(SettingsError { key: "remote.storage.enable".into(), value: "false".into(), rule: rule.into() })
     }
 

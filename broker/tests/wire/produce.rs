@@ -75,6 +75,6 @@ fn a_text_that_a_version_has_no_length_for_is_an_error() {
     let topics = vec![ProducedTopic { name: name("orders"), partitions }];
     let answer = ProduceAnswer { topics, throttle_ms: 0 };
     let error = encode_produce(7, 8, &answer).unwrap_err().to_string();
-    assert!(error.contains("a text of 36000 B is too long"), "{error}");
+    assert!(error.contains("a string of 36000 B is too long"), "{error}");
     encode_produce(7, 9, &answer).unwrap();
 }

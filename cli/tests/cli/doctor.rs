@@ -160,7 +160,7 @@ fn in_a_container_what_is_missing_is_named_with_its_cure_and_the_log_runs() {
         let report = run("doctor --json --only io-uring,ring-features,memlock").json().remove(0);
         assert_eq!(report["worst"], "warn");
         for (at, id, found, reason, cure) in [
-            (0, "io-uring", "can't be used", "seccomp", "tuning/seccomp.json"),
+            (0, "io-uring", "unavailable", "seccomp", "tuning/seccomp.json"),
             (2, "memlock", "64 KiB", "tail cache", "--ulimit memlock=-1:-1"),
         ] {
             let check = &report["checks"][at];
@@ -228,5 +228,5 @@ fn what_can_not_be_done_is_said() {
     home.run("doctor noise --core 8000 --seconds 1").fails(2, &["8000"]);
     fs::create_dir_all(home.path("host/var/lib/thalweg-doctor")).unwrap();
     home.write("host/var/lib/thalweg-doctor/undo.json", "{");
-    home.run("doctor --root host --fix").fails(2, &["nothing was changed", "undo.json is damaged"]);
+    home.run("doctor --root host --fix").fails(2, &["nothing was changed", "undo.json is corrupt"]);
 }

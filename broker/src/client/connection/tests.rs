@@ -85,7 +85,7 @@ async fn what_is_no_answer_is_refused() {
     }
     let web: Answer = |_, _, _| Some(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
     let error = open(web).await.err().unwrap();
-    assert!(error.to_string().ends_with("more than 104857600; is it a Kafka broker?"), "{error}");
+    assert!(error.to_string().ends_with("limit of 104857600 B; is it a Kafka broker?"), "{error}");
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn no_memory_is_taken_for_what_a_broker_only_claims_to_send() {
         false => Some(frame(id, &[0, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff])),
     };
     let error = open(boasting).await.unwrap().call(&ListGroupsRequest::default()).await.unwrap_err();
-    assert!(error.to_string().contains("`groups` claims 2147483647"), "{error}");
+    assert!(error.to_string().contains("`groups` declares 2147483647"), "{error}");
 }
 
 #[tokio::test]

@@ -126,7 +126,7 @@ impl Group {
                 let bytes = STANDARD.decode(text).map(Bytes::from);
                 bytes.map_err(|error| format!("member {:?}: {error}", kept.id))
             };
-            let name = group.protocol.clone().ok_or("members without a protocol")?;
+            let name = group.protocol.clone().ok_or("the group has members but no protocol")?;
             let member = Member {
                 protocols: vec![Protocol { name, metadata: bytes(&kept.metadata)? }],
                 assignment: bytes(&kept.assignment)?,

@@ -122,7 +122,7 @@ pub(crate) enum EntryError {
         what: &'static str,
     },
     /// The cluster has one name.
-    #[error("the cluster's name is {CLUSTER_NAME:?}, not {0:?}")]
+    #[error("the cluster resource must be named {CLUSTER_NAME:?}, not {0:?}")]
     NotTheCluster(String),
     /// Only users are in access lists.
     #[error("principal {0:?} must begin with \"User:\"")]

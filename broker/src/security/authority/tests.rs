@@ -354,7 +354,10 @@ fn the_first_user_needs_a_password() {
     let file = dir.path().join("password");
     let password = || first_user(&FirstUser { name: "root".into(), password_file: file.clone() });
     let missing = password().unwrap_err().to_string();
-    assert!(missing.contains(&format!("{file:?}")) && missing.contains("no such file"), "{missing}");
+    assert!(
+        missing.contains(&format!("{file:?}")) && missing.contains("the file does not exist"),
+        "{missing}"
+    );
     for text in ["", "\n", "two\nlines\n"] {
         std::fs::write(&file, text).unwrap();
         assert!(matches!(password(), Err(SecurityError::Password { .. })), "{text:?}");

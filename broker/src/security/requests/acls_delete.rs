@@ -30,7 +30,10 @@ pub async fn delete_acls(
     };
     let checked = check_lists(security, access, Operation::Alter).and_then(|()| match count {
         0..=FILTERS_MAX => Ok(()),
-        _ => Err(refusal(ResponseError::InvalidRequest, format!("{count} filters, {FILTERS_MAX} at most"))),
+        _ => Err(refusal(
+            ResponseError::InvalidRequest,
+            format!("the request has {count} filters; the limit is {FILTERS_MAX}"),
+        )),
     });
     let results = match checked {
         Ok(()) => {

@@ -86,7 +86,7 @@ fn named(count: usize, name: &str) -> Altered {
     if count > USERS_MAX {
         return Err(refusal(
             ResponseError::PolicyViolation,
-            format!("the limit of {USERS_MAX} users is reached"),
+            format!("the limit of {USERS_MAX} users is reached: delete unused users"),
         ));
     }
     Ok((User::default(), Vec::new()))
@@ -98,7 +98,7 @@ fn set(
     credential: &dyn Fn(Hash) -> Result<Option<Credential>, Refusal>,
 ) -> Altered {
     let Some(hash) = Hash::of_code(mechanism) else {
-        let reason = format!("mechanism {mechanism} is neither 1, SCRAM-SHA-256, nor 2, SCRAM-SHA-512");
+        let reason = format!("unknown mechanism {mechanism}: use 1 (SCRAM-SHA-256) or 2 (SCRAM-SHA-512)");
         return Err(refusal(ResponseError::UnsupportedSaslMechanism, reason));
     };
     if changed.contains(&hash) {
@@ -108,7 +108,7 @@ fn set(
     let credential = credential(hash)?;
     let deletes = credential.is_none();
     if user.set(hash, credential).is_none() && deletes {
-        return Err(refusal(ResponseError::ResourceNotFound, "there is no such credential"));
+        return Err(refusal(ResponseError::ResourceNotFound, "the credential to delete does not exist"));
     }
     changed.push(hash);
     Ok((user, changed))
@@ -120,13 +120,19 @@ fn credential(upsertion: &ScramCredentialUpsertion, hash: Hash) -> Result<Creden
     let iterations = u32::try_from(upsertion.iterations).unwrap_or(0);
     if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations) {
         let given = upsertion.iterations;
-        return refused(format!("{given} iterations: must be {ITERATIONS_MIN} to {ITERATIONS_MAX}"));
+        return refused(format!(
+            "the iteration count must be {ITERATIONS_MIN} to {ITERATIONS_MAX}, not {given}"
+        ));
     }
     if salt.is_empty() || salt.len() > SALT_BYTES_MAX {
-        return refused(format!("a salt of {} B: must be 1 to {SALT_BYTES_MAX}", salt.len()));
+        return refused(format!("the salt must be 1 to {SALT_BYTES_MAX} B, not {} B", salt.len()));
     }
     if salted.len() != hash.bytes() {
-        return refused(format!("a salted password of {} B: must be {}", salted.len(), hash.bytes()));
+        return refused(format!(
+            "the salted password has {} B, but must have {} B",
+            salted.len(),
+            hash.bytes()
+        ));
     }
     Ok(Credential::of_salted(hash, salted, salt.to_vec(), iterations))
 }

@@ -38,9 +38,11 @@ pub fn describe_user_scram_credentials(
         let result = DescribeUserScramCredentialsResult::default();
         let result = result.with_user(StrBytes::from_string(name.to_owned()));
         let (code, message) = match users.names.get(name) {
-            _ if times > 1 => refusal(ResponseError::DuplicateResource, "the request names the user twice"),
+            _ if times > 1 => {
+                refusal(ResponseError::DuplicateResource, "the user appears more than once in the request")
+            }
             Some(user) => return result.with_credential_infos(credentials(user)),
-            None => refusal(ResponseError::ResourceNotFound, "there is no such user"),
+            None => refusal(ResponseError::ResourceNotFound, "the user does not exist"),
         };
         result.with_error_code(code).with_error_message(message)
     });

@@ -45,7 +45,7 @@ fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
     if access.allows(operation, Resource::Cluster) {
         return Ok(());
     }
-    let reason = format!("{} lacks {operation:?} on the cluster", access.principal().0);
+    let reason = format!("{} lacks the {operation:?} permission on the cluster", access.principal().0);
     Err(refusal(ResponseError::ClusterAuthorizationFailed, reason))
 }
 
