@@ -34,6 +34,22 @@ struct Alteration<'a> {
     edits: Vec<Edit<'a>>,
 }
 
+/// The response for each resource. The codec gives the two APIs separate types with the same fields.
+macro_rules! responses {
+    ($api:ident, $resources:expr, $outcomes:expr) => {
+        std::iter::zip(&$resources, $outcomes)
+            .map(|(resource, altered)| {
+                let (code, message) = outcome(altered);
+                $api::AlterConfigsResourceResponse::default()
+                    .with_resource_type(resource.resource_type)
+                    .with_resource_name(resource.resource_name.clone())
+                    .with_error_code(code)
+                    .with_error_message(message)
+            })
+            .collect()
+    };
+}
+
 /// Gives each resource the settings in the request and no others.
 pub(crate) async fn replace(call: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut alterations = Vec::new();
@@ -46,15 +62,8 @@ pub(crate) async fn replace(call: &Call, request: AlterConfigsRequest) -> AlterC
         alterations.push(Alteration { resource_type, name, replaces: true, edits: edits.collect() });
     }
     let outcomes = alter_all(call, &alterations, request.validate_only).await;
-    let responses = request.resources.iter().zip(outcomes).map(|(resource, altered)| {
-        let (code, message) = outcome(altered);
-        alter_configs_response::AlterConfigsResourceResponse::default()
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name.clone())
-            .with_error_code(code)
-            .with_error_message(message)
-    });
-    AlterConfigsResponse::default().with_responses(responses.collect())
+    let responses = responses!(alter_configs_response, request.resources, outcomes);
+    AlterConfigsResponse::default().with_responses(responses)
 }
 
 /// Changes single settings (KIP-339).
@@ -73,15 +82,8 @@ pub(crate) async fn edit(
         alterations.push(Alteration { resource_type, name, replaces: false, edits: edits.collect() });
     }
     let outcomes = alter_all(call, &alterations, request.validate_only).await;
-    let responses = request.resources.iter().zip(outcomes).map(|(resource, altered)| {
-        let (code, message) = outcome(altered);
-        incremental_alter_configs_response::AlterConfigsResourceResponse::default()
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name.clone())
-            .with_error_code(code)
-            .with_error_message(message)
-    });
-    IncrementalAlterConfigsResponse::default().with_responses(responses.collect())
+    let responses = responses!(incremental_alter_configs_response, request.resources, outcomes);
+    IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
 
 async fn alter_all(

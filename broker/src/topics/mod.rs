@@ -4,6 +4,8 @@ mod catalog;
 mod configure;
 mod definitions;
 mod epochs;
+#[cfg(test)]
+mod fixture;
 mod name;
 mod partition;
 mod producers;

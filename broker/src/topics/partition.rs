@@ -308,10 +308,11 @@ impl Drop for Guarded {
 
 #[cfg(test)]
 mod tests {
-    use thalweg::{Config, Engine, PartitionConfig};
+    use thalweg::PartitionConfig;
 
     use super::*;
     use crate::batch::tests::{batch, record};
+    use crate::topics::fixture::open_engine;
 
     async fn found(log: &Partition, noted: Option<&ProducersSnapshot>) -> Arc<TopicPartition> {
         let extent = log.extent().await.unwrap();
@@ -320,10 +321,7 @@ mod tests {
 
     #[tokio::test]
     async fn after_each_start_the_producers_are_known_and_soon_noted() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = Config::new(dir.path());
-        (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
-        let engine = Engine::open(config).unwrap();
+        let (_dir, engine) = open_engine();
         let log = engine.start_create("orders", PartitionConfig::default()).await.unwrap();
         let bytes = batch(&[record(0, None, Some("first"))]);
         let header = BatchHeader::read(&bytes).unwrap();

@@ -30,22 +30,17 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use kafka_protocol::records::Record;
-    use thalweg::{Ack, Config, Engine};
+    use thalweg::Ack;
 
-    use super::*;
     use crate::batch::BatchHeader;
     use crate::batch::tests::{batch, record};
-    use crate::metadata::Journal;
     use crate::topics::Settings;
+    use crate::topics::fixture::{open_catalog, open_engine};
 
     #[tokio::test]
     async fn partitions_remember_so_many_producers_together() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = Config::new(dir.path());
-        (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
-        let engine = Engine::open(config).unwrap();
-        let (journal, mut found) = Journal::open(&engine).unwrap();
-        let catalog = Catalog::open(&engine, journal, &mut found, 10).unwrap();
+        let (_dir, engine) = open_engine();
+        let catalog = open_catalog(&engine);
         let topic = catalog.create("orders", 2, Settings::default()).await.unwrap();
         for producer_id in 0..6 {
             let bytes = batch(&[Record { producer_id, ..record(0, None, Some("value")) }]);

@@ -1,39 +1,29 @@
 //! The topic registry across restarts.
 
-use thalweg::{Ack, Config, Engine};
+use thalweg::Ack;
 
 use super::*;
 use crate::batch::BatchHeader;
 use crate::batch::tests::{batch, record};
+use crate::topics::fixture::{open_catalog, open_engine};
 
 #[tokio::test]
 async fn a_topic_whose_records_are_gone_begins_anew_and_says_so() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut config = Config::new(dir.path());
-    (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
-    let engine = Engine::open(config).unwrap();
-    let open = || {
-        let (journal, mut found) = Journal::open(&engine).unwrap();
-        Catalog::open(&engine, journal, &mut found, 10).unwrap()
-    };
-    let catalog = open();
+    let (_dir, engine) = open_engine();
+    let catalog = open_catalog(&engine);
     for name in ["lost", "kept"] {
         catalog.create(name, 2, Settings::default()).await.unwrap();
     }
     (0..2).for_each(|index| engine.delete(&name::in_engine("lost", index)).unwrap());
-    let again = open();
+    let again = open_catalog(&engine);
     assert_eq!(again.topic("lost").unwrap().partitions.len(), 2);
     assert!(again.has_begun_anew("lost") && !again.has_begun_anew("kept"));
 }
 
 #[tokio::test]
 async fn of_a_deleted_topic_no_note_of_producers_is_left() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut config = Config::new(dir.path());
-    (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
-    let engine = Engine::open(config).unwrap();
-    let (journal, mut found) = Journal::open(&engine).unwrap();
-    let catalog = Catalog::open(&engine, journal, &mut found, 10).unwrap();
+    let (_dir, engine) = open_engine();
+    let catalog = open_catalog(&engine);
     let bytes = batch(&[record(0, None, Some("value"))]);
     let header = BatchHeader::read(&bytes).unwrap();
     for note_first in [false, true] {
