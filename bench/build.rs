@@ -1,4 +1,4 @@
-//! Notes the commit that is built: a figure travels with it. Empty outside a checkout.
+//! Records the commit and the lock file of the build for benchmark results. Both are empty in a package.
 
 #![forbid(unsafe_code)]
 
@@ -6,6 +6,15 @@ use std::path::Path;
 use std::process::Command;
 
 fn main() {
+    // Cargo adds this file to a package. The folders around a package are not this project's checkout.
+    let is_package = Path::new("Cargo.toml.orig").exists();
+    let lock = if is_package { Vec::new() } else { std::fs::read("../Cargo.lock").unwrap_or_default() };
+    let out = std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
+    std::fs::write(Path::new(&out).join("Cargo.lock"), lock).expect("OUT_DIR is writable");
+    if is_package {
+        println!("cargo::rustc-env=THALWEG_COMMIT=");
+        return;
+    }
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())

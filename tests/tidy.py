@@ -66,7 +66,8 @@ class Tree:
         self.roots = [target["src_path"] for package in self.packages for target in package["targets"]]
 
     def of(self, ending, but=None):
-        return [(path, text) for path, text in self.text.items() if path.endswith(ending) and path != but]
+        return [(path, text) for path, text in self.text.items() if path.endswith(ending)
+                and not (but and f"/{path}".endswith(f"/{but}"))]
 
 def output(*command):
     env = {key: value for key, value in os.environ.items() if not key.startswith("GIT_")}

@@ -7,7 +7,7 @@ use crate::bench::Bench;
 use crate::result::{Loop, Unit, over};
 
 /// For the versions the peers were built with.
-const LOCKED: &str = include_str!("../../../Cargo.lock");
+const LOCKED: &str = include_str!(concat!(env!("OUT_DIR"), "/Cargo.lock"));
 
 impl About {
     fn is_floor(self) -> bool {
