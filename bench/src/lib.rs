@@ -11,6 +11,7 @@ pub mod append;
 pub mod bench;
 pub mod bound;
 pub mod clock;
+pub mod columns;
 pub mod floor;
 pub mod kafka;
 pub mod load;

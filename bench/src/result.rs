@@ -238,13 +238,7 @@ pub struct Line {
 /// The middle of `values`; not a number if there are none.
 #[must_use]
 pub fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    match sorted.len() {
-        0 => f64::NAN,
-        odd if odd % 2 == 1 => sorted[odd / 2],
-        even => f64::midpoint(sorted[even / 2 - 1], sorted[even / 2]),
-    }
+    thalweg::probe::stats::median(values)
 }
 
 /// Each round of `of` over the same round of `base`.

@@ -14,6 +14,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 use thalweg::RecordView;
+use thalweg_bench::columns::{self, Align};
 
 use crate::escape::{escaped, write_json};
 use crate::times::rfc3339;
@@ -128,21 +129,12 @@ pub(crate) fn table<const N: usize>(
     rows: &[[String; N]],
 ) -> io::Result<()> {
     let escape = |row: &[String; N]| row.each_ref().map(|cell| escaped(cell).into_owned());
-    let rows: &[[String; N]] = &rows.iter().map(escape).collect::<Vec<_>>();
-    let width = |column: usize| {
-        let cells = rows.iter().map(|row| row[column].chars().count());
-        cells.chain([heads[column].chars().count()]).max().unwrap_or(0)
-    };
-    let widths: [usize; N] = std::array::from_fn(width);
-    let counts: [bool; N] = std::array::from_fn(|column| rows.iter().all(|row| is_count(&row[column])));
-    let heads: [String; N] = heads.map(str::to_owned);
-    for row in std::iter::once(&heads).chain(rows) {
-        let cells = row.iter().zip(widths).zip(counts).map(|((cell, width), count)| {
-            if count { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
-        });
-        writeln!(out, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
-    }
-    Ok(())
+    let mut lines = vec![heads.map(str::to_owned)];
+    lines.extend(rows.iter().map(escape));
+    let aligns: [Align; N] = std::array::from_fn(|column| {
+        if rows.iter().all(|row| is_count(&row[column])) { Align::Right } else { Align::Left }
+    });
+    out.write_all(columns::format(&aligns, &lines).as_bytes())
 }
 
 /// Whether a cell has a number, with a unit or without, or says that there is none.

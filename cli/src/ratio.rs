@@ -1,14 +1,14 @@
-//! One figure over another in many rounds, and whether that says anything.
+//! The ratio of two measurements over many trials, and whether it shows a difference.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use serde::Serialize;
+use thalweg::probe::stats::{Estimate, TRIALS_MIN, median};
 
-/// Fewer rounds have no range that holds the median in 95 of 100 runs.
-pub(crate) const ROUNDS_MIN: u16 = 6;
-/// How often the median may be outside the range, at each end.
-const OUTSIDE: f64 = 0.025;
-/// Two figures within this are the same for whoever sets something.
+/// The fewest trials that give a confidence interval.
+pub(crate) const ROUNDS_MIN: u16 = TRIALS_MIN as u16;
+/// A smaller relative difference does not matter when choosing a setting.
 const SAME: f64 = 0.05;
 
 /// What a ratio says.
@@ -30,24 +30,23 @@ pub(crate) enum Says {
 pub(crate) struct Ratio {
     /// Over all rounds.
     pub median: f64,
-    /// It would be within `low` and `high` in 95 of 100 runs.
+    /// `low` to `high` is the 95% confidence interval of the median.
     pub low: f64,
     pub high: f64,
     pub says: Says,
 }
 
 impl Ratio {
-    /// Of the ratios of all rounds, [`ROUNDS_MIN`] at least. Nothing is assumed of how they are spread.
-    pub(crate) fn of(mut rounds: Vec<f64>) -> Ratio {
-        rounds.sort_unstable_by(f64::total_cmp);
-        let (count, out) = (rounds.len(), outside(rounds.len()));
-        let (low, high) = (rounds[out], rounds[count - 1 - out]);
-        let median = f64::midpoint(rounds[(count - 1) / 2], rounds[count / 2]);
-        let says = match () {
-            () if low > 1.0 => Says::Longer,
-            () if high < 1.0 => Says::Shorter,
-            () if low >= 1.0 - SAME && high <= 1.0 + SAME => Says::Same,
-            () => Says::TooNoisy,
+    /// From the ratio in each trial. Too few trials give an unbounded interval.
+    pub(crate) fn of(rounds: Vec<f64>) -> Ratio {
+        let unbounded = || Estimate::with_margin(median(&rounds), f64::INFINITY);
+        let estimate = Estimate::of_median(&rounds).unwrap_or_else(unbounded);
+        let Estimate { value: median, low, high, .. } = estimate;
+        let says = match estimate.differs_from(1.0) {
+            Some(Ordering::Greater) => Says::Longer,
+            Some(_) => Says::Shorter,
+            None if low >= 1.0 - SAME && high <= 1.0 + SAME => Says::Same,
+            None => Says::TooNoisy,
         };
         Ratio { median, low, high, says }
     }
@@ -65,31 +64,9 @@ impl fmt::Display for Ratio {
     }
 }
 
-/// How many of `count` values in order can be left out at each end so that the true median is between the
-/// others with 95 %: each value is above it or below it like a coin that falls.
-fn outside(count: usize) -> usize {
-    let mut exactly = 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX));
-    let (mut at_most, mut out) = (exactly, 0);
-    while at_most <= OUTSIDE && out < count / 2 {
-        out += 1;
-        exactly *= (count + 1 - out) as f64 / out as f64;
-        at_most += exactly;
-    }
-    out.saturating_sub(1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_range_is_that_of_the_tables_for_the_sign_test() {
-        // Source: binomial distribution; the first value inside is the k-th from each end.
-        let firsts = [(6, 1), (8, 1), (9, 2), (12, 3), (20, 6), (50, 18), (1000, 469)];
-        for (count, first) in firsts {
-            assert_eq!(outside(count) + 1, first, "of {count}");
-        }
-    }
 
     #[test]
     fn a_ratio_tells_only_what_its_spread_allows() {

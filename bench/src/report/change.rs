@@ -1,6 +1,7 @@
 //! What a figure did between two runs: the decision, without files.
 
 use serde::Serialize;
+use thalweg::probe::stats::Estimate;
 
 use crate::result::{Target, Unit, median};
 
@@ -125,7 +126,8 @@ pub fn judge(better: Better, before: Rounds, after: Rounds) -> Outcome {
     let (Some(old_apart), Some(new_apart)) = (before.quartiles_apart, after.quartiles_apart) else {
         return Outcome::Unproven;
     };
-    if high - low <= old_apart.max(new_apart) {
+    // Runs may have as few as three trials, too few for a confidence interval, so quartiles give the margin.
+    if Estimate::with_margin(new, old_apart.max(new_apart)).differs_from(old).is_none() {
         return Outcome::Within;
     }
     if is_worse(better, old, new) { Outcome::Regressed } else { Outcome::Improved }

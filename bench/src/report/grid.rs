@@ -1,11 +1,10 @@
-//! Columns of text for a terminal.
+//! The tables of a report: a rule below the header, and a first column that wraps.
 
 use super::text::wrap;
+use crate::columns::{self, Align, GAP};
 
 /// Most characters in a line of a report.
 pub(crate) const WIDTH_MAX: usize = 110;
-/// Blanks between two columns.
-const GAP: usize = 2;
 /// The first column keeps at least this, even if a line then is longer than [`WIDTH_MAX`].
 const FIRST_MIN: usize = 16;
 
@@ -18,38 +17,20 @@ pub(crate) fn grid(columns: &[Column], rows: &[Vec<String>]) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let width_of = |at: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count());
-        cells.chain([columns[at].0.chars().count()]).max().unwrap_or(0)
-    };
-    let mut widths: Vec<usize> = (0..columns.len()).map(width_of).collect();
+    let header: Vec<String> = columns.iter().map(|column| column.0.to_owned()).collect();
+    let width = |at: usize| columns::width(rows, at).max(header[at].chars().count());
+    let mut widths: Vec<usize> = (0..columns.len()).map(width).collect();
     let others: usize = widths[1..].iter().map(|width| width + GAP).sum();
     widths[0] = widths[0].min(WIDTH_MAX.saturating_sub(others).max(FIRST_MIN));
-    let heads: Vec<String> = columns.iter().map(|column| column.0.to_owned()).collect();
     let rule: Vec<String> = widths.iter().map(|width| "─".repeat(*width)).collect();
-    let mut out = String::new();
-    for row in [&heads, &rule].into_iter().chain(rows) {
-        for (nth, first) in wrap(&row[0], widths[0]).iter().enumerate() {
-            let cells = row.iter().enumerate().map(|(at, cell)| match (at, nth) {
-                (0, _) => first.as_str(),
-                (_, 0) => cell.as_str(),
-                _ => "",
-            });
-            out += line(columns, &widths, cells).trim_end();
-            out.push('\n');
-        }
+    let mut lines: Vec<Vec<String>> = Vec::new();
+    for row in [&header, &rule].into_iter().chain(rows) {
+        let mut wrapped = wrap(&row[0], widths[0]).into_iter();
+        lines.push(wrapped.next().into_iter().chain(row[1..].iter().cloned()).collect());
+        lines.extend(wrapped.map(|rest| vec![rest]));
     }
-    out
-}
-
-fn line<'a>(columns: &[Column], widths: &[usize], cells: impl Iterator<Item = &'a str>) -> String {
-    let mut out = String::new();
-    for ((cell, width), column) in cells.zip(widths).zip(columns) {
-        let blanks = " ".repeat(width.saturating_sub(cell.chars().count()));
-        out += &if column.1 { blanks + cell } else { cell.to_owned() + &blanks };
-        out += &" ".repeat(GAP);
-    }
-    out
+    let align = |column: &Column| if column.1 { Align::Right } else { Align::Left };
+    columns::format(&columns.iter().map(align).collect::<Vec<_>>(), &lines)
 }
 
 #[cfg(test)]

@@ -7,7 +7,9 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use crate::columns::{self, Align};
 use crate::machine::Machine;
+use crate::result::median;
 
 /// The process and the log, over one part of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -68,10 +70,9 @@ impl Drift {
         // What a process fills once is no drift.
         let samples = if samples.len() > 4 { &samples[1..] } else { samples };
         let quarter = samples.len().div_ceil(4);
-        let median = |part: &[Sample]| {
-            let mut values: Vec<f64> = part.iter().map(&value).collect();
-            values.sort_by(f64::total_cmp);
-            values.get(values.len() / 2).copied().unwrap_or(0.0)
+        let median = |part: &[Sample]| match part {
+            [] => 0.0,
+            _ => median(&part.iter().map(&value).collect::<Vec<_>>()),
         };
         Drift { first: median(&samples[..quarter]), last: median(&samples[samples.len() - quarter..]) }
     }
@@ -123,29 +124,27 @@ impl SoakReport {
     /// The report for people.
     #[must_use]
     pub fn table(&self) -> String {
-        let mut out =
-            String::from("    TIME  MEMORY MiB  DESCRIPTORS  RECORDS/S   P50 µs   P99 µs  P99.9 µs\n");
-        for sample in &self.samples {
-            let per_s = sample.appended as f64 / sample.appending_s.max(f64::EPSILON);
-            // A string takes everything.
-            let _ = writeln!(
-                out,
-                "{:>6.0} s  {:>10.1}  {:>11}  {per_s:>9.0}  {:>7.0}  {:>7.0}  {:>8.0}",
-                sample.at_s,
-                sample.resident_bytes as f64 / f64::from(1 << 20),
-                sample.descriptors,
-                sample.p50_us,
-                sample.p99_us,
-                sample.p999_us
-            );
-        }
         let mib = |bytes: f64| bytes / f64::from(1 << 20);
+        let header = ["TIME", "MEMORY MiB", "OPEN FILES", "RECORDS/S", "P50 µs", "P99 µs", "P99.9 µs"];
+        let mut rows = vec![header.map(str::to_owned)];
+        rows.extend(self.samples.iter().map(|sample| {
+            [
+                format!("{:.0} s", sample.at_s),
+                format!("{:.1}", mib(sample.resident_bytes as f64)),
+                sample.descriptors.to_string(),
+                format!("{:.0}", sample.appended as f64 / sample.appending_s.max(f64::EPSILON)),
+                format!("{:.0}", sample.p50_us),
+                format!("{:.0}", sample.p99_us),
+                format!("{:.0}", sample.p999_us),
+            ]
+        }));
+        let mut out = columns::format(&header.map(|_| Align::Right), &rows);
         let Drift { first, last } = self.resident_bytes;
         let _ = writeln!(
             out,
             "memory {:.1} MiB in the first quarter, {:.1} MiB in the last: {:+.1} %\n\
-             descriptors {:.0}, {:.0}: {:+.1} %\n\
-             p99.9 {:.0} µs, {:.0} µs: {:+.1} %",
+             open files {:.0} in the first quarter, {:.0} in the last: {:+.1} %\n\
+             p99.9 {:.0} µs in the first quarter, {:.0} µs in the last: {:+.1} %",
             mib(first),
             mib(last),
             self.resident_bytes.percent(),
@@ -158,11 +157,11 @@ impl SoakReport {
         );
         let _ = write!(
             out,
-            "{} records appended, {} compared, {} trims, {} restarts, {} segments rewritten; {:.0} s",
+            "{} records appended, {} verified, {} trims, {} restarts, {} segments rewritten; {:.0} s",
             self.appended, self.checked, self.trims, self.restarts, self.segments_rewritten, self.seconds
         );
         if self.found.is_none() {
-            out += "\nnothing is wrong";
+            out += "\nall checks passed";
         }
         out
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use thalweg::probe::stats::median;
 use thalweg_remote::leases::keys::RACES;
 use thalweg_remote::leases::{Etcd, EtcdOptions, Metadata, MetadataError, Put, race};
 use thalweg_tuning::{Examined, Finding, Verdict};
@@ -77,10 +78,7 @@ async fn ask(etcd: &Arc<dyn Metadata>, silent: &[String], members: usize) -> Res
         taken_ms[1].push(written.elapsed().as_secs_f64() * 1000.0);
     }
     etcd.revoke(lease).await?;
-    let [write, read] = taken_ms.map(|mut taken| {
-        taken.sort_by(f64::total_cmp);
-        taken[taken.len() / 2]
-    });
+    let [write, read] = taken_ms.map(|taken| median(&taken));
     let found = format!("write {write:.1} ms, read {read:.1} ms");
     Ok(if !silent.is_empty() {
         let reason = format!("{} of {members} members do not answer: {}", silent.len(), silent.join("; "));

@@ -41,7 +41,7 @@ fn a_run_that_is_interrupted_reports_all_the_same() {
     signal(&child, "INT");
     let ran = Ran::from(child.wait_with_output().unwrap());
     assert_eq!(ran.code, Some(130), "{ran:?}");
-    assert!(ran.text().ends_with("nothing is wrong\n") && ran.stderr.is_empty(), "{ran:?}");
+    assert!(ran.text().ends_with("all checks passed\n") && ran.stderr.is_empty(), "{ran:?}");
     assert_eq!(folders(&home), Vec::<PathBuf>::new(), "the folder is removed");
 }
 

@@ -22,8 +22,10 @@ pub enum Doubt {
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Doubt::Spread(part) => write!(f, "the rounds leave {:.0} % of the median open", part * 100.0),
-            Doubt::Crowded => f.write_str("commits waited until other programs left the core"),
+            Doubt::Spread(part) => {
+                write!(f, "the 95% confidence interval is {:.0}% of the median wide", part * 100.0)
+            }
+            Doubt::Crowded => f.write_str("commits waited for a core that other programs were using"),
         }
     }
 }

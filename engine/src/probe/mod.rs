@@ -15,6 +15,7 @@ mod rounds;
 mod sampler;
 mod settle;
 mod slice;
+pub mod stats;
 
 pub use choose::{Choice, DECIDING, Figures, Load, Way, choose, floor, starved};
 pub use doubt::{Doubt, doubt};

@@ -8,6 +8,7 @@ use thalweg_io::{CommitStrategy, Nanos, Reactor};
 use crate::probe::choose::{DECIDING, Figures, Load, Way, choose, starved};
 use crate::probe::doubt::doubt;
 use crate::probe::slice::{Bench, Slice, Switch, percentile};
+use crate::probe::stats::Estimate;
 
 /// How much time a probe takes, about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +49,6 @@ const OTHERS: [Load; 8] = [
     Load { bytes: 256 << 10, in_flight: 2 },
     Load { bytes: 256 << 10, in_flight: 4 },
 ];
-/// Fewer rounds have no range that holds the median in 95 of 100 probes.
-const AGREEING_MIN: usize = 6;
 /// A way with this many times the lowest median has no chance.
 const HOPELESS_TIMES: u64 = 2;
 /// Commits of a slice, however slow the device is.
@@ -267,17 +266,10 @@ fn figures_of(cell: &Cell) -> Figures {
     }
 }
 
-/// How wide the range is that holds the median of all rounds that there could be, in 95 of 100 cases, as a
-/// part of that of `ascending`. Each round is above it or below it like a coin that falls, so this is
-/// two standard deviations of the coins, √count / 2 each, to either side of the middle.
-fn spread(ascending: &[u64]) -> f64 {
-    let count = ascending.len();
-    if count < AGREEING_MIN {
-        return 1.0;
-    }
-    let out = (count as f64 / 2.0 - (count as f64).sqrt()).max(0.0) as usize;
-    let (low, high) = (ascending[out], ascending[count - 1 - out]);
-    (high - low) as f64 / percentile(ascending, 500).max(1) as f64
+/// Width of the 95% confidence interval of the median, relative to the median; 1 with too few rounds.
+fn spread(medians_ns: &[u64]) -> f64 {
+    let trials: Vec<f64> = medians_ns.iter().map(|ns| *ns as f64).collect();
+    Estimate::of_median(&trials).map_or(1.0, |median| (median.high - median.low) / median.value.max(1.0))
 }
 
 /// The commits of some slices, ascending.
