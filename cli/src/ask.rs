@@ -7,12 +7,22 @@ use anyhow::anyhow;
 use crate::errors::WithHint;
 use crate::escape::escaped;
 
-/// Goes on if `--yes` was given, or is the answer to a question.
-///
-/// # Errors
-/// `otherwise` says what was left as it is. Without a terminal nobody can answer.
-pub(crate) fn consent(yes: bool, question: &str, otherwise: &str) -> anyhow::Result<()> {
-    if yes || confirm(question)? { Ok(()) } else { Err(anyhow!("{otherwise}")) }
+/// The `--yes` flag of a destructive command.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Consent {
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
+impl Consent {
+    /// Succeeds if `--yes` was given or the user confirms `question`.
+    ///
+    /// # Errors
+    /// `otherwise`, which says what was left unchanged; or there is no terminal to ask on.
+    pub(crate) fn require(&self, question: &str, otherwise: &str) -> anyhow::Result<()> {
+        if self.yes || confirm(question)? { Ok(()) } else { Err(anyhow!("{otherwise}")) }
+    }
 }
 
 /// Asks a question on the terminal; anything but yes is no, and silence is not consent.

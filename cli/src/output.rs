@@ -16,6 +16,7 @@ use serde::Serialize;
 use thalweg::RecordView;
 use thalweg_bench::columns::{self, Align};
 
+use crate::Global;
 use crate::escape::{escaped, write_json};
 use crate::times::rfc3339;
 
@@ -65,6 +66,17 @@ pub(crate) fn warn(text: fmt::Arguments<'_>) {
 /// Writes exactly one line, whatever the text contains.
 pub(crate) fn line(out: &mut (impl Write + ?Sized), text: impl fmt::Display) -> io::Result<()> {
     writeln!(out, "{}", escaped(&text.to_string()))
+}
+
+/// Prints the result of a command: `json` with `--json`, and otherwise the line `text`.
+pub(crate) fn print_result(
+    global: &Global,
+    json: &impl Serialize,
+    text: impl fmt::Display,
+) -> io::Result<()> {
+    let mut out = Out::new()?;
+    if global.json { out.json(json) } else { out.line(text) }?;
+    out.flush()
 }
 
 /// Standard output, buffered by blocks rather than lines. Flush it when a person may be waiting.

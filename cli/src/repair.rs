@@ -9,7 +9,7 @@ use serde::Serialize;
 use thalweg::inspect::{self, Lost, RepairReport, Repaired};
 
 use crate::Global;
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::open;
 use crate::output::{Out, line};
 use crate::verify::{DAMAGED_EXIT_CODE, explain};
@@ -24,9 +24,8 @@ pub(crate) struct RepairArgs {
     /// Print the repair plan and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 #[derive(Serialize)]
@@ -45,12 +44,12 @@ pub(crate) fn run(global: &Global, args: &RepairArgs) -> anyhow::Result<ExitCode
         let code = if plan.repairs.is_empty() { 0 } else { DAMAGED_EXIT_CODE };
         return Ok(ExitCode::from(code));
     }
-    if !args.yes {
+    if !args.consent.yes {
         // The plan is for whoever answers, and so is not mixed with the report.
         describe(&mut io::stderr().lock(), &plan)?;
     }
     let question = format!("Repair {}{}?", data_dir.display(), price(&plan));
-    consent(args.yes, &question, &format!("{} was not repaired", data_dir.display()))?;
+    args.consent.require(&question, &format!("{} was not repaired", data_dir.display()))?;
     let done = inspect::repair(&data_dir, true).map_err(explain)?;
     report(global, &done, &data_dir)?;
     Ok(ExitCode::SUCCESS)

@@ -20,16 +20,6 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(5);
 /// How often partitions are trimmed.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 
-/// What goes on while the log is open.
-pub(super) struct Life<'a> {
-    plan: &'a Plan,
-    partitions: Vec<Partition>,
-    /// Records below are checked by the follower.
-    followed: Vec<AtomicU64>,
-    flying: VecDeque<(Instant, usize, Ticket<AppendResult>)>,
-    trimmed_at: Instant,
-}
-
 /// Opens the log, checks everything in it, appends until `until`, and closes it. `show` gets a sample now
 /// and then; `stop` ends it early.
 pub(super) fn live(
@@ -49,70 +39,53 @@ pub(super) fn live(
         tally.checked += check_all(&partition, id, keyed(id), tally.ends[id as usize])?;
         partitions.push(partition);
     }
-    let mut life = Life {
-        plan,
-        followed: tally.ends.iter().map(|end| AtomicU64::new(*end)).collect(),
-        partitions,
-        flying: VecDeque::new(),
-        trimmed_at: Instant::now(),
-    };
-    life.go_on(&engine, tally, until, stop, show)?;
+    append_and_follow(&engine, plan, &partitions, tally, until, stop, show)?;
     for shard in 0..engine.shards() {
         let stats = engine.stats(shard).wait();
         tally.segments_rewritten += stats.map_or(0, |stats| stats.segments_merged);
     }
-    drop(life);
+    drop(partitions);
     engine.close()?;
     Ok(())
 }
 
-impl Life<'_> {
-    fn go_on(
-        &mut self,
-        engine: &Engine,
-        tally: &mut Tally,
-        until: Instant,
-        stop: &dyn Fn() -> bool,
-        show: &mut dyn FnMut(&Tally),
-    ) -> Result<(), Found> {
-        let mut follower = Follower::new(&self.partitions, &tally.ends, keyed);
-        let (over, failed) = (AtomicBool::new(false), AtomicBool::new(false));
-        thread::scope(|scope| {
-            let (over, failed, followed) = (&over, &failed, &self.followed);
-            let following = scope.spawn(move || {
-                let mut checked = 0;
-                loop {
-                    // Before the step, so that the last one sees everything.
-                    let last = over.load(Ordering::Acquire);
-                    let seen = |index: usize, end| followed[index].store(end, Ordering::Release);
-                    match follower.step(seen) {
-                        Ok(read) => checked += read,
-                        Err(found) => {
-                            failed.store(true, Ordering::Release);
-                            return Err(found);
-                        }
-                    }
-                    if last {
-                        return Ok(checked);
-                    }
-                    thread::sleep(FOLLOW_PAUSE);
+/// Appends on this thread, while another one reads and verifies the new records.
+fn append_and_follow(
+    engine: &Engine,
+    plan: &Plan,
+    partitions: &[Partition],
+    tally: &mut Tally,
+    until: Instant,
+    stop: &dyn Fn() -> bool,
+    show: &mut dyn FnMut(&Tally),
+) -> Result<(), Found> {
+    let mut follower = Follower::new(partitions, &tally.ends, keyed);
+    // By partition, the offset up to which the follower has verified the records.
+    let followed: Vec<_> = tally.ends.iter().map(|end| AtomicU64::new(*end)).collect();
+    let over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let following = scope.spawn(|| -> Result<u64, Found> {
+            let mut checked = 0;
+            loop {
+                // Loaded before the step, so that the last step sees every record.
+                let last = over.load(Ordering::Acquire);
+                checked += follower.step(|index, end| followed[index].store(end, Ordering::Release))?;
+                if last {
+                    return Ok(checked);
                 }
-            });
-            let stopped = || stop() || failed.load(Ordering::Acquire);
-            let mut appending = Appending {
-                plan: self.plan,
-                partitions: &self.partitions,
-                followed,
-                flying: &mut self.flying,
-                trimmed_at: &mut self.trimmed_at,
-            };
-            let appended = appending.until(engine, tally, until, &stopped, show);
-            over.store(true, Ordering::Release);
-            let followed = following.join().map_err(|_| Found::Wrong("the follower panicked".into()))?;
-            tally.checked += followed?;
-            appended
-        })
-    }
+                thread::sleep(FOLLOW_PAUSE);
+            }
+        });
+        // The follower finishes early only if a check fails.
+        let stopped = || stop() || following.is_finished();
+        let (flying, trimmed_at) = (VecDeque::new(), Instant::now());
+        let mut appending = Appending { plan, partitions, followed: &followed, flying, trimmed_at };
+        let appended = appending.until(engine, tally, until, &stopped, show);
+        over.store(true, Ordering::Release);
+        tally.checked +=
+            following.join().map_err(|_| Found::Wrong("the reader thread panicked".into()))??;
+        appended
+    })
 }
 
 /// The appending thread's part of a life.
@@ -120,8 +93,8 @@ struct Appending<'a> {
     plan: &'a Plan,
     partitions: &'a [Partition],
     followed: &'a [AtomicU64],
-    flying: &'a mut VecDeque<(Instant, usize, Ticket<AppendResult>)>,
-    trimmed_at: &'a mut Instant,
+    flying: VecDeque<(Instant, usize, Ticket<AppendResult>)>,
+    trimmed_at: Instant,
 }
 
 impl Appending<'_> {
@@ -189,7 +162,7 @@ impl Appending<'_> {
         if self.trimmed_at.elapsed() < TRIM_EVERY {
             return Ok(());
         }
-        *self.trimmed_at = Instant::now();
+        self.trimmed_at = Instant::now();
         for (index, partition) in self.partitions.iter().enumerate() {
             let checked = self.followed[index].load(Ordering::Acquire);
             let to = tally.ends[index].min(checked).saturating_sub(self.plan.kept_records);

@@ -11,7 +11,7 @@ use thalweg_broker::client::To;
 
 use crate::Global;
 use crate::acl::rule::{FilterArgs, Rule, show};
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::broker::{BrokerArgs, Checked};
 use crate::errors::WithHint;
 use crate::output::Out;
@@ -21,9 +21,8 @@ use crate::output::Out;
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     filter: FilterArgs,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// The filter that only this rule fits: what was shown is removed, and nothing that came since.
@@ -54,7 +53,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &RemoveArgs) -> an
             show(&mut out, &rules)?;
             out.flush()?;
         }
-        consent(args.yes, "Remove these rules?", "no rule was removed")?;
+        args.consent.require("Remove these rules?", "no rule was removed")?;
         let request = DeleteAclsRequest::default().with_filters(rules.iter().map(exactly).collect());
         for result in cluster.call(To::Controller, &request).await?.filter_results {
             Checked(result.error_code, result.error_message.as_ref())

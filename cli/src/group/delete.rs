@@ -1,6 +1,5 @@
 //! `thalweg group delete`.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
@@ -9,18 +8,17 @@ use serde::Serialize;
 use thalweg_broker::client::To;
 
 use crate::Global;
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::broker::{BrokerArgs, Checked};
-use crate::output::Out;
+use crate::output::print_result;
 
 /// Arguments of `thalweg group delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteArgs {
     /// The group's name
     group: String,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// For `--json`.
@@ -34,7 +32,7 @@ struct Deleted<'a> {
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> anyhow::Result<ExitCode> {
     let group = &args.group;
     let question = format!("Delete group {group:?} and its committed offsets?");
-    consent(args.yes, &question, &format!("group {group:?} was not deleted"))?;
+    args.consent.require(&question, &format!("group {group:?} was not deleted"))?;
     broker.run(async |cluster| {
         let id = GroupId(StrBytes::from_string(group.clone()));
         let request = DeleteGroupsRequest::default().with_groups_names(vec![id]);
@@ -43,12 +41,6 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> an
         }
         Ok(())
     })?;
-    let mut out = Out::new()?;
-    if global.json {
-        out.json(&Deleted { group, deleted: true })?;
-    } else {
-        out.line(format_args!("deleted group {group:?}"))?;
-    }
-    out.flush()?;
+    print_result(global, &Deleted { group, deleted: true }, format_args!("deleted group {group:?}"))?;
     Ok(ExitCode::SUCCESS)
 }

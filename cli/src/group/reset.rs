@@ -14,7 +14,7 @@ use serde::Serialize;
 use thalweg_broker::client::{Cluster, To};
 
 use crate::Global;
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::broker::{At, BrokerArgs, Checked, Place, offsets, partitions, topics};
 use crate::errors::WithHint;
 use crate::group::committed::committed;
@@ -37,9 +37,8 @@ pub(crate) struct ResetArgs {
     /// Print the new offsets and change nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// Where a group is to go on.
@@ -114,7 +113,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ResetArgs) -> any
         }
         if !args.dry_run {
             let otherwise = format!("the offsets of group {group:?} were not changed");
-            consent(args.yes, &format!("Reset the offsets of group {group:?} as shown?"), &otherwise)?;
+            args.consent.require(&format!("Reset the offsets of group {group:?} as shown?"), &otherwise)?;
             commit(cluster, group, &changes).await?;
         }
         if global.json {

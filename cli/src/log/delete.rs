@@ -1,24 +1,22 @@
 //! `thalweg log delete`.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use serde::Serialize;
 
 use crate::Global;
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::log::info::{JsonPartition, size};
 use crate::open;
-use crate::output::Out;
+use crate::output::print_result;
 
 /// Arguments of `thalweg log delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteArgs {
     /// The partition's name
     name: String,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// For `--json`: the partition as it was.
@@ -36,15 +34,10 @@ pub(crate) fn run(global: &Global, args: &DeleteArgs) -> anyhow::Result<ExitCode
     let info = open::describe(&engine, &partition)?;
     let bytes = size(info.bytes);
     let what = format!("{:?} with offsets {}..{} ({bytes})", info.name, info.log_start, info.flushed);
-    consent(args.yes, &format!("Permanently delete {what}?"), &format!("{:?} was not deleted", info.name))?;
+    args.consent
+        .require(&format!("Permanently delete {what}?"), &format!("{:?} was not deleted", info.name))?;
     engine.delete(&args.name)?;
-    let mut out = Out::new()?;
-    if global.json {
-        out.json(&Deleted { info: (&info).into(), deleted: true })?;
-    } else {
-        out.line(format_args!("deleted {what}"))?;
-    }
-    out.flush()?;
+    print_result(global, &Deleted { info: (&info).into(), deleted: true }, format_args!("deleted {what}"))?;
     engine.close()?;
     Ok(ExitCode::SUCCESS)
 }

@@ -9,7 +9,7 @@ use thalweg_remote::tier::{delete_unused, find_unused};
 use super::owner;
 use super::store::{FromArgs, catalog, explain, runtime};
 use crate::Global;
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::log::size;
 use crate::open;
 use crate::output::Out;
@@ -22,9 +22,8 @@ pub(crate) struct GcArgs {
     /// Only say what would be deleted
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 #[derive(Serialize)]
@@ -49,7 +48,7 @@ pub(super) fn run(global: &Global, args: &GcArgs) -> anyhow::Result<ExitCode> {
     let what = format!("{objects} objects that no partition refers to, {}", size(bytes));
     let deletes = objects > 0 && !args.dry_run;
     if deletes {
-        consent(args.yes, &format!("Delete {what}, for good?"), "nothing was deleted")?;
+        args.consent.require(&format!("Delete {what}, for good?"), "nothing was deleted")?;
         let copy = owner::copy_in(&data_dir)?;
         let deleting = delete_unused(engine.log(), store.clone(), copy, &unused, |_| {});
         runtime.block_on(deleting).map_err(explain)?;

@@ -1,6 +1,5 @@
 //! `thalweg topic delete`.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
@@ -10,18 +9,17 @@ use serde::Serialize;
 use thalweg_broker::client::{Cluster, To};
 
 use crate::Global;
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::broker::{At, BrokerArgs, CHANGE_MS, Checked, offsets, partitions, topics};
-use crate::output::Out;
+use crate::output::print_result;
 
 /// Arguments of `thalweg topic delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteArgs {
     /// The topic's name
     name: String,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// For `--json`: the topic as it was.
@@ -45,17 +43,15 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> an
         };
         let count = sum(ends) - sum(starts);
         let question = format!("Permanently delete {}?", what(name, places.len(), count));
-        consent(args.yes, &question, &format!("{name:?} was not deleted"))?;
+        args.consent.require(&question, &format!("{name:?} was not deleted"))?;
         delete(cluster, name).await?;
         Ok((places.len(), count))
     })?;
-    let mut out = Out::new()?;
-    if global.json {
-        out.json(&Deleted { topic: name, partitions, offsets, deleted: true })?;
-    } else {
-        out.line(format_args!("deleted {}", what(name, partitions, offsets)))?;
-    }
-    out.flush()?;
+    print_result(
+        global,
+        &Deleted { topic: name, partitions, offsets, deleted: true },
+        format_args!("deleted {}", what(name, partitions, offsets)),
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 

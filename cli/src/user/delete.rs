@@ -1,6 +1,5 @@
 //! `thalweg user delete`.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
@@ -11,10 +10,10 @@ use serde::Serialize;
 use thalweg_broker::client::To;
 
 use crate::Global;
-use crate::ask::consent;
+use crate::ask::Consent;
 use crate::broker::{BrokerArgs, Checked};
 use crate::errors::WithHint;
-use crate::output::Out;
+use crate::output::print_result;
 use crate::user::list::{Way, users};
 
 /// Arguments of `thalweg user delete`.
@@ -22,9 +21,8 @@ use crate::user::list::{Way, users};
 pub(crate) struct DeleteArgs {
     /// The user's name
     name: String,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// For `--json`.
@@ -42,7 +40,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> an
             return Err(anyhow!("there is no user {name:?}"))
                 .hint("`thalweg user list` shows the existing users");
         };
-        consent(args.yes, &format!("Delete user {name:?}?"), &format!("user {name:?} was not deleted"))?;
+        args.consent.require(&format!("Delete user {name:?}?"), &format!("user {name:?} was not deleted"))?;
         let deletion = |way: Way| {
             ScramCredentialDeletion::default()
                 .with_name(StrBytes::from_string(name.clone()))
@@ -56,12 +54,6 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> an
         }
         Ok(())
     })?;
-    let mut out = Out::new()?;
-    if global.json {
-        out.json(&Deleted { user: name, deleted: true })?;
-    } else {
-        out.line(format_args!("deleted user {name:?}"))?;
-    }
-    out.flush()?;
+    print_result(global, &Deleted { user: name, deleted: true }, format_args!("deleted user {name:?}"))?;
     Ok(ExitCode::SUCCESS)
 }
