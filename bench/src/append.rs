@@ -72,11 +72,11 @@ pub(crate) fn us(histogram: &Histogram<u64>, quantile: f64) -> f64 {
 fn one_in_flight(bench: &Bench<'_>) -> Result<()> {
     let mut styles = Styles::open(bench)?;
     let names = [
-        "floor: pwritev2(RWF_DSYNC)",
-        "floor: pwrite + fdatasync",
+        "device baseline: pwritev2(RWF_DSYNC)",
+        "device baseline: pwrite + fdatasync",
         "turn()",
-        "Engine, spinning",
-        "Engine, parked",
+        "Engine, spin()",
+        "Engine, wait()",
     ];
     let ids = ["append.dsync_floor", "append.sync_floor", "append.turn", "append.spin", "append.park"];
     let mut all: Vec<Histogram<u64>> = ids.iter().map(|_| load::histogram()).collect();
@@ -108,18 +108,36 @@ fn one_in_flight(bench: &Bench<'_>) -> Result<()> {
     let mut report = bench.report.borrow_mut();
     let [turn_p50, turn_p99, spin, park, over] = ratios;
     let at_most = Target::AtMost;
-    report.row("append.turn.p50", "turn(), 1 in flight, p50 / floor", Unit::Ratio, at_most(1.05), &turn_p50);
-    report.row("append.turn.p99", "turn(), 1 in flight, p99 / floor", Unit::Ratio, at_most(1.2), &turn_p99);
-    report.row("append.spin.p50", "Engine, spinning caller, p50 / floor", Unit::Ratio, at_most(1.10), &spin);
+    report.row(
+        "append.turn.p50",
+        "turn(), 1 in flight: p50 / device baseline",
+        Unit::Ratio,
+        at_most(1.05),
+        &turn_p50,
+    );
+    report.row(
+        "append.turn.p99",
+        "turn(), 1 in flight: p99 / device baseline",
+        Unit::Ratio,
+        at_most(1.2),
+        &turn_p99,
+    );
+    report.row(
+        "append.spin.p50",
+        "spin(), 1 in flight: p50 / device baseline",
+        Unit::Ratio,
+        at_most(1.10),
+        &spin,
+    );
     report.row(
         "append.park.over",
-        "Engine, parked caller, p50 - floor - 2 wake-ups",
+        "wait(), 1 in flight: p50 overhead beyond the device and two thread wake-ups",
         Unit::Us,
         at_most(3.0),
         &over,
     );
-    report.figure("append.park.p50", "Engine, parked caller, p50 / floor", Unit::Ratio, &park);
-    report.figure("wakeup", "waking a thread on another core that slept 100 µs, p50", Unit::Us, &wakeups);
+    report.figure("append.park.p50", "wait(), 1 in flight: p50 / device baseline", Unit::Ratio, &park);
+    report.figure("wakeup", "thread wake-up on another core after 100 µs of sleep: p50", Unit::Us, &wakeups);
     drop(report);
     styles.shard.close()?;
     styles.engine.close()?;
@@ -209,7 +227,7 @@ fn many_in_flight(bench: &Bench<'_>) -> Result<()> {
         let engine = bench.engine(&name, |config| config.group.in_flight_max = *depth)?;
         let partition = engine.create("log", kept())?;
         warm_up(&partition)?;
-        for _ in bench.rounds(&format!("many appends in flight, {depth} groups")) {
+        for _ in bench.rounds(&format!("many appends in flight, {depth} commit groups")) {
             for (index, in_flight) in IN_FLIGHT.iter().enumerate() {
                 let found = throughput(bench, &mut floor, &engine, &partition, *in_flight)?;
                 ratios[at][index].push(found.of_floor);
@@ -221,7 +239,7 @@ fn many_in_flight(bench: &Bench<'_>) -> Result<()> {
         let point = |(n, rates): (&usize, &Vec<f64>)| (*n as f64, crate::result::median(rates));
         let points = IN_FLIGHT.iter().zip(&rates[at]).map(point).collect();
         let plural = if *depth == 1 { "group" } else { "groups" };
-        lines.push(Line { name: format!("{depth} {plural} in flight"), points });
+        lines.push(Line { name: format!("{depth} commit {plural} in flight"), points });
     }
     let mut report = bench.report.borrow_mut();
     let best = ratios.pop().unwrap_or_default();
@@ -230,14 +248,14 @@ fn many_in_flight(bench: &Bench<'_>) -> Result<()> {
     };
     report.row(
         "append.64",
-        "64 in flight, records/s / floor at the same group size",
+        "64 in flight: throughput / device baseline at the same write size",
         Unit::Ratio,
         Target::AtLeast(0.90),
         &of(64),
     );
     report.row(
         "append.512",
-        "512 in flight, records/s / floor at the same group size",
+        "512 in flight: throughput / device baseline at the same write size",
         Unit::Ratio,
         Target::AtLeast(0.95),
         &of(512),
@@ -245,15 +263,15 @@ fn many_in_flight(bench: &Bench<'_>) -> Result<()> {
     for (index, in_flight) in IN_FLIGHT.iter().enumerate() {
         let (id, what) = (
             format!("append.{in_flight}.one_group"),
-            format!("{in_flight} in flight, one group at a time, of the floor"),
+            format!("{in_flight} in flight, one commit group at a time: throughput / device baseline"),
         );
         report.figure(&id, &what, Unit::RateRatio, &ratios[0][index]);
-        let (id, what) = (format!("append.{in_flight}.rate"), format!("{in_flight} in flight, records/s"));
+        let (id, what) = (format!("append.{in_flight}.rate"), format!("{in_flight} in flight: throughput"));
         report.figure(&id, &what, Unit::RecordsPerS, &rates[1][index]);
     }
     report.sweeps.push(Sweep {
         id: "append.in_flight".into(),
-        what: "Durable records a second, 1 KiB each, closed loop".into(),
+        what: "Durable records per second, 1 KiB each, closed loop".into(),
         x: "appends in flight".into(),
         y: "records/s".into(),
         lines,
@@ -281,11 +299,11 @@ fn open_loop(bench: &Bench<'_>) -> Result<()> {
     run_at(Place::Caller);
     for per_s in [1_000u32, 10_000, 50_000] {
         let mut all = load::histogram();
-        let what = format!("{per_s} appends/s by the clock");
+        let what = format!("{per_s} appends/s");
         for _ in bench.rounds(&what) {
             all.add(clock::open(std::slice::from_ref(&partition), f64::from(per_s), bench.time())?.latency)?;
         }
-        bench.curve(&format!("append.open.{per_s}"), &what, "appends by the clock", Loop::Open, all);
+        bench.curve(&format!("append.open.{per_s}"), &what, "appends at a fixed rate", Loop::Open, all);
     }
     engine.close()?;
     bench.clear("open")
@@ -301,7 +319,7 @@ fn costs(bench: &Bench<'_>) -> Result<()> {
     settle(&engine)?;
     run_at(Place::Caller);
     let (mut cpu, mut heap, mut device, mut calls) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for _ in bench.rounds("what a record costs") {
+    for _ in bench.rounds("cost per record") {
         quiet(&engine)?; // so that each round pays for its own work in the background
         let written = Device::start(&bench.dir);
         let (used, called) = (shard_cpu_ns(), syscalls.as_mut().ok().and_then(|count| count.count().ok()));
@@ -320,13 +338,13 @@ fn costs(bench: &Bench<'_>) -> Result<()> {
     engine.close()?;
     bench.clear("costs")?;
     let mut report = bench.report.borrow_mut();
-    let what = "shard CPU per record, 64 in flight, kernel and background included";
+    let what = "shard CPU per record, 64 in flight, including kernel and background work";
     report.row("append.64.cpu", what, Unit::Ns, Target::AtMost(350.0), &cpu);
     let what = "heap allocations per record, 64 in flight";
     report.row("append.64.heap", what, Unit::Count, Target::AtMost(0.0), &heap);
-    let what = "device bytes / payload, 1 partition that keeps 256 MiB";
+    let what = "bytes written / payload, 1 partition that retains 256 MiB";
     report.row("append.64.device", what, Unit::Ratio, Target::AtMost(1.2), &device);
-    let what = "system calls per record of caller and shard, both sleeping, 64 in flight";
+    let what = "system calls per record, caller and shard together, without polling, 64 in flight";
     report.figure("append.64.syscalls", what, Unit::Count, &calls);
     Ok(())
 }
@@ -345,7 +363,7 @@ fn idle(bench: &Bench<'_>) -> Result<()> {
     }
     engine.close()?;
     bench.clear("idle")?;
-    let what = "an idle engine's part of a core";
+    let what = "CPU use of an idle engine";
     bench.report.borrow_mut().row("idle", what, Unit::CorePercent, Target::AtMost(0.5), &parts);
     Ok(())
 }

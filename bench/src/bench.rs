@@ -40,7 +40,7 @@ impl Bench<'_> {
     /// The rounds, each announced.
     pub fn rounds<'a>(&'a self, what: &'a str) -> impl Iterator<Item = usize> + 'a {
         let rounds = self.effort.rounds;
-        (0..rounds).inspect(move |round| (self.progress)(&format!("{what}: round {} of {rounds}", round + 1)))
+        (0..rounds).inspect(move |round| (self.progress)(&format!("{what}: trial {} of {rounds}", round + 1)))
     }
 
     /// The caller's settings on the folder `name`.

@@ -61,7 +61,7 @@ pub(crate) fn fill(engine: &Engine, bytes: u64) -> Result<()> {
     for step in 0..TRIES_MAX * bytes.div_ceil(STEP_BYTES) {
         let partition = &partitions[step as usize % PARTITIONS];
         load::fill(partition, STEP_BYTES, RECORD_BYTES, BATCH_RECORDS)?;
-        let stats = engine.stats(0).wait().ok_or("the shard ended")?;
+        let stats = engine.stats(0).wait().ok_or("the shard has stopped")?;
         if stats.unsealed_bytes >= bytes {
             return Ok(());
         }
@@ -77,7 +77,7 @@ pub fn measure(bench: &Bench<'_>) -> Result<Vec<Bound>> {
     let mut config = bench.config_with_little_cache("bound", CACHE_BYTES);
     config.segment.background_bytes_per_s = BACKGROUND_BYTES_PER_S;
     let mut bounds = Vec::new();
-    for _ in bench.rounds("opening with as much WAL as its target allows") {
+    for _ in bench.rounds("crash recovery with the largest allowed WAL") {
         Engine::open(config.clone())?.close()?;
         let allowed_bytes = allowed(&config)?;
         let files = (allowed_bytes / config.wal.file_bytes).clamp(FILES_MIN, FILES_MAX);
@@ -98,7 +98,7 @@ pub fn measure(bench: &Bench<'_>) -> Result<Vec<Bound>> {
 /// Bytes that the speed measured when the directory was made reads in the target.
 fn allowed(config: &Config) -> Result<u64> {
     let bytes = std::fs::read(config.data_dir.join(SUPERBLOCK_NAME))?;
-    let made = Superblock::decode(bytes.get(..SUPERBLOCK_BYTES).ok_or("a short superblock")?)?;
+    let made = Superblock::decode(bytes.get(..SUPERBLOCK_BYTES).ok_or("the superblock is truncated")?)?;
     Ok((made.replay_speed as f64 * f64::from(config.wal.recovery_target_ms) / 1000.0) as u64)
 }
 
@@ -109,11 +109,10 @@ const SUPERBLOCK_BYTES: usize = 64;
 pub(crate) fn tell(report: &mut Report, bounds: &[Bound]) {
     let of = |figure: fn(&Bound) -> f64| bounds.iter().map(figure).collect::<Vec<_>>();
     let target_ms = bounds.first().map_or(0, |bound| bound.target.as_millis());
-    let what = format!("reopen after a crash with as much WAL as allowed / its target of {target_ms} ms");
+    let what = format!("crash recovery time with the largest allowed WAL / target of {target_ms} ms");
     let over = of(|bound| bound.open.as_secs_f64() / bound.target.as_secs_f64());
     report.row("recover.target", &what, Unit::Ratio, Target::AtMost(OVER_MAX), &over);
-    let what =
-        "WAL read then / bytes that the speed measured when the directory was made reads in its target";
+    let what = "WAL bytes replayed in that recovery / bytes that the recovery target allows";
     let filled = of(|bound| bound.wal_bytes as f64 / bound.allowed_bytes as f64);
     report.figure("recover.target.wal", what, Unit::RateRatio, &filled);
 }

@@ -1,4 +1,4 @@
-//! Producers beside a cold scan, against the same producers alone, alternating in one run.
+//! Producers during a cold scan, against the same producers alone, alternating in one run.
 //!
 //! The scan reads another partition of the same engine from disk, from its start, over and over.
 
@@ -36,7 +36,7 @@ enum Load {
 
 /// The loads: id and words.
 const LOADS: [(&str, &str, Load); 2] = [
-    ("mixed.open", "10,000 appends/s by the clock", Load::Open(10_000.0)),
+    ("mixed.open", "10,000 appends/s", Load::Open(10_000.0)),
     ("mixed.closed", "16 in flight", Load::Closed(16)),
 ];
 
@@ -49,7 +49,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     let engine = bench.engine("mixed", |config| *config = little)?;
     let cold = engine.create("cold", PartitionConfig::default())?;
     let hot = engine.create("hot", kept())?;
-    (bench.progress)("filling what the scan reads");
+    (bench.progress)("writing the data to scan");
     load::fill(&cold, COLD_BYTES, load::RECORD_BYTES, FILL_RECORDS)?;
     warm_up(&hot)?;
     settle(&engine)?;
@@ -79,7 +79,7 @@ fn one_load(
     let p99 = |loaded: &Loaded| loaded.latency.value_at_quantile(0.99) as f64;
     let (mut ratios, mut speeds) = (Vec::new(), Vec::new());
     let [mut alone_all, mut beside_all] = [load::histogram(), load::histogram()];
-    for _ in bench.rounds(&format!("beside a cold scan, {words}")) {
+    for _ in bench.rounds(&format!("during a cold scan, {words}")) {
         settle(engine)?;
         let alone = send(hot, load, time)?;
         settle(engine)?;
@@ -89,17 +89,17 @@ fn one_load(
         alone_all.add(alone.latency)?;
         beside_all.add(beside.latency)?;
     }
-    let group = format!("beside a cold scan, {words}");
+    let group = format!("during a cold scan, {words}");
     let kind = if matches!(load, Load::Open(_)) { Loop::Open } else { Loop::Closed };
     let curve = |name: &str, what: &str, histogram: Histogram<u64>| {
         bench.curve(&format!("{id}.{name}"), &format!("{words}, {what}"), &group, kind, histogram);
     };
     curve("alone", "alone", alone_all);
-    curve("beside", "beside a cold scan", beside_all);
+    curve("beside", "during a cold scan", beside_all);
     let mut report = bench.report.borrow_mut();
-    let what = format!("{words}: p99 beside a cold scan / alone");
+    let what = format!("{words}: p99 during a cold scan / alone");
     report.row(&format!("{id}.p99"), &what, Unit::Ratio, Target::AtMost(1.2), &ratios);
-    let what = format!("cold scan beside {words}");
+    let what = format!("cold scan during appends, {words}");
     report.figure(&format!("{id}.scan"), &what, Unit::BytesPerS, &speeds);
     Ok(())
 }

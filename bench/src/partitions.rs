@@ -47,7 +47,7 @@ struct Rounds {
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     let mut cases = Vec::new();
     for count in COUNTS {
-        (bench.progress)(&format!("making {count} partitions"));
+        (bench.progress)(&format!("creating {count} partitions"));
         cases.push(open(bench, count)?);
     }
     run_at(Place::Caller);
@@ -72,7 +72,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     report(bench, &rounds);
     let amplified = device_bytes(bench, &cases[1])?;
     let mut report = bench.report.borrow_mut();
-    let what = "device bytes / payload, 10,000 partitions";
+    let what = "bytes written / payload, 10,000 partitions";
     report.row("partitions.10000.device", what, Unit::Ratio, Target::AtMost(2.3), &amplified);
     drop(report);
     for (case, count) in cases.into_iter().zip(COUNTS) {
@@ -105,19 +105,19 @@ fn report(bench: &Bench<'_>, rounds: &[Rounds]) {
     let (one, many) = (&rounds[0], &rounds[1..]);
     for ((count, each), least) in COUNTS[1..].iter().zip(many).zip([0.9, 0.8]) {
         let rate = over(&each.per_s, &one.per_s);
-        let row = format!("{count} partitions / 1, records/s");
+        let row = format!("throughput: {count} partitions / 1 partition");
         report.row(&format!("partitions.{count}.rate"), &row, Unit::Ratio, Target::AtLeast(least), &rate);
         let p99 = over(&each.p99_us, &one.p99_us);
-        let row = format!("{count} partitions / 1, p99");
+        let row = format!("p99: {count} partitions / 1 partition");
         report.row(&format!("partitions.{count}.p99"), &row, Unit::Ratio, Target::AtMost(1.2), &p99);
         let syncs = over(&each.syncs_per_record, &one.syncs_per_record);
-        let row = format!("{count} partitions / 1, syncs a record");
+        let row = format!("syncs per record: {count} partitions / 1 partition");
         report.row(&format!("partitions.{count}.syncs"), &row, Unit::Ratio, Target::AtMost(1.1), &syncs);
     }
     let points = COUNTS.iter().zip(rounds).map(|(count, each)| (*count as f64, median(&each.per_s)));
     report.sweeps.push(Sweep {
         id: "partitions".into(),
-        what: format!("Durable records a second, 1 KiB each, {IN_FLIGHT} in flight"),
+        what: format!("Durable records per second, 1 KiB each, {IN_FLIGHT} in flight"),
         x: "partitions".into(),
         y: "records/s".into(),
         lines: vec![Line { name: "Engine".into(), points: points.collect() }],
@@ -129,10 +129,10 @@ fn report(bench: &Bench<'_>, rounds: &[Rounds]) {
 /// matter of how much is appended, so the ring is let grow before. What the WAL holds at the end and did
 /// not before is counted as if it were sealed.
 fn device_bytes(bench: &Bench<'_>, case: &Case) -> Result<Vec<f64>> {
-    (bench.progress)("bytes written for 10,000 partitions: until the WAL has stopped growing");
+    (bench.progress)("write amplification with 10,000 partitions: waiting for the WAL to stop growing");
     grow(bench, case)?;
     for weighing in 1..=WEIGHINGS_MAX {
-        (bench.progress)("bytes written for 10,000 partitions, until all is sealed and merged");
+        (bench.progress)("write amplification with 10,000 partitions: measuring");
         settle(&case.engine)?;
         let files = counted(&case.engine)?.wal_files;
         let Some(weighed) = weigh(bench, case)? else { break };

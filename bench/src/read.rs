@@ -35,12 +35,12 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     bench.clear(NAME)?;
     let of = |value: fn(&Round) -> f64| measured.iter().map(value).collect::<Vec<f64>>();
     let mut report = bench.report.borrow_mut();
-    let what = "cold sequential read of one partition / device";
+    let what = "cold sequential read of one partition / device baseline";
     report.row("read.cold", what, Unit::Ratio, Target::AtLeast(0.9), &of(Round::ratio));
     report.figure("read.cold.speed", "cold sequential read", Unit::BytesPerS, &of(|round| round.log));
-    let what = "device, sequential read of the same files, 1 request of 1 MiB in flight";
+    let what = "device baseline: sequential read of the same files, 1 request of 1 MiB in flight";
     report.figure("read.device.1", what, Unit::BytesPerS, &of(|round| round.device_one));
-    let what = "device, sequential read of the same files, 4 requests of 1 MiB in flight";
+    let what = "device baseline: sequential read of the same files, 4 requests of 1 MiB in flight";
     report.figure("read.device.4", what, Unit::BytesPerS, &of(|round| round.device_four));
     Ok(())
 }

@@ -51,7 +51,7 @@ const WAL_BYTES_QUICK: u64 = 256 << 20;
 /// # Errors
 /// The engine's and the host's.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
-    (bench.progress)("opening after a crash");
+    (bench.progress)("startup after a crash");
     let quick = bench.effort.quick;
     let wal_bytes = if quick { WAL_BYTES_QUICK } else { WAL_BYTES };
     let options = Options { rounds: bench.effort.rounds, ..Options::default() };
@@ -60,20 +60,21 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     let rounds = measure(&config, filler(&config)?, &options)?;
     bench.clear("crashed")?;
     let bounds = bound::measure(bench)?;
-    (bench.progress)("opening after a clean end");
+    (bench.progress)("startup after a clean shutdown");
     let bytes = if quick { CLEAN_BYTES_QUICK } else { CLEAN_BYTES };
     let config = Config { shards: None, ..bench.config("clean") };
     let clean = measure_clean(&config, bytes, bench.effort.rounds)?;
     let clean: Vec<f64> = clean.iter().map(Duration::as_secs_f64).collect();
     bench.clear("clean")?;
     let mut report = bench.report.borrow_mut();
-    let what = format!("reopen after a crash, {} MiB of WAL / device's sequential read", wal_bytes >> 20);
+    let what =
+        format!("crash recovery speed with {} MiB of WAL / sequential read of the device", wal_bytes >> 20);
     let ratios: Vec<f64> = rounds.iter().map(Round::ratio).collect();
     report.row("recover.crash", &what, Unit::Ratio, Target::AtLeast(0.7), &ratios);
-    let what = format!("reopen after a clean end, {} GiB in segments", bytes >> 30);
+    let what = format!("startup after a clean shutdown, {} MiB in segments", bytes >> 20);
     report.row("recover.clean", &what, Unit::S, Target::AtMost(1.0), &clean);
     let took: Vec<f64> = rounds.iter().map(|round| round.open.as_secs_f64()).collect();
-    report.figure("recover.crash.time", "reopen after a crash", Unit::S, &took);
+    report.figure("recover.crash.time", "startup after a crash", Unit::S, &took);
     bound::tell(&mut report, &bounds);
     Ok(())
 }
@@ -125,7 +126,8 @@ impl Round {
 /// The engine's and the host's.
 pub fn load(dir: &Path, orders: impl BufRead) -> Result<()> {
     let mut orders = orders.lines();
-    let told: Orders = serde_json::from_str(&orders.next().ok_or("there are no orders")??)?;
+    let told: Orders =
+        serde_json::from_str(&orders.next().ok_or("expected a line of JSON on standard input")??)?;
     let bytes = told.config.wal.file_bytes / 10 * 9;
     let engine = Engine::open(Config { data_dir: dir.to_owned(), ..told.config })?;
     match told.until {
@@ -171,7 +173,7 @@ pub(crate) fn crash(config: &Config, child: &mut Command, until: Until) -> Resul
     child.kill()?;
     child.wait()?;
     if said? != FULL {
-        return Err("the child ended before the WAL was full".into());
+        return Err("the child process exited before the WAL was full".into());
     }
     Ok(())
 }
@@ -188,10 +190,10 @@ pub(crate) fn filler(config: &Config) -> Result<Command> {
 fn orders(config: &Config, child: &mut Child, until: Until) -> Result<String> {
     let config = Config { data_dir: Default::default(), ..config.clone() };
     let told = serde_json::to_string(&Orders { config, until })?;
-    let to = child.stdin.as_mut().ok_or("the child has no input")?;
+    let to = child.stdin.as_mut().ok_or("the child process has no standard input")?;
     // One that ended early is found by what it does not say.
     let _ = writeln!(to, "{told}");
-    let from = child.stdout.take().ok_or("the child has no output")?;
+    let from = child.stdout.take().ok_or("the child process has no standard output")?;
     Ok(BufReader::new(from).lines().next().transpose()?.unwrap_or_default())
 }
 

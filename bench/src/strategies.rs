@@ -97,7 +97,7 @@ fn prepare(bench: &Bench<'_>) -> Result<CommitSetting> {
     settle(&engine)?;
     engine.close()?;
     let chosen = FORCED.into_iter().find(|setting| setting.forced() == Some(strategy));
-    Ok(chosen.ok_or("the strategy chosen has no name")?)
+    Ok(chosen.ok_or("internal error: the probe chose an unknown commit strategy")?)
 }
 
 fn open(bench: &Bench<'_>, setting: CommitSetting) -> Result<OwnedShard> {
@@ -153,14 +153,17 @@ fn report(bench: &Bench<'_>, candidates: &[Candidate], chosen: CommitSetting) {
     let [auto, again] = others else { return };
     let (Some(fastest), Some(busiest), Some(same)) = (fastest, busiest, same) else { return };
     let mut report = bench.report.borrow_mut();
-    let what = format!("what the probe chose ({}), p50 / best forced ({})", same.id, fastest.id);
+    let what = format!("p50: strategy chosen by the probe ({}) / best strategy ({})", same.id, fastest.id);
     let rounds = over(&auto.p50_us, &fastest.p50_us);
     report.row("strategies.auto.p50", &what, Unit::Ratio, Target::AtMost(1.10), &rounds);
-    let what = format!("{MANY} in flight: what the probe chose, records/s / best forced ({})", busiest.id);
+    let what = format!(
+        "throughput, {MANY} in flight: strategy chosen by the probe / best strategy ({})",
+        busiest.id
+    );
     report.figure("strategies.auto.rate", &what, Unit::RateRatio, &over(&auto.per_s, &busiest.per_s));
-    let what = format!("control: {} a second time, p50 / the first", same.id);
+    let what = format!("noise check, p50: second / first measurement of {}", same.id);
     report.figure("strategies.control.p50", &what, Unit::Ratio, &over(&again.p50_us, &same.p50_us));
-    let what = format!("control: {} a second time, {MANY} in flight, records/s / the first", same.id);
+    let what = format!("noise check, throughput: second / first measurement of {}", same.id);
     report.figure("strategies.control.rate", &what, Unit::RateRatio, &over(&again.per_s, &same.per_s));
     for each in forced.iter().chain([auto]) {
         let Candidate { id, p50_us, per_s, .. } = each;
@@ -178,7 +181,7 @@ fn report(bench: &Bench<'_>, candidates: &[Candidate], chosen: CommitSetting) {
     let line = |each: &Candidate| Line { name: each.id.clone(), points: points(each) };
     report.sweeps.push(Sweep {
         id: "strategies.in_flight".into(),
-        what: "Durable records a second, 1 KiB each, by commit strategy".into(),
+        what: "Durable records per second, 1 KiB each, by commit strategy".into(),
         x: "appends in flight".into(),
         y: "records/s".into(),
         lines: forced.iter().chain([auto]).map(line).collect(),

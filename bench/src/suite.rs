@@ -80,29 +80,28 @@ impl Benchmark {
 
     fn words(self) -> (&'static str, &'static str) {
         match self {
-            Benchmark::Append => (
-                "append",
-                "The durable append: one at a time in each style of embedding, many in flight, by the clock",
-            ),
-            Benchmark::Read => ("read", "Reading one big partition from its start"),
+            Benchmark::Append => {
+                ("append", "Durable appends: one at a time, many in flight, and at fixed rates")
+            }
+            Benchmark::Read => ("read", "Reading one large partition from disk"),
             Benchmark::Tail => ("tail", "Reading at the end of a partition"),
-            Benchmark::Recover => ("recover", "Opening, after a crash and after a clean end"),
+            Benchmark::Recover => ("recover", "Startup after a crash and after a clean shutdown"),
             Benchmark::Partitions => ("partitions", "The same load on 1, 10,000 and 100,000 partitions"),
-            Benchmark::Mixed => ("mixed", "Appends beside a cold scan"),
-            Benchmark::Strategies => (
-                "strategies",
-                "What the probe of the device chose, against every strategy that can be asked for",
-            ),
+            Benchmark::Mixed => ("mixed", "Appends during a scan from disk"),
+            Benchmark::Strategies => {
+                ("strategies", "The commit strategy that the probe chose, compared with the others")
+            }
             Benchmark::Kafka => {
-                ("kafka", "The broker under Kafka clients on loopback, against the engine below it")
+                ("kafka", "The broker with Kafka clients on loopback, compared with the engine alone")
             }
             Benchmark::Tier => {
-                ("tier", "A history in an object store: uploads against a plain copy, and reading back")
+                ("tier", "Tiered storage: uploads compared with a plain copy, and remote reads")
             }
             #[cfg(feature = "peers")]
-            Benchmark::Peers => {
-                ("peers", "Other embedded engines under the same load, each append synced; by itself only")
-            }
+            Benchmark::Peers => (
+                "peers",
+                "Other embedded engines under the same load, with every append synced; runs on its own",
+            ),
         }
     }
 

@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_micros(300);
 /// # Errors
 /// The engine's and the host's.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
-    (bench.progress)("reading at the end");
+    (bench.progress)("reading at the end of a partition");
     let appends = if bench.effort.quick { 500 } else { 2000 };
     let options = Options { rounds: bench.effort.rounds, appends, ..Options::default() };
     let rounds = measure(Config { shards: None, ..bench.config("tail") }, &options)?;
@@ -32,12 +32,12 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     let us = |ns: u64| ns as f64 / 1000.0;
     let of = |value: &dyn Fn(&Round) -> f64| rounds.iter().map(value).collect::<Vec<f64>>();
     let mut report = bench.report.borrow_mut();
-    let what = "from ack to a spinning reader with the record, p50";
+    let what = "from ack to a spinning reader: p50";
     report.row("tail.spin", what, Unit::Us, Target::AtMost(1.0), &of(&|round| us(round.spinning_ns)));
-    let what = "from ack to a parked reader with the record, p50 - 1 wake-up";
+    let what = "from ack to a sleeping reader: p50 overhead beyond one thread wake-up";
     let over = |round: &Round| us(round.parked_ns) - us(round.wake_up_ns);
     report.row("tail.park.over", what, Unit::Us, Target::AtMost(3.0), &of(&over));
-    let what = "from ack to a parked reader with the record, p50";
+    let what = "from ack to a sleeping reader: p50";
     report.figure("tail.park", what, Unit::Us, &of(&|round| us(round.parked_ns)));
     Ok(())
 }

@@ -103,7 +103,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
     let found = suite::run(&folder, &config, args.store.as_deref(), effort, &benchmarks, &progress);
     bar.finish_and_clear();
     interrupt.end_if_set();
-    let ran = found.map_err(|error| anyhow!(error)).context("nothing could be measured")?;
+    let ran = found.map_err(|error| anyhow!(error)).context("the benchmark could not start")?;
     // What was found before an error is worth its time all the same.
     let shown = show(global, args, &ran);
     ran.ended.map_err(|error| anyhow!(error)).context("the benchmark ended early")?;

@@ -14,14 +14,14 @@ use crate::output::{Out, Text, remark, table};
 /// The commands under `thalweg meta`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MetaCommand {
-    /// Show every key with its value: owners, writers, how far subscriptions have come
+    /// Show every key with its value: owners, writers, subscription progress
     Dump(DumpArgs),
 }
 
 /// Arguments of `thalweg meta dump`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DumpArgs {
-    /// Ask etcd instead of the data directory; may be given for each member
+    /// Read from etcd instead of the data directory; repeat for each member
     #[cfg(feature = "etcd")]
     #[arg(long, value_name = "URL")]
     etcd: Vec<String>,

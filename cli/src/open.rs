@@ -33,7 +33,7 @@ fn require_data_dir(data_dir: &Path) -> anyhow::Result<()> {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let what = if data_dir.exists() {
-                format!("{} is no data directory: it has no {SUPERBLOCK_NAME}", data_dir.display())
+                format!("{} is not a data directory: it has no {SUPERBLOCK_NAME}", data_dir.display())
             } else {
                 format!("the data directory {} does not exist", data_dir.display())
             };
@@ -88,13 +88,13 @@ fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> a
 /// Says what can be done about an engine that did not open.
 fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     let hint = match &error {
-        OpenError::Lock(thalweg::LockError::Held { .. }) => {
-            Some("only one process at a time can open a data directory: end that one, or wait for it")
-        }
-        OpenError::NoSpace { .. } => {
-            Some("make room, or make the directory with a smaller wal.file_bytes in the --config file")
-        }
-        OpenError::Backend(_) => Some("set threads.backend = \"auto\" to go on with blocking I/O"),
+        OpenError::Lock(thalweg::LockError::Held { .. }) => Some(
+            "only one process at a time can open a data directory: stop the other process, or wait for it to exit",
+        ),
+        OpenError::NoSpace { .. } => Some(
+            "free some disk space, or create the directory with a smaller wal.file_bytes in the --config file",
+        ),
+        OpenError::Backend(_) => Some("set threads.backend = \"auto\" to fall back to blocking I/O"),
         _ => None,
     };
     let error = anyhow!(error).context(format!("can't open {}", data_dir.display()));
@@ -109,7 +109,7 @@ pub(crate) fn partition(engine: &Engine, name: &str) -> anyhow::Result<Partition
     engine.partition(name).map_err(|error| match error {
         ControlError::NoSuchPartition(_) => {
             anyhow!("there is no partition {name:?}").context(crate::errors::Hint(
-                "`thalweg log list` shows what there is, `thalweg log create` makes one".into(),
+                "`thalweg log list` shows the existing partitions; `thalweg log create` creates one".into(),
             ))
         }
         other => anyhow!(other),

@@ -214,7 +214,7 @@ fn print(out: &mut Out, report: &ProbeReport, reading: &Reading) -> anyhow::Resu
     let waits =
         if way.polls { format!("polls for {} µs, then sleeps", profile.poll_us) } else { "sleeps".into() };
     out.line(format_args!(
-        "chosen   {}; the thread {waits}; groups in flight worth having: {in_flight}",
+        "chosen   {}; the thread {waits}; useful commit groups in flight: {in_flight}",
         way.strategy
     ))?;
     out.line(format_args!("because  {}", report.why))?;
@@ -226,7 +226,7 @@ fn print(out: &mut Out, report: &ProbeReport, reading: &Reading) -> anyhow::Resu
     }
     reading::print(out, reading)?;
     if let Some(doubt) = report.doubt() {
-        out.line(format_args!("noisy    the machine is too noisy for these figures to be trusted: {doubt}"))?;
+        out.line(format_args!("noisy    the machine is too noisy for these results to be trusted: {doubt}"))?;
         out.line("         stop other workloads, or measure for longer (--seconds)")?;
     }
     out.line("")?;

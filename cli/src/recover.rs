@@ -24,8 +24,10 @@ use crate::tier::{FromArgs, catalog, copy_in, explain, runtime};
 
 /// Arguments of `thalweg recover`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "The history belongs to the new directory from then on. A log that had it so far \
-                        uploads nothing any more, and says so.")]
+#[command(
+    after_help = "The new directory takes ownership of the object store. The previous owner is fenced: \
+                        it stops uploading and reports an error."
+)]
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
     from: FromArgs,
@@ -105,10 +107,10 @@ fn bring_back(
         RecoverError::Tier(error) => explain(error),
         other => anyhow!(other),
     });
-    let not_whole = || format!("{} is not whole: remove it, and begin again", data_dir.display());
+    let not_whole = || format!("{} is incomplete: remove it and run the command again", data_dir.display());
     let recovered = recovered.with_context(not_whole)?;
     let metadata = runtime.block_on(bring_metadata_home(engine.log(), store, copy));
-    metadata.context("what the broker knew").with_context(not_whole)?;
+    metadata.context("cannot restore the broker's metadata").with_context(not_whole)?;
     progress.finish(|| format!("{} partitions recovered", recovered.partitions));
     Ok(recovered)
 }

@@ -67,7 +67,7 @@ pub(crate) fn run(global: &Global, args: &SoakArgs) -> anyhow::Result<ExitCode> 
     };
     let ran = soak::run(folder.path(), &config, &plan, &|| interrupt.is_set(), &mut show);
     progress.finish(|| "done".to_owned());
-    let report = ran.map_err(|error| anyhow!(error)).context("nothing could be appended")?;
+    let report = ran.map_err(|error| anyhow!(error)).context("the soak test could not start")?;
     // What is wrong is kept for whoever wants to look at it.
     let kept = report.found.is_some().then(|| folder.keep());
     let mut out = Out::new()?;

@@ -86,7 +86,7 @@ fn print(out: &mut Out, report: &VerifyReport) -> io::Result<()> {
         ))?;
     }
     for Damage { path, position, reason, .. } in &report.damage {
-        out.line(format_args!("DAMAGED: {}, byte {position}: {reason}", path.display()))?;
+        out.line(format_args!("CORRUPT: {}, byte {position}: {reason}", path.display()))?;
     }
     out.line(verdict(report))
 }
@@ -97,10 +97,10 @@ fn verdict(report: &VerifyReport) -> String {
     let hopeless: Vec<_> = report.damage.iter().filter(|damage| damage.copy_needed).collect();
     if let Some(Damage { path, .. }) = hopeless.first() {
         let path = path.display();
-        return format!("{count} damaged; {path} must come from a copy: `thalweg repair` cannot rebuild it");
+        return format!("{count} corrupt; restore {path} from a backup: `thalweg repair` cannot rebuild it");
     }
     match count {
-        0 => "nothing is damaged".to_owned(),
-        _ => format!("{count} damaged; take a copy of the directory, then see `thalweg repair --dry-run`"),
+        0 => "no corruption found".to_owned(),
+        _ => format!("{count} corrupt; back up the directory, then run `thalweg repair --dry-run`"),
     }
 }

@@ -70,7 +70,7 @@ impl Consumer {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
-        let next = topic.partition(0).ok_or("a topic without partitions")?.high_watermark();
+        let next = topic.partition(0).ok_or("the topic has no partitions")?.high_watermark();
         Ok(Consumer { stream, topic: topic.name.to_string(), next })
     }
 
@@ -85,7 +85,7 @@ impl Consumer {
         while !batches.is_empty() {
             let header = BatchHeader::read(&batches)?;
             if header.base_offset != self.next {
-                return Err(format!("offset {} where {} was next", header.base_offset, self.next).into());
+                return Err(format!("fetched offset {}, expected {}", header.base_offset, self.next).into());
             }
             self.next += i64::from(header.count);
             records += header.count.unsigned_abs();

@@ -106,7 +106,9 @@ fn decode<R: Request>(mut answer: Bytes, version: i16, number: i32) -> Result<R:
     let header =
         ResponseHeader::decode(&mut answer, <R::Response as HeaderVersion>::header_version(version))?;
     if header.correlation_id != number {
-        return Err(format!("request {number} was answered as {}", header.correlation_id).into());
+        return Err(
+            format!("expected the response to request {number}, got {}", header.correlation_id).into()
+        );
     }
     Ok(R::Response::decode(&mut answer, version)?)
 }
@@ -127,7 +129,10 @@ pub(super) fn check_produced(answer: Bytes, number: i32) -> Result<()> {
     let answer: ProduceResponse = decode::<ProduceRequest>(answer, PRODUCE_VERSION, number)?;
     let mut parts = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
     match parts.find(|part| part.error_code != 0) {
-        Some(part) => Err(format!("partition {}: Kafka's error {}", part.index, part.error_code).into()),
+        Some(part) => {
+            Err(format!("produce to partition {} failed with error code {}", part.index, part.error_code)
+                .into())
+        }
         None => Ok(()),
     }
 }
@@ -138,8 +143,8 @@ pub(super) fn fetched(answer: Bytes) -> Result<Bytes> {
     let part = answer.responses.into_iter().flat_map(|topic| topic.partitions).next();
     match part {
         Some(part) if part.error_code == 0 => Ok(part.records.unwrap_or_default()),
-        Some(part) => Err(format!("a fetch ended with Kafka's error {}", part.error_code).into()),
-        None => Err(format!("a fetch ended with Kafka's error {}", answer.error_code).into()),
+        Some(part) => Err(format!("fetch failed with error code {}", part.error_code).into()),
+        None => Err(format!("fetch failed with error code {}", answer.error_code).into()),
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Librdkafka(pub(super) SocketAddr);
 
 impl Client for Librdkafka {
     fn name(&self) -> (&'static str, &'static str) {
-        ("kafka.librdkafka", "broker, by librdkafka")
+        ("kafka.librdkafka", "broker with librdkafka")
     }
 
     fn makes_batches(&self) -> bool {
@@ -112,7 +112,9 @@ impl Answers {
         let (mut answered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         match answered.failed.take() {
             Some(error) => Err(error.into()),
-            None if timeout.timed_out() => Err(format!("no answer for {PATIENCE:?}").into()),
+            None if timeout.timed_out() => {
+                Err(format!("no response from the broker within {PATIENCE:?}").into())
+            }
             None => Ok(answered.latency.len()),
         }
     }

@@ -92,7 +92,7 @@ impl Producer {
             Err(error) => return Err(error.into()),
         }
         while let Some(answer) = frames::take(&mut self.read) {
-            let (since, number) = self.flying.pop_front().ok_or("an answer that nobody asked for")?;
+            let (since, number) = self.flying.pop_front().ok_or("received a response without a request")?;
             frames::check_produced(answer, number)?;
             answered(since);
         }
@@ -165,7 +165,7 @@ fn wait_for_any(producers: &[Producer]) -> Result<()> {
     let mut polled: Vec<_> =
         producers.iter().map(|producer| PollFd::new(&producer.stream, PollFlags::IN)).collect();
     if poll(&mut polled, Some(&PATIENCE.try_into()?))? == 0 {
-        return Err(format!("no answer for {PATIENCE:?}").into());
+        return Err(format!("no response from the broker within {PATIENCE:?}").into());
     }
     Ok(())
 }

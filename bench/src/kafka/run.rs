@@ -96,16 +96,21 @@ fn one_in_flight(bench: &Bench<'_>, served: &Served, engine: &Partition) -> Resu
         brokers.add(produced)?;
     }
     let group = "one produce request in flight";
-    bench.curve("kafka.one.floor", "floor: the better of both", group, Loop::Closed, floors);
-    bench.curve("kafka.one.engine", "Engine, parked", group, Loop::Closed, engines);
-    bench.curve("kafka.one.bare", "a bare server, by a client on loopback", group, Loop::Closed, bares);
-    bench.curve("kafka.one", "broker, by a client on loopback", group, Loop::Closed, brokers);
+    bench.curve("kafka.one.floor", "device baseline", group, Loop::Closed, floors);
+    bench.curve("kafka.one.engine", "Engine, wait()", group, Loop::Closed, engines);
+    bench.curve("kafka.one.bare", "minimal server, client on loopback", group, Loop::Closed, bares);
+    bench.curve("kafka.one", "broker, client on loopback", group, Loop::Closed, brokers);
     let mut report = bench.report.borrow_mut();
-    let what = "broker, 1 request in flight, p50 - Engine, parked caller's";
+    let what = "broker, 1 request in flight: p50 latency added to the engine's";
     report.row("kafka.one.over", what, Unit::Us, Target::AtMost(60.0), &more);
-    let what = "a bare server on the engine, 1 request in flight, p50 - Engine, parked caller's";
+    let what = "minimal server, 1 request in flight: p50 latency added to the engine's";
     report.figure("kafka.one.bare.over", what, Unit::Us, &more_if_bare);
-    report.figure("kafka.one.p50", "broker, 1 request in flight, p50 / floor", Unit::Ratio, &of_floor);
+    report.figure(
+        "kafka.one.p50",
+        "broker, 1 request in flight: p50 / device baseline",
+        Unit::Ratio,
+        &of_floor,
+    );
     Ok(())
 }
 
@@ -119,7 +124,7 @@ fn many_in_flight(
     let (id, who) = client.name();
     let mut topics = Vec::new();
     for partitions in PARTITIONS {
-        (bench.progress)(&format!("making {partitions} partitions"));
+        (bench.progress)(&format!("creating {partitions} partitions"));
         topics.push((partitions, served.topic(&format!("{id}-{partitions}"), partitions)?));
     }
     let mut rates = vec![vec![Vec::new(); IN_FLIGHT.len()]; PARTITIONS.len() + 1];
@@ -139,10 +144,10 @@ fn many_in_flight(
     }
     let mut report = bench.report.borrow_mut();
     for (at, in_flight) in IN_FLIGHT.iter().enumerate() {
-        let what = format!("{who}, {in_flight} in flight, records/s");
+        let what = format!("{who}, {in_flight} in flight: throughput");
         report.figure(&format!("{id}.{in_flight}.rate"), &what, Unit::RecordsPerS, &rates[0][at]);
         let ratios = over(&rates[0][at], &rates[PARTITIONS.len()][at]);
-        let what = format!("{what} / the engine's");
+        let what = format!("{what} / engine alone");
         let id = format!("{id}.{in_flight}");
         if client.makes_batches() && *in_flight == IN_FLIGHT[IN_FLIGHT.len() - 1] {
             report.row(&id, &what, Unit::RateRatio, ENOUGH, &ratios);
@@ -152,14 +157,14 @@ fn many_in_flight(
     }
     let names =
         PARTITIONS.iter().map(|count| format!("{count} partition{}", if *count == 1 { "" } else { "s" }));
-    let names = names.chain(["the engine itself, 1 partition".to_owned()]);
+    let names = names.chain(["engine alone, 1 partition".to_owned()]);
     let line = |(name, rates): (String, Vec<Vec<f64>>)| {
         let point = |(n, rates): (&usize, &Vec<f64>)| (*n as f64, median(rates));
         Line { name, points: IN_FLIGHT.iter().zip(&rates).map(point).collect() }
     };
     report.sweeps.push(Sweep {
         id: format!("{id}.in_flight"),
-        what: format!("Records a second through the {who}, 1 KiB each, closed loop"),
+        what: format!("Records per second through the {who}, 1 KiB each, closed loop"),
         x: "records in flight".into(),
         y: "records/s".into(),
         lines: names.zip(rates).map(line).collect(),
@@ -185,9 +190,9 @@ fn batched(bench: &Bench<'_>, served: &Served, engine: &Partition, client: &mut 
         alone.push(load::closed_with(&batch, partitions, in_flight, Waiting::Park, bench.time())?.per_s());
     }
     let mut report = bench.report.borrow_mut();
-    let what = format!("{who}, {in_flight} batches of {BATCH_RECORDS} in flight, records/s");
+    let what = format!("{who}, {in_flight} batches of {BATCH_RECORDS} in flight: throughput");
     report.figure(&format!("{id}.batched.rate"), &what, Unit::RecordsPerS, &through);
-    let what = format!("{what} / the engine's");
+    let what = format!("{what} / engine alone");
     let (id, ratios) = (format!("{id}.batched"), over(&through, &alone));
     if client.makes_batches() {
         report.figure(&id, &what, Unit::RateRatio, &ratios);
@@ -202,7 +207,7 @@ fn batched(bench: &Bench<'_>, served: &Served, engine: &Partition, client: &mut 
 fn delivered(bench: &Bench<'_>, served: &Served, engine: &Partition) -> Result<()> {
     let topic = served.topic("delivered", 1)?;
     let (mut all, mut p99, mut alone) = (load::histogram(), Vec::new(), Vec::new());
-    let what = format!("{DELIVERED_PER_S} records/s by the clock, from producer to consumer");
+    let what = format!("{DELIVERED_PER_S} records/s, from producer to consumer");
     for _ in bench.rounds(&what) {
         quiet(served.log())?;
         run_at(Place::Caller);
@@ -216,8 +221,8 @@ fn delivered(bench: &Bench<'_>, served: &Served, engine: &Partition) -> Result<(
     }
     bench.curve("kafka.delivered", &what, "from producer to consumer", Loop::Open, all);
     let mut report = bench.report.borrow_mut();
-    report.row("kafka.delivered.p99", &format!("{what}, p99"), Unit::Us, Target::AtMost(2000.0), &p99);
-    let what = format!("the engine itself, {DELIVERED_PER_S} appends/s by the clock, p99");
+    report.row("kafka.delivered.p99", &format!("{what}: p99"), Unit::Us, Target::AtMost(2000.0), &p99);
+    let what = format!("engine alone, {DELIVERED_PER_S} appends/s: p99");
     report.figure("kafka.delivered.engine.p99", &what, Unit::Us, &alone);
     Ok(())
 }

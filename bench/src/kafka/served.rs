@@ -32,7 +32,7 @@ impl Served {
         run_at(Place::Anywhere); // its threads run where this one may
         let runtime = runtime(None)?;
         let running = runtime.block_on(Running::start(config(bench, name)))?;
-        let address = running.listeners().first().ok_or("a broker without a listener")?.address;
+        let address = running.listeners().first().ok_or("the broker has no listener")?.address;
         let broker = running.broker().clone();
         let (stop, stopped) = oneshot::channel();
         let handle = runtime.handle().clone();

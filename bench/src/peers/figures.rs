@@ -22,7 +22,12 @@ impl About {
     /// With the version it was built with.
     fn versioned(self) -> String {
         let version = self.package.filter(|package| *package != "thalweg").and_then(locked_version);
-        version.map_or_else(|| self.name.to_owned(), |version| format!("{} {version}", self.name))
+        version.map_or_else(|| self.label(), |version| format!("{} {version}", self.name))
+    }
+
+    /// The name in reports. Figure ids keep the word `floor`.
+    fn label(self) -> String {
+        self.name.replace("floor", "baseline")
     }
 }
 
@@ -50,7 +55,7 @@ pub(super) fn report(bench: &Bench<'_>, workload: Workload, rows: &[Row]) {
         Workload::One => of.p50_us,
         Workload::Many | Workload::Batch => 1e6 / of.records_per_s,
     };
-    let time = if workload == Workload::One { "p50" } else { "time a record" };
+    let time = if workload == Workload::One { "p50" } else { "time per record" };
     let floor = best_floor(rows, time_us);
     let own = rows.iter().find(|row| row.about == thalweg::WAIT);
     let of_own = |row: &Row, figure: &dyn Fn(&Measured) -> f64| {
@@ -60,7 +65,7 @@ pub(super) fn report(bench: &Bench<'_>, workload: Workload, rows: &[Row]) {
     let mut add = |id: &str, what: &str, unit: Unit, of: &dyn Fn(&Row) -> Option<Vec<f64>>| {
         for row in rows {
             if let Some(rounds) = of(row) {
-                let what = format!("{}, {}: {what}", row.about.name, workload.what());
+                let what = format!("{}, {}: {what}", row.about.label(), workload.what());
                 report.figure(&format!("{}.{id}", row.about.id(workload)), &what, unit, &rounds);
             }
         }
@@ -68,20 +73,20 @@ pub(super) fn report(bench: &Bench<'_>, workload: Workload, rows: &[Row]) {
     if workload != Workload::One {
         add("rate", "records/s", Unit::RecordsPerS, &|row| Some(row.each(|of| of.records_per_s)));
     }
-    add("of_floor", &format!("{time} / floor"), Unit::Ratio, &|row| {
+    add("of_floor", &format!("{time} / device baseline"), Unit::Ratio, &|row| {
         (!row.about.is_floor()).then(|| over(&row.each(time_us), &floor))
     });
     add("of_thalweg", &format!("{time} / thalweg"), Unit::Ratio, &|row| of_own(row, &time_us));
     add("p99_of_thalweg", "p99 / thalweg", Unit::Ratio, &|row| of_own(row, &|of| of.p99_us));
-    add("device", "device bytes / payload", Unit::Ratio, &|row| {
+    add("device", "bytes written / payload", Unit::Ratio, &|row| {
         Some(vec![
             device_total(row, |(bytes, _)| bytes)? / (row.total(|of| of.records) * RECORD_BYTES as f64),
         ])
     });
-    add("flushes", "device flushes an append", Unit::Count, &|row| {
+    add("flushes", "device flushes per append", Unit::Count, &|row| {
         Some(vec![device_total(row, |(_, flushes)| flushes)? / row.total(|of| of.appends)])
     });
-    add("cpu", "processor time a record, all threads", Unit::Ns, &|row| {
+    add("cpu", "CPU per record, all threads", Unit::Ns, &|row| {
         Some(vec![row.total(|of| of.cpu_ns) / row.total(|of| of.records)])
     });
 }

@@ -51,7 +51,7 @@ impl Workload {
         match self {
             Workload::One => "1 in flight",
             Workload::Many => "64 in flight",
-            Workload::Batch => "a batch of 64",
+            Workload::Batch => "batches of 64",
         }
     }
 }

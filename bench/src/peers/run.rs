@@ -39,7 +39,7 @@ pub(super) struct Row {
 /// # Errors
 /// An engine's or the host's; or the process is not the one that [`run_again`](super::run_again) made.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
-    (bench.progress)("opening everything that is compared");
+    (bench.progress)("opening the engines to compare");
     let mut subjects = open(bench)?;
     for workload in Workload::ALL {
         let rows = workload_on_all(bench, &mut subjects, workload)?;

@@ -22,7 +22,7 @@ impl Sqlite {
         let mode: String =
             connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))?;
         if mode != "wal" {
-            return Err(format!("SQLite has no WAL here: its journal_mode is {mode}").into());
+            return Err(format!("SQLite could not enable its WAL: journal_mode is {mode}").into());
         }
         connection.pragma_update(None, "synchronous", "FULL")?;
         connection.execute_batch("CREATE TABLE log (place INTEGER PRIMARY KEY, record BLOB NOT NULL)")?;

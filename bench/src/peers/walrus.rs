@@ -46,7 +46,7 @@ impl WalrusLog {
     pub(super) fn open() -> Result<WalrusLog> {
         if env::var_os(DIR_VARIABLE).is_none() {
             return Err(
-                format!("{DIR_VARIABLE} is unset: walrus-rust takes its folder from there only").into()
+                format!("{DIR_VARIABLE} is not set: walrus-rust reads its data directory from it").into()
             );
         }
         // How often a reader's position is stored. Nothing reads here.

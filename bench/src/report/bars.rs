@@ -38,7 +38,7 @@ pub(crate) fn bar(row: &Row) -> String {
     marks +=
         &format!(r#"<line class="target" x1="{TARGET_AT}%" x2="{TARGET_AT}%" y1="0" y2="{BAR_HEIGHT}"/>"#);
     let said = escape(&format!(
-        "{}: {} against a target of {}; rounds {}",
+        "{}: {} against a target of {}; trials {}",
         row.what,
         units::measured(row.unit, row.value, row.target),
         units::target(row.unit, row.target),

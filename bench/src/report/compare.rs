@@ -60,11 +60,11 @@ impl Comparison {
         for entry in &new {
             let Some(earlier) = old.iter().find(|earlier| earlier.id == entry.id) else { continue };
             if earlier.unit != entry.unit {
-                warnings.push(format!("{}: its unit is another one, it is not compared", entry.id));
+                warnings.push(format!("{}: not compared, because its unit has changed", entry.id));
                 continue;
             }
             if earlier.target != entry.target {
-                warnings.push(format!("{}: its target is another one", entry.id));
+                warnings.push(format!("{}: its target has changed", entry.id));
             }
             changes.push(change(earlier, entry));
         }
@@ -95,11 +95,11 @@ impl Comparison {
             out += &(wrap(&text, WIDTH_MAX).join("\n") + "\n");
         }
         if self.conditions_differ() {
-            out += "WARNING: conditions differ, so a change may be theirs and not the code's\n";
+            out += "WARNING: the conditions differ, so they may explain a change rather than the code\n";
         }
         out.push('\n');
         let columns = [
-            Column("figure", false),
+            Column("result", false),
             Column("before", true),
             Column("after", true),
             Column("after/before", true),
@@ -123,9 +123,9 @@ impl Comparison {
     fn last_line(&self) -> String {
         let compared = self.changes.len();
         match self.regressions.len() {
-            0 => format!("no regression among {compared} figures\n"),
-            1 => format!("1 REGRESSION among {compared} figures\n"),
-            count => format!("{count} REGRESSIONS among {compared} figures\n"),
+            0 => format!("no regression among {compared} results\n"),
+            1 => format!("1 REGRESSION among {compared} results\n"),
+            count => format!("{count} REGRESSIONS among {compared} results\n"),
         }
     }
 }
@@ -199,7 +199,7 @@ fn cells(change: &Change) -> Vec<String> {
     let outcome = match change.outcome {
         Outcome::Improved => "improved",
         Outcome::Within => "",
-        Outcome::Unproven => "no spread to judge by",
+        Outcome::Unproven => "too few trials to tell",
         Outcome::Regressed => "REGRESSION",
         Outcome::Unknown => "no value",
     };
@@ -234,7 +234,7 @@ mod tests {
         let expected = sample::report();
         let figures = expected.rows.len() + expected.figures.len() + 4 * expected.curves.len();
         assert_eq!(same.changes.len(), figures);
-        assert!(same.table().ends_with(&format!("no regression among {figures} figures\n")));
+        assert!(same.table().ends_with(&format!("no regression among {figures} results\n")));
     }
 
     #[test]
@@ -267,7 +267,9 @@ mod tests {
         let comparison = Comparison::of(&sample::report(), &after);
         assert_eq!(comparison.warnings.len(), 4, "{:?}", comparison.warnings);
         let text = comparison.table();
-        for want in ["kernel differs: 6.", "then 7.0.0", "effort differs", "another one", "may be theirs"] {
+        for want in
+            ["kernel differs: 6.", "then 7.0.0", "effort differs", "target has changed", "may explain"]
+        {
             assert!(text.contains(want), "{want}\n{text}");
         }
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH_MAX), "{text}");

@@ -57,7 +57,7 @@ pub(crate) fn build(machine: &Machine) -> String {
 }
 
 fn effort(effort: Effort) -> String {
-    let rounds = if effort.rounds == 1 { "1 round".into() } else { format!("{} rounds", effort.rounds) };
+    let rounds = if effort.rounds == 1 { "1 trial".into() } else { format!("{} trials", effort.rounds) };
     let quick = if effort.quick { ", quick" } else { "" };
     format!("{rounds} of {} s{quick}", effort.seconds)
 }

@@ -90,9 +90,9 @@ fn summary(report: &Report) -> String {
             )
         }
     };
-    out += " Every figure is the median of its rounds; a ratio is taken within each round.";
+    out += " Each result is the median of its trials; ratios are computed within a trial.";
     if report.effort.quick {
-        out += " <strong>This was a quick run: an overview, not figures to quote.</strong>";
+        out += " <strong>This was a quick run: good for an overview, too noisy to quote.</strong>";
     }
     out
 }
@@ -108,8 +108,8 @@ fn targets(rows: &[Row]) -> String {
     let mut out = String::from(
         r#"<section>
 <h2>Targets</h2>
-<p class="note">Each bar is what was measured, drawn in parts of its target, so that one line is the
-target of all. The thin line spans the rounds.</p>
+<p class="note">Each bar shows a result relative to its target, so one vertical line marks all targets.
+The thin line shows the range of the trials.</p>
 "#,
     );
     for (at_most, said) in kinds {
@@ -170,9 +170,9 @@ fn latencies(curves: &[Curve]) -> String {
     format!(
         r#"<section>
 <h2>Latency</h2>
-<p class="note">Lower is better. Each step to the right leaves out nine tenths of what was slower. An open
-loop sends by a schedule and counts from when an append was due, so that a stall is paid for in full; a
-closed loop waits for its answers, and a stall stops it too.</p>
+<p class="note">Lower is better. Each step to the right adds a nine to the percentile. An open loop sends at
+a fixed rate and measures from when each append was due, so it counts stalls in full. A closed loop waits for
+acknowledgements, so a stall also pauses the load.</p>
 {charts}</section>
 "#
     )
@@ -302,12 +302,12 @@ fn figures(report: &Report) -> String {
     }
     format!(
         r#"<section>
-<h2>All figures</h2>
-<p class="note">Rounds are drawn in order; the height of a line is at least a fifth of its median, so that
-noise looks like noise.</p>
-<div class="scroll" tabindex="0" role="region" aria-label="all figures"><table class="figures">
-<thead><tr><th scope="col">figure</th><th scope="col">median</th><th scope="col">rounds</th>
-<th scope="col">least..most</th></tr></thead>
+<h2>All results</h2>
+<p class="note">Trials are drawn in order. Each chart spans at least a fifth of its median, so that small
+variations are not exaggerated.</p>
+<div class="scroll" tabindex="0" role="region" aria-label="all results"><table class="figures">
+<thead><tr><th scope="col">result</th><th scope="col">median</th><th scope="col">trials</th>
+<th scope="col">range</th></tr></thead>
 <tbody>
 {all}</tbody>
 </table></div>

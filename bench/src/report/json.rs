@@ -36,13 +36,13 @@ fn parse(text: &str) -> Result<Report> {
     let value: serde_json::Value =
         serde_json::from_str(text).map_err(|error| format!("not JSON: {error}"))?;
     let Ok(Head { version }) = Head::deserialize(&value) else {
-        return Err("not a report of a benchmark: it has no version".into());
+        return Err("not a benchmark report: it has no version".into());
     };
     if version != REPORT_VERSION {
         let known = REPORT_VERSION;
-        return Err(format!("version {version} of the report; this program knows version {known}").into());
+        return Err(format!("the report has version {version}; this program reads version {known}").into());
     }
-    serde_json::from_str(text).map_err(|error| format!("not a report of a benchmark: {error}").into())
+    serde_json::from_str(text).map_err(|error| format!("not a benchmark report: {error}").into())
 }
 
 /// Reads a number, or `null` as not a number.
@@ -93,9 +93,9 @@ mod tests {
         let newer = to_json(&sample::report()).unwrap().replacen("\"version\": 1", "\"version\": 9", 1);
         let cases = [
             ("{", "not JSON"),
-            ("[]", "not a report"),
+            ("[]", "not a benchmark report"),
             ("{\"version\": 1}", "missing field `machine`"),
-            (newer.as_str(), "version 9 of the report; this program knows version 1"),
+            (newer.as_str(), "the report has version 9; this program reads version 1"),
         ];
         for (text, want) in cases {
             fs::write(&file, text).unwrap();

@@ -37,7 +37,7 @@ impl Recorded {
 /// If `dir` is a file, if two histograms would share a file, or if writing fails: with the path.
 pub fn save(report: &Report, recorded: &[Recorded], dir: &Path) -> Result<Vec<PathBuf>> {
     if dir.exists() && !dir.is_dir() {
-        return Err(format!("{}: a report needs a folder, and this is a file", dir.display()).into());
+        return Err(format!("{}: this is a file, but a report needs a directory", dir.display()).into());
     }
     let mut files = vec![
         ("report.html".to_owned(), html(report).into_bytes()),
@@ -50,7 +50,7 @@ pub fn save(report: &Report, recorded: &[Recorded], dir: &Path) -> Result<Vec<Pa
     }
     let mut names = BTreeSet::new();
     if let Some((name, _)) = files.iter().find(|(name, _)| !names.insert(name.as_str())) {
-        return Err(format!("{name}: two histograms would be written there").into());
+        return Err(format!("{name}: two histograms have this file name").into());
     }
     fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let written = files.iter().map(|(name, bytes)| {
@@ -114,7 +114,7 @@ mod tests {
         let file = dir.path().join("file");
         fs::write(&file, "mine").unwrap();
         let error = save(&sample::report(), &[], &file).unwrap_err().to_string();
-        assert!(error.contains("needs a folder"), "{error}");
+        assert!(error.contains("needs a directory"), "{error}");
         assert_eq!(fs::read_to_string(&file).unwrap(), "mine");
         let mut two = sample::recorded()[..1].to_vec();
         two.extend(two.clone());

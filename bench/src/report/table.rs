@@ -45,7 +45,7 @@ fn head(report: &Report) -> String {
     let mut lines = wrap(&build(&report.machine), WIDTH_MAX);
     lines.extend(pack(&all, " · ", WIDTH_MAX - 2).into_iter().map(|line| format!("  {line}")));
     if report.effort.quick {
-        lines.push("  A quick run: an overview, not figures to quote.".into());
+        lines.push("  A quick run: good for an overview, too noisy to quote.".into());
     }
     lines.join("\n") + "\n"
 }
@@ -55,7 +55,7 @@ fn targets(rows: &[Row]) -> String {
         Column("targets", false),
         Column("target", true),
         Column("measured", true),
-        Column("spread over rounds", true),
+        Column("range of trials", true),
         Column("", false),
     ];
     let cells = |row: &Row| {
@@ -73,7 +73,7 @@ fn targets(rows: &[Row]) -> String {
 }
 
 fn figures(figures: &[Figure]) -> String {
-    let columns = [Column("figures", false), Column("median", true), Column("spread over rounds", true)];
+    let columns = [Column("other results", false), Column("median", true), Column("range of trials", true)];
     let cells = |figure: &Figure| {
         let spread = units::spread(figure.unit, &figure.rounds);
         vec![figure.what.clone(), units::text(figure.unit, figure.value), spread]
@@ -127,6 +127,6 @@ mod tests {
     fn an_awkward_report_is_a_table_too() {
         let text = table(&sample::awkward());
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH_MAX), "{text}");
-        assert!(text.contains(units::NO_VALUE) && text.contains("one round"), "{text}");
+        assert!(text.contains(units::NO_VALUE) && text.contains("one trial"), "{text}");
     }
 }

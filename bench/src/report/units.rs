@@ -40,7 +40,7 @@ pub(crate) fn spread(unit: Unit, rounds: &[f64]) -> String {
     let finite = || rounds.iter().copied().filter(|value| value.is_finite());
     match finite().count() {
         0 => return NO_VALUE.into(),
-        1 => return "one round".into(),
+        1 => return "one trial".into(),
         _ => {}
     }
     let (least, most) = (finite().fold(f64::INFINITY, f64::min), finite().fold(f64::NEG_INFINITY, f64::max));
@@ -181,7 +181,7 @@ mod tests {
     fn a_spread_says_a_shared_unit_once() {
         assert_eq!(spread(Unit::Us, &[40.0, 31.2, f64::NAN]), "31.2..40.0 µs");
         assert_eq!(spread(Unit::Ns, &[900.0, 1500.0]), "900 ns..1.50 µs");
-        assert_eq!(spread(Unit::Us, &[40.0]), "one round");
+        assert_eq!(spread(Unit::Us, &[40.0]), "one trial");
         assert_eq!(spread(Unit::Us, &[]), NO_VALUE);
     }
 

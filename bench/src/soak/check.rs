@@ -57,7 +57,7 @@ pub(super) fn check(partition: u32, record: &RecordView<'_>) -> Result<(), Found
     }
     let len = record.value().map_or(0, <[u8]>::len);
     Err(Found::Wrong(format!(
-        "partition {partition}, offset {offset}: {len} B that were never appended there"
+        "partition {partition}, offset {offset}: the {len} B read differ from the record appended"
     )))
 }
 
@@ -65,11 +65,11 @@ pub(super) fn check(partition: u32, record: &RecordView<'_>) -> Result<(), Found
 /// compacted partition the last one of each key. Returns how many records were read.
 pub(super) fn check_all(partition: &Partition, id: u32, keyed: bool, end: u64) -> Result<u64, Found> {
     let info = partition.describe().wait();
-    let info = info.ok_or_else(|| Found::Wrong(format!("partition {id} is gone")))?;
+    let info = info.ok_or_else(|| Found::Wrong(format!("partition {id} no longer exists")))?;
     if info.flushed.0 != end {
         let (flushed, start) = (info.flushed, info.log_start);
         return Err(Found::Wrong(format!(
-            "partition {id} has the offsets {start}..{flushed}; up to {end} were acknowledged, and no more"
+            "partition {id} has offsets {start}..{flushed}, but the acknowledged offsets end at {end}"
         )));
     }
     let (mut next, mut read, mut last) = (info.log_start.0, 0, BTreeMap::new());
@@ -83,7 +83,7 @@ pub(super) fn check_all(partition: &Partition, id: u32, keyed: bool, end: u64) -
             check(id, &found)?;
             let offset = found.offset.0;
             if offset < next || (offset > next && !keyed) {
-                return Err(Found::Wrong(format!("partition {id}: offset {offset} where {next} should be")));
+                return Err(Found::Wrong(format!("partition {id}: read offset {offset}, expected {next}")));
             }
             (next, read) = (offset + 1, read + 1);
             last.insert(offset % KEYS, offset);
@@ -128,7 +128,7 @@ impl Follower {
                     if found.offset.0 > *next && !(self.keyed)(id) {
                         let (at, wanted) = (found.offset, *next);
                         return Err(Found::Wrong(format!(
-                            "partition {id}: offset {at} where {wanted} should be"
+                            "partition {id}: read offset {at}, expected {wanted}"
                         )));
                     }
                     (*next, read) = (found.offset.0 + 1, read + 1);
@@ -174,9 +174,9 @@ mod tests {
         assert!(why(checked([0, 2, 1].into_iter().map(|at| value(0, at)), 3)).contains("offset 1: "));
         assert!(why(checked((0..2).map(|at| value(at as u32, at)), 2)).contains("offset 1: "));
         let flipped = value(0, 0).into_iter().map(|byte| byte ^ 1).collect();
-        assert!(why(checked([flipped].into_iter(), 1)).contains("never appended there"));
+        assert!(why(checked([flipped].into_iter(), 1)).contains("differ from the record appended"));
         // One more, or one less, than was acknowledged.
-        assert!(why(checked((0..3).map(|at| value(0, at)), 2)).contains("and no more"));
+        assert!(why(checked((0..3).map(|at| value(0, at)), 2)).contains("acknowledged offsets end at 2"));
         assert!(why(checked((0..3).map(|at| value(0, at)), 4)).contains("0..3"));
     }
 

@@ -147,7 +147,7 @@ impl Appending<'_> {
             if at.base_offset.0 != tally.ends[index] {
                 let (at, wanted) = (at.base_offset, tally.ends[index]);
                 return Err(Found::Wrong(format!(
-                    "partition {index}: acknowledged at {at}, not at {wanted}"
+                    "partition {index}: an append was acknowledged at offset {at}, expected {wanted}"
                 )));
             }
             tally.ends[index] += 1;

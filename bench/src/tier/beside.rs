@@ -247,7 +247,7 @@ fn append_beside(
             done
         });
         let appended = append(hot, per_s, |_, due| ended.get().is_none_or(|end| due < *end));
-        let said = beside.join().map_err(|_| "what goes on beside the appends panicked")??;
+        let said = beside.join().map_err(|_| "the upload or read thread panicked")??;
         Ok((appended?, said))
     })
 }
@@ -284,7 +284,7 @@ fn shift(these: &[f64], those: &[f64]) -> f64 {
 impl Appends {
     fn tell(self, bench: &Bench<'_>) {
         let (id, appends) = (format!("tier.appends.{}", self.per_s), format!("{} appends/s", self.per_s));
-        let group = format!("{appends} by the clock");
+        let group = appends.clone();
         let figure = |name: &str, what: String, unit, values: &[f64]| {
             bench.report.borrow_mut().figure(&format!("{id}.{name}"), &what, unit, values);
         };
@@ -298,43 +298,36 @@ impl Appends {
         let both: Vec<_> = once.iter().zip(&twice).map(|(once, twice)| [&once[..], twice].concat()).collect();
         let usual: Vec<_> = both.iter().map(|turns| median(turns)).collect();
         figure("alone.p99", format!("{appends}: p99 alone"), Unit::Us, &usual);
-        let what = format!("{appends}: p99 alone once more / alone, which would be 1 without noise");
+        let what = format!("{appends}: noise check, p99: second / first measurement alone");
         figure("again.p99", what, Unit::Ratio, &shifts(&again, &once));
-        figure(
-            "stolen",
-            format!("{appends}: stolen by the host, of each core"),
-            Unit::CorePercent,
-            &self.stolen,
-        );
+        figure("stolen", format!("{appends}: CPU steal time per core"), Unit::CorePercent, &self.stolen);
         let (alone_us, alone_mean_us) = (us(&alone.latency, 0.99), geometric_mean(&alone.p99));
         let pooled = |name: &str, company: &str, seen: &Seen| {
-            let what = format!("{appends}: geometric mean of the turns' p99, {company} / alone");
+            let what = format!("{appends}: geometric mean of each interval's p99, {company} / alone");
             figure(
                 &format!("{name}.p99.mean"),
                 what,
                 Unit::Ratio,
                 &[geometric_mean(&seen.p99) / alone_mean_us],
             );
-            let what = format!("{appends}: p99 of all turns together, {company} / alone");
+            let what = format!("{appends}: p99 of all intervals together, {company} / alone");
             figure(&format!("{name}.p99.pooled"), what, Unit::Ratio, &[us(&seen.latency, 0.99) / alone_us]);
         };
-        pooled("again", "alone once more", &again);
-        pooled("upload", "beside an upload", &upload);
-        pooled("reader", "beside a reader", &reader);
+        pooled("again", "alone, repeated", &again);
+        pooled("upload", "during an upload", &upload);
+        pooled("reader", "during a remote read", &reader);
         bench.curve(&format!("{id}.alone"), "alone", &group, Loop::Open, alone.latency);
-        bench.curve(&format!("{id}.again"), "alone once more", &group, Loop::Open, again.latency);
-        for (name, other, seen) in
-            [("upload", "an upload", upload), ("reader", "a reader of the history", reader)]
-        {
+        bench.curve(&format!("{id}.again"), "alone, repeated", &group, Loop::Open, again.latency);
+        for (name, other, seen) in [("upload", "an upload", upload), ("reader", "a remote read", reader)] {
             let ratios = shifts(&seen, &both);
             bench.curve(
                 &format!("{id}.{name}"),
-                &format!("beside {other}"),
+                &format!("during {other}"),
                 &group,
                 Loop::Open,
                 seen.latency,
             );
-            let what = format!("{appends}: p99 beside {other} / alone, with a store in memory");
+            let what = format!("{appends}: p99 during {other} / alone, in-memory store");
             bench.report.borrow_mut().row(
                 &format!("{id}.{name}.p99"),
                 &what,
@@ -342,7 +335,7 @@ impl Appends {
                 Target::AtMost(1.1),
                 &ratios,
             );
-            let what = format!("{other} beside {appends}, with a store in memory");
+            let what = format!("speed of {other} during {appends}, in-memory store");
             figure(&format!("{name}.speed"), what, Unit::BytesPerS, &seen.speed);
         }
     }

@@ -105,7 +105,7 @@ async fn copy_one(
     let bytes = Bytes::from(tokio::task::spawn_blocking(read).await??);
     let _slot = slots.acquire().await?;
     if store.create(&name, bytes.clone()).await? == Created::Exists {
-        return Err(format!("{name} was there already").into());
+        return Err(format!("the object {name} already exists").into());
     }
     if check == Check::Checksum && store.attest(&name).await?.is_none() {
         store.read_back(&name).await?;

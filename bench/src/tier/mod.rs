@@ -80,14 +80,16 @@ struct Fetches {
 /// # Errors
 /// The engine's, the store's or the host's.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
-    (bench.progress)("filling what is uploaded");
+    (bench.progress)("writing the data to upload");
     let folder = format!("file://{}", bench.dir.join("tier-store").display());
     let bytes = if bench.effort.quick { BYTES_QUICK } else { BYTES };
     let open = || store::open(bench.store.unwrap_or(&folder), &Default::default());
     let store = open()?;
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     if let Some(found) = runtime.block_on(store.list("", "", 1))?.first() {
-        return Err(format!("{} has {} in it: name a prefix that is empty", store.url(), found.name).into());
+        return Err(
+            format!("{} already contains {}: give a prefix that is empty", store.url(), found.name).into()
+        );
     }
     // Opened twice: a connection is served by the threads that made it, whoever uses it next.
     let race = Race::open(bench, &runtime, open()?, store.clone(), bytes);
@@ -108,7 +110,7 @@ fn measure(bench: &Bench<'_>, runtime: &Runtime, mut race: Race) -> Result<()> {
     let mut beside = Beside::open(bench, runtime)?;
     let mut fetches = Fetches { cold: load::histogram(), warm: load::histogram() };
     let mut rounds = Vec::new();
-    for nth in bench.rounds("a history in an object store") {
+    for nth in bench.rounds("tiered storage") {
         rounds.push(race.round(nth, &mut fetches)?);
         beside.round()?;
     }
@@ -120,14 +122,14 @@ fn measure(bench: &Bench<'_>, runtime: &Runtime, mut race: Race) -> Result<()> {
 
 fn tell(bench: &Bench<'_>, rounds: &[Round], fetches: Fetches) {
     let group = "one fetch of old records from an object store";
-    bench.curve("tier.fetch.cold", "never read before", group, Loop::Closed, fetches.cold);
-    bench.curve("tier.fetch.warm", "read before", group, Loop::Closed, fetches.warm);
+    bench.curve("tier.fetch.cold", "uncached", group, Loop::Closed, fetches.cold);
+    bench.curve("tier.fetch.warm", "cached", group, Loop::Closed, fetches.warm);
     let of = |value: fn(&Round) -> f64| rounds.iter().map(value).collect::<Vec<f64>>();
     let (upload, copy) = (of(|round| round.upload), of(|round| round.copy));
     let mut report = bench.report.borrow_mut();
-    let what = "upload to an object store / plain copy of the same objects to it";
+    let what = "upload to an object store / plain copy of the same objects";
     report.row("tier.upload", what, Unit::RateRatio, Target::AtLeast(0.8), &over(&upload, &copy));
-    let what = "upload / a copy that is verified too: read back, where the store has no checksum";
+    let what = "upload / plain copy verified by checksum or by reading it back";
     report.figure(
         "tier.upload.checked",
         what,
@@ -135,8 +137,8 @@ fn tell(bench: &Bench<'_>, rounds: &[Round], fetches: Fetches) {
         &over(&upload, &of(|round| round.checked_copy)),
     );
     report.figure("tier.upload.speed", "upload to an object store", Unit::BytesPerS, &upload);
-    report.figure("tier.copy.speed", "plain copy to it", Unit::BytesPerS, &copy);
-    let what = "a reader from offset 0, all of it from the object store";
+    report.figure("tier.copy.speed", "plain copy to the object store", Unit::BytesPerS, &copy);
+    let what = "reading a partition from the object store, from offset 0";
     report.figure("tier.catch_up", what, Unit::BytesPerS, &of(|round| round.catch_up));
 }
 
@@ -198,7 +200,7 @@ fn fetch_some(partition: &Partition, end: Offset, latency: &mut Histogram<u64>) 
         let fetched = partition.fetch(Offset(end.0 / FETCHES * nth), options).wait()?;
         load::note(latency, begin.elapsed());
         if fetched.batches.is_empty() {
-            return Err("the history has lost records".into());
+            return Err("a fetch from tiered storage returned no records".into());
         }
     }
     Ok(())

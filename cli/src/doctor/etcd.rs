@@ -30,7 +30,7 @@ pub(super) fn examine(endpoints: &[String]) -> anyhow::Result<Vec<Examined>> {
         if silent.len() == endpoints.len() {
             let advice = "check that etcd runs and that these are its client URLs; TLS and login are set by \
                           ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER and ETCDCTL_PASSWORD";
-            let fails = finding(Verdict::Fail, "no answer".into(), silent.join("; "), Some(advice));
+            let fails = finding(Verdict::Fail, "no response".into(), silent.join("; "), Some(advice));
             return Ok(vec![examined("etcd-answers", "etcd", fails)]);
         }
         let etcd: Arc<dyn Metadata> =
@@ -38,12 +38,12 @@ pub(super) fn examine(endpoints: &[String]) -> anyhow::Result<Vec<Examined>> {
         let answers = ask(&etcd, &silent, endpoints.len()).await;
         let answers = answers.unwrap_or_else(|error| {
             let advice = "etcd serves reads but no writes: check its quota, its quorum and the user's role";
-            finding(Verdict::Fail, "no write".into(), error.to_string(), Some(advice))
+            finding(Verdict::Fail, "writes fail".into(), error.to_string(), Some(advice))
         });
         let writes = answers.verdict != Verdict::Fail;
         let mut found = vec![examined("etcd-answers", "etcd", answers)];
         if writes {
-            found.push(examined("etcd-conditions", "one of several writers wins", compete(&etcd).await));
+            found.push(examined("etcd-conditions", "conditional writes", compete(&etcd).await));
         }
         Ok(found)
     })
@@ -60,7 +60,7 @@ async fn answers(endpoint: String) -> Result<(), String> {
     let etcd = etcd.map_err(|error| error.to_string())?;
     match timeout(ANSWERS_WITHIN, etcd.get(RACES)).await {
         Ok(answer) => answer.map(drop).map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{endpoint} has not answered within {} s", ANSWERS_WITHIN.as_secs())),
+        Err(_) => Err(format!("{endpoint} did not respond within {} s", ANSWERS_WITHIN.as_secs())),
     }
 }
 
@@ -81,13 +81,13 @@ async fn ask(etcd: &Arc<dyn Metadata>, silent: &[String], members: usize) -> Res
     let [write, read] = taken_ms.map(|taken| median(&taken));
     let found = format!("write {write:.1} ms, read {read:.1} ms");
     Ok(if !silent.is_empty() {
-        let reason = format!("{} of {members} members do not answer: {}", silent.len(), silent.join("; "));
-        finding(Verdict::Warn, found, reason, Some("start them again: with half of them gone, etcd stops"))
+        let reason = format!("{} of {members} members do not respond: {}", silent.len(), silent.join("; "));
+        finding(Verdict::Warn, found, reason, Some("restart them: etcd stops when it loses its quorum"))
     } else if write > SLOW_MS {
-        let reason = "its members take so long to write that they may take their leader for dead";
+        let reason = "writes are slow enough to cause missed heartbeats and leader elections";
         finding(Verdict::Warn, found, reason, Some("give etcd a disk of its own, near this host"))
     } else {
-        finding(Verdict::Pass, found, "every member answers", None)
+        finding(Verdict::Pass, found, "every member responds", None)
     })
 }
 
@@ -95,15 +95,15 @@ async fn ask(etcd: &Arc<dyn Metadata>, silent: &[String], members: usize) -> Res
 async fn compete(etcd: &Arc<dyn Metadata>) -> Finding {
     match timeout(RACE_MAX, race(etcd, ROUNDS, WRITERS)).await {
         Ok(Ok(report)) if report.is_trustworthy() => {
-            finding(Verdict::Pass, "one winner each".into(), report.to_string(), None)
+            finding(Verdict::Pass, "one winner per race".into(), report.to_string(), None)
         }
         Ok(Ok(report)) => {
-            let advice = "keep no metadata there: two processes could both believe that they own a history";
+            let advice = "do not use this cluster: fencing would fail, and two processes could own one log";
             finding(Verdict::Fail, "broken".into(), report.to_string(), Some(advice))
         }
         Ok(Err(error)) => finding(Verdict::Unknown, "not finished".into(), error.to_string(), None),
         Err(_) => {
-            let reason = format!("{ROUNDS} rounds took more than {} s", RACE_MAX.as_secs());
+            let reason = format!("{ROUNDS} races took more than {} s", RACE_MAX.as_secs());
             finding(Verdict::Unknown, "not finished".into(), reason, Some("try again when etcd is less busy"))
         }
     }

@@ -134,7 +134,7 @@ impl Seen {
                 Some("commits took whole scheduler ticks while their thread polled".to_owned())
             }
             ("steal", Verdict::Warn, Some(lost)) if lost <= LOST_PERCENT_MAX => {
-                Some(format!("just now no core was away for more than {LOST_PERCENT_MAX} % of the time"))
+                Some(format!("no core was stalled for more than {LOST_PERCENT_MAX} % of the time"))
             }
             _ => None,
         }
@@ -177,10 +177,10 @@ impl Commit {
              {strategy} ({backend}, {waits})"
         ))?;
         if let Some(times) = self.times_before {
-            out.line(format_args!("  that is {times:.2} times as long as when it was measured last"))?;
+            out.line(format_args!("  that is {times:.2} times as long as in the previous measurement"))?;
         }
         if let Some(doubt) = &self.doubt {
-            out.line(format_args!("  the machine is too noisy for these figures to be trusted: {doubt}"))?;
+            out.line(format_args!("  the machine is too noisy for these results to be trusted: {doubt}"))?;
         }
         Ok(())
     }

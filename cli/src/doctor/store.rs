@@ -36,7 +36,7 @@ pub(super) fn examine(url: &str) -> anyhow::Result<Vec<Examined>> {
     let mut found = vec![examined("store-answers", "object store", answers)];
     if is_there {
         let raced = runtime.block_on(compete(store));
-        found.push(examined("store-create", "a name is given once", raced));
+        found.push(examined("store-create", "conditional writes", raced));
     }
     Ok(found)
 }
@@ -70,21 +70,21 @@ async fn ask(store: &RetryingStore) -> Finding {
     let retries: u64 = figures.operations.values().map(|figures| figures.retries).sum();
     let found = format!("write {write:.1} ms, read {read:.1} ms");
     if retries > 0 {
-        let reason = format!("{retries} of {} requests had to be made again", u64::from(TRIES) * 4 + retries);
-        let advice = "look at the way to the store, and at its own limits; the history waits and goes on";
+        let reason = format!("{retries} of {} requests were retried", u64::from(TRIES) * 4 + retries);
+        let advice = "check the network and the store's rate limits; uploads are retried automatically";
         return finding(Verdict::Warn, found, reason, Some(advice));
     }
     if write > SLOW_MS {
         let reason =
-            "records are on one disk only until the store has them, and readers of old ones wait for it";
+            "a slow store delays uploads, which leaves records on one disk for longer, and remote reads";
         let slow = finding(Verdict::Warn, found, reason, Some("use a bucket in the region of this host"));
-        let effect = "each fetch of old records takes as long as a read";
+        let effect = "every remote fetch pays the store's read latency";
         return Finding {
             cost: Some(Cost::Unmeasured { effect, measure: "thalweg doctor --store URL" }),
             ..slow
         };
     }
-    finding(Verdict::Pass, found, "it writes, reads, lists and deletes", None)
+    finding(Verdict::Pass, found, "writes, reads, listings and deletes succeed", None)
 }
 
 async fn write_and_read(store: &dyn ObjectStore) -> Result<(), StoreError> {
@@ -113,11 +113,11 @@ async fn write_and_read(store: &dyn ObjectStore) -> Result<(), StoreError> {
 async fn compete(store: Arc<RetryingStore>) -> Finding {
     match timeout(RACE_MAX, race(store, ROUNDS, WRITERS)).await {
         Ok(Ok(report)) if report.is_trustworthy() => {
-            finding(Verdict::Pass, "one winner each".into(), report.to_string(), None)
+            finding(Verdict::Pass, "one winner per race".into(), report.to_string(), None)
         }
         Ok(Ok(report)) => {
-            let advice = "keep no history there: two logs could both believe that it is theirs. Use a store \
-                          that heeds `If-None-Match: *`, or a newer version of this one";
+            let advice = "do not use this store: fencing would fail, and two logs could own it. Use a store \
+                          that supports `If-None-Match: *`, or a newer version of this one";
             finding(Verdict::Fail, "broken".into(), report.to_string(), Some(advice))
         }
         Ok(Err(error)) => {
@@ -125,7 +125,7 @@ async fn compete(store: Arc<RetryingStore>) -> Finding {
             finding(Verdict::Unknown, "not finished".into(), error.to_string(), Some(advice))
         }
         Err(_) => {
-            let reason = format!("{ROUNDS} rounds took more than {} s", RACE_MAX.as_secs());
+            let reason = format!("{ROUNDS} races took more than {} s", RACE_MAX.as_secs());
             finding(
                 Verdict::Unknown,
                 "not finished".into(),

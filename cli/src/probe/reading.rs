@@ -85,7 +85,7 @@ fn sum_up(rounds: &[Mixed]) -> Reading {
 /// Three lines.
 pub(super) fn print(out: &mut Out, found: &Reading) -> anyhow::Result<()> {
     out.line(format_args!(
-        "reads    a commit beside reads over one alone: {}; p50 {:.0} µs instead of {:.0}, p99 {:.0} µs \
+        "reads    commit latency during reads / alone: {}; p50 {:.0} µs instead of {:.0}, p99 {:.0} µs \
          instead of {:.0}",
         found.commit,
         found.commit_beside_p50_us,
@@ -96,10 +96,10 @@ pub(super) fn print(out: &mut Out, found: &Reading) -> anyhow::Result<()> {
     let [beside, alone] =
         [found.read_beside_bytes_per_s, found.read_alone_bytes_per_s].map(|rate| rate / 1e6);
     out.line(format_args!(
-        "         a read beside commits over one alone: {}; {beside:.0} MB/s instead of {alone:.0}",
+        "         read time during commits / alone: {}; {beside:.0} MB/s instead of {alone:.0}",
         found.read
     ))?;
-    out.line("         what is read was just written: a cache of the device or its controller may have it")?;
+    out.line("         the data was just written, so it may come from a device or controller cache")?;
     Ok(())
 }
 

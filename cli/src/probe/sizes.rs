@@ -95,14 +95,14 @@ pub(super) fn print(out: &mut Out, found: &Sizes) -> anyhow::Result<()> {
     let row = |size: &Size| {
         [(size.bytes / 1024).to_string(), format!("{:.1}", size.p50_us), format!("{:.1}", size.p99_us)]
     };
-    out.paragraph("one group at a time, by size")?;
+    out.paragraph("one commit group at a time, by size")?;
     table(out, ["KiB", "P50 µs", "P99 µs"], &found.sizes.iter().map(row).collect::<Vec<_>>())?;
     match found.rises_at_bytes {
         Some(bytes) => out.paragraph(format_args!("latency rises from groups of {} KiB on", bytes / 1024))?,
         None => out.paragraph("latency does not rise up to groups of 1 MiB")?,
     }
-    out.line(format_args!("the device takes {:.0} MB/s in groups of 1 MiB", found.bytes_per_s / 1e6))?;
-    out.line(format_args!("a block that was never written over one that was: {}", found.fresh))?;
+    out.line(format_args!("the device writes {:.0} MB/s in groups of 1 MiB", found.bytes_per_s / 1e6))?;
+    out.line(format_args!("commit latency on newly allocated blocks / zero-filled blocks: {}", found.fresh))?;
     Ok(())
 }
 

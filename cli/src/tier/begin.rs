@@ -21,11 +21,11 @@ use crate::progress::{Progress, ProgressKind, Unit};
 /// Arguments of `thalweg tier begin`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "For a log whose history is lost, or is to be somewhere else: records that are on disk go \
-                        there, and those that only the old history has are gone for this log."
+    after_help = "Use this when the object store is lost or must change. Records on local disk are uploaded \
+                  to the new store. The log can no longer read records that exist only in the old one."
 )]
 pub(crate) struct BeginArgs {
-    /// The object store, with nothing in it yet: file:///path, s3://bucket/prefix, gs://bucket/prefix or
+    /// The new, empty object store: file:///path, s3://bucket/prefix, gs://bucket/prefix or
     /// azblob://container/prefix
     #[arg(long, value_name = "URL")]
     to: String,
@@ -46,8 +46,8 @@ struct JsonReport {
 pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode> {
     let (runtime, store) = (runtime()?, patient(&args.to)?);
     if runtime.block_on(read_catalog(&*store)).map_err(explain)?.number > 0 {
-        return Err(anyhow!("{} has a history already", store.url()))
-            .hint("give a new prefix; `thalweg recover` makes a log from a history");
+        return Err(anyhow!("{} already contains a tiered log", store.url()))
+            .hint("give a new prefix; `thalweg recover` rebuilds a data directory from an existing one");
     }
     let config = open::config(global)?;
     let data_dir = config.data_dir.clone();
@@ -87,7 +87,9 @@ fn report(global: &Global, report: &JsonReport) -> std::io::Result<()> {
     let JsonReport { uploaded_objects, uploaded_bytes, left_behind } = report;
     out.line(format_args!("uploaded {uploaded_objects} objects, {}", size(*uploaded_bytes)))?;
     for (name, offsets) in left_behind {
-        out.line(format_args!("{name}: {offsets} offsets are in the history before only"))?;
+        out.line(format_args!(
+            "{name}: {offsets} offsets exist only in the previous object store and are no longer readable"
+        ))?;
     }
     out.flush()
 }

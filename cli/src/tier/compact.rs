@@ -19,7 +19,7 @@ use crate::progress::{Progress, ProgressKind, Unit};
 pub(crate) struct CompactArgs {
     #[command(flatten)]
     from: FromArgs,
-    /// Give each partition one object, of up to 16 GiB; if that is cut off, the same command goes on with it
+    /// Merge each partition into one object of up to 16 GiB; run the command again to resume an interruption
     #[arg(long)]
     single_object: bool,
     /// How to show progress
@@ -90,7 +90,7 @@ fn report(global: &Global, status: &TierStatus) -> std::io::Result<()> {
     } else {
         let JsonReport { uploaded_objects, uploaded_bytes, merged_objects, objects, object_bytes } = report;
         out.line(format_args!(
-            "uploaded {uploaded_objects} objects, {}; merged {merged_objects}; the history has {objects} \
+            "uploaded {uploaded_objects} objects, {}; merged {merged_objects}; the store has {objects} \
              objects, {}",
             size(uploaded_bytes),
             size(object_bytes)

@@ -19,7 +19,7 @@ use crate::output::Out;
 pub(crate) struct GcArgs {
     #[command(flatten)]
     from: FromArgs,
-    /// Only say what would be deleted
+    /// Print what would be deleted and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -48,7 +48,7 @@ pub(super) fn run(global: &Global, args: &GcArgs) -> anyhow::Result<ExitCode> {
     let what = format!("{objects} objects that no partition refers to, {}", size(bytes));
     let deletes = objects > 0 && !args.dry_run;
     if deletes {
-        args.consent.require(&format!("Delete {what}, for good?"), "nothing was deleted")?;
+        args.consent.require(&format!("Permanently delete {what}?"), "nothing was deleted")?;
         let copy = owner::copy_in(&data_dir)?;
         let deleting = delete_unused(engine.log(), store.clone(), copy, &unused, |_| {});
         runtime.block_on(deleting).map_err(explain)?;

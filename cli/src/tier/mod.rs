@@ -20,13 +20,13 @@ use crate::Global;
 /// The commands under `thalweg tier`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TierCommand {
-    /// Show whose history it is, and what it has of each partition
+    /// Show which log owns the object store, and the uploaded offsets of each partition
     Status(status::StatusArgs),
     /// Read every object and compare it with its checksum and its index
     Verify(verify::VerifyArgs),
-    /// Begin a new history, in another store
+    /// Start tiered storage again in a new object store
     Begin(begin::BeginArgs),
-    /// Upload what is on disk only, and merge small objects
+    /// Upload the records that are only on local disk, and merge small objects
     Compact(compact::CompactArgs),
     /// Delete objects that no partition refers to
     Gc(gc::GcArgs),

@@ -40,8 +40,8 @@ pub(super) fn open_as_owner(
     let engine = open(config)?;
     if engine.log().identity() != catalog.owner {
         let (data_dir, store, owner) = (data_dir.display(), store.url(), catalog.owner);
-        return Err(anyhow!("the history in {store} is not that of {data_dir}, but of {owner:032x}"))
-            .hint("give the --data-dir that it is of; `thalweg recover` makes a new one from the history");
+        return Err(anyhow!("{store} belongs to log {owner:032x}, not to the log in {data_dir}"))
+            .hint("give that log's --data-dir, or rebuild it from the store with `thalweg recover`");
     }
     Ok(engine)
 }

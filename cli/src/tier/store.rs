@@ -37,8 +37,7 @@ pub(super) fn patient(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
 /// Opens a store. A folder must be there: a mistyped one is an error, not a new store.
 pub(crate) fn open(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
     if let Some(folder) = store::folder_of(url).filter(|folder| folder.is_absolute() && !folder.is_dir()) {
-        return Err(anyhow!("there is no folder {}", folder.display()))
-            .hint("give the URL that the log was given");
+        return Err(anyhow!("there is no directory {}", folder.display())).hint("give the log's store.url");
     }
     Ok(store::open(url, &StoreOptions::default())?)
 }
@@ -52,8 +51,8 @@ pub(crate) fn runtime() -> std::io::Result<Runtime> {
 pub(crate) async fn catalog(store: &dyn ObjectStore) -> anyhow::Result<Catalog> {
     let catalog = thalweg_remote::tier::read_catalog(store).await.map_err(explain)?;
     if catalog.number == 0 {
-        return Err(anyhow!("{}: there is no history of a log", store.url()))
-            .hint("give the URL that the log was given, with its prefix");
+        return Err(anyhow!("{}: no tiered log was found", store.url()))
+            .hint("give the log's store.url, with its prefix");
     }
     Ok(catalog)
 }
@@ -63,7 +62,7 @@ pub(crate) fn explain(error: TierError) -> anyhow::Error {
     let hint = match &error {
         TierError::Store(error) => advice(error.failure),
         TierError::Damaged { .. } => {
-            "without this step nothing tells what the objects hold: restore it from a copy"
+            "the objects cannot be read without this manifest version: restore it from a backup"
         }
         _ => return anyhow!(error),
     };
@@ -74,14 +73,14 @@ pub(crate) fn explain(error: TierError) -> anyhow::Error {
 pub(crate) fn advice(failure: Failure) -> &'static str {
     match failure {
         Failure::Refused => {
-            "check the bucket's name, and the keys in the environment: they need the right to read, write, \
+            "check the bucket's name, and the credentials in the environment: they must allow read, write, \
              list and delete"
         }
         Failure::Unreachable => "check the endpoint, the region, the proxy (HTTPS_PROXY) and the network",
-        Failure::Throttled => "the store asks for fewer requests: try again later, or ask for a higher limit",
-        Failure::NotFound => "give the URL that the log was given, with its prefix",
+        Failure::Throttled => "the store is throttling requests: retry later, or raise its rate limit",
+        Failure::NotFound => "give the log's store.url, with its prefix",
         Failure::Short | Failure::Damaged | Failure::Other => {
-            "try again; if it stays so, the store itself has to be looked at"
+            "retry; if the error persists, check the object store itself"
         }
     }
 }

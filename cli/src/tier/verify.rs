@@ -15,7 +15,9 @@ use crate::verify::DAMAGED_EXIT_CODE;
 
 /// Arguments of `thalweg tier verify`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exit codes: 0 nothing is damaged, 1 something is, 2 it could not be looked at.")]
+#[command(
+    after_help = "Exit codes: 0 all objects are intact, 1 corruption was found, 2 the check could not run."
+)]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     from: FromArgs,
@@ -64,15 +66,15 @@ pub(super) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode
 fn print(out: &mut Out, report: &JsonReport<'_>) -> io::Result<()> {
     out.line(format_args!("read {} objects, {}", report.objects, size(report.bytes)))?;
     for CorruptObject { object, reason, holds } in report.damage {
-        out.line(format_args!("DAMAGED: {}/{object}: {reason}", report.store))?;
+        out.line(format_args!("CORRUPT: {}/{object}: {reason}", report.store))?;
         for Held { partition, from, to } in holds {
             out.line(format_args!("  it holds {partition:?}, offsets {from}..{to}"))?;
         }
     }
     match report.damage.len() {
-        0 => out.line("nothing is damaged"),
+        0 => out.line("no corruption found"),
         count => out.line(format_args!(
-            "{count} damaged; the log replaces an object whose records are still on its disk, when it is open"
+            "{count} corrupt; a running log replaces an object if its records are still on local disk"
         )),
     }
 }

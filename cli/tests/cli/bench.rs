@@ -67,5 +67,5 @@ fn who_fills_a_wal_to_be_killed_ends_with_the_one_who_would() {
         .feed("bench fill-wal wal", b"{\"config\":{\"wal\":{\"file_bytes\":4194304}},\"until\":\"File\"}\n");
     assert_eq!(ran.succeeds(), "full\n");
     home.run("verify --data-dir wal").quiet();
-    home.feed("bench fill-wal wal", b"").fails(2, &["no orders"]);
+    home.feed("bench fill-wal wal", b"").fails(2, &["expected a line of JSON"]);
 }

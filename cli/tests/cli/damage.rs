@@ -39,7 +39,7 @@ fn damage(home: &Home, value: &str) -> PathBuf {
 #[test]
 fn a_log_without_damage_is_clean() {
     let home = hundred();
-    assert!(home.run("verify").quiet().ends_with("nothing is damaged\n"));
+    assert!(home.run("verify").quiet().ends_with("no corruption found\n"));
     let report = &home.run("verify --json").json()[0];
     assert_eq!((&report["clean"], &report["damage"]), (&Value::Bool(true), &Value::Array(Vec::new())));
     assert_eq!(home.run("repair").quiet(), "nothing needs repair\n");
@@ -54,7 +54,7 @@ fn damage_is_found_named_and_repaired_around() {
     let name = path.file_name().unwrap().to_str().unwrap();
     let ran = home.run("verify");
     assert_eq!(ran.code, Some(1), "{ran:?}");
-    assert!(ran.text().contains("DAMAGED: ") && ran.text().contains(name), "{}", ran.text());
+    assert!(ran.text().contains("CORRUPT: ") && ran.text().contains(name), "{}", ran.text());
     home.run("log read p").fails(1, &["can't open", name, "thalweg verify", "thalweg repair"]);
 
     let plan = home.run("repair --dry-run");
@@ -154,7 +154,7 @@ fn what_only_a_copy_can_help_is_damage_and_not_sent_to_repair() {
         let report: Value = serde_json::from_str(ran.text()).unwrap();
         assert_eq!((&report["clean"], &report["damage"][0]["copy_needed"]), (&json!(false), &json!(true)));
         let text = home.run("verify");
-        assert!(text.text().contains("must come from a copy"), "{text:?}");
+        assert!(text.text().contains("from a backup: `thalweg repair` cannot rebuild it"), "{text:?}");
         assert!(!text.text().contains("--dry-run"), "{text:?}");
         home.run("repair --yes")
             .fails(2, &["restore it from a copy", "hint: restore the directory from a backup"]);
@@ -188,7 +188,7 @@ fn looking_needs_no_right_to_write() {
         assert_eq!(output.status.code(), Some(0), "{args}: {stderr}");
         String::from_utf8(output.stdout).unwrap()
     };
-    assert!(run("verify").ends_with("nothing is damaged\n"));
+    assert!(run("verify").ends_with("no corruption found\n"));
     assert!(run("dump").contains("superblock"));
     assert_eq!(run("repair --dry-run"), "nothing needs repair\n");
     for dir in ["data/shard-0", "data"] {

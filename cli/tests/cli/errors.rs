@@ -13,7 +13,7 @@ fn a_missing_directory_is_not_made_by_looking() {
     }
     assert!(!home.path("data").exists());
     std::fs::create_dir(home.path("data")).unwrap();
-    home.run("log list").fails(1, &["is no data directory", "SUPERBLOCK", "--data-dir"]);
+    home.run("log list").fails(1, &["is not a data directory", "SUPERBLOCK", "--data-dir"]);
 }
 
 #[test]

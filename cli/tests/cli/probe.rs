@@ -59,7 +59,7 @@ fn a_new_directory_is_measured_and_keeps_what_was_found() {
         kept
     });
     assert!(kept, "what was found is never kept");
-    assert_eq!(home.run("verify").quiet().lines().last(), Some("nothing is damaged"));
+    assert_eq!(home.run("verify").quiet().lines().last(), Some("no corruption found"));
 }
 
 #[test]

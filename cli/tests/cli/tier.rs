@@ -71,7 +71,7 @@ fn a_history_is_shown_from_the_store_alone() {
 fn damage_is_named_with_its_place_and_what_it_hits() {
     let home = with_history();
     let verify = format!("tier verify {}", url(&home));
-    assert!(home.run(&verify).quiet().ends_with("\nnothing is damaged\n"));
+    assert!(home.run(&verify).quiet().ends_with("\nno corruption found\n"));
     let files = objects(&home);
     let whole = fs::read(&files[1]).unwrap();
     let mut damaged = whole.clone();
@@ -81,7 +81,7 @@ fn damage_is_named_with_its_place_and_what_it_hits() {
     fs::remove_file(&files[4]).unwrap();
     let ran = home.run(&verify);
     assert_eq!((ran.code, ran.stderr.as_str()), (Some(1), ""), "{ran:?}");
-    for words in ["it holds \"a\", offsets 10..20", "\"b\", offsets 10..20", "it is not there", "3 damaged"] {
+    for words in ["it holds \"a\", offsets 10..20", "\"b\", offsets 10..20", "it is not there", "3 corrupt"] {
         assert!(ran.text().contains(words), "{words:?} is not in {}", ran.text());
     }
     let ran = home.run(&format!("{verify} --json"));
@@ -139,8 +139,9 @@ fn a_lost_log_comes_back_and_the_old_one_has_no_history_any_more() {
     home.run("verify --data-dir new").quiet();
     let appended = home.run("log append a --data-dir new next");
     assert_eq!(appended.quiet(), "60\n", "it goes on where it was");
-    home.run(&format!("tier compact {from}")).fails(1, &["is not that of", "but of", "thalweg recover"]);
-    home.run(&format!("tier gc {from} --yes")).fails(1, &["is not that of"]);
+    home.run(&format!("tier compact {from}"))
+        .fails(1, &["belongs to log", "not to the log in", "thalweg recover"]);
+    home.run(&format!("tier gc {from} --yes")).fails(1, &["not to the log in"]);
     home.run(&format!("tier compact {from} --data-dir new")).quiet();
     let status = home.run(&format!("tier status {from} --json")).json().remove(0);
     assert_eq!(status["partitions"][0]["end"], 61, "{status}");
@@ -150,7 +151,7 @@ fn a_lost_log_comes_back_and_the_old_one_has_no_history_any_more() {
 fn a_new_history_begins_with_what_is_on_disk() {
     let home = with_history();
     home.run(&format!("tier begin --to file://{}", home.path("store").display()))
-        .fails(1, &["has a history already", "give a new prefix"]);
+        .fails(1, &["already contains a tiered log", "give a new prefix"]);
     home.run("log trim a --before 20").quiet(); // from the disk only
     fs::create_dir(home.path("other")).unwrap();
     let begin = format!("tier begin --to file://{} --json", home.path("other").display());
@@ -168,12 +169,12 @@ fn a_store_without_a_history_is_refused_and_nothing_is_made() {
     let home = Home::new();
     let from = url(&home);
     for command in ["tier status", "recover", "tier compact", "tier gc"] {
-        home.run(&format!("{command} {from}")).fails(1, &["there is no folder", "the URL that the log"]);
+        home.run(&format!("{command} {from}")).fails(1, &["there is no directory", "the log's store.url"]);
     }
-    home.run(&format!("tier verify {from}")).fails(2, &["there is no folder"]);
+    home.run(&format!("tier verify {from}")).fails(2, &["there is no directory"]);
     assert!(!home.path("store").exists());
     fs::create_dir(home.path("store")).unwrap();
-    home.run(&format!("recover {from}")).fails(1, &["there is no history of a log"]);
+    home.run(&format!("recover {from}")).fails(1, &["no tiered log was found"]);
     assert!(!home.path("data").exists());
     home.run("tier status --from bucket").fails(1, &["begins with memory:, file:///path"]);
 }
@@ -191,5 +192,5 @@ fn doctor_says_whether_a_store_can_be_trusted() {
     assert_eq!(of("store-create")["verdict"], "pass", "{report}");
     let left = ["race", "doctor"].map(|folder| home.path("store").join(folder));
     assert!(left.iter().all(|folder| !folder.exists() || fs::read_dir(folder).unwrap().next().is_none()));
-    home.run(&format!("doctor --store {store}-typo")).fails(2, &["there is no folder"]);
+    home.run(&format!("doctor --store {store}-typo")).fails(2, &["there is no directory"]);
 }

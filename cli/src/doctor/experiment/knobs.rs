@@ -44,21 +44,21 @@ static ENGINE: &[Ways] = &[
     Ways {
         topic: "file-system",
         id: "pre-written",
-        names: ["written before", "never written"],
+        names: ["zero-filled", "never written"],
         needs: Needs::Nothing,
         setups: |usual| [Blocks::Written, Blocks::Fresh].map(|blocks| Setup { blocks, ..usual }),
     },
     Ways {
         topic: "cpu",
         id: "polling",
-        names: ["looks for the end", "sleeps until the end"],
+        names: ["polling", "sleeping"],
         needs: Needs::Ring,
         setups: |usual| [true, false].map(|polls| by_ring(usual, CommitStrategy::Dsync, polls)),
     },
     Ways {
         topic: "cpu",
         id: "pinning",
-        names: ["keeps to a core", "runs anywhere"],
+        names: ["pinned", "not pinned"],
         needs: Needs::TwoCores,
         setups: |usual| {
             let core = usual.core.or_else(|| pin::allowed_cores().ok()?.first().copied());

@@ -208,7 +208,7 @@ impl Bench<'_> {
             for side in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
                 let percent = self.turn * 100 / self.turns.max(1);
                 let of = self.args.rounds;
-                self.progress.show(percent, || format!("{}: round {} of {of}", knob.id, round + 1));
+                self.progress.show(percent, || format!("{}: trial {} of {of}", knob.id, round + 1));
                 trial.map_or(Ok(()), |trial| trial.set(side)).context("the kernel rejected a setting")?;
                 let sample = self.measure(|time| match &mut pausing {
                     Some(pausing) => Ok(pausing.measure(time)?),
