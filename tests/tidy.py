@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from posixpath import dirname, join, normpath
 
@@ -26,6 +27,10 @@ MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend o
     "tuning": {"engine", "io"}, "bench": {"broker", "cluster", "remote", "engine", "io"},
     "cli": {"bench", "broker", "cluster", "remote", "engine", "io", "tuning"}, "tests": TOP,
 }
+ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import only those before it
+    "ids", "wire", "planted", "record", "files", "scheduler", "config", "superblock", "manifest", "segment", "wal",
+    "metrics", "mailbox", "state", "read", "maintain", "append", "recovery", "probe", "inspect", "shard", "api", "stages",
+]
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
     r"\b(?:Instant|SystemTime|UNIX_EPOCH)\b(?:::\w+)?", r"\bHash(?:Map|Set)\b|\bRandomState\b",
@@ -169,6 +174,31 @@ def engine_bans(tree):
         if path in tree.known:
             yield path, 1, f"`{what}` is allowed and not used: take it off the list in {SELF}"
 
+def engine_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
+    """The engine's modules import downwards only, so that no two form a cycle."""
+    rank = {name: at for at, name in enumerate(ENGINE_LAYERS)}
+    for path, code in shipped(tree, "engine/src/"):
+        parts = path.removeprefix("engine/src/").removesuffix(".rs").removesuffix("/mod").split("/")
+        if parts == ["lib"]:
+            continue
+        if parts[0] not in rank:
+            yield path, 1, f"`{parts[0]}` is in no layer: add it to ENGINE_LAYERS in {SELF}"
+            continue
+        for _, line, _, match in find([(path, code)], rf"\b(?:crate::|(?:super::){{{len(parts)}}})(\w+|[{{*])"):
+            if match.group(1) not in rank:
+                yield path, line, f"`{match.group()}` hides the layer: name the module that defines the item"
+            elif rank[match.group(1)] > rank[parts[0]]:
+                yield path, line, f"{parts[0]} must not import {match.group(1)}: move the shared item down"
+
+def engine_impls(tree: Tree) -> Iterator[tuple[str, int, str]]:
+    """A type's methods are in the module that defines it; other modules write functions that take it."""
+    files = list(shipped(tree, "engine/src/"))
+    defined = {(path.split("/")[2].removesuffix(".rs"), match.group(1))
+               for path, _, _, match in find(files, r"(?:\b(?:struct|enum) |^number!\(\s*)(\w+)")}
+    for path, line, _, match in find(files, r"^impl(?:<[^{]*?>)? (?:\w+::)*(\w+)(?:<[^{]*>)? \{"):
+        if " for " not in match.group() and (path.split("/")[2].removesuffix(".rs"), match.group(1)) not in defined:
+            yield path, line, f"`{match.group(1)}` is defined in another module: write a function that takes it"
+
 def named_paths(tree):
     spans = list(find(tree.of(".md"), r"`([^`\n]+)`"))
     spans += find(tree.of("ARCHITECTURE.md"), r"^ {4}([\w-]+/)\s|([\w./-]+\.rs)\b")
@@ -210,6 +240,8 @@ RULES = {  # each gives path, line, and what is wrong and what to do
                                       if root[:3] != "io/" and "#![forbid(unsafe_code)]" not in tree.code.get(root, "")),
     "unsafe_explained": unsafe_explained,
     "engine_bans": engine_bans,
+    "engine_layers": engine_layers,
+    "engine_impls": engine_impls,
     "leftovers": lambda tree: find(tree.of("", but=SELF), r"\b(?:TODO|FIXME|XXX)\b|\b(?:todo|unimplemented|dbg)!",
                                    "`{}`: do it, or leave it out"),
     "unwraps": lambda tree: find(shipped(tree, "io/src/", "engine/src/", "cli/src/"), r"\.\s*unwrap\s*\(\s*\)",
@@ -240,13 +272,20 @@ dependencies.thalweg-io.path = "../io"
 dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == cli/src/main.rs: // #![forbid(unsafe_code)] ~unsafe_forbidden
 == cli/src/utils.rs: // ~names
-== engine/src/v2/offsets.rs: // ~names
+== engine/src/v2/offsets.rs: // ~names ~engine_layers
+== engine/src/wal/ring.rs: use crate::ids::Offset; use super::group::Placed; pub struct Ring;
+use crate::shard::Shard; use super::super::api::Log; // ~engine_layers*2
+use crate::{Config, Log}; // ~engine_layers
+#[cfg(test)] use crate::api::Log;
+impl Ring {}
+impl<B: Backend> Turn<B> for Shard<B> {}
+impl<B: Backend> Shard<B> {} // ~engine_impls
 == engine/src/api/ticket.rs: // does not need what the list allows ~engine_bans
 == engine/src/inspect/mod.rs: fn a() { b.exists(); std::thread::sleep(a) } // ~engine_bans
 == engine/src/api/log.rs: // std::thread::ThreadId is not used ~engine_bans
-== engine/src/long.rs: // ~file_lines
+== engine/src/wal/long.rs: // ~file_lines
 <500 lines>
-== engine/src/not_long.rs: <500 lines>
+== engine/src/wal/not_long.rs: <500 lines>
 == engine/src/log/tests.rs: fn a_test_of_this_name_is_there() { std::fs::read(b).unwrap(); }
 == engine/examples/root.rs: fn main() { a.unwrap() } // ~unsafe_forbidden
 == engine/src/lib.rs: <forbid> //! not code: unsafe { std::fs::read(a).unwrap() }
@@ -291,7 +330,7 @@ pub unsafe fn write() { // ~unsafe_explained
 == notes.txt: ~top_level
 == .ci/run: /tmp/x project/root/x registry+https://github.com/rust-lang/crates.io-index
 pip --index-url x; cd /root/x /home/me http://10.0.0.1 registry+https://x [source.x] # ~machine*6
-== README.md: `engine/src/api/log.rs` `long.rs` `engine/*/lo*.rs` `io/` `quarantine/` `/proc/stat` [a](https://b.c) [a](#b)
+== README.md: `engine/src/api/log.rs` `wal/long.rs` `engine/*/lo*.rs` `io/` `quarantine/` `/proc/stat` [a](https://b.c) [a](#b)
 `engine/src/gone.rs` `gone.rs` `gone/` `engine/gone` `engine/*.py` ~named_paths*5
 [here](docs/end.txt#a) [gone](gone.md) ~links
 `not_long` `thalweg_background_errors_of_a_disk` `a_test_of_this_name_is_there` `a_test_that_is_gone` ~named_tests

@@ -1,5 +1,6 @@
 //! The engine's settings: one typed tree, validated once, refused rather than repaired.
 
+pub(crate) mod codec;
 mod commit;
 mod partition;
 pub(crate) mod trigger;
@@ -14,6 +15,9 @@ use thalweg_io::boot::BackendChoice;
 
 use crate::record::OpaqueFormat;
 use crate::scheduler::share;
+
+/// Bytes at the end of a WAL file that only changes to the partition table may use.
+pub(crate) const CONTROL_RESERVE: u64 = 16 * BLOCK as u64;
 
 /// A setting that cannot work, named by its path in the tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -318,7 +322,7 @@ impl Config {
     #[must_use]
     pub(crate) fn chunk_bytes(&self) -> u64 {
         // A larger chunk than a file would never be filled.
-        let file = self.wal.file_bytes.saturating_sub(crate::append::persist::CONTROL_RESERVE) / 2;
+        let file = self.wal.file_bytes.saturating_sub(CONTROL_RESERVE) / 2;
         let usual = self.cache.bytes / CACHE_CHUNKS_USUAL;
         let usual = usual.min(CHUNK_BYTES_MAX).min(file) / BLOCK as u64 * BLOCK as u64;
         self.group_bytes().max(usual)
@@ -342,7 +346,7 @@ impl Config {
     /// The smallest `wal.file_bytes` that the other settings allow.
     fn file_bytes_min(&self) -> u64 {
         let block = BLOCK as u64;
-        (2 * block + self.group_bytes() + crate::append::persist::CONTROL_RESERVE).next_multiple_of(block)
+        (2 * block + self.group_bytes() + CONTROL_RESERVE).next_multiple_of(block)
     }
 
     /// The numbers whose bounds depend on no other: path, value, least, most.

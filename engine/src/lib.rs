@@ -97,15 +97,14 @@ pub use config::{Config, ConfigError, PartitionConfig, Retention};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 pub use mailbox::append::{Ack, AppendError, Appended};
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
+pub use mailbox::query::{CheckedSegment, DamagedSegment, PartitionInfo};
 pub use mailbox::remote::{History, HistoryFetch, HistoryFrom, Untiered};
 pub use mailbox::request::ControlError;
 pub use mailbox::watermarks::Extent;
-pub use maintain::scrub::{CheckedSegment, DamagedSegment};
 pub use metrics::{Latency, ShardStats};
 pub use record::{
     Batch, BatchView, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, Record, RecordView,
 };
 pub use recovery::open::OpenError;
 pub use recovery::recover::{RecoverError, RecoveryReport};
-pub use shard::query::PartitionInfo;
 pub use thalweg_io::lock::LockError;

@@ -4,8 +4,6 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 use thalweg_io::Nanos;
 
-use crate::append::persist::Formed;
-
 /// Counters and histograms of one shard. One writer, no atomics: a snapshot is asked for by mail.
 pub(crate) struct Metrics {
     /// From leaving the mailbox to the start of the group, ns.
@@ -53,21 +51,31 @@ impl Default for Metrics {
     }
 }
 
+/// When a commit group passed each step.
+pub(crate) struct GroupTimes {
+    pub queued: Nanos,
+    pub started: Nanos,
+    pub submitted: Nanos,
+    pub durable: Nanos,
+    pub published: Nanos,
+}
+
 impl Metrics {
-    pub(crate) fn group_published(&mut self, formed: &Formed, now: Nanos, durable: Nanos) {
+    pub(crate) fn marker_published(&mut self, bytes: u64) {
         self.groups += 1;
-        self.group_bytes += formed.bytes;
-        if formed.marker {
-            self.markers += 1;
-            return;
-        }
-        self.records += formed.records;
-        let count = formed.records.max(1);
-        let oldest = formed.oldest.unwrap_or(formed.started_at);
-        record(&mut self.queue, formed.started_at.since(oldest), count);
-        record(&mut self.group, formed.formed_at.since(formed.started_at), count);
-        record(&mut self.device, durable.since(formed.formed_at), count);
-        record(&mut self.publish, now.since(durable), count);
+        self.group_bytes += bytes;
+        self.markers += 1;
+    }
+
+    pub(crate) fn group_published(&mut self, bytes: u64, records: u64, times: &GroupTimes) {
+        self.groups += 1;
+        self.group_bytes += bytes;
+        self.records += records;
+        let count = records.max(1);
+        record(&mut self.queue, times.started.since(times.queued), count);
+        record(&mut self.group, times.submitted.since(times.started), count);
+        record(&mut self.device, times.durable.since(times.submitted), count);
+        record(&mut self.publish, times.published.since(times.durable), count);
     }
 
     pub(crate) fn snapshot(&self) -> ShardStats {

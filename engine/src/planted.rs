@@ -5,10 +5,6 @@
 
 #![cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "tests alone choose a bug"))]
 
-mod acts;
-
-pub(crate) use acts::{group_durability, proven};
-
 /// Names the bugs, and lists them.
 macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $bug:ident,)+) => {
@@ -175,7 +171,7 @@ bugs! {
 
 #[cfg(feature = "planted")]
 mod chosen {
-    use super::Planted;
+    use crate::planted::Planted;
 
     thread_local! {
         static CHOSEN: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };

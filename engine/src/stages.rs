@@ -8,7 +8,7 @@ use std::sync::Arc;
 use smallvec::smallvec;
 use thalweg_io::{BLOCK, Region, View, Wake};
 
-use crate::append::group::{Assigned, GroupBuilder, GroupStart, Placed};
+use crate::append::group::{Assigned, GroupBuilder, GroupStart};
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::{Ack, Appended};
@@ -21,6 +21,7 @@ use crate::record::{Batch, BatchHeader, BatchView};
 use crate::segment::IndexEntry;
 use crate::state::cache::TailCache;
 use crate::state::partitions::{Partition, RunRef};
+use crate::wal::group::Placed;
 
 fn part(partition: PartitionId, batch: Batch) -> Part {
     let bytes_max = batch.encoded_len_max();

@@ -18,7 +18,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::SlotPool;
 use crate::probe::{CommitChoice, Settled, first_core, settle};
 use crate::recovery::open::{
-    JointsOfShard, OpenError, decide_joints, existing_superblock, fixed_config, next_joint, superblock,
+    AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_joint, superblock,
 };
 use crate::recovery::recover::{RecoverError, RecoveryReport};
 use crate::scheduler::governor::Pace;
@@ -59,7 +59,7 @@ pub struct Engine {
 struct Starting {
     thread: JoinHandle<()>,
     core: Option<usize>,
-    read: Receiver<Result<JointsOfShard, RecoverError>>,
+    read: Receiver<Result<AtomicsOfShard, RecoverError>>,
     decide: Sender<Option<GroupNumber>>,
     opened: Receiver<Result<Opened, RecoverError>>,
 }
@@ -152,8 +152,8 @@ impl Engine {
         lock: Arc<DirLock>,
     ) -> Result<Engine, OpenError> {
         let mut opened = Vec::new();
-        let joints = open_shards(&starting, &mut opened);
-        let made = joints.and_then(|joints| make_log(&config, &opened, next_joint(&joints)));
+        let atomics = open_shards(&starting, &mut opened);
+        let made = atomics.and_then(|atomics| make_log(&config, &opened, next_joint(&atomics)));
         let cores = starting.iter().filter_map(|each| each.core).collect();
         let threads = starting.into_iter().map(|each| each.thread);
         match made {
@@ -232,15 +232,15 @@ impl Drop for Engine {
 
 /// Reads every shard, decides what is between them, and opens them. Those that open are in `opened`
 /// also if another does not.
-fn open_shards(starting: &[Starting], opened: &mut Vec<Opened>) -> Result<Vec<JointsOfShard>, OpenError> {
+fn open_shards(starting: &[Starting], opened: &mut Vec<Opened>) -> Result<Vec<AtomicsOfShard>, OpenError> {
     let at = |index: usize| ShardId(index as u16);
     let ended = |index: usize| OpenError::Thread { shard: at(index) };
     let failed = |index: usize| move |source| OpenError::Shard { shard: at(index), source };
-    let mut joints = Vec::new();
+    let mut atomics = Vec::new();
     for (index, each) in starting.iter().enumerate() {
-        joints.push(each.read.recv().map_err(|_| ended(index))?.map_err(failed(index))?);
+        atomics.push(each.read.recv().map_err(|_| ended(index))?.map_err(failed(index))?);
     }
-    let cuts = decide_joints(&joints);
+    let cuts = decide_atomics(&atomics);
     for (index, each) in starting.iter().enumerate() {
         each.decide.send(cuts.get(&at(index)).copied()).map_err(|_| ended(index))?;
     }
@@ -251,7 +251,7 @@ fn open_shards(starting: &[Starting], opened: &mut Vec<Opened>) -> Result<Vec<Jo
             Err(error) => drop(first_error.get_or_insert(error)),
         }
     }
-    first_error.map_or(Ok(joints), Err)
+    first_error.map_or(Ok(atomics), Err)
 }
 
 /// Appends that were answered leave so many slots to be used again.

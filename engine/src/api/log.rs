@@ -15,16 +15,15 @@ use crate::config::{LimitsConfig, PartitionConfig};
 use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::mailbox::Request;
 use crate::mailbox::append::{Ack, AppendError, Appended};
-use crate::mailbox::atomic::{Joint, JointPart};
+use crate::mailbox::atomic::{AtomicPart, Joint};
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::loss::{Refusal, RefusedBy};
+use crate::mailbox::query::{CheckedSegment, QueryRequest};
 use crate::mailbox::remote::Untiered;
 use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, Part};
 use crate::mailbox::slot::{Slot, this_thread};
-use crate::maintain::scrub::CheckedSegment;
 use crate::metrics::ShardStats;
 use crate::record::Batch;
-use crate::shard::query::QueryRequest;
 use crate::wal::control::Control;
 
 /// Partitions by name. Cheap to clone, shared freely between threads and tasks.
@@ -322,7 +321,7 @@ impl Log {
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts, loss_epoch } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();
-            let reply = AppendReply::Joint(JointPart { joint: joint.clone(), indexes: indexes.into() });
+            let reply = AppendReply::Joint(AtomicPart { joint: joint.clone(), indexes: indexes.into() });
             let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
             match link(shard).mailbox.send(Request::Append(request)) {
                 Ok(in_line) => waiting.extend(in_line),

@@ -17,7 +17,7 @@ use crate::config::{BackendSetting, Config};
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::probe::{CommitChoice, settle};
-use crate::recovery::open::{OpenError, decide_joints, fixed_config, next_joint, superblock};
+use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_joint, superblock};
 use crate::recovery::recover::{Recovering, RecoveryReport, ShardPlace};
 use crate::scheduler::governor::Pace;
 use crate::shard::thread::{finish_open, open_ring};
@@ -215,8 +215,8 @@ impl OwnedShard {
             let place = ShardPlace::new(id, superblock);
             read.push(Recovering::read(reactor, place, config.clone()).await.map_err(failed(id))?);
         }
-        let joints: Vec<_> = read.iter().map(Recovering::joints).collect();
-        let cuts = decide_joints(&joints);
+        let atomics: Vec<_> = read.iter().map(Recovering::atomics).collect();
+        let cuts = decide_atomics(&atomics);
         let (mut shards, mut opened) = (Vec::new(), Vec::new());
         for recovering in read {
             let id = recovering.shard();
@@ -226,7 +226,7 @@ impl OwnedShard {
             shards.push(shard);
             opened.push(of_shard);
         }
-        let log = make_log(&config, &opened, next_joint(&joints))?;
+        let log = make_log(&config, &opened, next_joint(&atomics))?;
         log.turned_here();
         let shard: Box<dyn Turn> = match shards.len() {
             1 => Box::new(shards.remove(0)),

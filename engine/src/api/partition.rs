@@ -17,7 +17,8 @@ use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
 use crate::mailbox::loss::{Refusal, RefusedBy};
-use crate::mailbox::remote::{History, Kept};
+use crate::mailbox::query::{PartitionInfo, QueryRequest};
+use crate::mailbox::remote::{History, RemoteRange};
 use crate::mailbox::request::{
     AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part,
 };
@@ -25,7 +26,6 @@ use crate::mailbox::slot::{Slot, SlotPool};
 use crate::mailbox::watermarks::Extent;
 use crate::mailbox::{Mailbox, Refused, Request};
 use crate::record::Batch;
-use crate::shard::query::{PartitionInfo, QueryRequest};
 use crate::wal::control::Control;
 
 /// The answer to an append.
@@ -210,8 +210,8 @@ impl Partition {
     /// partition was deleted or the engine is closed.
     pub fn kept_elsewhere(&self, range: Range<Offset>, history: Arc<dyn History>) -> Ticket<Option<Offset>> {
         let slot = Arc::new(Slot::new());
-        let kept = Kept { range, by: history };
-        let request = Request::Query(QueryRequest::Kept(self.id, kept, slot.clone()));
+        let kept = RemoteRange { range, by: history };
+        let request = Request::Query(QueryRequest::RemoteRange(self.id, kept, slot.clone()));
         Ticket::send(&self.link.mailbox, slot, None, request)
     }
 

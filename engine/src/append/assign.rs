@@ -1,12 +1,55 @@
 //! Step 2: give offsets, in arrival order.
 
+use crate::append::formed::{AppendedParts, Formed};
+use crate::append::group::Assigned;
 use crate::ids::Offset;
-use crate::mailbox::append::Appended;
-use crate::mailbox::request::Part;
+use crate::mailbox::append::{Ack, Appended};
+use crate::mailbox::request::{AppendReply, AppendRequest, Part};
+use crate::planted::{Planted, planted};
 use crate::state::partitions::Partitions;
+use crate::wal::control::Control;
+
+/// Takes an admitted append into the group: gives offsets, and remembers whom to answer.
+pub(crate) fn take_append(
+    partitions: &mut Partitions,
+    request: AppendRequest,
+    assigned: &mut Vec<Assigned>,
+    formed: &mut Formed,
+) {
+    let AppendRequest { parts, ack, reply, budget, .. } = request;
+    let mut places = AppendedParts::new();
+    for part in parts {
+        let Some(at) = assign(partitions, &part) else {
+            // Deleted meanwhile: its part of a joint append went with it.
+            places.push(Appended { base_offset: Offset(0), count: 0 });
+            continue;
+        };
+        formed.records += u64::from(at.count);
+        places.push(at);
+        assigned.push(Assigned { part, at, arrival: assigned.len() as u32 });
+    }
+    formed.budget += budget;
+    match reply {
+        AppendReply::One(slot) => {
+            let Some(at) = places.first().copied() else { return };
+            match ack {
+                Ack::Flushed => formed.acks.push((slot, at)),
+                Ack::Accepted => slot.fill(Ok(at)),
+            }
+        }
+        AppendReply::Joint(part) => {
+            if part.joint.spans_shards() && !planted(Planted::JointPartUnmarked) {
+                let joint = &part.joint;
+                let control = Control::Joint { transaction: joint.transaction, shards: joint.shards.clone() };
+                formed.controls.push((control, None));
+            }
+            formed.atomics.push((part, places));
+        }
+    }
+}
 
 /// Gives `part` the next offsets of its partition, which exists: `admit` looked.
-pub(crate) fn assign(partitions: &mut Partitions, part: &Part) -> Option<Appended> {
+fn assign(partitions: &mut Partitions, part: &Part) -> Option<Appended> {
     let partition = partitions.get_mut(part.partition).filter(|partition| !partition.deleting)?;
     let count = part.batch.count();
     let base_offset: Offset = partition.log_end;

@@ -4,11 +4,11 @@
 //! Appends to one partition that share a group become one batch, so a stream of small records
 //! costs one header a group, not one each.
 
-use crate::ids::{GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
+use crate::ids::{GroupNumber, LeaderEpoch, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::Appended;
 use crate::mailbox::request::Part;
 use crate::record::{BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, write_record};
-use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader};
+use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
 
 /// A part with its offsets, waiting to be laid into the group.
 pub(crate) struct Assigned {
@@ -16,17 +16,6 @@ pub(crate) struct Assigned {
     pub at: Appended,
     /// Order of arrival, which decides among parts of one partition.
     pub arrival: u32,
-}
-
-/// A batch as it lies in the WAL.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Placed {
-    pub partition: PartitionId,
-    pub base_offset: Offset,
-    pub span: u32,
-    pub position: WalPosition,
-    pub len: u32,
-    pub max_timestamp_ms: i64,
 }
 
 /// What the group's header says beside its batches.

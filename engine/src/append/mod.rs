@@ -1,8 +1,20 @@
 //! The journey of an append, one file per step:
-//! [`admit`] → [`assign`] → [`group`] → [`persist`] → [`publish`].
+//! [`admit`] → [`assign`] → [`group`] → [`persist`] → [`complete`] → [`publish`].
+//!
+//! [`form`] decides when a commit group starts, and [`committer`] holds the state between the steps.
 
 pub(crate) mod admit;
-pub(crate) mod assign;
+mod assign;
+mod capacity;
+pub(crate) mod committer;
+mod complete;
+mod control;
+mod form;
+pub(crate) mod formed;
 pub(crate) mod group;
-pub(crate) mod persist;
-pub(crate) mod publish;
+mod marker;
+mod persist;
+mod planted;
+mod publish;
+mod reject;
+pub(crate) mod watchdog;

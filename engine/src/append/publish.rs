@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use thalweg_io::Backend;
 
-use crate::append::persist::Formed;
-use crate::ids::PartitionId;
+use crate::append::committer::Committer;
+use crate::append::formed::Formed;
+use crate::ids::{Offset, PartitionId};
 use crate::manifest::Change;
+use crate::metrics::GroupTimes;
 use crate::planted::{Planted, planted};
-use crate::shard::turn::Shard;
+use crate::read::wait::wake_readers;
 use crate::wal::control::Control;
 
-impl<B: Backend> Shard<B> {
+impl<B: Backend> Committer<B> {
     /// Publishes durable groups, in order, up to the first with an undecided joint append.
     ///
     /// Only the first tells the other shards that its part is durable: a crash that cut an earlier
@@ -20,12 +22,12 @@ impl<B: Backend> Shard<B> {
         let mut busy = false;
         while let Some(formed) = self.durable.front_mut() {
             formed.announce();
-            if let Some(error) = formed.joints.iter().find_map(|(part, _)| part.failure()) {
+            if let Some(error) = formed.atomics.iter().find_map(|(part, _)| part.failure()) {
                 let Some(formed) = self.durable.pop_front() else { break };
                 self.stop(formed, &format!("a part of a joint append failed: {error}"));
                 return true;
             }
-            let decided = formed.joints.iter().all(|(part, _)| part.joint.is_decided());
+            let decided = formed.atomics.iter().all(|(part, _)| part.joint.is_decided());
             if !decided && !planted(Planted::JointPublishedUndecided) {
                 break;
             }
@@ -54,7 +56,7 @@ impl<B: Backend> Shard<B> {
         }
         // Readers first: a caller that hears of its append finds it.
         for placed in &formed.placed {
-            core.wake_readers(placed.partition);
+            wake_readers(&core, placed.partition);
         }
         if let [(_, first), (_, second), ..] = formed.acks.as_mut_slice()
             && planted(Planted::AnswersSwapped)
@@ -67,11 +69,21 @@ impl<B: Backend> Shard<B> {
             }
             slot.fill(Ok(at));
         }
-        for (part, _) in formed.joints.drain(..) {
+        for (part, _) in formed.atomics.drain(..) {
             part.published();
         }
         core.mailbox.release(formed.budget);
-        core.metrics.borrow_mut().group_published(&formed, core.reactor.now(), self.last_durable);
+        let times = GroupTimes {
+            queued: formed.oldest.unwrap_or(formed.started_at),
+            started: formed.started_at,
+            submitted: formed.formed_at,
+            durable: self.last_durable,
+            published: core.reactor.now(),
+        };
+        match formed.marker {
+            true => core.metrics.borrow_mut().marker_published(formed.bytes),
+            false => core.metrics.borrow_mut().group_published(formed.bytes, formed.records, &times),
+        }
         self.formed_pool.push(formed.recycle());
     }
 
@@ -88,15 +100,15 @@ impl<B: Backend> Shard<B> {
                 state.catalog.push(Change::PartitionCreated {
                     partition: *partition,
                     config: *config,
-                    log_start: crate::Offset(0),
+                    log_start: Offset(0),
                     name,
                 });
                 *partition
             }
             Control::Delete { partition } => {
                 let partition = *partition;
-                state.histories.remove(&partition);
-                state.graces.remove(&partition);
+                state.remote_ranges.remove(&partition);
+                state.compaction.remove(&partition);
                 state.triggers.remove(&partition);
                 if let Some(gone) = state.partitions.remove(partition) {
                     gone.runs.iter().for_each(|run| state.release_run(run.file, run.bytes));
@@ -105,7 +117,7 @@ impl<B: Backend> Shard<B> {
                     state.catalog.push(Change::PartitionDeleted(partition));
                 }
                 drop(state);
-                self.core.wake_readers(partition);
+                wake_readers(&self.core, partition);
                 self.core.maintain.notify(usize::MAX);
                 partition
             }
@@ -121,9 +133,9 @@ impl<B: Backend> Shard<B> {
                         state.catalog.push(Change::Trimmed { partition, log_start });
                     }
                     state.release_trimmed_runs(partition);
-                    state.show_history(partition);
+                    state.publish_first_offset(partition);
                     drop(state);
-                    self.core.wake_readers(partition);
+                    wake_readers(&self.core, partition);
                     self.core.maintain.notify(usize::MAX);
                 }
                 *partition

@@ -8,7 +8,7 @@ use crate::manifest::{Change, Manifest};
 use crate::wal::control::Control;
 
 /// The largest joint append among `controls`.
-pub(super) fn joints<'a>(controls: impl IntoIterator<Item = &'a Control>) -> u64 {
+pub(super) fn atomics<'a>(controls: impl IntoIterator<Item = &'a Control>) -> u64 {
     let each = controls.into_iter().filter_map(|control| match control {
         Control::Joint { transaction, .. } => Some(*transaction),
         _ => None,

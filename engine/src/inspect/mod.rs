@@ -24,10 +24,10 @@ use std::time::Duration;
 use thalweg_io::lock::LockError;
 use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor};
 
+use crate::files::names::file_number;
 use crate::ids::FileNumber;
 use crate::manifest::{Manifest, ManifestError};
 use crate::recovery::recover::ShardPlace;
-use crate::state::core::file_number;
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
 use crate::wal::life::WalIdentity;
 use crate::wal::scan::{Scan, scan};

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor};
 
+use crate::files::names::{file_name, file_path};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::inspect::InspectError;
 use crate::inspect::repair::Work;
@@ -14,7 +15,6 @@ use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentM
 use crate::recovery::quarantine::Quarantine;
 use crate::scheduler::governor::Governor;
 use crate::segment::{SegmentIdentity, SegmentWriter};
-use crate::state::core::{file_name, file_path};
 use crate::wal::life::{Life, read_file};
 
 /// A run to be written: a gap in a partition, and what is left of its records.

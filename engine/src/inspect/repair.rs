@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
+use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
-use crate::inspect::catalog::{joints, plan_catalog};
+use crate::inspect::catalog::{atomics, plan_catalog};
 use crate::inspect::ledger::Ledger;
 use crate::inspect::patch::Patch;
 use crate::inspect::remains::Remains;
@@ -22,7 +23,6 @@ use crate::manifest::{Change, Edit, Loaded, SegmentKind, load};
 use crate::recovery::recover::ShardPlace;
 use crate::recovery::replay::check_revision;
 use crate::segment::Run;
-use crate::state::core::file_path;
 use crate::wal::decide::{Decision, decide};
 use crate::wal::life::{WalIdentity, read_file, strays};
 use crate::wal::scan::Scan;
@@ -256,7 +256,7 @@ impl<'a, B: Backend> Work<'a, B> {
         // Everything whole in the WAL goes to a segment, before and behind the damage.
         self.pool.add_wal(&self.remains);
         let scanned = self.scan.groups.iter().flat_map(|group| &group.controls);
-        self.joint = joints(scanned).max(joints(&self.remains.controls()));
+        self.joint = atomics(scanned).max(atomics(&self.remains.controls()));
         self.last_group = self.remains.groups().map(|group| group.header.number).max().unwrap_or_default();
         for file in &self.scan.files {
             let _ = self.reactor.run(Op::Close { file: file.id }).await;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
+use crate::files::names::{file_number, file_path};
 use crate::ids::{FileNumber, ShardId};
 use crate::inspect::catalog::plan_catalog;
 use crate::inspect::remains::Remains;
@@ -14,11 +15,10 @@ use crate::inspect::segments::examine;
 use crate::inspect::{Access, InspectError, Progress, open, read_superblock, read_wal, wal_identity};
 use crate::manifest::{Change, Loaded, Manifest, ManifestError, SegmentMeta, load, manifest_name};
 use crate::record::BatchKind;
-use crate::recovery::open::{JointsOfShard, decide_joints};
-use crate::recovery::recover::{RecoverError, ShardPlace, dropped_from, joints};
+use crate::recovery::open::{AtomicsOfShard, decide_atomics};
+use crate::recovery::recover::{RecoverError, ShardPlace, atomics, dropped_from};
 use crate::recovery::replay::{FoundSegment, check_files};
 use crate::segment::{Run, read_trailer};
-use crate::state::core::{file_number, file_path};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
@@ -85,7 +85,7 @@ pub async fn verify_on<B: Backend>(
     progress: &mut dyn FnMut(&Progress),
 ) -> Result<VerifyReport, InspectError> {
     let report = VerifyReport::default();
-    let mut verifier = Verifier { reactor, progress, report, total: 0, joints: Vec::new() };
+    let mut verifier = Verifier { reactor, progress, report, total: 0, atomics: Vec::new() };
     let superblock = match read_superblock(reactor).await {
         Ok(superblock) => superblock,
         Err(InspectError::Superblock { path, reason }) => {
@@ -106,7 +106,7 @@ pub async fn verify_on<B: Backend>(
     for place in places {
         verifier.shard(&superblock, place).await;
     }
-    verifier.joints();
+    verifier.atomics();
     Ok(verifier.report)
 }
 
@@ -116,7 +116,7 @@ struct Verifier<'a, B: Backend> {
     report: VerifyReport,
     total: u64,
     /// Joint appends, and where the end of each WAL is.
-    joints: Vec<(JointsOfShard, PathBuf)>,
+    atomics: Vec<(AtomicsOfShard, PathBuf)>,
 }
 
 impl<B: Backend> Verifier<'_, B> {
@@ -250,8 +250,8 @@ impl<B: Backend> Verifier<'_, B> {
         self.read(place.dir.join("WAL"), scan.bytes);
         let (path, position) = (file_path(&place.dir, scan.tail.file), scan.tail.position);
         let found =
-            JointsOfShard { shard: place.shard, found: joints(&scan), resolved: manifest.joint_resolved };
-        self.joints.push((found, path.clone()));
+            AtomicsOfShard { shard: place.shard, found: atomics(&scan), resolved: manifest.joint_resolved };
+        self.atomics.push((found, path.clone()));
         let decision = decide(&scan.tail);
         let mut controls: Vec<_> = scan.groups.iter().flat_map(|group| group.controls.clone()).collect();
         let refused = match decision {
@@ -285,12 +285,12 @@ impl<B: Backend> Verifier<'_, B> {
     }
 
     /// What opening drops because other shards do not have their part of it.
-    fn joints(&mut self) {
+    fn atomics(&mut self) {
         if !self.report.is_clean() {
             return; // nothing is opened, so nothing is decided
         }
-        let (shards, paths): (Vec<_>, Vec<_>) = std::mem::take(&mut self.joints).into_iter().unzip();
-        let cuts = decide_joints(&shards);
+        let (shards, paths): (Vec<_>, Vec<_>) = std::mem::take(&mut self.atomics).into_iter().unzip();
+        let cuts = decide_atomics(&shards);
         for (shard, path) in shards.iter().zip(paths) {
             if let Some(cut) = cuts.get(&shard.shard) {
                 self.unfinished(path, 0, dropped_from(*cut));
@@ -331,7 +331,7 @@ impl<B: Backend> Verifier<'_, B> {
         let known: BTreeSet<_> = manifest.wal_files.iter().chain(manifest.segments.keys()).copied().collect();
         for entry in self.reactor.list(&place.dir).await.unwrap_or_default() {
             let stranger = file_number(&entry.name).is_some_and(|number| !known.contains(&number));
-            if !entry.is_dir && (stranger || crate::state::core::is_temporary(&entry.name)) {
+            if !entry.is_dir && (stranger || crate::recovery::leftovers::is_temporary(&entry.name)) {
                 let reason = "not in the manifest; opening moves or removes it".to_owned();
                 self.unfinished(place.dir.join(entry.name), 0, reason);
             }

@@ -4,7 +4,7 @@
 //! shards each part is in one group of its shard, opened by a `joint` change that names the shards. A
 //! part is published only when every part is durable; until then nothing behind it on the same
 //! shard is published either. After a crash the append stands if every named shard has its part
-//! (`open::decide_joints`), else each shard cuts its log before the part's group: nothing in it or
+//! (`open::decide_atomics`), else each shard cuts its log before the part's group: nothing in it or
 //! behind it was ever acknowledged.
 //!
 //! A cut takes later joint appends with it, and cuts their other parts. So a part counts as durable
@@ -85,13 +85,13 @@ impl Joint {
 
 /// One shard's part of a joint append.
 #[derive(Clone)]
-pub(crate) struct JointPart {
+pub(crate) struct AtomicPart {
     pub joint: Arc<Joint>,
     /// For each of the shard's batches, its index in the append as the caller gave it.
     pub indexes: Arc<[usize]>,
 }
 
-impl JointPart {
+impl AtomicPart {
     /// The part is durable, at these offsets. Returns whether this was the last part.
     pub(crate) fn durable(&self, appended: impl Iterator<Item = Appended>) -> bool {
         let mut state = self.joint.state.lock().unwrap_or_else(PoisonError::into_inner);

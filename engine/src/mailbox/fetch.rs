@@ -10,7 +10,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::remote::HistoryFrom;
 use crate::mailbox::slot::Slot;
 use crate::record::BatchView;
-use crate::record::cut::{Bounds, Expected, Piece};
+use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
 use crate::scheduler::governor::Work;
 
 /// Where to start reading.
@@ -115,6 +115,18 @@ pub(crate) struct Unchecked {
     pub piece: Piece,
     pub expected: Expected,
     pub bounds: Bounds,
+}
+
+impl Unchecked {
+    /// The batches in it that are wanted, all of it checked.
+    ///
+    /// # Errors
+    /// [`Flaw`] if it holds anything else than the index says.
+    pub(crate) fn cut(&self) -> Result<Vec<BatchView>, Flaw> {
+        let mut batches = Vec::new();
+        cut_expected(&self.piece, &self.expected, &self.bounds, &mut batches)?;
+        Ok(batches)
+    }
 }
 
 /// What a fetch found.

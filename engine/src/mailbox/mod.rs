@@ -7,6 +7,7 @@ pub(crate) mod atomic;
 pub(crate) mod directory;
 pub(crate) mod fetch;
 pub(crate) mod loss;
+pub(crate) mod query;
 mod queue;
 pub(crate) mod remote;
 pub(crate) mod request;

@@ -11,8 +11,8 @@ use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::loss::Losses;
+use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{AppendRequest, Arrival, ControlRequest};
-use crate::shard::query::QueryRequest;
 
 /// What callers ask of a shard.
 pub(crate) enum Request {
@@ -66,7 +66,7 @@ impl Waiting {
                 self.charged.fetch_add(bytes, Ordering::Relaxed);
                 self.abandoned_bytes.fetch_add(bytes, Ordering::Relaxed);
             }
-            None | Some(Request::Control(_) | Request::Query(QueryRequest::Kept(..))) => {}
+            None | Some(Request::Control(_) | Request::Query(QueryRequest::RemoteRange(..))) => {}
             Some(Request::Fetch(_) | Request::Query(_)) => *request = None,
         }
     }

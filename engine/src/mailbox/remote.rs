@@ -98,12 +98,12 @@ impl HistoryFetch {
 }
 
 /// What is kept elsewhere of a partition, and by whom.
-pub(crate) struct Kept {
+pub(crate) struct RemoteRange {
     pub range: Range<Offset>,
     pub by: Arc<dyn History>,
 }
 
-impl Kept {
+impl RemoteRange {
     /// The first offset that readers get, of a partition whose disk has them from `log_start` on. What was
     /// kept before a gap is gone.
     pub(crate) fn first(&self, log_start: Offset) -> Offset {

@@ -7,7 +7,7 @@ use thalweg_io::Nanos;
 
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::{Ack, AppendError, Appended};
-use crate::mailbox::atomic::JointPart;
+use crate::mailbox::atomic::AtomicPart;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::loss::{Losses, Refusal, RefusedBy};
@@ -34,7 +34,7 @@ pub(crate) enum AppendReply {
     /// A single append.
     One(AppendSlot),
     /// A part of a joint append.
-    Joint(JointPart),
+    Joint(AtomicPart),
 }
 
 /// Batches that are stored together or not at all.
@@ -104,7 +104,7 @@ impl ControlReply {
     }
 
     /// The shard stopped while the change was on its way to the disk, where it may be or not.
-    pub(crate) fn answer_unknown(mut self, error: AppendError) {
+    pub(crate) fn respond_unknown(mut self, error: AppendError) {
         if let Some(naming) = self.naming.take() {
             naming.leave_open();
         }
@@ -257,11 +257,11 @@ impl Arrival {
     /// Whether it may use what appends leave at the end of a WAL file: a change of the catalog can make
     /// room, and a part of a joint append may be stored on another shard already.
     pub(crate) fn has_reserve(&self) -> bool {
-        matches!(self, Arrival::Control(_)) || self.is_joint()
+        matches!(self, Arrival::Control(_)) || self.is_atomic()
     }
 
     /// Whether it is a part of an append over several shards.
-    pub(crate) fn is_joint(&self) -> bool {
+    pub(crate) fn is_atomic(&self) -> bool {
         let Arrival::Append(AppendRequest { reply: AppendReply::Joint(part), .. }) = self else {
             return false;
         };

@@ -9,6 +9,7 @@ use crate::config::trigger::Backlog;
 use crate::config::{PartitionConfig, SegmentConfig};
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::setbacks::Setbacks;
+use crate::maintain::walk::walk_partitions;
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::state::partitions::{Partition, RunRef};
 use crate::state::{Core, SegmentState, State};
@@ -90,13 +91,13 @@ pub(super) fn ripe_runs<'a>(
     now_ms: i64,
 ) -> &'a [RunRef] {
     let PartitionConfig { compact, compact_lag_ms, .. } = *partition.config;
-    let droppable_to = state.droppable_to(id, partition);
+    let retention_limit = state.retention_limit(id, partition);
     let ripe = |run: &RunRef| {
         let old = || state.newest_ms(run, now_ms) <= now_ms.saturating_sub_unsigned(compact_lag_ms);
-        (compact_lag_ms == 0 || old()) && run.end_offset <= droppable_to
+        (compact_lag_ms == 0 || old()) && run.end_offset <= retention_limit
     };
-    let is_left_alone = state.graces.get(&id).is_some_and(|grace| grace.is_left_alone);
-    let count = partition.runs.iter().take_while(|run| compact && !is_left_alone && ripe(run)).count();
+    let is_disabled = state.compaction.get(&id).is_some_and(|grace| grace.is_disabled);
+    let count = partition.runs.iter().take_while(|run| compact && !is_disabled && ripe(run)).count();
     &partition.runs[..count]
 }
 
@@ -151,29 +152,27 @@ fn to_compact(
     taken(NEW_BYTES_MAX.max(old_bytes)).or_else(|| taken(NEW_BYTES_MAX))
 }
 
-impl<B: Backend> Core<B> {
-    /// Which segments to rewrite next, if any; those of a partition whose keys were written over last.
-    pub(super) async fn pick_merge(&self, setbacks: &Setbacks) -> Option<Vec<FileNumber>> {
-        // The log goes first: it may need a file while this is written, and another soon after.
-        let reserve = 2 * self.state().wal.file_bytes;
-        let free_bytes = self.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
-        let scope = Scope { setbacks, now: self.reactor.now(), free_bytes, reserve };
-        let picked = pick(&self.state(), &self.config.segment, &scope);
-        if picked.is_some() || !self.state().partitions.has_compacted() {
-            return picked;
-        }
-        let now_ms = self.reactor.wall_ms();
-        let mut first = None;
-        self.walk_partitions(|id, partition| {
-            if first.is_none() && to_compact(&self.state(), id, partition, now_ms, &scope).is_some() {
-                first = Some(id);
-            }
-        })
-        .await;
-        // What is taken now is decided now.
-        let (state, id) = (self.state(), first?);
-        to_compact(&state, id, state.partitions.get(id)?, now_ms, &scope)
+/// Which segments to rewrite next, if any; those of a partition whose keys were written over last.
+pub(super) async fn pick_merge<B: Backend>(core: &Core<B>, setbacks: &Setbacks) -> Option<Vec<FileNumber>> {
+    // The log goes first: it may need a file while this is written, and another soon after.
+    let reserve = 2 * core.state().wal.file_bytes;
+    let free_bytes = core.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
+    let scope = Scope { setbacks, now: core.reactor.now(), free_bytes, reserve };
+    let picked = pick(&core.state(), &core.config.segment, &scope);
+    if picked.is_some() || !core.state().partitions.has_compacted() {
+        return picked;
     }
+    let now_ms = core.reactor.wall_ms();
+    let mut first = None;
+    walk_partitions(core, |id, partition| {
+        if first.is_none() && to_compact(&core.state(), id, partition, now_ms, &scope).is_some() {
+            first = Some(id);
+        }
+    })
+    .await;
+    // What is taken now is decided now.
+    let (state, id) = (core.state(), first?);
+    to_compact(&state, id, state.partitions.get(id)?, now_ms, &scope)
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Copying what is live of a partition into a new segment; compacted by key where it may be.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
-use thalweg_io::Backend;
+use thalweg_io::{Backend, Reactor};
 
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset};
@@ -17,9 +18,9 @@ use crate::record::cut::{Bounds, Piece, cut_piece};
 use crate::record::{BatchKind, BatchView, OpaqueFormat};
 use crate::scheduler::governor::Work;
 use crate::segment::{ENTRY_BYTES, IndexEntry, ReadError, SegmentReader, SegmentWriter, Window};
-use crate::state::Core;
-use crate::state::grace::Grace;
+use crate::state::grace::CompactionState;
 use crate::state::partitions::RunRef;
+use crate::state::{Core, State};
 
 /// For each input what was read last of its index and of its batches: partitions follow each other
 /// in both.
@@ -28,204 +29,202 @@ pub(super) type Windows = BTreeMap<FileNumber, (Window, Window)>;
 /// Longest run of a compacted partition, bytes, about: runs are what the next compactions choose from.
 const RUN_BYTES_MAX: u64 = 1 << 30;
 
-impl<B: Backend> Core<B> {
-    /// Looks at the keys of a stretch, if it is to be compacted: what is left of it depends on all of them.
-    pub(super) async fn compaction_of(
-        self: &Rc<Self>,
-        stretch: &Stretch,
-        windows: &mut Windows,
-    ) -> Result<Option<Rule>, MaintainError> {
-        if !stretch.compact {
+/// Looks at the keys of a stretch, if it is to be compacted: what is left of it depends on all of them.
+pub(super) async fn compaction_of<B: Backend>(
+    core: &Rc<Core<B>>,
+    stretch: &Stretch,
+    windows: &mut Windows,
+) -> Result<Option<Rule>, MaintainError> {
+    if !stretch.compact {
+        return Ok(None);
+    }
+    let format = core.config.opaque.as_ref().map(OpaqueFormat::records);
+    let mut keys = KeyMap::default();
+    let mut without_format = false;
+    // What is before `compacted_to` hides nothing that is left.
+    for run in stretch.runs.iter().filter(|run| run.end_offset > stretch.compacted_to) {
+        for_each_batch(core, stretch, run, stretch.log_start, windows, async |batch: BatchView| {
+            keys.note(&batch, format)?;
+            yield_after(&core.reactor, &batch).await;
+            without_format = batch.header().kind == BatchKind::Opaque && format.is_none();
+            let full = keys.end().is_some() || without_format;
+            Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })
+        .await?;
+        if without_format {
+            disable_compaction(core, stretch);
             return Ok(None);
         }
-        let format = self.config.opaque.as_ref().map(OpaqueFormat::records);
-        let mut keys = KeyMap::default();
-        let mut without_format = false;
-        // What is before `compacted_to` hides nothing that is left.
-        for run in stretch.runs.iter().filter(|run| run.end_offset > stretch.compacted_to) {
-            self.for_each_batch(stretch, run, stretch.log_start, windows, async |batch: BatchView| {
-                keys.note(&batch, format)?;
-                self.rest_behind(&batch).await;
-                without_format = batch.header().kind == BatchKind::Opaque && format.is_none();
-                let full = keys.end().is_some() || without_format;
-                Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-            })
-            .await?;
-            if without_format {
-                self.leave_alone(stretch);
-                return Ok(None);
+    }
+    let now_ms = core.reactor.wall_ms();
+    let before =
+        |age_ms: Option<u64>| age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub_unsigned(age_ms));
+    let PartitionConfig { tiered, retention, tombstone_age_ms, .. } = *stretch.config;
+    Ok(Some(Rule {
+        keys,
+        log_end: stretch.log_end,
+        seen_to: tombstone_horizon(&core.reactor, &core.state, stretch).min(stretch.tombstones_to),
+        unread_from: Offset(u64::MAX).into(),
+        tombstones_before_ms: before(Some(tombstone_age_ms)),
+        // Of a tiered partition that says what may leave the disk, by whole runs, and not what is gone.
+        records_before_ms: before(retention.age_max_ms.filter(|_| !tiered)),
+    }))
+}
+
+/// Without their format nothing is to be gained from opaque batches in this life.
+fn disable_compaction<B: Backend>(core: &Core<B>, stretch: &Stretch) {
+    tombstone_horizon(&core.reactor, &core.state, stretch);
+    if let Some(grace) = core.state_mut().compaction.get_mut(&stretch.partition) {
+        grace.is_disabled = true;
+    }
+}
+
+/// Up to where readers had time to see the tombstones of a partition.
+fn tombstone_horizon<B: Backend>(reactor: &Reactor<B>, state: &RefCell<State>, stretch: &Stretch) -> Offset {
+    let (log_end, now) = (stretch.log_end, reactor.now());
+    let mut state = state.borrow_mut();
+    if state.partitions.get(stretch.partition).is_none() {
+        return Offset(0); // deleted meanwhile
+    }
+    // What lies before its start may be kept elsewhere, and nobody have said so yet in this life.
+    let compacted_to = if stretch.log_start == Offset(0) { stretch.compacted_to } else { Offset(0) };
+    let grace = state.compaction.entry(stretch.partition);
+    let grace = grace.or_insert_with(|| CompactionState::new(compacted_to, log_end, now));
+    grace.seen_to(log_end, now, stretch.config.tombstone_age_ms)
+}
+
+/// Copies a stretch from offset `from` on, as one run. Returns where to go on: behind a piece of the
+/// length that the partition wants, or if the keys of a compacted one did not all fit in memory.
+pub(super) async fn copy_stretch<B: Backend>(
+    core: &Rc<Core<B>>,
+    writer: &mut SegmentWriter<'_, B>,
+    stretch: &Stretch,
+    from: Offset,
+    compaction: Option<&Rule>,
+    windows: &mut Windows,
+) -> Result<Option<Offset>, MaintainError> {
+    let Some(last) = stretch.runs.last() else { return Ok(None) };
+    let known = compaction.map_or(last.end_offset, |rule| rule.end(last.end_offset));
+    // What is behind the keys that fitted is copied as it is.
+    let compaction = compaction.filter(|_| from < known);
+    let mut end = if compaction.is_some() { known } else { last.end_offset };
+    let least = core.config.segment.own_bytes_min;
+    let most = if stretch.config.compact { RUN_BYTES_MAX } else { u64::MAX };
+    let wanted = stretch.config.segment_bytes_max.unwrap_or(u64::MAX).min(most);
+    let piece = piece_bytes(stretch.bytes(), Some(wanted), least);
+    let before = writer.bytes();
+    writer.begin_run(stretch.partition, from);
+    for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
+        if run.base_offset >= end {
+            break;
+        }
+        for_each_batch(core, stretch, run, from, windows, async |batch: BatchView| {
+            if writer.bytes() - before >= piece {
+                end = end.min(batch.base_offset());
+            }
+            if batch.base_offset() >= end {
+                return Ok(ControlFlow::Break(()));
+            }
+            copy_batch(core, writer, stretch, &batch, compaction).await?;
+            Ok(ControlFlow::Continue(()))
+        })
+        .await?;
+    }
+    // Who reads all of it one day compacts it then.
+    writer.end_run(end, compaction.is_some_and(|rule| rule.unread_from.get() >= end));
+    Ok((end < last.end_offset).then_some(end))
+}
+
+async fn copy_batch<B: Backend>(
+    core: &Core<B>,
+    writer: &mut SegmentWriter<'_, B>,
+    stretch: &Stretch,
+    batch: &BatchView,
+    compaction: Option<&Rule>,
+) -> Result<(), MaintainError> {
+    if planted(Planted::MergeLosesBatch) && batch.base_offset().0 % 16 == 9 {
+        return Ok(());
+    }
+    let Some(rule) = compaction else {
+        return Ok(writer.add(batch.header(), batch.bytes()).await?);
+    };
+    let format = core.config.opaque.as_ref().map(OpaqueFormat::records);
+    match compact_batch(batch, rule, format)? {
+        Keep::Whole => writer.add(batch.header(), batch.bytes()).await?,
+        Keep::Part(header, bytes) => writer.add(&header, &bytes).await?,
+        Keep::Nothing => {}
+        Keep::Unread(reason) => {
+            // Said once: from then on it is below what was compacted.
+            if batch.base_offset() >= stretch.compacted_to {
+                report_unreadable(core, batch, &reason);
+            }
+            writer.add(batch.header(), batch.bytes()).await?;
+        }
+    }
+    yield_after(&core.reactor, batch).await;
+    Ok(())
+}
+
+/// Lets a commit go first: looking at an opaque batch, which may be compressed, takes a while.
+async fn yield_after<B: Backend>(reactor: &Reactor<B>, batch: &BatchView) {
+    if batch.header().kind == BatchKind::Opaque {
+        reactor.yield_now().await;
+    }
+}
+
+fn report_unreadable<B: Backend>(core: &Core<B>, batch: &BatchView, reason: &str) {
+    core.metrics.borrow_mut().background_errors += 1;
+    let (partition, offset) = (batch.header().partition, batch.base_offset());
+    tracing::warn!(
+        shard = core.shard.0, %partition, %offset, reason,
+        "compaction can't read a batch, and keeps it as it is"
+    );
+}
+
+/// Gives the live batches of a run from `from` on, in order, until `visit` has enough.
+async fn for_each_batch<B: Backend>(
+    core: &Rc<Core<B>>,
+    stretch: &Stretch,
+    run: &RunRef,
+    from: Offset,
+    windows: &mut Windows,
+    mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
+) -> Result<(), MaintainError> {
+    let blame = |source| MaintainError::Segment { file: run.file, source };
+    let open = core.files.open(core.path(run.file), run.file).await.map_err(blame)?;
+    let reader = SegmentReader::new(&core.governor, Work::Upkeep, open.id(), open.len());
+    let first = open.trailer().footer_position + u64::from(run.first_entry) * ENTRY_BYTES as u64;
+    if windows.len() >= core.config.segment.merge_fan_in as usize && !windows.contains_key(&run.file) {
+        windows.clear(); // a partition may have runs in thousands of files
+    }
+    let windows = windows.entry(run.file).or_default();
+    let entries = reader.bytes_near(&mut windows.0, first, run.entry_count as usize * ENTRY_BYTES).await;
+    let entries: Vec<_> = entries
+        .map_err(blame)?
+        .chunks_exact(ENTRY_BYTES)
+        .map(IndexEntry::read)
+        .collect::<Result<_, _>>()
+        .map_err(|error| blame(ReadError::new(first, error)))?;
+    let from = from.max(stretch.log_start);
+    let bounds = Bounds { partition: stretch.partition, from, end: Offset(u64::MAX) };
+    for entry in entries.iter().filter(|entry| entry.end_offset > from) {
+        let bytes = reader.bytes_near(&mut windows.1, entry.position, entry.bytes as usize).await;
+        let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
+        let mut batches = Vec::new();
+        cut_piece(&piece, &bounds, &mut batches)
+            .map_err(|flaw| blame(ReadError::new(flaw.position, flaw.reason)))?;
+        for batch in batches {
+            if core.is_stopping() {
+                return Err(MaintainError::Closing);
+            }
+            let visited = visit(batch).await.map_err(|error| match error {
+                MaintainError::Read(source) => blame(source),
+                error => error,
+            });
+            if visited?.is_break() {
+                return Ok(());
             }
         }
-        let now_ms = self.reactor.wall_ms();
-        let before =
-            |age_ms: Option<u64>| age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub_unsigned(age_ms));
-        let PartitionConfig { tiered, retention, tombstone_age_ms, .. } = *stretch.config;
-        Ok(Some(Rule {
-            keys,
-            log_end: stretch.log_end,
-            seen_to: self.seen_to(stretch).min(stretch.tombstones_to),
-            unread_from: Offset(u64::MAX).into(),
-            tombstones_before_ms: before(Some(tombstone_age_ms)),
-            // Of a tiered partition that says what may leave the disk, by whole runs, and not what is gone.
-            records_before_ms: before(retention.age_max_ms.filter(|_| !tiered)),
-        }))
     }
-
-    /// Without their format nothing is to be gained from opaque batches in this life.
-    fn leave_alone(&self, stretch: &Stretch) {
-        self.seen_to(stretch);
-        if let Some(grace) = self.state_mut().graces.get_mut(&stretch.partition) {
-            grace.is_left_alone = true;
-        }
-    }
-
-    /// Up to where readers had time to see the tombstones of a partition.
-    fn seen_to(&self, stretch: &Stretch) -> Offset {
-        let (log_end, now) = (stretch.log_end, self.reactor.now());
-        let mut state = self.state_mut();
-        if state.partitions.get(stretch.partition).is_none() {
-            return Offset(0); // deleted meanwhile
-        }
-        // What lies before its start may be kept elsewhere, and nobody have said so yet in this life.
-        let compacted_to = if stretch.log_start == Offset(0) { stretch.compacted_to } else { Offset(0) };
-        let grace = state.graces.entry(stretch.partition);
-        let grace = grace.or_insert_with(|| Grace::new(compacted_to, log_end, now));
-        grace.seen_to(log_end, now, stretch.config.tombstone_age_ms)
-    }
-
-    /// Copies a stretch from offset `from` on, as one run. Returns where to go on: behind a piece of the
-    /// length that the partition wants, or if the keys of a compacted one did not all fit in memory.
-    pub(super) async fn copy_stretch(
-        self: &Rc<Self>,
-        writer: &mut SegmentWriter<'_, B>,
-        stretch: &Stretch,
-        from: Offset,
-        compaction: Option<&Rule>,
-        windows: &mut Windows,
-    ) -> Result<Option<Offset>, MaintainError> {
-        let Some(last) = stretch.runs.last() else { return Ok(None) };
-        let known = compaction.map_or(last.end_offset, |rule| rule.end(last.end_offset));
-        // What is behind the keys that fitted is copied as it is.
-        let compaction = compaction.filter(|_| from < known);
-        let mut end = if compaction.is_some() { known } else { last.end_offset };
-        let least = self.config.segment.own_bytes_min;
-        let most = if stretch.config.compact { RUN_BYTES_MAX } else { u64::MAX };
-        let wanted = stretch.config.segment_bytes_max.unwrap_or(u64::MAX).min(most);
-        let piece = piece_bytes(stretch.bytes(), Some(wanted), least);
-        let before = writer.bytes();
-        writer.begin_run(stretch.partition, from);
-        for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
-            if run.base_offset >= end {
-                break;
-            }
-            self.for_each_batch(stretch, run, from, windows, async |batch: BatchView| {
-                if writer.bytes() - before >= piece {
-                    end = end.min(batch.base_offset());
-                }
-                if batch.base_offset() >= end {
-                    return Ok(ControlFlow::Break(()));
-                }
-                self.copy_batch(writer, stretch, &batch, compaction).await?;
-                Ok(ControlFlow::Continue(()))
-            })
-            .await?;
-        }
-        // Who reads all of it one day compacts it then.
-        writer.end_run(end, compaction.is_some_and(|rule| rule.unread_from.get() >= end));
-        Ok((end < last.end_offset).then_some(end))
-    }
-
-    async fn copy_batch(
-        &self,
-        writer: &mut SegmentWriter<'_, B>,
-        stretch: &Stretch,
-        batch: &BatchView,
-        compaction: Option<&Rule>,
-    ) -> Result<(), MaintainError> {
-        if planted(Planted::MergeLosesBatch) && batch.base_offset().0 % 16 == 9 {
-            return Ok(());
-        }
-        let Some(rule) = compaction else {
-            return Ok(writer.add(batch.header(), batch.bytes()).await?);
-        };
-        let format = self.config.opaque.as_ref().map(OpaqueFormat::records);
-        match compact_batch(batch, rule, format)? {
-            Keep::Whole => writer.add(batch.header(), batch.bytes()).await?,
-            Keep::Part(header, bytes) => writer.add(&header, &bytes).await?,
-            Keep::Nothing => {}
-            Keep::Unread(reason) => {
-                // Said once: from then on it is below what was compacted.
-                if batch.base_offset() >= stretch.compacted_to {
-                    self.note_unread(batch, &reason);
-                }
-                writer.add(batch.header(), batch.bytes()).await?;
-            }
-        }
-        self.rest_behind(batch).await;
-        Ok(())
-    }
-
-    /// Lets a commit go first: looking at an opaque batch, which may be compressed, takes a while.
-    async fn rest_behind(&self, batch: &BatchView) {
-        if batch.header().kind == BatchKind::Opaque {
-            self.reactor.yield_now().await;
-        }
-    }
-
-    fn note_unread(&self, batch: &BatchView, reason: &str) {
-        self.metrics.borrow_mut().background_errors += 1;
-        let (partition, offset) = (batch.header().partition, batch.base_offset());
-        tracing::warn!(
-            shard = self.shard.0, %partition, %offset, reason,
-            "compaction can't read a batch, and keeps it as it is"
-        );
-    }
-
-    /// Gives the live batches of a run from `from` on, in order, until `visit` has enough.
-    async fn for_each_batch(
-        self: &Rc<Self>,
-        stretch: &Stretch,
-        run: &RunRef,
-        from: Offset,
-        windows: &mut Windows,
-        mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
-    ) -> Result<(), MaintainError> {
-        let blame = |source| MaintainError::Segment { file: run.file, source };
-        let open = self.files.open(self.path(run.file), run.file).await.map_err(blame)?;
-        let reader = SegmentReader::new(&self.governor, Work::Upkeep, open.id(), open.len());
-        let first = open.trailer().footer_position + u64::from(run.first_entry) * ENTRY_BYTES as u64;
-        if windows.len() >= self.config.segment.merge_fan_in as usize && !windows.contains_key(&run.file) {
-            windows.clear(); // a partition may have runs in thousands of files
-        }
-        let windows = windows.entry(run.file).or_default();
-        let entries = reader.bytes_near(&mut windows.0, first, run.entry_count as usize * ENTRY_BYTES).await;
-        let entries: Vec<_> = entries
-            .map_err(blame)?
-            .chunks_exact(ENTRY_BYTES)
-            .map(IndexEntry::read)
-            .collect::<Result<_, _>>()
-            .map_err(|error| blame(ReadError::new(first, error)))?;
-        let from = from.max(stretch.log_start);
-        let bounds = Bounds { partition: stretch.partition, from, end: Offset(u64::MAX) };
-        for entry in entries.iter().filter(|entry| entry.end_offset > from) {
-            let bytes = reader.bytes_near(&mut windows.1, entry.position, entry.bytes as usize).await;
-            let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
-            let mut batches = Vec::new();
-            cut_piece(&piece, &bounds, &mut batches)
-                .map_err(|flaw| blame(ReadError::new(flaw.position, flaw.reason)))?;
-            for batch in batches {
-                if self.ends() {
-                    return Err(MaintainError::Closing);
-                }
-                let visited = visit(batch).await.map_err(|error| match error {
-                    MaintainError::Read(source) => blame(source),
-                    error => error,
-                });
-                if visited?.is_break() {
-                    return Ok(());
-                }
-            }
-        }
-        Ok(())
-    }
+    Ok(())
 }

@@ -8,10 +8,14 @@ use thalweg_io::Backend;
 
 use crate::config::{PartitionConfig, Retention};
 use crate::ids::{FileNumber, Offset, PartitionId};
-use crate::mailbox::remote::Kept;
+use crate::mailbox::remote::RemoteRange;
 use crate::maintain::MaintainError;
+use crate::maintain::adopt::adopt;
 use crate::maintain::choose::ripe_runs;
-use crate::maintain::copy::Windows;
+use crate::maintain::copy::{Windows, compaction_of, copy_stretch};
+use crate::maintain::remove::remove_segment;
+use crate::maintain::seal::remove_built;
+use crate::maintain::walk::walk_partitions;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, ReadError, Run, SegmentIdentity, SegmentWriter};
@@ -51,11 +55,11 @@ fn tombstones_to(state: &State, id: PartitionId, partition: &Partition) -> Offse
     // It may become tiered before this compaction ends, and a value that goes now be uploaded by then: its
     // tombstone goes in a later one. What has left the disk before is in no upload.
     let most = if partition.config.tiered { Offset(u64::MAX) } else { partition.compacted_to };
-    let is_read = |kept: &&Kept| !kept.range.is_empty() && kept.range.end >= partition.log_start;
-    let Some(kept) = state.histories.get(&id).filter(is_read) else { return most };
+    let is_read = |kept: &&RemoteRange| !kept.range.is_empty() && kept.range.end >= partition.log_start;
+    let Some(kept) = state.remote_ranges.get(&id).filter(is_read) else { return most };
     // A trim that is on its way knows nothing of a compaction that begins now.
     let leaves_disk = partition.config.retention != Retention::default();
-    let stay = leaves_disk || state.begins_behind_history(id, partition);
+    let stay = leaves_disk || state.has_remote_prefix(id, partition);
     if stay { Offset(0) } else { kept.range.end.min(most) }
 }
 
@@ -120,149 +124,156 @@ struct Merged {
     compacted: Vec<(PartitionId, Offset)>,
 }
 
-impl<B: Backend> Core<B> {
-    /// Writes what is live in `inputs` to new segments and lets those take their place.
-    pub(super) async fn rewrite(self: &Rc<Self>, inputs: &[FileNumber]) -> Result<(), MaintainError> {
-        // All of them die on the way if their partitions are trimmed: nobody else may have them.
-        inputs.iter().for_each(|file| {
-            self.state_mut().take_segment(*file);
-        });
-        let done = self.rewrite_taken(inputs).await;
-        if done.is_err() {
-            inputs.iter().for_each(|file| self.state_mut().give_back_segment(*file));
-        }
-        done
+/// Writes what is live in `inputs` to new segments and lets those take their place.
+pub(super) async fn merge_segments<B: Backend>(
+    core: &Rc<Core<B>>,
+    inputs: &[FileNumber],
+) -> Result<(), MaintainError> {
+    // All of them die on the way if their partitions are trimmed: nobody else may have them.
+    inputs.iter().for_each(|file| {
+        core.state_mut().take_segment(*file);
+    });
+    let done = merge_taken(core, inputs).await;
+    if done.is_err() {
+        inputs.iter().for_each(|file| core.state_mut().give_back_segment(*file));
     }
+    done
+}
 
-    async fn rewrite_taken(self: &Rc<Self>, inputs: &[FileNumber]) -> Result<(), MaintainError> {
-        let replaced: BTreeSet<_> = inputs.iter().copied().collect();
-        let stretches = self.stretches(&replaced).await;
-        let made = |file: &FileNumber| self.state().segments.get(file).map(|segment| segment.created_ms);
-        let created_ms = inputs.iter().filter_map(made).max().unwrap_or_default();
-        let mut merged = Merged { created_ms, ..Merged::default() };
-        let written = self.write_merged(&stretches, &mut merged).await;
-        let Merged { built, compacted, .. } = merged;
-        if let Err(error) = written.and_then(|()| covers(&stretches, &built)) {
-            self.remove_built(&built).await;
-            return Err(error);
-        }
-        let mut changes: Vec<_> = inputs.iter().map(|file| Change::SegmentRemoved(*file)).collect();
-        changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
-        if planted(Planted::MergedRemovedEarly) {
-            self.adopt(&built, &replaced).await;
-            self.remove_merged(inputs).await;
-        }
-        if let Err(error) = self.commit_manifest(changes).await {
-            let error = MaintainError::from(error);
-            if !error.is_fatal() {
-                self.remove_built(&built).await;
-            }
-            return Err(error);
-        }
-        if !planted(Planted::MergedRemovedEarly) {
-            self.adopt(&built, &replaced).await;
-            self.remove_merged(inputs).await;
-        }
-        for (id, end) in compacted {
-            if let Some(partition) = self.state_mut().partitions.get_mut(id) {
-                partition.compacted_to = partition.compacted_to.max(end);
-            }
-        }
-        self.metrics.borrow_mut().segments_merged += inputs.len() as u64;
-        Ok(())
+async fn merge_taken<B: Backend>(core: &Rc<Core<B>>, inputs: &[FileNumber]) -> Result<(), MaintainError> {
+    let replaced: BTreeSet<_> = inputs.iter().copied().collect();
+    let stretches = plan_stretches(core, &replaced).await;
+    let made = |file: &FileNumber| core.state().segments.get(file).map(|segment| segment.created_ms);
+    let created_ms = inputs.iter().filter_map(made).max().unwrap_or_default();
+    let mut merged = Merged { created_ms, ..Merged::default() };
+    let written = write_merged(core, &stretches, &mut merged).await;
+    let Merged { built, compacted, .. } = merged;
+    if let Err(error) = written.and_then(|()| covers(&stretches, &built)) {
+        remove_built(core, &built).await;
+        return Err(error);
     }
-
-    /// Removes segments that nothing refers to any more.
-    async fn remove_merged(&self, inputs: &[FileNumber]) {
-        for file in inputs {
-            self.state_mut().segments.remove(file);
-            let unread = self.files.forget(*file);
-            self.remove_segment(*file, unread).await;
+    let mut changes: Vec<_> = inputs.iter().map(|file| Change::SegmentRemoved(*file)).collect();
+    changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
+    if planted(Planted::MergedRemovedEarly) {
+        adopt(&core.reactor, &core.state, &built, &replaced).await;
+        remove_merged(core, inputs).await;
+    }
+    if let Err(error) = core.commit_manifest(changes).await {
+        let error = MaintainError::from(error);
+        if !error.is_fatal() {
+            remove_built(core, &built).await;
+        }
+        return Err(error);
+    }
+    if !planted(Planted::MergedRemovedEarly) {
+        adopt(&core.reactor, &core.state, &built, &replaced).await;
+        remove_merged(core, inputs).await;
+    }
+    for (id, end) in compacted {
+        if let Some(partition) = core.state_mut().partitions.get_mut(id) {
+            partition.compacted_to = partition.compacted_to.max(end);
         }
     }
+    core.metrics.borrow_mut().segments_merged += inputs.len() as u64;
+    Ok(())
+}
 
-    /// Writes the stretches, segment after segment: at most two are open at a time.
-    async fn write_merged(
-        self: &Rc<Self>,
-        stretches: &[Stretch],
-        merged: &mut Merged,
-    ) -> Result<(), MaintainError> {
-        let mut windows = Windows::default();
-        for round in rounds(stretches, self.config.segment.own_bytes_min) {
-            let mut writer = self.merge_writer(merged.created_ms).await?;
-            if let Err(error) = self.write_round(&mut writer, &round, &mut windows, merged).await {
-                writer.abandon().await;
-                return Err(error);
-            }
-            merged.built.push(self.finish(writer).await?);
-        }
-        Ok(())
+/// Removes segments that nothing refers to any more.
+async fn remove_merged<B: Backend>(core: &Core<B>, inputs: &[FileNumber]) {
+    for file in inputs {
+        core.state_mut().segments.remove(file);
+        let unread = core.files.forget(*file);
+        remove_segment(core, *file, unread).await;
     }
+}
 
-    /// Ends a segment, all of which is read back: nobody who closes the log waits for that.
-    async fn finish(&self, writer: SegmentWriter<'_, B>) -> Result<Built, MaintainError> {
-        if self.ends() {
+/// Writes the stretches, segment after segment: at most two are open at a time.
+async fn write_merged<B: Backend>(
+    core: &Rc<Core<B>>,
+    stretches: &[Stretch],
+    merged: &mut Merged,
+) -> Result<(), MaintainError> {
+    let mut windows = Windows::default();
+    for round in rounds(stretches, core.config.segment.own_bytes_min) {
+        let mut writer = merge_writer(core, merged.created_ms).await?;
+        if let Err(error) = write_round(core, &mut writer, &round, &mut windows, merged).await {
             writer.abandon().await;
-            return Err(MaintainError::Closing);
+            return Err(error);
         }
-        Ok(writer.finish().await?)
+        merged.built.push(finish_segment(core, writer).await?);
     }
+    Ok(())
+}
 
-    /// Writes stretches to a segment that they share. What is behind a cut in one of them gets segments of
-    /// its own.
-    async fn write_round(
-        self: &Rc<Self>,
-        shared: &mut SegmentWriter<'_, B>,
-        round: &[&Stretch],
-        windows: &mut Windows,
-        merged: &mut Merged,
-    ) -> Result<(), MaintainError> {
-        for stretch in round {
-            let Some(start) = stretch.start() else { continue };
-            let compaction = self.compaction_of(stretch, windows).await?;
-            let compaction = compaction.as_ref();
-            let mut rest = self.copy_stretch(shared, stretch, start, compaction, windows).await?;
-            while let Some(from) = rest {
-                let mut writer = self.merge_writer(merged.created_ms).await?;
-                match self.copy_stretch(&mut writer, stretch, from, compaction, windows).await {
-                    Ok(behind) => rest = behind,
-                    Err(error) => {
-                        writer.abandon().await;
-                        return Err(error);
-                    }
+/// Ends a segment, all of which is read back: nobody who closes the log waits for that.
+async fn finish_segment<B: Backend>(
+    core: &Core<B>,
+    writer: SegmentWriter<'_, B>,
+) -> Result<Built, MaintainError> {
+    if core.is_stopping() {
+        writer.abandon().await;
+        return Err(MaintainError::Closing);
+    }
+    Ok(writer.finish().await?)
+}
+
+/// Writes stretches to a segment that they share. What is behind a cut in one of them gets segments of
+/// its own.
+async fn write_round<B: Backend>(
+    core: &Rc<Core<B>>,
+    shared: &mut SegmentWriter<'_, B>,
+    round: &[&Stretch],
+    windows: &mut Windows,
+    merged: &mut Merged,
+) -> Result<(), MaintainError> {
+    for stretch in round {
+        let Some(start) = stretch.start() else { continue };
+        let compaction = compaction_of(core, stretch, windows).await?;
+        let compaction = compaction.as_ref();
+        let mut rest = copy_stretch(core, shared, stretch, start, compaction, windows).await?;
+        while let Some(from) = rest {
+            let mut writer = merge_writer(core, merged.created_ms).await?;
+            match copy_stretch(core, &mut writer, stretch, from, compaction, windows).await {
+                Ok(behind) => rest = behind,
+                Err(error) => {
+                    writer.abandon().await;
+                    return Err(error);
                 }
-                merged.built.push(self.finish(writer).await?);
             }
-            if let Some((rule, last)) = compaction.zip(stretch.runs.last()) {
-                merged.compacted.push((stretch.partition, rule.end(last.end_offset)));
-            }
+            merged.built.push(finish_segment(core, writer).await?);
         }
-        Ok(())
+        if let Some((rule, last)) = compaction.zip(stretch.runs.last()) {
+            merged.compacted.push((stretch.partition, rule.end(last.end_offset)));
+        }
     }
+    Ok(())
+}
 
-    /// What is live in `inputs`, by partition and then offset.
-    async fn stretches(&self, inputs: &BTreeSet<FileNumber>) -> Vec<Stretch> {
-        let mut stretches = Vec::new();
-        let now_ms = self.reactor.wall_ms();
-        self.walk_partitions(|id, partition| {
-            add_stretches(&self.state(), id, partition, inputs, now_ms, &mut stretches);
-        })
-        .await;
-        stretches
-    }
+/// What is live in `inputs`, by partition and then offset.
+async fn plan_stretches<B: Backend>(core: &Core<B>, inputs: &BTreeSet<FileNumber>) -> Vec<Stretch> {
+    let mut stretches = Vec::new();
+    let now_ms = core.reactor.wall_ms();
+    walk_partitions(core, |id, partition| {
+        add_stretches(&core.state(), id, partition, inputs, now_ms, &mut stretches);
+    })
+    .await;
+    stretches
+}
 
-    async fn merge_writer(self: &Rc<Self>, created_ms: i64) -> Result<SegmentWriter<'_, B>, MaintainError> {
-        let number = self.state_mut().take_file_number();
-        let identity = SegmentIdentity {
-            file: number,
-            directory: self.directory,
-            shard: self.shard,
-            kind: SegmentKind::Merged,
-            created_ms,
-            sequence_end: 0,
-        };
-        Ok(SegmentWriter::create(&self.governor, self.path(number), identity).await?)
-    }
+async fn merge_writer<B: Backend>(
+    core: &Rc<Core<B>>,
+    created_ms: i64,
+) -> Result<SegmentWriter<'_, B>, MaintainError> {
+    let number = core.state_mut().take_file_number();
+    let identity = SegmentIdentity {
+        file: number,
+        directory: core.directory,
+        shard: core.shard,
+        kind: SegmentKind::Merged,
+        created_ms,
+        sequence_end: 0,
+    };
+    Ok(SegmentWriter::create(&core.governor, core.path(number), identity).await?)
 }
 
 /// Whether the new segments cover what the old ones did: nothing may be deleted otherwise.

@@ -15,10 +15,11 @@ mod retain;
 pub(crate) mod scrub;
 mod seal;
 mod setbacks;
-pub(crate) mod source;
+mod source;
 pub(crate) mod walk;
-mod watch;
+pub(crate) mod watch;
 
+use std::cell::RefCell;
 use std::future::Future as _;
 use std::io;
 use std::rc::Rc;
@@ -26,13 +27,20 @@ use std::rc::Rc;
 use thalweg_io::Backend;
 
 use crate::ids::FileNumber;
+use crate::maintain::choose::pick_merge;
 use crate::maintain::due::files_max;
-use crate::maintain::prepare::Spare;
+use crate::maintain::merge::merge_segments;
+use crate::maintain::prepare::{Spare, prepare_spare, wanted_spare};
+use crate::maintain::remove::remove_left_over;
+use crate::maintain::retain::{drop_dead_segments, enforce_retention, recycle};
+use crate::maintain::seal::{request_roll_by_age, seal_due};
 use crate::maintain::setbacks::Setbacks;
+use crate::maintain::source::SealMemory;
+use crate::maintain::watch::start_watching;
 use crate::manifest::{ManifestError, is_full};
 use crate::segment::ReadError;
-use crate::state::Core;
 use crate::state::failures::{Cause, Job};
+use crate::state::{Core, State};
 use crate::wal::ring::WalRing;
 
 /// How long to wait before trying again what the disk refused, µs.
@@ -79,92 +87,85 @@ impl MaintainError {
     }
 }
 
-impl<B: Backend> Core<B> {
-    /// Starts the background tasks.
-    pub(crate) fn start_maintenance(self: &Rc<Self>) {
-        self.maintenance_tasks.set(4);
-        self.reactor.spawn(keep_spares(self.clone()));
-        self.reactor.spawn(keep_sealed(self.clone()));
-        self.reactor.spawn(keep_retention(self.clone()));
-        self.reactor.spawn(merge(self.clone()));
-        self.start_watching();
-    }
+/// Starts the background tasks.
+pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
+    core.maintenance_tasks.set(4);
+    core.reactor.spawn(keep_spares(core.clone()));
+    core.reactor.spawn(keep_sealed(core.clone()));
+    core.reactor.spawn(keep_retention(core.clone()));
+    core.reactor.spawn(merge(core.clone()));
+    start_watching(core);
+}
 
-    fn ends(&self) -> bool {
-        let state = self.state();
-        state.closing || state.halted.is_some()
+/// The WAL gets no more room: appends are refused when it is full. Only for what keeps it going: a merge
+/// needs more space than they do.
+fn record_disk_full<B: Backend>(core: &Core<B>, what: &str) {
+    if !std::mem::replace(&mut core.state_mut().out_of_space, true) {
+        tracing::warn!(shard = core.shard.0, what, "no space left; appends stop when the WAL is full");
     }
+}
 
-    /// The WAL gets no more room: appends are refused when it is full. Only for what keeps it going: a merge
-    /// needs more space than they do.
-    fn note_full_disk(&self, what: &str) {
-        if !std::mem::replace(&mut self.state_mut().out_of_space, true) {
-            tracing::warn!(shard = self.shard.0, what, "no space left; appends stop when the WAL is full");
-        }
+/// Takes note of a failed step. Returns whether to go on.
+fn record_failure<B: Backend>(core: &Core<B>, job: Job, error: &MaintainError) -> bool {
+    let what = job.name();
+    if error.is_fatal() {
+        core.halt(&format!("{what}: {error}"));
+        return false;
     }
+    if matches!(error, MaintainError::Closing) {
+        return false;
+    }
+    core.metrics.borrow_mut().background_errors += 1;
+    let mut state = core.state_mut();
+    let before = state.failures.of(job);
+    state.failures.failed(job, error.cause(), error);
+    // A full disk, and a job that keeps failing in the same way, are logged once.
+    let known = before.is_some() && before == state.failures.of(job);
+    if !(known || error.cause() == Cause::NoSpace && state.out_of_space) {
+        tracing::warn!(shard = core.shard.0, what, %error, "a background step failed; trying again");
+    }
+    // Appends that wait for room may have to be refused now.
+    core.mailbox.wake();
+    true
+}
 
-    /// Takes note of a failed step. Returns whether to go on.
-    fn failed(&self, job: Job, error: &MaintainError) -> bool {
-        let what = job.name();
-        if error.is_fatal() {
-            self.halt(&format!("{what}: {error}"));
-            return false;
-        }
-        if matches!(error, MaintainError::Closing) {
-            return false;
-        }
-        self.metrics.borrow_mut().background_errors += 1;
-        let mut state = self.state_mut();
-        let before = state.failures.of(job);
-        state.failures.failed(job, error.cause(), error);
-        // A full disk, and a job that keeps failing in the same way, are logged once.
-        let known = before.is_some() && before == state.failures.of(job);
-        if !(known || error.cause() == Cause::NoSpace && state.out_of_space) {
-            tracing::warn!(shard = self.shard.0, what, %error, "a background step failed; trying again");
-        }
-        // Appends that wait for room may have to be refused now.
-        self.mailbox.wake();
-        true
-    }
+/// Takes note of a failure to make a WAL file while the shard opens.
+pub(crate) fn record_prepare_failure(state: &RefCell<State>, error: &MaintainError) {
+    let mut state = state.borrow_mut();
+    state.out_of_space = error.cause() == Cause::NoSpace;
+    state.failures.failed(Job::Prepare, error.cause(), error);
+}
 
-    /// Takes note of a failure to make a WAL file while the shard opens.
-    pub(crate) fn failed_to_prepare(&self, error: &MaintainError) {
-        let mut state = self.state_mut();
-        state.out_of_space = error.cause() == Cause::NoSpace;
-        state.failures.failed(Job::Prepare, error.cause(), error);
+/// Waits for a reason to look again, or `micros`.
+async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
+    if core.is_stopping() {
+        return;
     }
-
-    /// Waits for a reason to look again, or `micros`.
-    async fn rest(&self, micros: u64) {
-        if self.ends() {
-            return;
+    let mut event = Box::pin(core.maintain.listen());
+    let mut sleep = Box::pin(core.reactor.sleep_us(micros));
+    std::future::poll_fn(|context| {
+        if event.as_mut().poll(context).is_ready() || sleep.as_mut().poll(context).is_ready() {
+            return std::task::Poll::Ready(());
         }
-        let mut event = Box::pin(self.maintain.listen());
-        let mut sleep = Box::pin(self.reactor.sleep_us(micros));
-        std::future::poll_fn(|context| {
-            if event.as_mut().poll(context).is_ready() || sleep.as_mut().poll(context).is_ready() {
-                return std::task::Poll::Ready(());
-            }
-            std::task::Poll::Pending
-        })
-        .await;
-    }
+        std::task::Poll::Pending
+    })
+    .await;
 }
 
 /// Keeps spare WAL files ready.
 async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
-    while !core.ends() {
-        let step = match core.wanted_spare() {
-            Some(Spare::Recycled(dead)) => core.recycle(dead).await,
-            Some(Spare::New) => core.prepare_spare(false).await,
+    while !core.is_stopping() {
+        let step = match wanted_spare(&core) {
+            Some(Spare::Recycled(dead)) => recycle(&core, dead).await,
+            Some(Spare::New) => prepare_spare(&core, false).await,
             None => {
                 // Sealing has freed a file: none is missing any more.
                 core.state_mut().failures.succeeded(Job::Prepare);
-                core.rest(core.config.segment.check_interval_ms * 1000).await;
+                wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
                 continue;
             }
         };
-        if !core.settle(Job::Prepare, step).await {
+        if !finish_step(&core, Job::Prepare, step).await {
             break;
         }
     }
@@ -173,20 +174,21 @@ async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
 
 /// Seals full WAL files.
 async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
-    while !core.ends() {
-        core.ask_for_roll_by_age();
-        core.seal_memory.expire(core.reactor.now());
+    let memory = SealMemory::default();
+    while !core.is_stopping() {
+        request_roll_by_age(&core);
+        memory.expire(core.reactor.now());
         // After a failure one by one: what is the matter with one file holds no other up.
         let alone = core.state().failures.is_retrying(Job::Seal);
-        match core.seal_due(alone).await {
-            Ok(false) => core.rest(core.config.segment.check_interval_ms * 1000).await,
+        match seal_due(&core, alone, &memory).await {
+            Ok(false) => wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await,
             sealed => {
                 if sealed.is_ok() {
                     // Retention may let go of something now.
                     core.maintain.notify(usize::MAX);
                 }
                 core.mailbox.wake();
-                if !core.settle(Job::Seal, sealed.map(drop)).await {
+                if !finish_step(&core, Job::Seal, sealed.map(drop)).await {
                     break;
                 }
             }
@@ -197,15 +199,15 @@ async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
 
 /// Enforces retention and drops dead segments: by itself, because a merge may take minutes.
 async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
-    while !core.ends() {
-        core.remove_left_over().await;
-        core.enforce_retention().await;
-        match core.drop_dead_segments().await {
+    while !core.is_stopping() {
+        remove_left_over(&core).await;
+        enforce_retention(&core).await;
+        match drop_dead_segments(&core).await {
             Ok(()) => core.state_mut().failures.succeeded(Job::Retain),
-            Err(error) if core.failed(Job::Retain, &error) => {}
+            Err(error) if record_failure(&core, Job::Retain, &error) => {}
             Err(_) => break,
         }
-        core.rest(core.config.segment.check_interval_ms * 1000).await;
+        wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
     }
     core.task_ended();
 }
@@ -213,27 +215,27 @@ async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
 /// Merges and compacts.
 async fn merge<B: Backend>(core: Rc<Core<B>>) {
     let mut setbacks = Setbacks::default();
-    while !core.ends() {
+    while !core.is_stopping() {
         let retries_later = setbacks.any_rests(core.reactor.now());
-        let Some(inputs) = core.pick_merge(&setbacks).await else {
+        let Some(inputs) = pick_merge(&core, &setbacks).await else {
             if !retries_later {
                 // The segments that failed are gone, or need no merge any more.
                 core.state_mut().failures.succeeded(Job::Merge);
             }
-            core.rest(core.config.segment.check_interval_ms * 1000).await;
+            wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
             continue;
         };
-        match core.rewrite(&inputs).await {
-            Err(error) if !core.ends() => {
+        match merge_segments(&core, &inputs).await {
+            Err(error) if !core.is_stopping() => {
                 let at_fault = match &error {
                     MaintainError::Segment { file, .. } => std::slice::from_ref(file),
                     _ => &inputs,
                 };
                 setbacks.note(at_fault, core.reactor.now());
-                if !core.failed(Job::Merge, &error) {
+                if !record_failure(&core, Job::Merge, &error) {
                     break;
                 }
-                core.rest(RETRY_AFTER_US).await;
+                wait_for_work(&core, RETRY_AFTER_US).await;
             }
             Ok(_) => core.state_mut().failures.succeeded(Job::Merge),
             Err(_) => {}
@@ -242,42 +244,36 @@ async fn merge<B: Backend>(core: Rc<Core<B>>) {
     core.task_ended();
 }
 
-impl<B: Backend> Core<B> {
-    pub(crate) fn task_ended(&self) {
-        self.maintenance_tasks.set(self.maintenance_tasks.get() - 1);
-    }
+/// Whether the log may need a file before the next ones are sealed, if those are not hurried: half
+/// of the ring is full, or it has no more files left than are sealed in two steps.
+pub(crate) fn is_wal_low<B: Backend>(core: &Core<B>, wal: &WalRing) -> bool {
+    let left = wal.spares.len() + core.wal_files_max.saturating_sub(wal.files());
+    let at_once = files_max(&core.config, wal.file_bytes, core.wal_files_max);
+    wal.spares.is_empty() || (left <= (2 * at_once).max(core.wal_files_max / 2) && !wal.full.is_empty())
+}
 
-    /// Whether the log may need a file before the next ones are sealed, if those are not hurried: half
-    /// of the ring is full, or it has no more files left than are sealed in two steps.
-    pub(crate) fn is_pressed(&self, wal: &WalRing) -> bool {
-        let left = wal.spares.len() + self.wal_files_max.saturating_sub(wal.files());
-        let at_once = files_max(&self.config, wal.file_bytes, self.wal_files_max);
-        wal.spares.is_empty() || (left <= (2 * at_once).max(self.wal_files_max / 2) && !wal.full.is_empty())
-    }
-
-    /// A step of keeping the WAL went well, or is tried again a little later. Returns whether to
-    /// go on.
-    async fn settle(&self, job: Job, step: Result<(), MaintainError>) -> bool {
-        match step {
-            Ok(()) => {
-                let mut state = self.state_mut();
-                state.failures.succeeded(job);
-                if !state.wal.spares.is_empty() {
-                    state.out_of_space = false;
-                }
-                self.governor.set_urgent(self.is_pressed(&state.wal));
-                true
+/// A step of keeping the WAL went well, or is tried again a little later. Returns whether to
+/// go on.
+async fn finish_step<B: Backend>(core: &Core<B>, job: Job, step: Result<(), MaintainError>) -> bool {
+    match step {
+        Ok(()) => {
+            let mut state = core.state_mut();
+            state.failures.succeeded(job);
+            if !state.wal.spares.is_empty() {
+                state.out_of_space = false;
             }
-            Err(error) => {
-                if error.cause() == Cause::NoSpace {
-                    self.note_full_disk(job.name());
-                }
-                let go_on = self.failed(job, &error);
-                if go_on {
-                    self.rest(RETRY_AFTER_US).await;
-                }
-                go_on
+            core.governor.set_urgent(is_wal_low(core, &state.wal));
+            true
+        }
+        Err(error) => {
+            if error.cause() == Cause::NoSpace {
+                record_disk_full(core, job.name());
             }
+            let go_on = record_failure(core, job, &error);
+            if go_on {
+                wait_for_work(core, RETRY_AFTER_US).await;
+            }
+            go_on
         }
     }
 }

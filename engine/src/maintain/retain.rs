@@ -1,20 +1,23 @@
 //! Retention: what may go, and the segments nobody needs any more.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{Backend, Op, OpenMode};
+use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
 use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued};
 use crate::mailbox::slot::Slot;
 use crate::maintain::MaintainError;
-use crate::maintain::prepare::zero_fill;
+use crate::maintain::prepare::{keeps_dead, zero_fill};
+use crate::maintain::remove::{remove_file, remove_segment};
+use crate::maintain::walk::walk_partitions;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
-use crate::state::Core;
 use crate::state::partitions::{Partition, RunRef};
+use crate::state::{Core, State};
 use crate::wal::control::Control;
 use crate::wal::ring::SpareFile;
 
@@ -24,12 +27,12 @@ type TrimSlot = Arc<Slot<Result<PartitionId, ControlError>>>;
 /// Trims that retention has under way at once: they share groups with appends, which wait for them.
 const TRIMS_MAX: usize = 256;
 
-/// The new log start offset that `retention` allows, by whole runs, oldest first; `droppable_to` at most.
+/// The new log start offset that `retention` allows, by whole runs, oldest first; `retention_limit` at most.
 /// `newest_ms` says when the newest record of a run is from.
 fn retained_start(
     retention: &Retention,
     runs: &[RunRef],
-    droppable_to: Offset,
+    retention_limit: Offset,
     now_ms: i64,
     newest_ms: impl Fn(&RunRef) -> i64,
 ) -> Option<Offset> {
@@ -38,7 +41,7 @@ fn retained_start(
     for run in runs {
         let too_many = retention.bytes_max.is_some_and(|bytes_max| bytes - run.bytes >= bytes_max);
         let too_old = is_expired(retention, newest_ms(run), now_ms);
-        let stays = !too_many && !too_old || run.end_offset > droppable_to;
+        let stays = !too_many && !too_old || run.end_offset > retention_limit;
         if stays && !planted(Planted::RetentionTakesAll) {
             break;
         }
@@ -59,17 +62,17 @@ fn is_expired(retention: &Retention, timestamp_ms: i64, now_ms: i64) -> bool {
 /// all of it goes, also what is not sealed yet: nobody may write to it again for long.
 fn allowed_start(
     partition: &Partition,
-    droppable_to: Offset,
+    retention_limit: Offset,
     now_ms: i64,
     newest_ms: impl Fn(&RunRef) -> i64,
 ) -> Option<Offset> {
     let retention = &partition.config.retention;
-    let start = retained_start(retention, &partition.runs, droppable_to, now_ms, newest_ms);
+    let start = retained_start(retention, &partition.runs, retention_limit, now_ms, newest_ms);
     let sealed_end = partition.sealed_end();
     let mut rest = partition.tail.iter().rev().take_while(|entry| entry.end_offset() > sealed_end);
     let idle = partition.flushed == partition.log_end
         && partition.flushed > sealed_end
-        && partition.flushed <= droppable_to;
+        && partition.flushed <= retention_limit;
     let runs_go = start.unwrap_or(partition.log_start) >= sealed_end;
     // A batch without a timestamp has no age until it is sealed.
     let expired = |timestamp_ms| timestamp_ms >= 0 && is_expired(retention, timestamp_ms, now_ms);
@@ -78,125 +81,129 @@ fn allowed_start(
     if all_go { Some(partition.flushed) } else { start }
 }
 
-impl<B: Backend> Core<B> {
-    /// Trims partitions whose oldest runs may go, and waits until that is done.
-    pub(super) async fn enforce_retention(&self) {
-        let now_ms = self.reactor.wall_ms();
-        let mut due = Vec::new();
-        self.walk_partitions(|id, partition| {
-            if partition.config.retention == Retention::default() {
-                return;
-            }
-            let state = self.state();
-            let newest_ms = |run: &RunRef| state.newest_ms(run, now_ms);
-            let start = allowed_start(partition, state.droppable_to(id, partition), now_ms, newest_ms);
-            due.extend(start.filter(|start| *start > partition.log_start).map(|start| (id, start)));
-        })
-        .await;
-        for some in due.chunks(TRIMS_MAX) {
-            // A log that closes waits for what is queued.
-            if self.ends() || self.mailbox.is_closing() {
-                return;
-            }
-            let asked: Vec<_> = some.iter().map(|(id, start)| self.ask_for_trim(*id, *start)).collect();
-            for slot in asked {
-                // One that is refused is asked for again next time.
-                let _ = std::future::poll_fn(|context| slot.poll(context)).await;
-            }
+/// Trims partitions whose oldest runs may go, and waits until that is done.
+pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
+    let now_ms = core.reactor.wall_ms();
+    let mut due = Vec::new();
+    walk_partitions(core, |id, partition| {
+        if partition.config.retention == Retention::default() {
+            return;
+        }
+        let state = core.state();
+        let newest_ms = |run: &RunRef| state.newest_ms(run, now_ms);
+        let start = allowed_start(partition, state.retention_limit(id, partition), now_ms, newest_ms);
+        due.extend(start.filter(|start| *start > partition.log_start).map(|start| (id, start)));
+    })
+    .await;
+    for some in due.chunks(TRIMS_MAX) {
+        // A log that closes waits for what is queued.
+        if core.is_stopping() || core.mailbox.is_closing() {
+            return;
+        }
+        let asked: Vec<_> =
+            some.iter().map(|(id, start)| request_trim(&core.reactor, &core.state, *id, *start)).collect();
+        for slot in asked {
+            // One that is refused is asked for again next time.
+            let _ = std::future::poll_fn(|context| slot.poll(context)).await;
         }
     }
+}
 
-    fn ask_for_trim(&self, partition: PartitionId, log_start: Offset) -> TrimSlot {
-        let slot = Arc::new(Slot::new());
-        let control = Control::Trim { partition, log_start };
-        let arrival =
-            Arrival::Control(ControlRequest { control, begins: false, reply: Some(slot.clone().into()) });
-        let mut state = self.state_mut();
-        state.arrival_bytes += arrival.bytes_max();
-        state.arrivals.push_back(Queued { arrival, since: self.reactor.now() });
-        slot
-    }
+fn request_trim<B: Backend>(
+    reactor: &Reactor<B>,
+    state: &RefCell<State>,
+    partition: PartitionId,
+    log_start: Offset,
+) -> TrimSlot {
+    let slot = Arc::new(Slot::new());
+    let control = Control::Trim { partition, log_start };
+    let arrival =
+        Arrival::Control(ControlRequest { control, begins: false, reply: Some(slot.clone().into()) });
+    let mut state = state.borrow_mut();
+    state.arrival_bytes += arrival.bytes_max();
+    state.arrivals.push_back(Queued { arrival, since: reactor.now() });
+    slot
+}
 
-    /// Removes segments that no partition refers to, first from the manifest, then from the disk.
-    pub(super) async fn drop_dead_segments(self: &Rc<Self>) -> Result<(), MaintainError> {
-        let dead: Vec<(FileNumber, SegmentKind)> = {
-            let state = self.state();
-            let dead = state.segments.values().filter(|segment| segment.is_dead());
-            dead.map(|segment| (segment.meta.file, segment.meta.kind)).collect()
-        };
-        for (file, kind) in dead {
-            if kind == SegmentKind::Promoted && self.keeps_dead() {
-                self.maintain.notify(usize::MAX); // it becomes a WAL file again
-                continue;
-            }
-            if !self.state_mut().take_dead_segment(file) {
-                continue;
-            }
-            let unread = self.files.forget(file);
-            if planted(Planted::SegmentRemovedEarly) {
-                let _ = self.reactor.run(Op::Remove { path: self.path(file) }).await;
-            }
-            let committed = self.commit_manifest(vec![Change::SegmentRemoved(file)]).await;
-            committed.inspect_err(|_| self.state_mut().give_back_segment(file))?;
-            self.state_mut().segments.remove(&file);
-            self.remove_segment(file, unread).await;
-            self.metrics.borrow_mut().segments_removed += 1;
+/// Removes segments that no partition refers to, first from the manifest, then from the disk.
+pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result<(), MaintainError> {
+    let dead: Vec<(FileNumber, SegmentKind)> = {
+        let state = core.state();
+        let dead = state.segments.values().filter(|segment| segment.is_dead());
+        dead.map(|segment| (segment.meta.file, segment.meta.kind)).collect()
+    };
+    for (file, kind) in dead {
+        if kind == SegmentKind::Promoted && keeps_dead(core) {
+            core.maintain.notify(usize::MAX); // it becomes a WAL file again
+            continue;
         }
-        Ok(())
+        if !core.state_mut().take_dead_segment(file) {
+            continue;
+        }
+        let unread = core.files.forget(file);
+        if planted(Planted::SegmentRemovedEarly) {
+            let _ = core.reactor.run(Op::Remove { path: core.path(file) }).await;
+        }
+        let committed = core.commit_manifest(vec![Change::SegmentRemoved(file)]).await;
+        committed.inspect_err(|_| core.state_mut().give_back_segment(file))?;
+        core.state_mut().segments.remove(&file);
+        remove_segment(core, file, unread).await;
+        core.metrics.borrow_mut().segments_removed += 1;
     }
+    Ok(())
+}
 
-    /// Gives a dead promoted segment back to the WAL ring: its blocks are written already.
-    pub(super) async fn recycle(self: &Rc<Self>, number: FileNumber) -> Result<(), MaintainError> {
-        if !self.state_mut().take_dead_segment(number) {
-            return Ok(());
-        }
-        let file_bytes = self.state().wal.file_bytes;
-        let unread = self.files.forget(number);
-        // The file stops being a segment before its bytes change. If the engine ends in between,
-        // it is in no manifest, and opening takes it for what it is: nobody's.
-        let committed = self.commit_manifest(vec![Change::SegmentRemoved(number)]).await;
-        committed.inspect_err(|_| self.state_mut().give_back_segment(number))?;
-        self.state_mut().segments.remove(&number);
-        if !unread {
-            // Whoever reads it reads on; its blocks go with its last reader.
-            self.metrics.borrow_mut().segments_removed += 1;
-            self.remove_file(number).await;
-            return Ok(());
-        }
-        let (id, len) = match self.reactor.open(self.path(number), OpenMode::ReadWrite).await {
-            Ok(opened) => opened,
-            Err(error) => {
-                self.remove_file(number).await;
-                return Err(error.into());
-            }
-        };
-        let ready = async {
-            if len > file_bytes {
-                self.reactor.run(Op::Truncate { file: id, len: file_bytes }).await?;
-            }
-            zero_fill(&self.governor, id, len.min(file_bytes), file_bytes).await?;
-            self.reactor.run(Op::Sync { file: id }).await
-        };
-        let committed = match ready.await {
-            Ok(()) => {
-                let added = self.commit_manifest(vec![Change::WalFileAdded(number)]).await;
-                added.map_err(MaintainError::from)
-            }
-            Err(error) => Err(error.into()),
-        };
-        if let Err(error) = committed {
-            let _ = self.reactor.run(Op::Close { file: id }).await;
-            if !error.is_fatal() {
-                self.remove_file(number).await;
-            }
-            return Err(error);
-        }
-        let mut state = self.state_mut();
-        state.wal.spares.push_back(SpareFile { number, id });
-        drop(state);
-        self.metrics.borrow_mut().files_recycled += 1;
-        Ok(())
+/// Gives a dead promoted segment back to the WAL ring: its blocks are written already.
+pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) -> Result<(), MaintainError> {
+    if !core.state_mut().take_dead_segment(number) {
+        return Ok(());
     }
+    let file_bytes = core.state().wal.file_bytes;
+    let unread = core.files.forget(number);
+    // The file stops being a segment before its bytes change. If the engine ends in between,
+    // it is in no manifest, and opening takes it for what it is: nobody's.
+    let committed = core.commit_manifest(vec![Change::SegmentRemoved(number)]).await;
+    committed.inspect_err(|_| core.state_mut().give_back_segment(number))?;
+    core.state_mut().segments.remove(&number);
+    if !unread {
+        // Whoever reads it reads on; its blocks go with its last reader.
+        core.metrics.borrow_mut().segments_removed += 1;
+        remove_file(core, number).await;
+        return Ok(());
+    }
+    let (id, len) = match core.reactor.open(core.path(number), OpenMode::ReadWrite).await {
+        Ok(opened) => opened,
+        Err(error) => {
+            remove_file(core, number).await;
+            return Err(error.into());
+        }
+    };
+    let ready = async {
+        if len > file_bytes {
+            core.reactor.run(Op::Truncate { file: id, len: file_bytes }).await?;
+        }
+        zero_fill(&core.governor, id, len.min(file_bytes), file_bytes).await?;
+        core.reactor.run(Op::Sync { file: id }).await
+    };
+    let committed = match ready.await {
+        Ok(()) => {
+            let added = core.commit_manifest(vec![Change::WalFileAdded(number)]).await;
+            added.map_err(MaintainError::from)
+        }
+        Err(error) => Err(error.into()),
+    };
+    if let Err(error) = committed {
+        let _ = core.reactor.run(Op::Close { file: id }).await;
+        if !error.is_fatal() {
+            remove_file(core, number).await;
+        }
+        return Err(error);
+    }
+    let mut state = core.state_mut();
+    state.wal.spares.push_back(SpareFile { number, id });
+    drop(state);
+    core.metrics.borrow_mut().files_recycled += 1;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -271,8 +278,8 @@ mod tests {
         // The first is sealed too, and still cached.
         partition.tail = [entry(15, 2000), entry(20, 9000), entry(25, 3000)].into();
         (partition.flushed, partition.log_end) = (Offset(30), Offset(30));
-        let start_of = |partition: &Partition, droppable_to, now_ms| {
-            allowed_start(partition, Offset(droppable_to), now_ms, |run| run.max_timestamp_ms)
+        let start_of = |partition: &Partition, retention_limit, now_ms| {
+            allowed_start(partition, Offset(retention_limit), now_ms, |run| run.max_timestamp_ms)
                 .map(|start| start.0)
         };
         let start = |partition: &Partition, now_ms| start_of(partition, u64::MAX, now_ms);

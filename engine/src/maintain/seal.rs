@@ -3,23 +3,27 @@
 //! Several that many partitions share become one segment: its runs are longer by as much, and long
 //! ones need no merging.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
 use thalweg_io::{Backend, FileId, Op};
 
+use crate::config::Config;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
 use crate::maintain::MaintainError;
+use crate::maintain::adopt::{adopt, drop_sealed_entries};
 use crate::maintain::due::{Outlook, due, files_max};
 use crate::maintain::pieces::piece_bytes;
-use crate::maintain::source::Source;
+use crate::maintain::remove::remove_file;
+use crate::maintain::source::{SealMemory, Source};
 use crate::maintain::walk::STEP_PARTITIONS;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, IndexBuilder, SegmentIdentity, SegmentWriter, promote};
-use crate::state::Core;
 use crate::state::partitions::TailEntry;
+use crate::state::{Core, State};
 use crate::wal::ring::{SpareFile, WalFile};
 
 /// How long a file that is still being read waits to be closed before it is looked at again, µs.
@@ -71,308 +75,333 @@ impl Job {
     }
 }
 
-impl<B: Backend> Core<B> {
-    /// Asks for a new WAL file when the oldest record in the active one is old enough.
-    pub(super) fn ask_for_roll_by_age(&self) {
-        let (now_ms, age_max_ms) = (self.reactor.wall_ms(), self.config.segment.seal_age_max_ms);
-        let mut state = self.state_mut();
-        let Some(active) = &state.wal.active else { return };
-        let old = active.batch_bytes > 0 && active.is_old(now_ms, age_max_ms);
-        if old && !state.wal.spares.is_empty() {
-            state.roll_wanted = true;
-            self.mailbox.wake();
+/// Asks for a new WAL file when the oldest record in the active one is old enough.
+pub(super) fn request_roll_by_age<B: Backend>(core: &Core<B>) {
+    let (now_ms, age_max_ms) = (core.reactor.wall_ms(), core.config.segment.seal_age_max_ms);
+    let mut state = core.state_mut();
+    let Some(active) = &state.wal.active else { return };
+    let old = active.batch_bytes > 0 && active.is_old(now_ms, age_max_ms);
+    if old && !state.wal.spares.is_empty() {
+        state.roll_wanted = true;
+        core.mailbox.wake();
+    }
+}
+
+/// Seals the oldest full files, if it is time; one only if `alone`. Returns whether it was.
+pub(super) async fn seal_due<B: Backend>(
+    core: &Rc<Core<B>>,
+    alone: bool,
+    memory: &SealMemory,
+) -> Result<bool, MaintainError> {
+    let Some(job) = plan_seal(core, alone).await else { return Ok(false) };
+    let promoted = job.files.len() == 1
+        && is_promotable(&core.config, &core.state, job.partitions.len(), job.batch_bytes())
+        && !job.is_cut();
+    let built = if promoted {
+        vec![promote_file(core, &job, memory).await?]
+    } else {
+        build_segments(core, &job, memory).await?
+    };
+    let (sequence, group) = job.floor;
+    let leaves = |file: &&JobFile| promoted || file.shortened;
+    let mut changes: Vec<_> = Vec::new();
+    changes.extend(job.files.iter().filter(leaves).map(|file| Change::WalFileRemoved(file.number)));
+    changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
+    changes.push(Change::Floor { sequence, group });
+    let resolved = core.manifest.lock().await.manifest.joint_resolved.max(job.joint());
+    changes.push(Change::JointResolved(resolved));
+    if planted(Planted::WalRecycledEarly) {
+        adopt_sealed(core, &job, &built, promoted).await;
+    }
+    if let Err(error) = core.commit_manifest(changes).await {
+        let error = MaintainError::from(error);
+        if !error.is_fatal() && !promoted {
+            remove_built(core, &built).await;
+        }
+        return Err(error);
+    }
+    // An earlier segment of the same number may still be open.
+    for built in &built {
+        core.files.forget(built.meta.file);
+    }
+    if !planted(Planted::WalRecycledEarly) {
+        adopt_sealed(core, &job, &built, promoted).await;
+    }
+    {
+        let mut metrics = core.metrics.borrow_mut();
+        metrics.files_sealed += job.files.len() as u64;
+        metrics.files_promoted += u64::from(promoted);
+    }
+    for file in &job.files {
+        if !leaves(&file) {
+            retire_surplus_spare(core).await?;
+        } else if !promoted {
+            remove_file(core, file.number).await;
         }
     }
+    Ok(true)
+}
 
-    /// Seals the oldest full files, if it is time; one only if `alone`. Returns whether it was.
-    pub(super) async fn seal_due(self: &Rc<Self>, alone: bool) -> Result<bool, MaintainError> {
-        let Some(job) = self.plan_seal(alone).await else { return Ok(false) };
-        let promoted = job.files.len() == 1
-            && self.is_promotable(job.partitions.len(), job.batch_bytes())
-            && !job.is_cut();
-        let built =
-            if promoted { vec![self.promote_file(&job).await?] } else { self.build_segments(&job).await? };
-        let (sequence, group) = job.floor;
-        let leaves = |file: &&JobFile| promoted || file.shortened;
-        let mut changes: Vec<_> = Vec::new();
-        changes.extend(job.files.iter().filter(leaves).map(|file| Change::WalFileRemoved(file.number)));
-        changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
-        changes.push(Change::Floor { sequence, group });
-        let resolved = self.manifest.lock().await.manifest.joint_resolved.max(job.joint());
-        changes.push(Change::JointResolved(resolved));
-        if planted(Planted::WalRecycledEarly) {
-            self.adopt_sealed(&job, &built, promoted).await;
+/// Whether a file that so many partitions share, with so many bytes of batches, becomes a segment
+/// where it lies.
+fn is_promotable(config: &Config, state: &RefCell<State>, partitions: usize, batch_bytes: u64) -> bool {
+    let few = partitions <= config.segment.promote_partitions_max as usize;
+    few && partitions > 0 && batch_bytes >= state.borrow().wal.file_bytes / 2
+}
+
+/// How many of the full files to seal now, as one; 0 if they wait.
+fn files_due<B: Backend>(core: &Core<B>, alone: bool) -> usize {
+    let (now_ms, age_max_ms) = (core.reactor.wall_ms(), core.config.segment.seal_age_max_ms);
+    let state = core.state();
+    let wal = &state.wal;
+    let promotable =
+        |file: &WalFile| is_promotable(&core.config, &core.state, file.touched.len(), file.batch_bytes);
+    let most = files_max(&core.config, wal.file_bytes, core.wal_files_max);
+    let outlook = Outlook {
+        files_max: if alone { 1 } else { most },
+        old: wal.full.iter().any(|file| file.is_old(now_ms, age_max_ms)),
+        short: wal.spares.is_empty() || state.out_of_space,
+    };
+    let due = due(wal.full.iter().map(promotable), &outlook);
+    // The log goes on behind them: in another full file, else in the active one.
+    let followed = wal.full.len() + usize::from(wal.active.is_some());
+    due.min(followed.saturating_sub(1))
+}
+
+/// Takes note of what is in the full files that are due; of fewer, if not all of it is published.
+async fn plan_seal<B: Backend>(core: &Core<B>, alone: bool) -> Option<Job> {
+    for count in (1..=files_due(core, alone)).rev() {
+        let job = plan_files(core, count).await;
+        if job.is_some() {
+            return job;
         }
-        if let Err(error) = self.commit_manifest(changes).await {
-            let error = MaintainError::from(error);
-            if !error.is_fatal() && !promoted {
-                self.remove_built(&built).await;
-            }
-            return Err(error);
-        }
-        // An earlier segment of the same number may still be open.
-        for built in &built {
-            self.files.forget(built.meta.file);
-        }
-        if !planted(Planted::WalRecycledEarly) {
-            self.adopt_sealed(&job, &built, promoted).await;
-        }
-        {
-            let mut metrics = self.metrics.borrow_mut();
-            metrics.files_sealed += job.files.len() as u64;
-            metrics.files_promoted += u64::from(promoted);
-        }
-        for file in &job.files {
-            if !leaves(&file) {
-                self.retire_surplus_spare().await?;
-            } else if !promoted {
-                self.remove_file(file.number).await;
-            }
-        }
-        Ok(true)
     }
+    None
+}
 
-    /// Whether a file that so many partitions share, with so many bytes of batches, becomes a segment
-    /// where it lies.
-    fn is_promotable(&self, partitions: usize, batch_bytes: u64) -> bool {
-        let few = partitions <= self.config.segment.promote_partitions_max as usize;
-        few && partitions > 0 && batch_bytes >= self.state().wal.file_bytes / 2
-    }
-
-    /// How many of the full files to seal now, as one; 0 if they wait.
-    fn files_due(&self, alone: bool) -> usize {
-        let (now_ms, age_max_ms) = (self.reactor.wall_ms(), self.config.segment.seal_age_max_ms);
-        let state = self.state();
-        let wal = &state.wal;
-        let promotable = |file: &WalFile| self.is_promotable(file.touched.len(), file.batch_bytes);
-        let most = files_max(&self.config, wal.file_bytes, self.wal_files_max);
-        let outlook = Outlook {
-            files_max: if alone { 1 } else { most },
-            old: wal.full.iter().any(|file| file.is_old(now_ms, age_max_ms)),
-            short: wal.spares.is_empty() || state.out_of_space,
+/// Takes note of what is in the oldest `count` full files, if all of it is published.
+async fn plan_files<B: Backend>(core: &Core<B>, count: usize) -> Option<Job> {
+    let (mut job, positions, mut ids) = {
+        let state = core.state();
+        let files: Vec<_> = state.wal.full.iter().take(count).collect();
+        let count_behind = if planted(Planted::FloorTooEarly) { state.wal.full.len() } else { count };
+        let next = state.wal.full.get(count_behind).or(state.wal.active.as_ref())?;
+        let (first, last) = (files.first()?.sequence, files.last()?.sequence);
+        let sequence_end = WalSequence(last.0 + 1);
+        let [start, end] = [first, sequence_end].map(|at| WalPosition::new(at, 0, state.wal.file_bytes));
+        let job = Job {
+            files: files.iter().map(|file| JobFile::of(file)).collect(),
+            sequence_end,
+            partitions: Vec::new(),
+            floor: (next.sequence, next.first_group),
         };
-        let due = due(wal.full.iter().map(promotable), &outlook);
-        // The log goes on behind them: in another full file, else in the active one.
-        let followed = wal.full.len() + usize::from(wal.active.is_some());
-        due.min(followed.saturating_sub(1))
+        let ids: Vec<_> = files.iter().flat_map(|file| file.touched.iter().copied()).collect();
+        (job, start..end, ids)
+    };
+    ids.sort_unstable();
+    ids.dedup();
+    job.partitions.reserve_exact(ids.len());
+    for step in ids.chunks(STEP_PARTITIONS) {
+        step.iter().try_for_each(|id| take_entries(&core.config, &core.state, &mut job, *id, &positions))?;
+        core.reactor.yield_now().await;
     }
+    Some(job)
+}
 
-    /// Takes note of what is in the full files that are due; of fewer, if not all of it is published.
-    async fn plan_seal(&self, alone: bool) -> Option<Job> {
-        for count in (1..=self.files_due(alone)).rev() {
-            let job = self.plan_files(count).await;
-            if job.is_some() {
-                return job;
-            }
-        }
-        None
+/// Adds what a partition has in the files. None if some of it is not published yet: a group whose
+/// joint append is undecided.
+fn take_entries(
+    config: &Config,
+    state: &RefCell<State>,
+    job: &mut Job,
+    id: PartitionId,
+    positions: &Range<WalPosition>,
+) -> Option<()> {
+    let state = state.borrow();
+    let Some(partition) = state.partitions.get(id) else { return Some(()) };
+    let from = partition.tail.partition_point(|entry| entry.position < positions.start);
+    let to = partition.tail.partition_point(|entry| entry.position < positions.end);
+    let entries = partition.tail.range(from..to).filter(|entry| !partition.is_sealed(entry));
+    let mut entries: Vec<_> = entries.copied().collect();
+    if entries.last().is_some_and(|last| last.end_offset() > partition.flushed) {
+        return None;
     }
-
-    /// Takes note of what is in the oldest `count` full files, if all of it is published.
-    async fn plan_files(&self, count: usize) -> Option<Job> {
-        let (mut job, positions, mut ids) = {
-            let state = self.state();
-            let files: Vec<_> = state.wal.full.iter().take(count).collect();
-            let count_behind = if planted(Planted::FloorTooEarly) { state.wal.full.len() } else { count };
-            let next = state.wal.full.get(count_behind).or(state.wal.active.as_ref())?;
-            let (first, last) = (files.first()?.sequence, files.last()?.sequence);
-            let sequence_end = WalSequence(last.0 + 1);
-            let [start, end] = [first, sequence_end].map(|at| WalPosition::new(at, 0, state.wal.file_bytes));
-            let job = Job {
-                files: files.iter().map(|file| JobFile::of(file)).collect(),
-                sequence_end,
-                partitions: Vec::new(),
-                floor: (next.sequence, next.first_group),
-            };
-            let ids: Vec<_> = files.iter().flat_map(|file| file.touched.iter().copied()).collect();
-            (job, start..end, ids)
+    let least = config.segment.own_bytes_min;
+    let bytes = entries.iter().map(|entry| u64::from(entry.len)).sum();
+    let piece = piece_bytes(bytes, partition.config.segment_bytes_max, least);
+    while !entries.is_empty() {
+        let mut filled = 0;
+        let fits = |entry: &&TailEntry| {
+            let before = filled;
+            filled += u64::from(entry.len);
+            before < piece
         };
-        ids.sort_unstable();
-        ids.dedup();
-        job.partitions.reserve_exact(ids.len());
-        for step in ids.chunks(STEP_PARTITIONS) {
-            step.iter().try_for_each(|id| self.take_entries(&mut job, *id, &positions))?;
-            self.reactor.yield_now().await;
-        }
-        Some(job)
+        let count = entries.iter().take_while(fits).count();
+        let behind = entries.split_off(count);
+        job.partitions.push((id, std::mem::replace(&mut entries, behind)));
     }
+    Some(())
+}
 
-    /// Adds what a partition has in the files. None if some of it is not published yet: a group whose
-    /// joint append is undecided.
-    fn take_entries(&self, job: &mut Job, id: PartitionId, positions: &Range<WalPosition>) -> Option<()> {
-        let state = self.state();
-        let Some(partition) = state.partitions.get(id) else { return Some(()) };
-        let from = partition.tail.partition_point(|entry| entry.position < positions.start);
-        let to = partition.tail.partition_point(|entry| entry.position < positions.end);
-        let entries = partition.tail.range(from..to).filter(|entry| !partition.is_sealed(entry));
-        let mut entries: Vec<_> = entries.copied().collect();
-        if entries.last().is_some_and(|last| last.end_offset() > partition.flushed) {
-            return None;
-        }
-        let least = self.config.segment.own_bytes_min;
-        let bytes = entries.iter().map(|entry| u64::from(entry.len)).sum();
-        let piece = piece_bytes(bytes, partition.config.segment_bytes_max, least);
-        while !entries.is_empty() {
-            let mut filled = 0;
-            let fits = |entry: &&TailEntry| {
-                let before = filled;
-                filled += u64::from(entry.len);
-                before < piece
-            };
-            let count = entries.iter().take_while(fits).count();
-            let behind = entries.split_off(count);
-            job.partitions.push((id, std::mem::replace(&mut entries, behind)));
-        }
-        Some(())
+fn segment_identity<B: Backend>(
+    core: &Core<B>,
+    file: FileNumber,
+    kind: SegmentKind,
+    job: &Job,
+) -> SegmentIdentity {
+    SegmentIdentity {
+        file,
+        directory: core.directory,
+        shard: core.shard,
+        kind,
+        created_ms: core.reactor.wall_ms(),
+        sequence_end: job.sequence_end.0,
     }
+}
 
-    fn identity(&self, file: FileNumber, kind: SegmentKind, job: &Job) -> SegmentIdentity {
-        SegmentIdentity {
-            file,
-            directory: self.directory,
-            shard: self.shard,
-            kind,
-            created_ms: self.reactor.wall_ms(),
-            sequence_end: job.sequence_end.0,
-        }
-    }
-
-    async fn promote_file(self: &Rc<Self>, job: &Job) -> Result<Built, MaintainError> {
-        let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
-        let mut index = IndexBuilder::default();
-        let mut source = Source::new(self, &job.files);
-        let file_bytes = self.state().wal.file_bytes;
-        for (partition, entries) in &job.partitions {
-            index.begin_run(*partition, entries[0].base_offset);
-            let mut end = entries[0].base_offset;
-            for (at, entry) in entries.iter().enumerate() {
-                let (header, _) = source.batch(*partition, entry).await?;
-                index.add(&header, entry.position.split(file_bytes).1);
-                end = header.end_offset();
-                if at % 1024 == 1023 {
-                    self.reactor.yield_now().await;
-                }
-            }
-            index.end_run(end, false);
-        }
-        source.end().await;
-        if let Some(front) = self.state_mut().wal.full.front_mut() {
-            debug_assert_eq!(front.number, file.number);
-            front.shortened = true;
-        }
-        let identity = self.identity(file.number, SegmentKind::Promoted, job);
-        Ok(promote(&self.governor, file.id, file.end, identity, index).await?)
-    }
-
-    async fn build_segments(self: &Rc<Self>, job: &Job) -> Result<Vec<Built>, MaintainError> {
-        let own_min = self.config.segment.own_bytes_min;
-        let size = |entries: &[TailEntry]| entries.iter().map(|entry| u64::from(entry.len)).sum::<u64>();
-        // A segment holds one run of a partition.
-        let mut last = None;
-        let (own, shared): (Vec<_>, Vec<_>) = job
-            .partitions
-            .iter()
-            .partition(|(id, entries)| size(entries) >= own_min || last.replace(*id) == Some(*id));
-        // Compacted partitions keep to themselves: nothing else is written anew with their keys.
-        let is_compacted = |id| self.state().partitions.get(id).is_some_and(|known| known.config.compact);
-        let (compacted, shared): (Vec<_>, Vec<_>) = shared.into_iter().partition(|(id, _)| is_compacted(*id));
-        let shared = [shared, compacted].into_iter().filter(|partitions| !partitions.is_empty());
-        let shared = shared.map(|partitions| (partitions, SegmentKind::Shared));
-        let own = own.into_iter().map(|each| (vec![each], SegmentKind::Own));
-        let mut built = Vec::new();
-        let mut source = Source::new(self, &job.files);
-        for (partitions, kind) in shared.chain(own) {
-            match self.build_one(job, &mut source, &partitions, kind).await {
-                Ok(one) => built.push(one),
-                Err(error) => {
-                    self.remove_built(&built).await;
-                    return Err(error);
-                }
+async fn promote_file<B: Backend>(
+    core: &Rc<Core<B>>,
+    job: &Job,
+    memory: &SealMemory,
+) -> Result<Built, MaintainError> {
+    let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
+    let mut index = IndexBuilder::default();
+    let mut source = Source::new(core, &job.files);
+    let file_bytes = core.state().wal.file_bytes;
+    for (partition, entries) in &job.partitions {
+        index.begin_run(*partition, entries[0].base_offset);
+        let mut end = entries[0].base_offset;
+        for (at, entry) in entries.iter().enumerate() {
+            let (header, _) = source.batch(*partition, entry).await?;
+            index.add(&header, entry.position.split(file_bytes).1);
+            end = header.end_offset();
+            if at % 1024 == 1023 {
+                core.reactor.yield_now().await;
             }
         }
-        source.end().await;
-        Ok(built)
+        index.end_run(end, false);
     }
-
-    /// Removes segments that will not be used.
-    pub(super) async fn remove_built(&self, built: &[Built]) {
-        for built in built {
-            self.remove_file(built.meta.file).await;
-        }
+    source.end(memory).await;
+    if let Some(front) = core.state_mut().wal.full.front_mut() {
+        debug_assert_eq!(front.number, file.number);
+        front.shortened = true;
     }
+    let identity = segment_identity(core, file.number, SegmentKind::Promoted, job);
+    Ok(promote(&core.governor, file.id, file.end, identity, index).await?)
+}
 
-    async fn build_one(
-        self: &Rc<Self>,
-        job: &Job,
-        source: &mut Source<'_, B>,
-        partitions: &[&(PartitionId, Vec<TailEntry>)],
-        kind: SegmentKind,
-    ) -> Result<Built, MaintainError> {
-        let number = self.state_mut().take_file_number();
-        let identity = self.identity(number, kind, job);
-        let path = self.path(number);
-        let mut writer = SegmentWriter::create(&self.governor, path, identity).await?;
-        let filled = fill(&mut writer, source, partitions).await;
-        if let Err(error) = filled {
-            writer.abandon().await;
-            return Err(error);
-        }
-        Ok(writer.finish().await?)
-    }
-
-    /// The manifest has the new segments: the files' entries make way for them, and they are free.
-    async fn adopt_sealed(self: &Rc<Self>, job: &Job, built: &[Built], promoted: bool) {
-        self.adopt(built, &BTreeSet::new()).await;
-        let (touched, floor) = {
-            let mut state = self.state_mut();
-            let floor = WalPosition::new(job.floor.0, 0, state.wal.file_bytes);
-            let sealed = state.wal.full.iter_mut().take(job.files.len());
-            (sealed.flat_map(|file| std::mem::take(&mut file.touched)).collect(), floor)
-        };
-        self.drop_sealed_entries(touched, floor).await;
-        let mut state = self.state_mut();
-        for sealed in &job.files {
-            let Some(file) = state.wal.full.pop_front() else { return };
-            debug_assert_eq!(file.number, sealed.number);
-            if promoted || sealed.shortened {
-                self.close_later(file.id);
-            } else {
-                state.wal.spares.push_back(SpareFile { number: file.number, id: file.id });
+async fn build_segments<B: Backend>(
+    core: &Rc<Core<B>>,
+    job: &Job,
+    memory: &SealMemory,
+) -> Result<Vec<Built>, MaintainError> {
+    let own_min = core.config.segment.own_bytes_min;
+    let size = |entries: &[TailEntry]| entries.iter().map(|entry| u64::from(entry.len)).sum::<u64>();
+    // A segment holds one run of a partition.
+    let mut last = None;
+    let (own, shared): (Vec<_>, Vec<_>) = job
+        .partitions
+        .iter()
+        .partition(|(id, entries)| size(entries) >= own_min || last.replace(*id) == Some(*id));
+    // Compacted partitions keep to themselves: nothing else is written anew with their keys.
+    let is_compacted = |id| core.state().partitions.get(id).is_some_and(|known| known.config.compact);
+    let (compacted, shared): (Vec<_>, Vec<_>) = shared.into_iter().partition(|(id, _)| is_compacted(*id));
+    let shared = [shared, compacted].into_iter().filter(|partitions| !partitions.is_empty());
+    let shared = shared.map(|partitions| (partitions, SegmentKind::Shared));
+    let own = own.into_iter().map(|each| (vec![each], SegmentKind::Own));
+    let mut built = Vec::new();
+    let mut source = Source::new(core, &job.files);
+    for (partitions, kind) in shared.chain(own) {
+        match build_one(core, job, &mut source, &partitions, kind).await {
+            Ok(one) => built.push(one),
+            Err(error) => {
+                remove_built(core, &built).await;
+                return Err(error);
             }
         }
     }
+    source.end(memory).await;
+    Ok(built)
+}
 
-    /// Closes a file that has left the WAL, when nobody reads it any more.
-    pub(super) fn close_later(self: &Rc<Self>, id: FileId) {
-        if !self.leases.has(id) {
-            return drop(self.reactor.start(Op::Close { file: id }));
-        }
-        let core = self.clone();
-        self.reactor.spawn(async move {
-            while core.leases.has(id) {
-                core.reactor.sleep_us(CLOSE_AGAIN_US).await;
-            }
-            let _ = core.reactor.run(Op::Close { file: id }).await;
-        });
+/// Removes segments that will not be used.
+pub(super) async fn remove_built<B: Backend>(core: &Core<B>, built: &[Built]) {
+    for built in built {
+        remove_file(core, built.meta.file).await;
     }
+}
 
-    /// Recovery may have added files beyond the ring's size; let them go when they are free.
-    async fn retire_surplus_spare(self: &Rc<Self>) -> Result<(), MaintainError> {
-        let surplus = {
-            let mut state = self.state_mut();
-            let over = state.wal.files() > self.wal_files_max && state.wal.spares.len() > 1;
-            let last = state.wal.spares.back().filter(|spare| over && !state.wal.is_filling(spare.number));
-            last.is_some().then(|| state.wal.spares.pop_back()).flatten()
-        };
-        let Some(spare) = surplus else { return Ok(()) };
-        if let Err(error) = self.commit_manifest(vec![Change::WalFileRemoved(spare.number)]).await {
-            self.state_mut().wal.spares.push_back(spare);
-            return Err(error.into());
-        }
-        self.close_later(spare.id);
-        self.remove_file(spare.number).await;
-        Ok(())
+async fn build_one<B: Backend>(
+    core: &Rc<Core<B>>,
+    job: &Job,
+    source: &mut Source<'_, B>,
+    partitions: &[&(PartitionId, Vec<TailEntry>)],
+    kind: SegmentKind,
+) -> Result<Built, MaintainError> {
+    let number = core.state_mut().take_file_number();
+    let identity = segment_identity(core, number, kind, job);
+    let path = core.path(number);
+    let mut writer = SegmentWriter::create(&core.governor, path, identity).await?;
+    let filled = fill(&mut writer, source, partitions).await;
+    if let Err(error) = filled {
+        writer.abandon().await;
+        return Err(error);
     }
+    Ok(writer.finish().await?)
+}
+
+/// The manifest has the new segments: the files' entries make way for them, and they are free.
+async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built], promoted: bool) {
+    adopt(&core.reactor, &core.state, built, &BTreeSet::new()).await;
+    let (touched, floor) = {
+        let mut state = core.state_mut();
+        let floor = WalPosition::new(job.floor.0, 0, state.wal.file_bytes);
+        let sealed = state.wal.full.iter_mut().take(job.files.len());
+        (sealed.flat_map(|file| std::mem::take(&mut file.touched)).collect(), floor)
+    };
+    drop_sealed_entries(&core.reactor, &core.state, touched, floor).await;
+    let mut state = core.state_mut();
+    for sealed in &job.files {
+        let Some(file) = state.wal.full.pop_front() else { return };
+        debug_assert_eq!(file.number, sealed.number);
+        if promoted || sealed.shortened {
+            close_later(core, file.id);
+        } else {
+            state.wal.spares.push_back(SpareFile { number: file.number, id: file.id });
+        }
+    }
+}
+
+/// Closes a file that has left the WAL, when nobody reads it any more.
+pub(super) fn close_later<B: Backend>(core: &Rc<Core<B>>, id: FileId) {
+    if !core.leases.has(id) {
+        return drop(core.reactor.start(Op::Close { file: id }));
+    }
+    let task_core = core.clone();
+    core.reactor.spawn(async move {
+        while task_core.leases.has(id) {
+            task_core.reactor.sleep_us(CLOSE_AGAIN_US).await;
+        }
+        let _ = task_core.reactor.run(Op::Close { file: id }).await;
+    });
+}
+
+/// Recovery may have added files beyond the ring's size; let them go when they are free.
+async fn retire_surplus_spare<B: Backend>(core: &Rc<Core<B>>) -> Result<(), MaintainError> {
+    let surplus = {
+        let mut state = core.state_mut();
+        let over = state.wal.files() > core.wal_files_max && state.wal.spares.len() > 1;
+        let last = state.wal.spares.back().filter(|spare| over && !state.wal.is_filling(spare.number));
+        last.is_some().then(|| state.wal.spares.pop_back()).flatten()
+    };
+    let Some(spare) = surplus else { return Ok(()) };
+    if let Err(error) = core.commit_manifest(vec![Change::WalFileRemoved(spare.number)]).await {
+        core.state_mut().wal.spares.push_back(spare);
+        return Err(error.into());
+    }
+    close_later(core, spare.id);
+    remove_file(core, spare.number).await;
+    Ok(())
 }
 
 async fn fill<B: Backend>(

@@ -69,9 +69,9 @@ impl<'a, B: Backend> Source<'a, B> {
     }
 
     /// Lets go of what was read.
-    pub(super) async fn end(self) {
+    pub(super) async fn end(self, memory: &SealMemory) {
         let read = self.files.iter().zip(&self.loaded).filter(|(_, loaded)| loaded.is_some());
-        self.core.seal_memory.used(read.map(|(file, _)| file.end as usize).sum(), self.core.reactor.now());
+        memory.used(read.map(|(file, _)| file.end as usize).sum(), self.core.reactor.now());
         for loaded in self.loaded.into_iter().flatten() {
             loaded.release(&self.core.reactor).await;
         }
@@ -81,7 +81,7 @@ impl<'a, B: Backend> Source<'a, B> {
 /// The memory that files were last read into, and when. Each huge page that is taken anew stops the shard,
 /// and its commits: for 2.7 ms where the kernel had returned it to a hypervisor.
 #[derive(Default)]
-pub(crate) struct SealMemory(RefCell<Option<(Reserved, Nanos)>>);
+pub(super) struct SealMemory(RefCell<Option<(Reserved, Nanos)>>);
 
 impl SealMemory {
     fn used(&self, bytes: usize, now: Nanos) {

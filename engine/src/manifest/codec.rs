@@ -16,10 +16,10 @@
 //!
 //! Source: `docs/format.md`, "Manifest"; golden bytes in `tests/golden`.
 
+use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
-use crate::wal::control::{push_settings, read_name, read_settings};
 use crate::wire::{Fields, Malformed, check_crc, push_prefixed};
 
 /// Bytes before the changes.

@@ -1,5 +1,6 @@
 //! Step 2: get the bytes, from the tail cache, the WAL or a segment.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use thalweg_io::Backend;
@@ -7,12 +8,15 @@ use thalweg_io::Backend;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, Unchecked};
 use crate::planted::{Planted, planted};
+use crate::read::disk::{check_pieces, fetch_bytes, read_run, read_wal};
 use crate::read::locate::{Located, Target, locate, visible_end};
+use crate::read::remote::fetch_remote;
+use crate::read::wait::wait_at_end;
 use crate::record::BatchView;
 use crate::record::cut::Bounds;
-use crate::state::Core;
 use crate::state::cache::TailCache;
 use crate::state::partitions::{RunRef, TailEntry};
+use crate::state::{Core, State};
 
 /// Times a disk fetch looks again because the WAL moved on while it read.
 const RETRIES_MAX: u32 = 8;
@@ -30,186 +34,190 @@ enum Plan {
 }
 
 /// What looking in memory came to.
-enum Look {
+enum Lookup {
     Done(Result<Found, FetchError>),
     Wait,
     Disk(Plan, Bounds),
 }
 
-impl<B: Backend> Core<B> {
-    /// Answers a fetch now, later from disk, or when there is more; not at all if nobody waits for it.
-    /// Returns whether it is this shard that answers.
-    pub(crate) fn fetch(self: &Rc<Self>, request: FetchRequest) -> bool {
-        if !request.is_wanted() {
-            return false;
-        }
-        let Some(request) = self.fetch_elsewhere(request) else { return false };
-        match self.look(&request) {
-            Look::Done(answer) => request.slot.fill(answer),
-            Look::Wait => self.wait_at_end(request),
-            Look::Disk(plan, bounds) => self.fetch_from_disk(request, plan, bounds),
-        }
-        true
+/// Answers a fetch now, later from disk, or when there is more; not at all if nobody waits for it.
+/// Returns whether it is this shard that answers.
+pub(crate) fn serve_fetch<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest) -> bool {
+    if !request.is_wanted() {
+        return false;
     }
+    let Some(request) = fetch_remote(core, request) else { return false };
+    match lookup(core, &request) {
+        Lookup::Done(answer) => request.slot.fill(answer),
+        Lookup::Wait => wait_at_end(core, request),
+        Lookup::Disk(plan, bounds) => fetch_from_disk(core, request, plan, bounds),
+    }
+    true
+}
 
-    fn look(&self, request: &FetchRequest) -> Look {
-        let state = self.state();
-        let id = request.partition;
-        let Some(partition) = state.partitions.get(id) else {
-            return Look::Done(Err(FetchError::NoSuchPartition(id)));
-        };
-        let located = match locate(id, partition, request.from, request.level) {
-            Ok(located) => located,
-            Err(error) => return Look::Done(Err(error)),
-        };
-        let end = visible_end(partition, request.level);
-        let from = match request.from {
-            ReadFrom::Offset(offset) => offset,
-            ReadFrom::Earliest | ReadFrom::Timestamp(_) => partition.log_start,
-            ReadFrom::Latest => end,
-        };
-        let bounds = Bounds { partition: id, from, end };
-        match located {
-            Located::End if request.wait => Look::Wait,
-            Located::End => {
-                let log_start = partition.log_start;
-                Look::Done(Ok(Found { next: end, log_start, end, ..Found::default() }))
+fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
+    let state = core.state();
+    let id = request.partition;
+    let Some(partition) = state.partitions.get(id) else {
+        return Lookup::Done(Err(FetchError::NoSuchPartition(id)));
+    };
+    let located = match locate(id, partition, request.from, request.level) {
+        Ok(located) => located,
+        Err(error) => return Lookup::Done(Err(error)),
+    };
+    let end = visible_end(partition, request.level);
+    let from = match request.from {
+        ReadFrom::Offset(offset) => offset,
+        ReadFrom::Earliest | ReadFrom::Timestamp(_) => partition.log_start,
+        ReadFrom::Latest => end,
+    };
+    let bounds = Bounds { partition: id, from, end };
+    match located {
+        Located::End if request.wait => Lookup::Wait,
+        Located::End => {
+            let log_start = partition.log_start;
+            Lookup::Done(Ok(Found { next: end, log_start, end, ..Found::default() }))
+        }
+        Located::Run { index, target } => Lookup::Disk(Plan::Run(partition.runs[index], target), bounds),
+        Located::Tail { index } => {
+            let first = partition.tail[index];
+            // The cache still has what compaction has left out, and may let go of it in the middle of an
+            // upload: that would have a value, and not its tombstone.
+            let as_stored = request.for_history && partition.is_compacted() && partition.is_sealed(&first);
+            let entries = partition.tail.range(index..).take_while(|entry| entry.base_offset < end);
+            if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
+                return Lookup::Done(Ok(Found { log_start: partition.log_start, end, ..found }));
             }
-            Located::Run { index, target } => Look::Disk(Plan::Run(partition.runs[index], target), bounds),
-            Located::Tail { index } => {
-                let first = partition.tail[index];
-                // The cache still has what compaction has left out, and may let go of it in the middle of an
-                // upload: that would have a value, and not its tombstone.
-                let as_stored =
-                    request.for_history && partition.is_compacted() && partition.is_sealed(&first);
-                let entries = partition.tail.range(index..).take_while(|entry| entry.base_offset < end);
-                if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
-                    return Look::Done(Ok(Found { log_start: partition.log_start, end, ..found }));
+            if as_stored || state.wal.locate(first.position).is_none() {
+                // Sealed and no longer cached: the segment has it.
+                let run = partition.runs.partition_point(|run| run.end_offset <= first.base_offset);
+                if let Some(run) = partition.runs.get(run) {
+                    return Lookup::Disk(Plan::Run(*run, Target::Offset(first.base_offset)), bounds);
                 }
-                if as_stored || state.wal.locate(first.position).is_none() {
-                    // Sealed and no longer cached: the segment has it.
-                    let run = partition.runs.partition_point(|run| run.end_offset <= first.base_offset);
-                    if let Some(run) = partition.runs.get(run) {
-                        return Look::Disk(Plan::Run(*run, Target::Offset(first.base_offset)), bounds);
-                    }
-                }
-                // Accepted, let go of by the cache, and not on the disk yet: wait until it is.
-                let flushed = partition.flushed;
-                if first.end_offset() > flushed {
-                    return Look::Wait;
-                }
-                let entries = entries.take_while(|entry| entry.end_offset() <= flushed);
-                let file_bytes = state.wal.file_bytes;
-                Look::Disk(Plan::Wal(close_entries(entries, self.fetch_bytes(request), file_bytes)), bounds)
             }
+            // Accepted, let go of by the cache, and not on the disk yet: wait until it is.
+            let flushed = partition.flushed;
+            if first.end_offset() > flushed {
+                return Lookup::Wait;
+            }
+            let entries = entries.take_while(|entry| entry.end_offset() <= flushed);
+            let file_bytes = state.wal.file_bytes;
+            Lookup::Disk(
+                Plan::Wal(close_entries(
+                    entries,
+                    fetch_bytes(&core.config, &core.governor, request),
+                    file_bytes,
+                )),
+                bounds,
+            )
         }
     }
+}
 
-    fn fetch_from_disk(self: &Rc<Self>, request: FetchRequest, plan: Plan, bounds: Bounds) {
-        let mut state = self.state_mut();
-        if state.disk_fetches >= self.config.read.disk_fetches_max {
-            // Readers may take long, and what is to be kept elsewhere must not fall behind for good.
-            match request.for_history {
-                true => state.disk_queue.push_front(request),
-                false => state.disk_queue.push_back(request),
+fn fetch_from_disk<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest, plan: Plan, bounds: Bounds) {
+    let mut state = core.state_mut();
+    if state.disk_fetches >= core.config.read.disk_fetches_max {
+        // Readers may take long, and what is to be kept elsewhere must not fall behind for good.
+        match request.for_history {
+            true => state.disk_queue.push_front(request),
+            false => state.disk_queue.push_back(request),
+        }
+        return;
+    }
+    state.disk_fetches += 1;
+    drop(state);
+    let task_core = core.clone();
+    core.reactor.spawn(async move {
+        let answer = read_plan(&task_core, &request, plan, bounds).await;
+        match answer {
+            Ok(Some(fetched)) => request.slot.fill(Ok(fetched)),
+            Err(_) if planted(Planted::ReadErrorIsEnd) => {
+                let Bounds { end, .. } = bounds;
+                request.slot.fill(Ok(Found { next: end, end, ..Found::default() }));
             }
+            Err(error) => request.slot.fill(Err(error)),
+            // The records moved or went away: look again from the start.
+            Ok(None) => task_core.state_mut().disk_queue.push_front(request),
+        }
+        task_core.state_mut().disk_fetches -= 1;
+        fetch_queued(&task_core);
+    });
+}
+
+/// Lets queued fetches have the disk, as many as may.
+fn fetch_queued<B: Backend>(core: &Rc<Core<B>>) {
+    loop {
+        let mut state = core.state_mut();
+        if state.disk_fetches >= core.config.read.disk_fetches_max {
             return;
         }
-        state.disk_fetches += 1;
+        let Some(next) = state.disk_queue.pop_front() else { return };
         drop(state);
-        let core = self.clone();
-        self.reactor.spawn(async move {
-            let answer = core.read_plan(&request, plan, bounds).await;
-            match answer {
-                Ok(Some(fetched)) => request.slot.fill(Ok(fetched)),
-                Err(_) if planted(Planted::ReadErrorIsEnd) => {
-                    let Bounds { end, .. } = bounds;
-                    request.slot.fill(Ok(Found { next: end, end, ..Found::default() }));
-                }
-                Err(error) => request.slot.fill(Err(error)),
-                // The records moved or went away: look again from the start.
-                Ok(None) => core.state_mut().disk_queue.push_front(request),
-            }
-            core.state_mut().disk_fetches -= 1;
-            core.fetch_queued();
-        });
+        serve_fetch(core, next);
     }
+}
 
-    /// Lets queued fetches have the disk, as many as may.
-    fn fetch_queued(self: &Rc<Self>) {
-        loop {
-            let mut state = self.state_mut();
-            if state.disk_fetches >= self.config.read.disk_fetches_max {
-                return;
+/// Reads what was planned. Answers `None` if there is nothing left of it.
+async fn read_plan<B: Backend>(
+    core: &Rc<Core<B>>,
+    request: &FetchRequest,
+    mut plan: Plan,
+    bounds: Bounds,
+) -> Result<Option<Found>, FetchError> {
+    for _ in 0..RETRIES_MAX {
+        let read = match &plan {
+            Plan::Wal(entries) => read_wal(core, request, entries, &bounds).await,
+            Plan::Run(run, target) => read_run(core, request, run, *target, &bounds).await,
+        };
+        let checked = match read {
+            Ok(read) if !request.check => {
+                return Ok(build_response(&core.state, request, Vec::new(), read.pieces, read.next, &bounds));
             }
-            let Some(next) = state.disk_queue.pop_front() else { return };
-            drop(state);
-            self.fetch(next);
+            Ok(read) => {
+                let target = if let Plan::Run(_, target) = &plan { Some(*target) } else { None };
+                check_pieces(&core.reactor, &read, target).await.map(|batches| (batches, read.next))
+            }
+            Err(error) => Err(error),
+        };
+        let (file, flaw) = match checked {
+            Ok((batches, next)) => {
+                return Ok(build_response(&core.state, request, batches, Vec::new(), next, &bounds));
+            }
+            Err(error) => error,
+        };
+        // The place may have been recycled while we read it. If the records are elsewhere by
+        // now, read them there; if they should still be here, they are damaged.
+        match lookup(core, request) {
+            Lookup::Done(answer) => return answer.map(Some),
+            Lookup::Wait => return Ok(None),
+            Lookup::Disk(again, _) if again.is(&plan) => {
+                return Err(FetchError::Storage {
+                    partition: request.partition,
+                    offset: bounds.from,
+                    file,
+                    position: flaw.position,
+                    reason: flaw.reason,
+                });
+            }
+            Lookup::Disk(again, _) => plan = again,
         }
     }
+    Ok(None)
+}
 
-    /// Reads what was planned. Answers `None` if there is nothing left of it.
-    async fn read_plan(
-        self: &Rc<Self>,
-        request: &FetchRequest,
-        mut plan: Plan,
-        bounds: Bounds,
-    ) -> Result<Option<Found>, FetchError> {
-        for _ in 0..RETRIES_MAX {
-            let read = match &plan {
-                Plan::Wal(entries) => self.read_wal(request, entries, &bounds).await,
-                Plan::Run(run, target) => self.read_run(request, run, *target, &bounds).await,
-            };
-            let checked = match read {
-                Ok(read) if !request.check => {
-                    return Ok(self.answer_with(request, Vec::new(), read.pieces, read.next, &bounds));
-                }
-                Ok(read) => {
-                    let target = if let Plan::Run(_, target) = &plan { Some(*target) } else { None };
-                    self.check_pieces(&read, target).await.map(|batches| (batches, read.next))
-                }
-                Err(error) => Err(error),
-            };
-            let (file, flaw) = match checked {
-                Ok((batches, next)) => {
-                    return Ok(self.answer_with(request, batches, Vec::new(), next, &bounds));
-                }
-                Err(error) => error,
-            };
-            // The place may have been recycled while we read it. If the records are elsewhere by
-            // now, read them there; if they should still be here, they are damaged.
-            match self.look(request) {
-                Look::Done(answer) => return answer.map(Some),
-                Look::Wait => return Ok(None),
-                Look::Disk(again, _) if again.is(&plan) => {
-                    return Err(FetchError::Storage {
-                        partition: request.partition,
-                        offset: bounds.from,
-                        file,
-                        position: flaw.position,
-                        reason: flaw.reason,
-                    });
-                }
-                Look::Disk(again, _) => plan = again,
-            }
-        }
-        Ok(None)
-    }
-
-    fn answer_with(
-        &self,
-        request: &FetchRequest,
-        batches: Vec<BatchView>,
-        unchecked: Vec<Unchecked>,
-        next: Offset,
-        bounds: &Bounds,
-    ) -> Option<Found> {
-        let state = self.state();
-        let partition = state.partitions.get(request.partition)?;
-        let next = next.min(bounds.end);
-        let end = visible_end(partition, request.level);
-        Some(Found { batches, lent: Vec::new(), unchecked, next, log_start: partition.log_start, end })
-    }
+fn build_response(
+    state: &RefCell<State>,
+    request: &FetchRequest,
+    batches: Vec<BatchView>,
+    unchecked: Vec<Unchecked>,
+    next: Offset,
+    bounds: &Bounds,
+) -> Option<Found> {
+    let state = state.borrow();
+    let partition = state.partitions.get(request.partition)?;
+    let next = next.min(bounds.end);
+    let end = visible_end(partition, request.level);
+    Some(Found { batches, lent: Vec::new(), unchecked, next, log_start: partition.log_start, end })
 }
 
 impl Plan {

@@ -7,4 +7,5 @@
 mod disk;
 pub(crate) mod fetch;
 pub(crate) mod locate;
+mod remote;
 pub(crate) mod wait;

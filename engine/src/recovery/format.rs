@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use thalweg_io::{AlignedBuf, Backend, Op, Reactor};
 
+use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, PartitionId, WalSequence};
 use crate::maintain::prepare::make_file;
 use crate::manifest::{Change, Edit, Manifest, ManifestFile};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::governor::Governor;
-use crate::state::core::file_path;
 
 /// Files a fresh WAL ring has.
 pub(crate) const WAL_FILES_FIRST: u64 = 2;

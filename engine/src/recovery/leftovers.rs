@@ -6,13 +6,20 @@ use std::path::Path;
 
 use thalweg_io::{BLOCK, Backend, Entry, Op, OpenMode};
 
+use crate::files::names::file_number;
 use crate::files::reread::read;
-use crate::manifest::is_full;
+use crate::manifest::{generation_of, is_full};
 use crate::recovery::quarantine::Quarantine;
 use crate::recovery::recover::Recovering;
 use crate::segment::read_trailer;
-use crate::state::core::{file_number, is_temporary};
 use crate::wal::file_header::FileHeader;
+
+/// Whether a name is one under which the engine writes a WAL file, a segment or a manifest before it is
+/// complete.
+pub(crate) fn is_temporary(name: &str) -> bool {
+    let is_ours = |stem: &str| generation_of(stem).is_some() || file_number(&format!("{stem}.log")).is_some();
+    name.strip_suffix(".tmp").is_some_and(is_ours)
+}
 
 impl<B: Backend> Recovering<B> {
     /// Removes the files that an earlier process left half written.

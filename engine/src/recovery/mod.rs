@@ -1,7 +1,7 @@
 //! Opening a data directory: creates a new one, or rebuilds each shard's state from its files.
 
 pub(crate) mod format;
-mod leftovers;
+pub(crate) mod leftovers;
 pub(crate) mod open;
 pub(crate) mod quarantine;
 pub(crate) mod recover;

@@ -9,12 +9,13 @@ use thalweg_io::lock::LockError;
 use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
 use crate::config::{Config, ConfigError, WalConfig};
+use crate::files::names::file_number;
 use crate::ids::{GroupNumber, ShardId};
 use crate::manifest::generation_of;
 use crate::planted::{Planted, planted};
 use crate::recovery::format::{WAL_FILES_FIRST, format};
-use crate::recovery::recover::{FoundJoint, RecoverError, ShardPlace};
-use crate::state::core::{file_number, is_temporary};
+use crate::recovery::leftovers::is_temporary;
+use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace};
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
 
 /// Why an engine did not open. Nothing was changed, unless the reason is an I/O error.
@@ -240,16 +241,16 @@ async fn remove_manifests<B: Backend>(reactor: &Reactor<B>, dir: &Path) -> io::R
 }
 
 /// What one shard's WAL says about joint appends.
-pub(crate) struct JointsOfShard {
+pub(crate) struct AtomicsOfShard {
     pub shard: ShardId,
-    pub found: Vec<FoundJoint>,
+    pub found: Vec<FoundAtomic>,
     /// Joint appends up to this one are decided there.
     pub resolved: u64,
 }
 
 /// Decides which joint appends are whole. For each shard that has a part of one that is not, gives
 /// the group to cut before.
-pub(crate) fn decide_joints(shards: &[JointsOfShard]) -> BTreeMap<ShardId, GroupNumber> {
+pub(crate) fn decide_atomics(shards: &[AtomicsOfShard]) -> BTreeMap<ShardId, GroupNumber> {
     let mut cuts: BTreeMap<ShardId, GroupNumber> = BTreeMap::new();
     // The WAL of a shard may have tens of thousands.
     let group_of: BTreeMap<(ShardId, u64), GroupNumber> = shards
@@ -266,7 +267,7 @@ pub(crate) fn decide_joints(shards: &[JointsOfShard]) -> BTreeMap<ShardId, Group
         let broken = shards.iter().find_map(|shard| {
             let mut standing = shard.found.iter().filter(|joint| standing(shard.shard, joint.group));
             let asked = if planted(Planted::JointDecidedByOne) { 1 } else { usize::MAX };
-            let has_all = |joint: &FoundJoint| {
+            let has_all = |joint: &FoundAtomic| {
                 joint.shards.iter().take(asked).all(|id| has_part(*id, joint.transaction))
             };
             let broken = standing.find(|joint| !has_all(joint));
@@ -278,7 +279,7 @@ pub(crate) fn decide_joints(shards: &[JointsOfShard]) -> BTreeMap<ShardId, Group
 }
 
 /// The number of the next joint append: larger than any before.
-pub(crate) fn next_joint(shards: &[JointsOfShard]) -> u64 {
+pub(crate) fn next_joint(shards: &[AtomicsOfShard]) -> u64 {
     if planted(Planted::JointNumberReused) {
         return 1;
     }
@@ -354,19 +355,19 @@ mod tests {
         }
     }
 
-    fn shard(id: u16, resolved: u64, found: &[(u64, &[u16], u64)]) -> JointsOfShard {
-        let found = found.iter().map(|(transaction, shards, group)| FoundJoint {
+    fn shard(id: u16, resolved: u64, found: &[(u64, &[u16], u64)]) -> AtomicsOfShard {
+        let found = found.iter().map(|(transaction, shards, group)| FoundAtomic {
             transaction: *transaction,
             shards: shards.iter().map(|id| ShardId(*id)).collect(),
             group: GroupNumber(*group),
         });
-        JointsOfShard { shard: ShardId(id), found: found.collect(), resolved }
+        AtomicsOfShard { shard: ShardId(id), found: found.collect(), resolved }
     }
 
     #[track_caller]
-    fn check(shards: &[JointsOfShard], want: &[(u16, u64)]) {
+    fn check(shards: &[AtomicsOfShard], want: &[(u16, u64)]) {
         let want = want.iter().map(|(shard, group)| (ShardId(*shard), GroupNumber(*group))).collect();
-        assert_eq!(decide_joints(shards), want);
+        assert_eq!(decide_atomics(shards), want);
     }
 
     #[test]

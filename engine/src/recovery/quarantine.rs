@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use thalweg_io::{AlignedBuf, Backend, Durability, Op, OpenMode, Reactor};
 
-use crate::state::core::file_number;
+use crate::files::names::file_number;
 
 /// So many of the newest files stay whatever their size.
 const KEPT_FILES_MIN: usize = 5;

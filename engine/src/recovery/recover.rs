@@ -10,20 +10,21 @@ use std::sync::Arc;
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor, Region};
 
 use crate::config::Config;
+use crate::files::names::file_path;
 use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
-use crate::maintain::source::SealMemory;
+use crate::maintain::prepare::prepare_spare;
+use crate::maintain::record_prepare_failure;
 use crate::manifest::{Loaded, Manifest, ManifestError, ManifestFile, is_full, load};
 use crate::metrics::Metrics;
-use crate::planted::{Planted, planted};
-use crate::recovery::open::JointsOfShard;
+use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::quarantine::Quarantine;
 use crate::recovery::replay::{Found, FoundSegment, check_revision};
 use crate::scheduler::governor::{Governor, Pace, Work};
 use crate::segment::files::SegmentFiles;
 use crate::segment::{SegmentReader, read_trailer};
-use crate::shard::turn::Shard;
-use crate::state::core::{ManifestPair, file_path};
+use crate::state::core::ManifestPair;
+use crate::state::polling::Polling;
 use crate::state::{Core, State};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
@@ -100,21 +101,21 @@ impl ShardPlace {
 
 /// A part of a joint append found in a WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FoundJoint {
+pub(crate) struct FoundAtomic {
     pub transaction: u64,
     pub shards: Vec<ShardId>,
     pub group: GroupNumber,
 }
 
 /// The parts of joint appends in a WAL.
-pub(crate) fn joints(scan: &Scan) -> Vec<FoundJoint> {
+pub(crate) fn atomics(scan: &Scan) -> Vec<FoundAtomic> {
     let groups = scan.groups.iter();
     let controls =
         groups.flat_map(|group| group.controls.iter().map(move |control| (group.header.number, control)));
     controls
         .filter_map(|(group, control)| match control {
             Control::Joint { transaction, shards } => {
-                Some(FoundJoint { transaction: *transaction, shards: shards.clone(), group })
+                Some(FoundAtomic { transaction: *transaction, shards: shards.clone(), group })
             }
             _ => None,
         })
@@ -124,6 +125,30 @@ pub(crate) fn joints(scan: &Scan) -> Vec<FoundJoint> {
 /// What is dropped from the end of a WAL to cut a joint append that is not whole.
 pub(crate) fn dropped_from(cut: GroupNumber) -> String {
     format!("groups from {cut} on: part of an append over several shards that is not whole")
+}
+
+/// What recovery removed from the end of the WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Truncation {
+    None,
+    TornWrite,
+    /// A part of an incomplete atomic append, and all groups after it.
+    AtomicAppend,
+}
+
+/// The end of a writable shard's WAL after recovery.
+pub(crate) struct WalTail {
+    /// Whether the last group is an idle marker.
+    pub marked: bool,
+    pub truncation: Truncation,
+}
+
+/// A recovered shard that has not started yet.
+pub(crate) struct Recovered<B: Backend> {
+    pub core: Rc<Core<B>>,
+    pub report: RecoveryReport,
+    /// None if the log is open read-only.
+    pub tail: Option<WalTail>,
 }
 
 /// A shard that has read its files and changed nothing yet.
@@ -190,9 +215,9 @@ impl<B: Backend> Recovering<B> {
     }
 
     /// What the shard says about joint appends: parts in the WAL, and what is decided without being in it.
-    pub(crate) fn joints(&self) -> JointsOfShard {
+    pub(crate) fn atomics(&self) -> AtomicsOfShard {
         let resolved = self.loaded.manifest.joint_resolved;
-        JointsOfShard { shard: self.place.shard, found: joints(&self.scan), resolved }
+        AtomicsOfShard { shard: self.place.shard, found: atomics(&self.scan), resolved }
     }
 
     /// The first groups of the live WAL files, in order of use.
@@ -209,7 +234,7 @@ impl<B: Backend> Recovering<B> {
         pace: Arc<Pace>,
         mailbox: Arc<Mailbox>,
         region: Arc<Region>,
-    ) -> Result<(Shard<B>, RecoveryReport), RecoverError> {
+    ) -> Result<Recovered<B>, RecoverError> {
         if let Some(cut) = cut {
             self.scan.groups.retain(|group| group.header.number < cut);
             self.decision = Decision::Cut { fresh_file: true };
@@ -254,20 +279,12 @@ impl<B: Backend> Recovering<B> {
         if core.state().wal.active.is_none() {
             start_file(&core).await?;
         }
-        let mut shard = Shard::new(core.clone());
-        // The last group may have been acknowledged: from now on that can be proved.
-        shard.witnessed = marked;
-        if (fresh || report.dropped.is_some()) && !planted(Planted::CutNotRecorded) {
-            let io = |source| RecoverError::Io { path: core.dir.clone(), source };
-            let recorded = shard.record_cut().await.map_err(io)?;
-            // Other shards rely on the cut of a joint append; else a later opening cuts again.
-            if cut.is_some() && !recorded {
-                return Err(io(io::ErrorKind::StorageFull.into()));
-            }
-        }
-        core.start_maintenance();
-        tracing::info!(?report, "shard open");
-        Ok((shard, report))
+        let truncation = match cut {
+            Some(_) => Truncation::AtomicAppend,
+            None if fresh || report.dropped.is_some() => Truncation::TornWrite,
+            None => Truncation::None,
+        };
+        Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation }) })
     }
 
     /// Serves what was read as it is. An unfinished write is left out, and stays on the disk.
@@ -277,16 +294,13 @@ impl<B: Backend> Recovering<B> {
         report: RecoveryReport,
         pace: Arc<Pace>,
         mailbox: Arc<Mailbox>,
-    ) -> (Shard<B>, RecoveryReport) {
+    ) -> Recovered<B> {
         // A killed writer's last group may not be durable yet, and what was read must not be lost later. A
         // read-only file system may refuse the sync: it has nothing to flush.
         for (_, file, _) in self.scan.live() {
             let _ = self.reactor.run(Op::Sync { file: file.id }).await;
         }
-        let mut shard = Shard::new(self.into_core(state, pace, mailbox, None));
-        shard.read_only = true;
-        tracing::info!(?report, "shard open read-only");
-        (shard, report)
+        Recovered { core: self.into_core(state, pace, mailbox, None), report, tail: None }
     }
 
     fn describe_dropped(&self, cut: Option<GroupNumber>) -> Option<String> {
@@ -368,7 +382,7 @@ impl<B: Backend> Recovering<B> {
             revision: Cell::new(revision),
             wal_files_max: files.clamp(least, most) as usize,
             maintenance_tasks: 0.into(),
-            seal_memory: SealMemory::default(),
+            polling: Polling::new(config.threads.poll_us).into(),
             config,
             reactor,
         })
@@ -378,11 +392,11 @@ impl<B: Backend> Recovering<B> {
 /// Gives the shard an active WAL file, making one if no spare is left.
 async fn start_file<B: Backend>(core: &Rc<Core<B>>) -> Result<(), RecoverError> {
     if core.state().wal.spares.is_empty() {
-        let prepared = core.prepare_spare(true).await;
+        let prepared = prepare_spare(core, true).await;
         if let Err(error) = prepared {
             // A full disk leaves the shard readable; appends are refused until there is room.
             tracing::warn!(shard = core.shard.0, %error, "no WAL file for new appends yet");
-            core.failed_to_prepare(&error);
+            record_prepare_failure(&core.state, &error);
             return Ok(());
         }
     }

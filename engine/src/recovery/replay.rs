@@ -6,13 +6,13 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 use thalweg_io::{BLOCK, Region};
 
+use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::{Change, Loaded, manifest_name};
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::segment::Run;
 use crate::state::cache::TailCache;
-use crate::state::core::file_path;
 use crate::state::failures::Failures;
 use crate::state::partitions::{Partitions, RunRef, TailEntry};
 use crate::state::{SegmentState, State};
@@ -143,8 +143,8 @@ impl Found<'_> {
             disk_queue: VecDeque::new(),
             disk_fetches: 0,
             segments: FxHashMap::default(),
-            histories: FxHashMap::default(),
-            graces: FxHashMap::default(),
+            remote_ranges: FxHashMap::default(),
+            compaction: FxHashMap::default(),
             triggers: FxHashMap::default(),
             catalog: Vec::new(),
             next_partition: manifest.next_partition,

@@ -11,7 +11,6 @@ use crate::ids::FileNumber;
 use crate::planted::{Planted, planted};
 use crate::segment::footer::{IndexEntry, Trailer};
 use crate::segment::read::{ReadError, SegmentReader, read_trailer};
-use crate::state::partitions::RunRef;
 
 /// Index entries kept with open files before all are let go: 40 B each.
 const INDEX_ENTRIES_MAX: usize = 100_000;
@@ -96,25 +95,26 @@ impl<B: Backend> SegmentFiles<B> {
         Ok(opened)
     }
 
-    /// The index entries of `run`: read once for as long as the run is read from.
+    /// The index entries of a run: read once for as long as the run is read from.
     pub(crate) async fn index(
         &self,
         opened: &OpenSegment<B>,
         reader: &SegmentReader<'_, B>,
-        run: &RunRef,
+        first_entry: u32,
+        entry_count: u32,
     ) -> Result<Rc<[IndexEntry]>, ReadError> {
         if let Some((first, entries)) = &*opened.index.borrow()
-            && (*first, entries.len()) == (run.first_entry, run.entry_count as usize)
+            && (*first, entries.len()) == (first_entry, entry_count as usize)
         {
             return Ok(entries.clone());
         }
-        let entries = reader.entries(&opened.trailer, run.first_entry, run.entry_count).await?;
+        let entries = reader.entries(&opened.trailer, first_entry, entry_count).await?;
         let entries: Rc<[IndexEntry]> = entries.into();
         let held = |file: &OpenSegment<B>| file.index.borrow().as_ref().map_or(0, |(_, held)| held.len());
         if self.open.borrow().values().map(|file| held(file)).sum::<usize>() > INDEX_ENTRIES_MAX {
             self.open.borrow().values().for_each(|file| drop(file.index.take()));
         }
-        opened.index.replace(Some((run.first_entry, entries.clone())));
+        opened.index.replace(Some((first_entry, entries.clone())));
         Ok(entries)
     }
 

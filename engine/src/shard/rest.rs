@@ -2,7 +2,8 @@
 
 use thalweg_io::{Backend, Nanos};
 
-use crate::append::persist::Formed;
+use crate::append::committer::NextGroup;
+use crate::append::formed::Formed;
 use crate::shard::turn::Shard;
 
 impl<B: Backend> Shard<B> {
@@ -19,17 +20,17 @@ impl<B: Backend> Shard<B> {
 
     /// There was something to do.
     pub(crate) fn awake(&self) {
-        let mut polling = self.polling.borrow_mut();
+        let mut polling = self.core.polling.borrow_mut();
         if polling.is_idle() {
             polling.worked(self.core.reactor.now());
         }
     }
 
     /// Whether looking again is worth more than sleeping. If so, others had the core meanwhile.
-    fn looks_again(&self) -> bool {
-        let (reactor, mut polling) = (&self.core.reactor, self.polling.borrow_mut());
+    fn polls_again(&self) -> bool {
+        let (reactor, mut polling) = (&self.core.reactor, self.core.polling.borrow_mut());
         let before = reactor.now();
-        if !polling.pays(before, !self.in_flight.is_empty()) || !reactor.yield_core() {
+        if !polling.pays(before, !self.committer.in_flight.is_empty()) || !reactor.yield_core() {
             return false;
         }
         polling.yielded(before, reactor.now());
@@ -39,25 +40,30 @@ impl<B: Backend> Shard<B> {
     /// The time at which a parked shard has to look again, apart from its tasks' timers.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         let state = self.core.state();
-        let device = self.in_flight.front().map(|oldest| self.patience.next_look(oldest.formed.formed_at));
+        let device = self
+            .committer
+            .in_flight
+            .front()
+            .map(|oldest| self.committer.watchdog.next_check(oldest.formed.formed_at));
         if state.halted.is_some() {
             return device;
         }
-        let linger = state.arrivals.front().filter(|_| self.in_flight.is_empty());
+        let linger = state.arrivals.front().filter(|_| self.committer.in_flight.is_empty());
         let linger = linger.map(|queued| queued.since.plus_us(u64::from(self.core.config.group.linger_us)));
         // A group that waits for room is woken by whoever makes some.
-        let linger = linger.filter(|_| !self.held_up);
-        let idle = self.unproven() && self.in_flight.is_empty() && state.arrivals.is_empty();
-        let witness =
-            idle.then(|| self.last_durable.plus_us(u64::from(self.core.config.wal.witness_after_us)));
-        linger.into_iter().chain(witness).chain(device).min()
+        let linger = linger.filter(|_| self.committer.next_group == NextGroup::Ready);
+        let idle =
+            self.committer.needs_marker() && self.committer.in_flight.is_empty() && state.arrivals.is_empty();
+        let marker = idle
+            .then(|| self.committer.last_durable.plus_us(u64::from(self.core.config.wal.witness_after_us)));
+        linger.into_iter().chain(marker).chain(device).min()
     }
 
     /// Sleeps until there may be something to do, or returns at once to have the caller look again: also
     /// if `woken` says that there is more, asked when whoever finds something to do from here on will wake
     /// the shard.
     pub(crate) fn park_unless(&self, woken: impl FnOnce() -> bool) {
-        if self.looks_again() {
+        if self.polls_again() {
             return;
         }
         let wake = self.core.reactor.wake();
@@ -81,7 +87,7 @@ impl<B: Backend> Shard<B> {
 
     /// Whether other shards have settled the joint appends that the next group waits for.
     fn can_publish(&self) -> bool {
-        let settled = |formed: &Formed| formed.joints.iter().all(|(part, _)| part.joint.is_settled());
-        self.durable.front().is_some_and(settled)
+        let settled = |formed: &Formed| formed.atomics.iter().all(|(part, _)| part.joint.is_settled());
+        self.committer.durable.front().is_some_and(settled)
     }
 }

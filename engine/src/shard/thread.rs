@@ -15,7 +15,7 @@ use crate::config::{BackendSetting, Config};
 use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::mailbox::Mailbox;
 use crate::probe::keep_workers_off;
-use crate::recovery::open::JointsOfShard;
+use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
 use crate::scheduler::governor::Pace;
 use crate::shard::turn::Shard;
@@ -32,7 +32,7 @@ pub(crate) struct Opened {
 
 /// What the opening thread and a shard's thread tell each other.
 pub(crate) struct Channels {
-    pub read: Sender<Result<JointsOfShard, RecoverError>>,
+    pub read: Sender<Result<AtomicsOfShard, RecoverError>>,
     /// The group to cut before, if any; closed when the engine gives up.
     pub decide: Receiver<Option<GroupNumber>>,
     pub opened: Sender<Result<Opened, RecoverError>>,
@@ -104,7 +104,7 @@ fn run_on<B: Backend>(backend: B, start: ThreadStart) {
         Ok(recovering) => recovering,
         Err(error) => return drop(start.channels.read.send(Err(error))),
     };
-    if start.channels.read.send(Ok(recovering.joints())).is_err() {
+    if start.channels.read.send(Ok(recovering.atomics())).is_err() {
         return;
     }
     let Ok(cut) = start.channels.decide.recv() else { return };
@@ -147,7 +147,8 @@ pub(crate) async fn finish_open<B: Backend>(
     let shard = recovering.shard();
     let mailbox =
         Arc::new(Mailbox::new(shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake()));
-    let (shard, report) = recovering.finish(cut, pace, mailbox.clone(), region).await?;
+    let recovered = recovering.finish(cut, pace, mailbox.clone(), region).await?;
+    let (shard, report) = Shard::start(recovered).await?;
     let partitions = {
         let state = shard.core.state();
         state.partitions.iter().map(|(id, partition)| (partition.name.clone(), id)).collect()

@@ -14,7 +14,7 @@ use crate::ids::WalPosition;
 use crate::planted::{Planted, planted};
 
 /// A chunk that is full, or was left when its WAL file ended.
-struct Kept {
+struct RemoteRange {
     start: WalPosition,
     bytes: ChunkView,
 }
@@ -28,7 +28,7 @@ struct Current {
 /// The tail cache of one shard.
 pub(crate) struct TailCache {
     region: Arc<Region>,
-    kept: VecDeque<Kept>,
+    kept: VecDeque<RemoteRange>,
     current: Option<Current>,
     pinned_max: usize,
 }
@@ -69,7 +69,7 @@ impl TailCache {
         if let Some(Current { start, writer }) = self.current.take()
             && writer.published() > 0
         {
-            self.kept.push_back(Kept { start, bytes: writer.view() });
+            self.kept.push_back(RemoteRange { start, bytes: writer.view() });
         }
     }
 

@@ -1,7 +1,7 @@
 //! What the shard's turn and its background tasks share.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -10,15 +10,16 @@ use event_listener::Event;
 use thalweg_io::{Backend, Reactor};
 
 use crate::config::Config;
+use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::AppendError;
-use crate::maintain::source::SealMemory;
-use crate::manifest::{Change, Manifest, ManifestError, ManifestFile, generation_of};
+use crate::manifest::{Change, Manifest, ManifestError, ManifestFile};
 use crate::metrics::Metrics;
 use crate::scheduler::governor::Governor;
 use crate::segment::files::SegmentFiles;
 use crate::state::State;
+use crate::state::polling::Polling;
 use crate::wal::lease::Leases;
 
 /// The manifest and its file; one task changes them at a time.
@@ -52,7 +53,8 @@ pub(crate) struct Core<B: Backend> {
     /// Most files in the WAL ring.
     pub wal_files_max: usize,
     pub maintenance_tasks: Cell<u32>,
-    pub seal_memory: SealMemory,
+    /// Decides between busy-polling and sleeping.
+    pub polling: RefCell<Polling>,
 }
 
 impl<B: Backend> Core<B> {
@@ -96,7 +98,7 @@ impl<B: Backend> Core<B> {
     }
 
     /// Tells the manifest that groups up to `durable` are durable.
-    pub(crate) async fn note_durable(self: &Rc<Self>, durable: GroupNumber) {
+    pub(crate) async fn record_durable(self: &Rc<Self>, durable: GroupNumber) {
         if self.manifest.lock().await.manifest.durable_group() >= durable {
             return;
         }
@@ -104,6 +106,16 @@ impl<B: Backend> Core<B> {
         if let Err(error) = self.commit_manifest(vec![Change::Durable(durable)]).await {
             tracing::warn!(shard = self.shard.0, %error, "the end of the log is not in the manifest");
         }
+    }
+
+    /// Whether background tasks should end.
+    pub(crate) fn is_stopping(&self) -> bool {
+        let state = self.state();
+        state.closing || state.halted.is_some()
+    }
+
+    pub(crate) fn task_ended(&self) {
+        self.maintenance_tasks.set(self.maintenance_tasks.get() - 1);
     }
 
     /// Stops the shard for good: nothing is acknowledged any more. The first reason wins.
@@ -127,28 +139,4 @@ impl<B: Backend> Core<B> {
         self.mailbox.release(budget);
         self.maintain.notify(usize::MAX);
     }
-}
-
-/// The path of a shard's file.
-pub(crate) fn file_path(dir: &Path, file: FileNumber) -> PathBuf {
-    dir.join(file_name(file))
-}
-
-/// The name of a shard's file.
-pub(crate) fn file_name(file: FileNumber) -> String {
-    format!("{:016x}.log", file.0)
-}
-
-/// The number in a file's name, if it is one of a shard's files.
-pub(crate) fn file_number(name: &str) -> Option<FileNumber> {
-    let digits = name.strip_suffix(".log")?;
-    let number = FileNumber(u64::from_str_radix(digits, 16).ok()?);
-    (file_name(number) == name).then_some(number)
-}
-
-/// Whether a name is one under which the engine writes a WAL file, a segment or a manifest before it is
-/// complete.
-pub(crate) fn is_temporary(name: &str) -> bool {
-    let is_ours = |stem: &str| generation_of(stem).is_some() || file_number(&format!("{stem}.log")).is_some();
-    name.strip_suffix(".tmp").is_some_and(is_ours)
 }

@@ -6,19 +6,19 @@ use crate::ids::Offset;
 
 /// What compaction remembers of a partition while the log is open.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Grace {
+pub(crate) struct CompactionState {
     /// It has batches of a format that this life does not know: it is not compacted.
-    pub is_left_alone: bool,
+    pub is_disabled: bool,
     /// Tombstones before it were there for long enough that readers have seen them.
     seen_to: Offset,
     /// Those before this offset were there at that time.
     next: (Offset, Nanos),
 }
 
-impl Grace {
+impl CompactionState {
     /// Of a partition that ends at `log_end`; what was compacted in an earlier life is taken as seen.
-    pub(crate) fn new(compacted_to: Offset, log_end: Offset, now: Nanos) -> Grace {
-        Grace { is_left_alone: false, seen_to: compacted_to, next: (log_end, now) }
+    pub(crate) fn new(compacted_to: Offset, log_end: Offset, now: Nanos) -> CompactionState {
+        CompactionState { is_disabled: false, seen_to: compacted_to, next: (log_end, now) }
     }
 
     /// The offset before which tombstones have been there for `age_ms`, or for up to twice as long: a
@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn tombstones_are_there_for_their_age_at_least() {
         let at = |ms: u64| Nanos(ms * 1_000_000);
-        let mut grace = Grace::new(Offset(5), Offset(10), at(0));
+        let mut grace = CompactionState::new(Offset(5), Offset(10), at(0));
         let mut seen = |log_end, ms| grace.seen_to(Offset(log_end), at(ms), 100).0;
         assert_eq!(seen(10, 0), 5);
         assert_eq!(seen(20, 99), 5);

@@ -5,7 +5,10 @@ pub(crate) mod core;
 pub(crate) mod failures;
 pub(crate) mod grace;
 pub(crate) mod partitions;
+pub(crate) mod polling;
+mod remote;
 mod shard;
+mod waiting;
 
 pub(crate) use core::Core;
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::append::group::Placed;
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset, PartitionId, WalPosition, WalSequence};
 use crate::mailbox::watermarks::Extent;
+use crate::wal::group::Placed;
 
 /// A batch that is still in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

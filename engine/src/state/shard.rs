@@ -5,20 +5,19 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use crate::append::group::Placed;
-use crate::append::persist::CONTROL_RESERVE;
-use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
+use crate::config::{CONTROL_RESERVE, PartitionConfig};
 use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::FetchRequest;
-use crate::mailbox::remote::Kept;
+use crate::mailbox::remote::RemoteRange;
 use crate::mailbox::request::Queued;
 use crate::manifest::{Change, SegmentKind, SegmentMeta};
 use crate::state::cache::TailCache;
 use crate::state::failures::{Failures, Job};
-use crate::state::grace::Grace;
+use crate::state::grace::CompactionState;
 use crate::state::partitions::{Partitions, RunRef, TailEntry};
+use crate::wal::group::Placed;
 use crate::wal::ring::WalRing;
 
 /// A segment and how much of it is still wanted.
@@ -71,9 +70,9 @@ pub(crate) struct State {
     pub disk_fetches: u32,
     pub segments: FxHashMap<FileNumber, SegmentState>,
     /// What is kept elsewhere, by partition.
-    pub histories: FxHashMap<PartitionId, Kept>,
+    pub remote_ranges: FxHashMap<PartitionId, RemoteRange>,
     /// What compaction remembers, by partition.
-    pub graces: FxHashMap<PartitionId, Grace>,
+    pub compaction: FxHashMap<PartitionId, CompactionState>,
     /// When to compact, for the partitions that were given a trigger.
     pub triggers: FxHashMap<PartitionId, CompactionTrigger>,
     /// Durable changes of the catalog that the manifest does not have yet.
@@ -104,7 +103,7 @@ impl State {
     }
 
     /// Why no more can be appended for the time being.
-    pub(crate) fn no_room(&self) -> Option<AppendError> {
+    pub(crate) fn capacity_error(&self) -> Option<AppendError> {
         if self.out_of_space {
             return Some(AppendError::OutOfSpace { shard: self.shard });
         }
@@ -176,7 +175,7 @@ impl State {
     }
 
     /// Notes where records of the next group are: in the active WAL file.
-    pub(crate) fn note_placed(&mut self, all: &[Placed], now_ms: i64) {
+    pub(crate) fn record_placed(&mut self, all: &[Placed], now_ms: i64) {
         let Some(active) = &mut self.wal.active else { return };
         for placed in all {
             active.batch_bytes += u64::from(placed.len);

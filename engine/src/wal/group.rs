@@ -5,7 +5,7 @@
 //! ```
 //! A group without batches is an idle marker: it only says that the groups before it were durable.
 
-use crate::ids::{GroupNumber, ShardId, WalSequence};
+use crate::ids::{GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::record::{BatchHeader, check_batch};
 use crate::wire::{Fields, Malformed, Writer, check_crc};
 
@@ -14,6 +14,17 @@ pub const GROUP_HEADER_BYTES: usize = 96;
 
 /// The first bytes of a group.
 pub const GROUP_MAGIC: [u8; 8] = *b"TLWGRP\x00\x01";
+
+/// A batch as it lies in the WAL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Placed {
+    pub partition: PartitionId,
+    pub base_offset: Offset,
+    pub span: u32,
+    pub position: WalPosition,
+    pub len: u32,
+    pub max_timestamp_ms: i64,
+}
 
 /// A group's header.
 ///

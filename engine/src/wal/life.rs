@@ -5,11 +5,11 @@ use std::path::Path;
 
 use thalweg_io::{BLOCK, Backend, FileId, Reactor};
 
+use crate::files::names::file_number;
 use crate::files::reread::read_settled;
 use crate::ids::{FileNumber, GroupNumber, ShardId, WalSequence};
 use crate::planted::{Planted, planted};
 use crate::segment::{TRAILER_BYTES, Trailer};
-use crate::state::core::file_number;
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::GroupHeader;
 use crate::wal::sweep::{FileBytes, Piece, Sweep};

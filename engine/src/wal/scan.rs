@@ -6,15 +6,14 @@ use std::path::Path;
 
 use thalweg_io::{BLOCK, Backend, Op, OpenMode, Reactor};
 
-use crate::append::group::Placed;
+use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, WalPosition, WalSequence};
 use crate::planted::{Planted, planted};
 use crate::record::BatchKind;
-use crate::state::core::file_path;
 use crate::wal::control::Control;
 use crate::wal::decide::{Proof, Tail, TailState};
 use crate::wal::file_header::FileHeader;
-use crate::wal::group::{GroupHeader, check_batches};
+use crate::wal::group::{GroupHeader, Placed, check_batches};
 use crate::wal::life::{FoundFile, Life, WalIdentity, read_footer_position, read_life};
 use crate::wal::sweep::FileBytes;
 

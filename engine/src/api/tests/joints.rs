@@ -10,7 +10,7 @@ use thalweg_io::Reactor;
 use thalweg_io::sim::{SimBackend, SimDisk, SimOptions, SimRandom};
 
 use crate::ids::ShardId;
-use crate::recovery::open::{decide_joints, next_joint, superblock};
+use crate::recovery::open::{decide_atomics, next_joint, superblock};
 use crate::recovery::recover::{Recovering, ShardPlace};
 use crate::shard::thread::finish_open;
 use crate::shard::turn::Shard;
@@ -38,8 +38,8 @@ impl Threadless {
             (reactor, read)
         };
         let recovering: Vec<_> = (0..SHARDS).map(read).collect();
-        let joints: Vec<_> = recovering.iter().map(|(_, recovering)| recovering.joints()).collect();
-        let cuts = decide_joints(&joints);
+        let atomics: Vec<_> = recovering.iter().map(|(_, recovering)| recovering.atomics()).collect();
+        let cuts = decide_atomics(&atomics);
         let (mut shards, mut opened) = (Vec::new(), Vec::new());
         for (reactor, recovering) in recovering {
             let cut = cuts.get(&recovering.shard()).copied();
@@ -49,7 +49,7 @@ impl Threadless {
             shards.push(shard);
             opened.push(of_shard);
         }
-        let log = crate::api::engine::make_log(&config, &opened, next_joint(&joints)).unwrap();
+        let log = crate::api::engine::make_log(&config, &opened, next_joint(&atomics)).unwrap();
         Threadless { shards, log }
     }
 
@@ -87,7 +87,7 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, acked: &mut [u64]) {
         *acked = info.flushed.0;
         partitions.push(partition);
     }
-    let (mut singles, mut joints) = (Vec::<(usize, Ticket<AppendResult>)>::new(), Vec::new());
+    let (mut singles, mut atomics) = (Vec::<(usize, Ticket<AppendResult>)>::new(), Vec::new());
     for _ in 0..20 + dice.below(80) {
         let n = dice.below(PARTITIONS as u64) as usize;
         match dice.below(8) {
@@ -95,7 +95,7 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, acked: &mut [u64]) {
             2..=3 => {
                 let both = [n, (n + 1 + dice.below(2) as usize) % PARTITIONS];
                 let part = |n: usize| (partitions[n].clone(), Batch::from(Record::new("joint")));
-                joints.push((both, log.log.append_atomic(both.map(part).into())));
+                atomics.push((both, log.log.append_atomic(both.map(part).into())));
             }
             // One of them much slower than the others.
             4 => disk.advance_us(dice.below(60)),
@@ -105,7 +105,7 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, acked: &mut [u64]) {
     for (n, ticket) in singles.into_iter().filter(|(_, ticket)| ticket.is_ready()) {
         acked[n] = acked[n].max(ticket.wait().unwrap().base_offset.0 + 1);
     }
-    for (both, ticket) in joints.into_iter().filter(|(_, ticket)| ticket.is_ready()) {
+    for (both, ticket) in atomics.into_iter().filter(|(_, ticket)| ticket.is_ready()) {
         for (n, at) in both.into_iter().zip(ticket.wait().unwrap()) {
             acked[n] = acked[n].max(at.base_offset.0 + 1);
         }

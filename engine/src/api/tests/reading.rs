@@ -73,10 +73,10 @@ fn a_shard_stays_awake_for_readers_but_not_for_what_is_kept_elsewhere() {
     for for_history in [true, false] {
         while shard.turn() {}
         shard.park_unless(|| true);
-        assert!(shard.polling.borrow().is_idle());
+        assert!(shard.core.polling.borrow().is_idle());
         let _fetch = p.fetch(Offset(0), FetchOptions { for_history, ..FetchOptions::default() });
         shard.turn();
-        assert_eq!(shard.polling.borrow().is_idle(), for_history);
+        assert_eq!(shard.core.polling.borrow().is_idle(), for_history);
     }
 }
 
@@ -122,7 +122,7 @@ fn a_shard_does_not_stay_awake_for_readers_of_the_history() {
     shard.park_unless(|| true);
     let fetch = p.fetch(Offset(0), FetchOptions::default());
     shard.turn();
-    assert!(shard.polling.borrow().is_idle());
+    assert!(shard.core.polling.borrow().is_idle());
     assert_eq!(block_on(&mut shard, fetch).unwrap().next, Offset(1));
 }
 

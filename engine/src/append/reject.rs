@@ -5,12 +5,13 @@ use std::collections::VecDeque;
 use thalweg_io::Backend;
 
 use crate::append::admit::admit;
+use crate::append::committer::{Admission, Committer};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::loss::Refusal;
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Part, Queued};
-use crate::shard::turn::Shard;
+use crate::read::wait::resolve_latest;
 
-impl<B: Backend> Shard<B> {
+impl<B: Backend> Committer<B> {
     /// The report of a lost append that the next arrival was queued after, if there is one.
     pub(super) fn follows_a_loss(&self) -> Option<AppendError> {
         self.loss_before(&self.core.state().arrivals.front()?.arrival)
@@ -38,13 +39,13 @@ impl<B: Backend> Shard<B> {
     /// Says whether appends are refused for want of room. A joint append over several shards then does not
     /// begin: it could not end before there is some.
     pub(super) fn set_full(&mut self, error: Option<AppendError>) {
-        self.full = error.is_some();
+        self.admission = if error.is_some() { Admission::Rejecting } else { Admission::Accepting };
         self.core.mailbox.set_full(error);
     }
 
     /// There is no room in the WAL, and none in sight: answer what waits, so that nobody hangs.
-    pub(super) fn refuse_for_room(&mut self, error: &AppendError) -> bool {
-        if !self.full {
+    pub(super) fn reject_queued(&mut self, error: &AppendError) -> bool {
+        if self.admission == Admission::Accepting {
             self.set_full(Some(error.clone()));
         }
         let core = self.core.clone();
@@ -52,11 +53,11 @@ impl<B: Backend> Shard<B> {
         let was_control = matches!(state.arrivals.front(), Some(Queued { arrival: Arrival::Control(_), .. }));
         // Changes of the catalog have room of their own, and make more: they go first. A part of a
         // joint append may be durable elsewhere already: it waits.
-        let (mut controls, mut joints, mut refused) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        let (mut controls, mut atomics, mut refused) = (VecDeque::new(), VecDeque::new(), Vec::new());
         while let Some(queued) = state.arrivals.pop_front() {
             match &queued.arrival {
                 Arrival::Control(_) if !was_control => controls.push_back(queued),
-                arrival if arrival.is_joint() => joints.push_back(queued),
+                arrival if arrival.is_atomic() => atomics.push_back(queued),
                 _ => {
                     state.arrival_bytes -= queued.arrival.bytes_max();
                     refused.push(queued.arrival);
@@ -72,14 +73,14 @@ impl<B: Backend> Shard<B> {
                 matches!(error, AppendError::WalFull { .. }) && (overdue || state.failures.is_denied());
             hopeless || core.mailbox.is_closing()
         };
-        let stuck = controls.is_empty() && joints.front().is_some_and(gives_up);
-        controls.append(&mut joints);
+        let stuck = controls.is_empty() && atomics.front().is_some_and(gives_up);
+        controls.append(&mut atomics);
         state.arrivals = controls;
         drop(state);
         let (any, mut budget) = (!refused.is_empty(), 0);
         for arrival in refused {
             match arrival {
-                Arrival::Latest(request) => core.answer_latest(&request),
+                Arrival::Latest(request) => resolve_latest(&core.state, &request),
                 arrival => budget += arrival.reject(error.clone(), core.mailbox.losses()),
             }
         }

@@ -2,13 +2,13 @@
 
 use thalweg_io::{BLOCK, Backend, Durability, Op};
 
-use super::{Planted, planted};
+use crate::append::committer::Committer;
+use crate::append::formed::{Formed, InFlight};
 use crate::append::group::Assigned;
-use crate::append::persist::{Formed, InFlight};
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::{GroupNumber, WalPosition};
 use crate::mailbox::append::AppendError;
-use crate::shard::turn::Shard;
+use crate::planted::{Planted, planted};
 
 /// What the write of a group is to be when it completes.
 pub(crate) fn group_durability() -> Durability {
@@ -21,7 +21,7 @@ pub(crate) fn proven(durable: GroupNumber, number: GroupNumber) -> GroupNumber {
     if planted(Planted::ProofTooEarly) { number } else { durable }
 }
 
-impl<B: Backend> Shard<B> {
+impl<B: Backend> Committer<B> {
     /// Takes a group whose write failed for one that did not, or goes on without it. Gives it back when
     /// no bug overlooks it.
     pub(crate) fn overlook(&mut self, formed: Formed) -> Option<Formed> {
@@ -48,16 +48,16 @@ impl<B: Backend> Shard<B> {
     }
 
     /// Sends the first batch of a joint append as a group of its own; returns the others.
-    pub(crate) fn tear_joint<'a>(
+    pub(crate) fn tear_atomic<'a>(
         &mut self,
         assigned: &'a mut [Assigned],
         formed: &Formed,
     ) -> &'a mut [Assigned] {
-        if !planted(Planted::JointAppendTorn) || formed.joints.is_empty() || assigned.len() < 2 {
+        if !planted(Planted::JointAppendTorn) || formed.atomics.is_empty() || assigned.len() < 2 {
             return assigned;
         }
         let (first, rest) = assigned.split_at_mut(1);
-        self.group_and_send(first, Formed::default());
+        self.write_group(first, Formed::default());
         self.reserve_again(formed.bytes_max);
         rest
     }

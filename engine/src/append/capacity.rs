@@ -1,0 +1,76 @@
+//! Reserves space for the next commit group, in a WAL file and in the tail cache.
+
+use thalweg_io::{BLOCK, Backend};
+
+use crate::append::committer::{Committer, WalFile};
+use crate::config::GROUP_OVERHEAD;
+use crate::ids::WalPosition;
+use crate::mailbox::append::AppendError;
+use crate::maintain::is_wal_low;
+
+/// Whether the next group has a place in the WAL and in the tail cache.
+pub(crate) enum Capacity {
+    Reserved,
+    /// A file is being prepared or sealed, or readers let go of a chunk soon.
+    Pending,
+    /// No WAL file is free, and none will be for a while.
+    Exhausted(AppendError),
+}
+
+impl<B: Backend> Committer<B> {
+    /// The most bytes of batches the next group may take, `reserve` being left at the end of the file.
+    pub(crate) fn group_capacity(&self, reserve: u64) -> u64 {
+        let state = self.core.state();
+        let file = state.wal.active.as_ref().map_or(0, |active| {
+            let end = active.position + GROUP_OVERHEAD + 2 * BLOCK as u64 + reserve;
+            state.wal.file_bytes.saturating_sub(end)
+        });
+        u64::from(self.core.config.group.bytes_max).saturating_sub(GROUP_OVERHEAD).min(file)
+    }
+
+    /// Makes sure that the next group, whose first arrival takes `first` bytes and all that waits
+    /// `waiting`, has a place in a WAL file and in the tail cache.
+    pub(crate) fn reserve_capacity(&mut self, first: u64, waiting: u64, has_reserve: bool) -> Capacity {
+        let now_ms = self.core.reactor.wall_ms();
+        let mut state = self.core.state_mut();
+        let reserve = if has_reserve { 0 } else { state.control_reserve() };
+        let first_len = first + GROUP_OVERHEAD + BLOCK as u64 + reserve;
+        if !state.wal.fits(first_len) {
+            if !self.in_flight.is_empty() {
+                // The first group of a file travels alone; let those before it land.
+                return Capacity::Pending;
+            }
+            let salt = self.core.reactor.random();
+            let rolled = state.wal.roll(salt, now_ms);
+            self.core.governor.set_urgent(is_wal_low(&self.core, &state.wal));
+            // ReplyGuard once: whoever waits for a file comes here every turn.
+            if rolled || self.wal_file == WalFile::Available {
+                self.core.maintain.notify(usize::MAX);
+            }
+            self.wal_file = if rolled { WalFile::Available } else { WalFile::Requested };
+            if !rolled {
+                return state.capacity_error().map_or(Capacity::Pending, Capacity::Exhausted);
+            }
+        }
+        let state = &mut *state;
+        let Some(active) = &state.wal.active else { return Capacity::Pending };
+        let position = WalPosition::new(active.sequence, active.position, state.wal.file_bytes);
+        let bytes = waiting.min(u64::from(self.core.config.group.bytes_max)).max(first);
+        let len = (bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
+        let len = usize::try_from(len).unwrap_or(usize::MAX).min(state.cache.chunk_bytes());
+        if state.cache.reserve(position, len) { Capacity::Reserved } else { Capacity::Pending }
+    }
+
+    /// Leaves the active WAL file, so that what is in it can be sealed.
+    pub(super) fn roll_by_age(&self) {
+        let (salt, now_ms) = (self.core.reactor.random(), self.core.reactor.wall_ms());
+        let mut state = self.core.state_mut();
+        state.roll_wanted = false;
+        // A file that nothing was written to since is not worth a new life.
+        let due = state.wal.active.as_ref().is_some_and(|active| active.batch_bytes > 0);
+        // Without a spare that is ready it is asked for again: nobody is woken to ask at once.
+        if due && state.wal.roll(salt, now_ms) {
+            self.core.maintain.notify(usize::MAX);
+        }
+    }
+}

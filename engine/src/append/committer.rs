@@ -1,0 +1,90 @@
+//! The state of a shard's commit pipeline. The other files of this folder are its steps.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use thalweg_io::{Backend, Nanos};
+
+use crate::append::formed::{Formed, InFlight};
+use crate::append::group::Assigned;
+use crate::append::watchdog::Watchdog;
+use crate::mailbox::append::AppendError;
+use crate::state::Core;
+
+/// Whether recovery could prove that the last commit group was durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// An idle marker or the manifest says so, or is being written.
+    Recorded,
+    /// An idle marker is due once the shard has been idle for long enough.
+    Missing,
+}
+
+/// Whether the WAL had a file for the last group that needed a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WalFile {
+    Available,
+    /// A group is waiting for one, and maintenance has been notified.
+    Requested,
+}
+
+/// Whether the next commit group is waiting for capacity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextGroup {
+    Ready,
+    /// The task that frees capacity wakes the shard, so it needs no linger timer.
+    Blocked,
+}
+
+/// Whether the shard accepts appends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Accepting,
+    /// The WAL is full, and no space is expected soon.
+    Rejecting,
+}
+
+/// Turns queued requests into commit groups, writes them and publishes them in order.
+///
+/// Its four states change independently of each other.
+pub(crate) struct Committer<B: Backend> {
+    pub(super) core: Rc<Core<B>>,
+    pub(crate) in_flight: VecDeque<InFlight<B>>,
+    /// Durable, and waiting for the other parts of atomic appends.
+    pub(crate) durable: VecDeque<Formed>,
+    /// When the last group became durable.
+    pub(crate) last_durable: Nanos,
+    pub(crate) proof: Proof,
+    pub(super) wal_file: WalFile,
+    pub(crate) next_group: NextGroup,
+    pub(crate) admission: Admission,
+    pub(crate) watchdog: Watchdog,
+    /// Allocations that the next group reuses.
+    pub(super) assigned: Vec<Assigned>,
+    pub(super) formed_pool: Vec<Formed>,
+}
+
+impl<B: Backend> Committer<B> {
+    pub(crate) fn new(core: Rc<Core<B>>, proof: Proof) -> Committer<B> {
+        Committer {
+            in_flight: VecDeque::new(),
+            durable: VecDeque::new(),
+            last_durable: core.reactor.now(),
+            proof,
+            wal_file: WalFile::Available,
+            next_group: NextGroup::Ready,
+            admission: Admission::Accepting,
+            watchdog: Watchdog::new(core.config.commit.stuck_ms),
+            assigned: Vec::new(),
+            formed_pool: Vec::new(),
+            core,
+        }
+    }
+
+    /// Fails every group that is not published yet.
+    pub(crate) fn fail_all(&mut self, error: &AppendError) {
+        for formed in self.in_flight.drain(..).map(|flight| flight.formed).chain(self.durable.drain(..)) {
+            formed.fail(error);
+        }
+    }
+}

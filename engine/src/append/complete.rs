@@ -1,0 +1,83 @@
+//! Handles the end of a commit group's write: success, failure or timeout.
+
+use thalweg_io::{Backend, Nanos};
+
+use crate::append::committer::Committer;
+use crate::append::formed::{Formed, InFlight};
+use crate::append::watchdog::IoStatus;
+use crate::planted::{Planted, planted};
+
+impl<B: Backend> Committer<B> {
+    /// Takes completed writes, in order, and publishes what they made durable.
+    pub(crate) fn reap(&mut self) -> bool {
+        let mut busy = false;
+        if planted(Planted::GroupsAckedOutOfOrder) {
+            self.in_flight.rotate_left(usize::from(self.in_flight.len() > 1));
+        }
+        while let Some(flight) = self.in_flight.front_mut() {
+            let Some(completion) = flight.pending.try_take() else { break };
+            let Some(InFlight { formed, .. }) = self.in_flight.pop_front() else { break };
+            busy = true;
+            if let Err(error) = completion.result {
+                let Some(formed) = self.overlook(formed) else { continue };
+                let reason = format!("group {} did not reach the disk: {error}", formed.number);
+                self.stop(formed, &reason);
+                return true;
+            }
+            self.flushed(formed);
+        }
+        busy | self.publish_decided()
+    }
+
+    /// A group is durable: mark it.
+    pub(crate) fn flushed(&mut self, mut formed: Formed) {
+        self.core.state_mut().wal.durable = formed.number;
+        self.last_durable = self.core.reactor.now();
+        self.core.polling.borrow_mut().committed(self.last_durable.since(formed.formed_at));
+        if !formed.marker {
+            self.core.governor.committed(formed.formed_at, self.last_durable, formed.bytes);
+        }
+        if planted(Planted::PartAnnouncedEarly) {
+            formed.announce();
+        }
+        self.durable.push_back(formed);
+    }
+
+    /// Stops the shard if the device has not answered for `commit.stuck_ms`. What is on its way may be
+    /// stored or not: its callers are told so, instead of waiting for ever.
+    pub(crate) fn check_io_timeout(&mut self, now: Nanos) -> bool {
+        let Some(oldest) = self.in_flight.front() else { return false };
+        let group = oldest.formed.number;
+        match self.watchdog.check(group, now) {
+            IoStatus::Pending => false,
+            IoStatus::Slow => {
+                self.core.metrics.borrow_mut().groups_overdue += 1;
+                let (shard, ms) = (self.core.shard.0, self.watchdog.slow_ms());
+                tracing::warn!(shard, %group, ms, "the device has not answered for a group");
+                false
+            }
+            IoStatus::TimedOut => {
+                let Some(InFlight { formed, .. }) = self.in_flight.pop_front() else { return false };
+                let ms = self.core.config.commit.stuck_ms;
+                self.stop(
+                    formed,
+                    &format!("group {group}: no answer from the device for {ms} ms (commit.stuck_ms)"),
+                );
+                true
+            }
+        }
+    }
+
+    /// Ends the shard and everything on its way.
+    pub(crate) fn stop(&mut self, formed: Formed, reason: &str) {
+        self.core.halt(reason);
+        let Some(error) = self.core.state().halt_error() else { return };
+        let mut budget = 0;
+        let flying = self.in_flight.drain(..).map(|flight| flight.formed);
+        for formed in std::iter::once(formed).chain(self.durable.drain(..)).chain(flying) {
+            budget += formed.budget;
+            formed.fail(&error);
+        }
+        self.core.mailbox.release(budget);
+    }
+}

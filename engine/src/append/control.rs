@@ -1,0 +1,80 @@
+//! Validates a change to the partition table and adds it to the commit group.
+
+use thalweg_io::Backend;
+
+use crate::append::formed::Formed;
+use crate::ids::Offset;
+use crate::mailbox::append::AppendError;
+use crate::mailbox::request::{ControlError, ControlReply, ControlRequest};
+use crate::planted::{Planted, planted};
+use crate::state::Core;
+use crate::wal::control::Control;
+
+/// Takes a change of the catalog into the group, or refuses it.
+pub(crate) fn take_control<B: Backend>(core: &Core<B>, request: ControlRequest, formed: &mut Formed) {
+    let ControlRequest { mut control, begins, mut reply } = request;
+    let refuse = |reply: Option<ControlReply>, error: ControlError| {
+        if let Some(reply) = reply {
+            reply.answer(Err(error));
+        }
+    };
+    let mut state = core.state_mut();
+    match &mut control {
+        Control::Create { partition, config, name } => {
+            let limit = core.config.limits.partitions_max;
+            if state.partitions.len() >= limit as usize {
+                return refuse(reply, ControlError::TooMany(limit));
+            }
+            let Some(id) = state.take_partition_id(core.shards) else {
+                return refuse(reply, ControlError::NoIdsLeft);
+            };
+            *partition = id;
+            state.partitions.insert(*partition, name.as_str().into(), *config, Offset(0));
+        }
+        Control::Delete { partition } => {
+            let known = state.partitions.get_mut(*partition).filter(|known| !known.deleting);
+            let Some(known) = known else {
+                return refuse(reply, AppendError::NoSuchPartition(*partition).into());
+            };
+            known.deleting = true;
+        }
+        Control::Trim { partition, log_start } => {
+            let Some(start) = state.trimmed_start(*partition, *log_start) else {
+                return refuse(reply, ControlError::HistoryUnknown(*partition));
+            };
+            *log_start = start;
+            let known = state.partitions.get_mut(*partition).filter(|known| !known.deleting);
+            let Some(known) = known else {
+                return refuse(reply, AppendError::NoSuchPartition(*partition).into());
+            };
+            if begins && known.log_end == Offset(0) {
+                known.log_end = *log_start;
+            } else if *log_start <= known.log_start {
+                // It is durable already, and space for changes may be short.
+                if let Some(reply) = reply {
+                    reply.answer(Ok(*partition));
+                }
+                return;
+            } else if *log_start > known.flushed {
+                let (partition, wanted, end) = (*partition, *log_start, known.flushed);
+                return refuse(reply, ControlError::BeyondEnd { partition, wanted, end });
+            }
+            if planted(Planted::TrimNotDurable)
+                && let Some(reply) = reply.take()
+            {
+                reply.answer(Ok(*partition));
+            }
+        }
+        Control::Configure { partition, config } => {
+            let Some(known) = state.partitions.get_open(*partition) else {
+                return refuse(reply, AppendError::NoSuchPartition(*partition).into());
+            };
+            let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;
+            if known.config.tiered && !config.tiered && loses_tombstones {
+                return refuse(reply, ControlError::StaysTiered(*partition));
+            }
+        }
+        Control::Joint { .. } => {}
+    }
+    formed.controls.push((control, reply));
+}

@@ -1,0 +1,139 @@
+//! Decides when the next commit group starts, and which queued requests go into it.
+
+use thalweg_io::Backend;
+
+use crate::append::assign::take_append;
+use crate::append::capacity::Capacity;
+use crate::append::committer::{Admission, Committer, NextGroup};
+use crate::append::control::take_control;
+use crate::mailbox::request::Arrival;
+use crate::planted::{Planted, planted};
+use crate::read::wait::resolve_latest;
+
+/// Bytes waiting that are worth a second group in flight.
+const PIPELINE_BYTES_MIN: u64 = 64 << 10;
+
+impl<B: Backend> Committer<B> {
+    /// Forms and sends the next group, if it is time.
+    pub(crate) fn start_group(&mut self) -> bool {
+        let core = self.core.clone();
+        let config = &core.config.group;
+        let (waiting, oldest, halted) = {
+            let state = core.state();
+            (state.arrival_bytes, state.arrivals.front().map(|queued| queued.since), state.halted.is_some())
+        };
+        if halted {
+            return false;
+        }
+        if core.state().roll_wanted && self.in_flight.is_empty() && self.durable.is_empty() {
+            self.roll_by_age();
+        }
+        let Some(oldest) = oldest else {
+            if self.admission == Admission::Rejecting && core.state().capacity_error().is_none() {
+                self.set_full(None);
+            }
+            return self.mark_if_idle();
+        };
+        if self.in_flight.len() >= config.in_flight_max as usize {
+            return false;
+        }
+        if let Some(last) = self.in_flight.back() {
+            // The file's header travels with its first group; nothing may overtake it.
+            if last.formed.opens_file || waiting < PIPELINE_BYTES_MIN {
+                return false;
+            }
+        }
+        let lingering = core.reactor.now().since(oldest) < u64::from(config.linger_us) * 1000;
+        if lingering && waiting < u64::from(config.bytes_max) {
+            self.next_group = NextGroup::Ready;
+            return false;
+        }
+        let (first, has_reserve, is_atomic) = {
+            let state = core.state();
+            let front = state.arrivals.front().map(|queued| &queued.arrival);
+            let is = |what: fn(&Arrival) -> bool| front.is_some_and(what);
+            (front.map_or(0, Arrival::bytes_max), is(Arrival::has_reserve), is(Arrival::is_atomic))
+        };
+        if is_atomic && let Some(error) = self.follows_a_loss() {
+            // Other shards may have stored their parts: only stopping takes those back. Earlier groups first.
+            if self.in_flight.is_empty() {
+                core.halt(&format!("an atomic append over several shards can't be stored: {error}"));
+            }
+            return self.in_flight.is_empty();
+        }
+        let room = self.reserve_capacity(first, waiting, has_reserve);
+        self.next_group =
+            if matches!(room, Capacity::Reserved) { NextGroup::Ready } else { NextGroup::Blocked };
+        match room {
+            Capacity::Reserved => {
+                // The next one might find the reserve used up.
+                let lacking = core.state().capacity_error().filter(|_| is_atomic);
+                if lacking.is_some() || (self.admission == Admission::Rejecting && !has_reserve) {
+                    self.set_full(lacking);
+                }
+                self.form_and_write()
+            }
+            Capacity::Pending => false,
+            Capacity::Exhausted(error) => self.reject_queued(&error),
+        }
+    }
+
+    /// Steps 1 to 4 for as much of what waits as one group takes.
+    fn form_and_write(&mut self) -> bool {
+        let core = self.core.clone();
+        let mut formed = self.formed_pool.pop().unwrap_or_default();
+        formed.started_at = core.reactor.now();
+        let mut assigned = std::mem::take(&mut self.assigned);
+        let reserve = core.state().control_reserve();
+        let [room, reserved_room] = [reserve, 0].map(|reserve| self.group_capacity(reserve));
+        let mut refused_budget = 0;
+        let mut taken = 0u32;
+        loop {
+            let mut state = core.state_mut();
+            let Some(queued) = state.arrivals.front() else { break };
+            let bytes = queued.arrival.bytes_max();
+            // A group that is cut for one joint append would take another with it.
+            let second =
+                queued.arrival.is_atomic() && formed.spans_shards() && !planted(Planted::PartsShareGroup);
+            let room = if queued.arrival.has_reserve() { reserved_room } else { room };
+            let fenced =
+                taken > 0 && queued.arrival.is_atomic() && self.loss_before(&queued.arrival).is_some();
+            if second || fenced || (taken > 0 && formed.bytes_max + bytes > room) {
+                break;
+            }
+            let Some(queued) = state.arrivals.pop_front() else { break };
+            state.arrival_bytes -= bytes;
+            drop(state);
+            taken += 1;
+            formed.oldest.get_or_insert(queued.since);
+            match queued.arrival {
+                Arrival::Control(request) => {
+                    formed.bytes_max += bytes;
+                    take_control(&core, request, &mut formed);
+                }
+                Arrival::Append(request) => match self.admit(&request) {
+                    Ok(()) => {
+                        formed.bytes_max += bytes;
+                        take_append(&mut core.state_mut().partitions, request, &mut assigned, &mut formed);
+                    }
+                    Err(refusal) => {
+                        refused_budget += request.budget;
+                        request.refuse_with(refusal);
+                    }
+                },
+                Arrival::Latest(request) => resolve_latest(&core.state, &request),
+            }
+        }
+        if refused_budget > 0 {
+            core.mailbox.release(refused_budget);
+        }
+        if formed.is_empty() {
+            self.formed_pool.push(formed.recycle());
+        } else {
+            self.write_group(&mut assigned, formed);
+        }
+        assigned.clear();
+        self.assigned = assigned;
+        taken > 0
+    }
+}

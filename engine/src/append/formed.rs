@@ -1,0 +1,89 @@
+//! A commit group, from when it is formed until it is published.
+
+use thalweg_io::{Backend, Nanos, Pending};
+
+use crate::ids::GroupNumber;
+use crate::mailbox::append::{AppendError, Appended};
+use crate::mailbox::atomic::AtomicPart;
+use crate::mailbox::request::{AppendSlot, ControlReply};
+use crate::wal::control::Control;
+use crate::wal::group::Placed;
+
+/// The offsets of one request's parts.
+pub(crate) type AppendedParts = smallvec::SmallVec<[Appended; 1]>;
+
+/// A group from its forming to its publishing.
+#[derive(Default)]
+pub(crate) struct Formed {
+    pub number: GroupNumber,
+    /// Whether it carries the file's header, so that nothing may overtake it.
+    pub opens_file: bool,
+    pub placed: Vec<Placed>,
+    pub controls: Vec<(Control, Option<ControlReply>)>,
+    pub acks: Vec<(AppendSlot, Appended)>,
+    pub atomics: Vec<(AtomicPart, AppendedParts)>,
+    /// Whether the other shards know that its part of a joint append will stay.
+    pub announced: bool,
+    /// Bytes of mailbox budget to give back.
+    pub budget: u64,
+    /// The most bytes the group can take.
+    pub bytes_max: u64,
+    /// When its first arrival was taken from the mailbox.
+    pub oldest: Option<Nanos>,
+    pub started_at: Nanos,
+    pub formed_at: Nanos,
+    pub records: u64,
+    /// Bytes written, padding included.
+    pub bytes: u64,
+    pub marker: bool,
+}
+
+impl Formed {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.acks.is_empty() && self.controls.is_empty() && self.atomics.is_empty() && self.records == 0
+    }
+
+    /// Whether it has a part of an append over several shards.
+    pub(crate) fn spans_shards(&self) -> bool {
+        self.atomics.iter().any(|(part, _)| part.joint.spans_shards())
+    }
+
+    /// Tells the other shards, once, that its part of a joint append will stay.
+    pub(crate) fn announce(&mut self) {
+        if !std::mem::replace(&mut self.announced, true) {
+            for (part, places) in &self.atomics {
+                part.durable(places.iter().copied());
+            }
+        }
+    }
+
+    /// Ends everything in it with an error.
+    pub(crate) fn fail(self, error: &AppendError) {
+        self.acks.into_iter().for_each(|(slot, _)| slot.fill(Err(error.clone())));
+        self.atomics.into_iter().for_each(|(part, _)| part.fail(error.clone()));
+        for reply in self.controls.into_iter().filter_map(|(_, reply)| reply) {
+            reply.respond_unknown(error.clone());
+        }
+    }
+
+    /// Empties it for the next group, keeping its memory.
+    pub(crate) fn recycle(mut self) -> Formed {
+        self.placed.clear();
+        self.controls.clear();
+        self.acks.clear();
+        self.atomics.clear();
+        Formed {
+            placed: self.placed,
+            controls: self.controls,
+            acks: self.acks,
+            atomics: self.atomics,
+            ..Formed::default()
+        }
+    }
+}
+
+/// A group on its way to the disk.
+pub(crate) struct InFlight<B: Backend> {
+    pub pending: Pending<B>,
+    pub formed: Formed,
+}

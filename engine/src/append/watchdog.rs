@@ -1,0 +1,102 @@
+//! The I/O timeout of a commit group: the shard first warns, and then stops and fails its callers.
+
+use thalweg_io::Nanos;
+
+use crate::ids::GroupNumber;
+
+/// Checks within one timeout. Each counts for at most its share of the timeout, so that a paused process or
+/// machine is not mistaken for a slow device.
+const CHECKS: u64 = 10;
+
+/// How long the oldest group in flight has waited.
+pub(crate) struct Watchdog {
+    timeout_ns: u64,
+    group: GroupNumber,
+    checked: Nanos,
+    waited_ns: u64,
+}
+
+/// The result of checking the oldest group in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IoStatus {
+    /// Nothing new to report.
+    Pending,
+    /// A tenth of the time is over.
+    Slow,
+    /// The timeout has expired.
+    TimedOut,
+}
+
+impl Watchdog {
+    pub(crate) fn new(stuck_ms: u32) -> Watchdog {
+        let timeout_ns = u64::from(stuck_ms) * 1_000_000;
+        Watchdog { timeout_ns, group: GroupNumber(0), checked: Nanos(0), waited_ns: 0 }
+    }
+
+    /// Checks `group`, which is the oldest in flight at `now`.
+    pub(crate) fn check(&mut self, group: GroupNumber, now: Nanos) -> IoStatus {
+        if self.group != group {
+            (self.group, self.waited_ns) = (group, 0);
+            self.checked = now;
+            return IoStatus::Pending;
+        }
+        let share = self.timeout_ns / CHECKS;
+        let before = self.waited_ns;
+        self.waited_ns += now.since(self.checked).min(share);
+        self.checked = now;
+        match self.waited_ns {
+            waited if waited >= self.timeout_ns => IoStatus::TimedOut,
+            waited if waited >= share && before < share => IoStatus::Slow,
+            _ => IoStatus::Pending,
+        }
+    }
+
+    /// When to next check a group that was sent at `sent`.
+    pub(crate) fn next_check(&self, sent: Nanos) -> Nanos {
+        self.checked.max(sent).plus_us(self.timeout_ns / CHECKS / 1000)
+    }
+
+    /// The time after which a group counts as slow, ms.
+    pub(crate) fn slow_ms(&self) -> u64 {
+        self.timeout_ns / CHECKS / 1_000_000
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1_000_000_000;
+
+    /// Looks at group 1 at these seconds.
+    fn checks(seconds: &[u64]) -> Vec<IoStatus> {
+        let mut watchdog = Watchdog::new(30_000);
+        seconds.iter().map(|at| watchdog.check(GroupNumber(1), Nanos(at * SECOND))).collect()
+    }
+
+    #[test]
+    fn a_group_is_overdue_once_and_stuck_in_the_end() {
+        use IoStatus::{Pending, Slow, TimedOut};
+        let seconds: Vec<u64> = (100..=130).collect();
+        let seen = checks(&seconds);
+        assert_eq!(seen.iter().position(|check| *check == Slow), Some(3));
+        assert_eq!(seen.iter().position(|check| *check == TimedOut), Some(30));
+        assert_eq!(seen.iter().filter(|check| **check == Pending).count(), 29);
+    }
+
+    #[test]
+    fn time_in_which_nobody_looked_is_not_the_devices() {
+        assert_eq!(checks(&[100, 100_000, 100_001]), [IoStatus::Pending, IoStatus::Slow, IoStatus::Pending]);
+    }
+
+    #[test]
+    fn each_group_has_all_of_the_time() {
+        let mut watchdog = Watchdog::new(30_000);
+        for group in 1..100 {
+            for second in 0..3 {
+                let now = Nanos((group * 3 + second) * SECOND);
+                assert_eq!(watchdog.check(GroupNumber(group), now), IoStatus::Pending);
+            }
+        }
+    }
+}

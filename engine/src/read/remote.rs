@@ -1,0 +1,35 @@
+//! Forwards a fetch to tiered storage when its first records have left the disk.
+
+use thalweg_io::Backend;
+
+use crate::mailbox::fetch::{FetchError, FetchRequest, ReadFrom};
+use crate::read::locate::visible_end;
+use crate::state::Core;
+
+/// Hands a fetch on if it begins among records that are kept elsewhere. Gives it back if not.
+pub(crate) fn fetch_remote<B: Backend>(core: &Core<B>, request: FetchRequest) -> Option<FetchRequest> {
+    let state = core.state();
+    let (Some(kept), Some(partition)) =
+        (state.remote_ranges.get(&request.partition), state.partitions.get(request.partition))
+    else {
+        return Some(request);
+    };
+    let (log_start, first) = (partition.log_start, kept.first(partition.log_start));
+    if let ReadFrom::Offset(wanted) = request.from
+        && wanted < first
+    {
+        let error = FetchError::BelowLogStart { partition: request.partition, wanted, log_start: first };
+        request.slot.fill(Err(error));
+        return None;
+    }
+    let end = visible_end(partition, request.level);
+    match kept.take(request, &core.mailbox, log_start, end, !core.governor.is_quiet()) {
+        Ok(fetch) => {
+            let by = kept.by.clone();
+            drop(state);
+            by.fetch(fetch);
+            None
+        }
+        Err(request) => Some(request),
+    }
+}

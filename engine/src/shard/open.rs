@@ -1,0 +1,38 @@
+//! Starts a shard from its recovered state.
+
+use std::io;
+
+use thalweg_io::Backend;
+
+use crate::append::committer::{Committer, Proof};
+use crate::maintain::start_maintenance;
+use crate::planted::{Planted, planted};
+use crate::recovery::recover::{RecoverError, Recovered, RecoveryReport, Truncation, WalTail};
+use crate::shard::turn::{Lifecycle, Shard};
+
+impl<B: Backend> Shard<B> {
+    /// Records in the WAL what recovery truncated, and starts the background tasks.
+    pub(super) async fn start(recovered: Recovered<B>) -> Result<(Shard<B>, RecoveryReport), RecoverError> {
+        let Recovered { core, report, tail } = recovered;
+        let Some(WalTail { marked, truncation }) = tail else {
+            let committer = Committer::new(core.clone(), Proof::Recorded);
+            tracing::info!(?report, "shard open read-only");
+            return Ok((Shard { core, committer, lifecycle: Lifecycle::ReadOnly }, report));
+        };
+        // The last group may have been acknowledged, so it needs an idle marker unless it is one.
+        let committer = Committer::new(core.clone(), if marked { Proof::Recorded } else { Proof::Missing });
+        let mut shard = Shard { core: core.clone(), committer, lifecycle: Lifecycle::Writable };
+        if truncation != Truncation::None && !planted(Planted::CutNotRecorded) {
+            let io = |source| RecoverError::Io { path: core.dir.clone(), source };
+            let recorded = shard.committer.record_truncation().await.map_err(io)?;
+            // Other shards rely on the truncation of an atomic append. A torn write is truncated again by
+            // the next recovery.
+            if truncation == Truncation::AtomicAppend && !recorded {
+                return Err(io(io::ErrorKind::StorageFull.into()));
+            }
+        }
+        start_maintenance(&core);
+        tracing::info!(?report, "shard open");
+        Ok((shard, report))
+    }
+}

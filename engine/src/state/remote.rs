@@ -1,0 +1,63 @@
+//! Which offsets of a shard's partitions are in tiered storage, and which still await upload.
+
+use crate::ids::{Offset, PartitionId};
+use crate::mailbox::remote::Untiered;
+use crate::manifest::SegmentKind;
+use crate::state::State;
+use crate::state::partitions::{Partition, RunRef};
+
+impl State {
+    /// The offset up to which retention may drop records of a partition.
+    pub(crate) fn retention_limit(&self, id: PartitionId, partition: &Partition) -> Offset {
+        if !partition.config.tiered {
+            return Offset(u64::MAX);
+        }
+        self.remote_ranges.get(&id).map_or(Offset(0), |kept| kept.range.end)
+    }
+
+    /// The first offset that readers get.
+    pub(crate) fn first_offset(&self, id: PartitionId, partition: &Partition) -> Offset {
+        self.remote_ranges.get(&id).map_or(partition.log_start, |kept| kept.first(partition.log_start))
+    }
+
+    /// Whether readers get older records of a partition from elsewhere.
+    pub(crate) fn has_remote_prefix(&self, id: PartitionId, partition: &Partition) -> bool {
+        self.first_offset(id, partition) < partition.log_start
+    }
+
+    /// Where the disk begins if a partition is trimmed to `wanted`. A compacted one that has all of its
+    /// history on disk so far loses all of it at once that compaction was, or is, at. None if it may have to,
+    /// and nobody has told yet what is kept elsewhere.
+    pub(crate) fn trimmed_start(&self, id: PartitionId, wanted: Offset) -> Option<Offset> {
+        let Some(partition) = self.partitions.get(id) else { return Some(wanted) };
+        let kept = self.remote_ranges.get(&id).map(|kept| &kept.range);
+        let first = kept.map_or(partition.log_start, |kept| kept.start);
+        if !partition.is_compacted() || wanted <= first || self.has_remote_prefix(id, partition) {
+            return Some(wanted);
+        }
+        // `k=1` and its tombstone are uploaded, and then both go from the disk. Should that begin between
+        // their offsets, readers would get `k=1` from the history, and the tombstone from nowhere.
+        let rewritten = |run: &&RunRef| {
+            let segment = self.segments.get(&run.file);
+            segment.is_none_or(|segment| segment.taken || segment.meta.kind == SegmentKind::Merged)
+        };
+        let end = partition.runs.iter().rfind(rewritten).map_or(wanted, |run| run.end_offset);
+        match kept {
+            Some(kept) => Some(wanted.max(end.min(kept.end))),
+            None => (wanted >= end || !partition.config.tiered).then_some(wanted),
+        }
+    }
+
+    /// Shows where a partition's history begins to whoever looks at its offsets.
+    pub(crate) fn publish_first_offset(&mut self, id: PartitionId) {
+        let Some(partition) = self.partitions.get(id) else { return };
+        partition.show_first(self.first_offset(id, partition));
+    }
+
+    pub(crate) fn untiered(&self, id: PartitionId, partition: &Partition) -> Option<Untiered> {
+        let kept_to = self.remote_ranges.get(&id).map_or(Offset(0), |kept| kept.range.end);
+        let (from, to) = (kept_to.max(partition.log_start), partition.flushed);
+        let (name, bytes) = (&partition.name, || partition.bytes_from(from));
+        (from < to).then(|| Untiered { partition: id, name: name.clone(), from, to, bytes: bytes() })
+    }
+}

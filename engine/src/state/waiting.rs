@@ -1,0 +1,30 @@
+//! Fetches that wait at the end of a partition.
+
+use crate::mailbox::fetch::{FetchRequest, ReadLevel};
+use crate::state::State;
+use crate::wal::group::Placed;
+
+impl State {
+    /// Takes those who wait for these batches and don't want to wait until they are durable.
+    pub(crate) fn take_early_readers(&mut self, placed: &[Placed]) -> Vec<FetchRequest> {
+        let mut early = Vec::new();
+        for placed in placed.iter().filter(|_| self.waiting_count > 0) {
+            let Some(waiting) = self.waiting.get_mut(&placed.partition) else { continue };
+            early.extend(waiting.extract_if(.., |request| request.level == ReadLevel::Accepted));
+            if waiting.is_empty() {
+                self.waiting.remove(&placed.partition);
+            }
+        }
+        self.waiting_count -= early.len();
+        early
+    }
+
+    /// Drops fetches whose readers are gone.
+    pub(crate) fn forget_unwanted(&mut self) {
+        self.waiting.retain(|_, list| {
+            list.retain(FetchRequest::is_wanted);
+            !list.is_empty()
+        });
+        self.waiting_count = self.waiting.values().map(Vec::len).sum();
+    }
+}
