@@ -183,7 +183,7 @@ impl World {
         wait(self.tier().flush()).unwrap();
     }
 
-    pub(crate) fn tidy(&self) {
+    pub(crate) fn run_maintenance(&self) {
         wait(self.tier().run_maintenance()).unwrap();
     }
 
