@@ -49,9 +49,9 @@
 //! What fixes the disk a new directory takes, two WAL files a shard, is `wal.file_bytes`.
 //!
 //! # Finding one's way
-//! The journey of an append is `append/`: admit, assign, group, persist, publish. The journey of a
-//! read is `read/`: locate, fetch, cut, wait. Formats are drawn byte by byte where they are encoded
-//! ([`record`], [`wal`], [`segment`], [`manifest`], [`superblock`]) and in `docs/format.md`.
+//! The journey of an append is `append/`: admit, assign, group, persist, complete, publish. The journey
+//! of a read is `read/`: locate, fetch, cut, wait. Formats are drawn byte by byte where they are
+//! encoded ([`record`], [`wal`], [`segment`], [`manifest`], [`superblock`]) and in `docs/format.md`.
 
 #![forbid(unsafe_code)]
 
@@ -87,7 +87,7 @@ pub mod wire;
 
 pub use api::engine::Engine;
 pub use api::fetching::{FetchOptions, Fetched, Fetching};
-pub use api::log::{Creating, JointResult, Log};
+pub use api::log::{AtomicAppendResult, Creating, Log};
 pub use api::owned::OwnedShard;
 pub use api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
 pub use api::reader::{Reader, Records, Streaming};
@@ -98,9 +98,9 @@ pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId
 pub use mailbox::append::{Ack, AppendError, Appended};
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 pub use mailbox::query::{CheckedSegment, DamagedSegment, PartitionInfo};
-pub use mailbox::remote::{History, HistoryFetch, HistoryFrom, Untiered};
+pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
 pub use mailbox::request::ControlError;
-pub use mailbox::watermarks::Extent;
+pub use mailbox::watermarks::Watermarks;
 pub use metrics::{Latency, ShardStats};
 pub use record::{
     Batch, BatchView, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, Record, RecordView,
@@ -108,3 +108,22 @@ pub use record::{
 pub use recovery::open::OpenError;
 pub use recovery::recover::{RecoverError, RecoveryReport};
 pub use thalweg_io::lock::LockError;
+
+/// The former name of [`AtomicAppendResult`].
+#[deprecated(note = "use `AtomicAppendResult`")]
+pub type JointResult = AtomicAppendResult;
+/// The former name of [`Watermarks`].
+#[deprecated(note = "use `Watermarks`")]
+pub type Extent = Watermarks;
+/// The former name of [`UploadBacklog`].
+#[deprecated(note = "use `UploadBacklog`")]
+pub type Untiered = UploadBacklog;
+/// The former name of [`RemoteFetch`].
+#[deprecated(note = "use `RemoteFetch`")]
+pub use mailbox::remote::RemoteFetch as HistoryFetch;
+/// The former name of [`RemoteFrom`].
+#[deprecated(note = "use `RemoteFrom`")]
+pub use mailbox::remote::RemoteFrom as HistoryFrom;
+/// The former name of [`RemoteLog`].
+#[deprecated(note = "use `RemoteLog`")]
+pub use mailbox::remote::RemoteLog as History;

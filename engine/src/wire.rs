@@ -7,7 +7,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The input ends before the field does.
-    #[error("{field} is cut short at byte {at}")]
+    #[error("{field} is truncated at byte {at}")]
     Short {
         /// What was being read.
         field: &'static str,
@@ -15,7 +15,7 @@ pub enum Malformed {
         at: usize,
     },
     /// The field's value is impossible.
-    #[error("{field} has the impossible value {value}")]
+    #[error("{field} has the invalid value {value}")]
     Impossible {
         /// What was being read.
         field: &'static str,
@@ -33,7 +33,7 @@ pub enum Malformed {
         computed: u32,
     },
     /// A version this build does not know.
-    #[error("{what} has version {found}, this build knows up to {known}")]
+    #[error("{what} has version {found}, but this build supports up to {known}; use a newer release")]
     Version {
         /// Which format.
         what: &'static str,

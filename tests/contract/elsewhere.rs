@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use thalweg::{
-    BatchView, ControlError, FetchError, FetchOptions, History, HistoryFetch, HistoryFrom, Offset, Partition,
-    PartitionConfig, PartitionId, ReadFrom, Record, Retention,
+    BatchView, ControlError, FetchError, FetchOptions, Offset, Partition, PartitionConfig, PartitionId,
+    ReadFrom, Record, RemoteFetch, RemoteFrom, RemoteLog, Retention,
 };
 use thalweg_tests::{Host, HostExt, Row};
 
@@ -20,16 +20,16 @@ struct Shelf {
     fails: AtomicBool,
 }
 
-impl History for Shelf {
-    fn fetch(&self, fetch: HistoryFetch) {
+impl RemoteLog for Shelf {
+    fn fetch(&self, fetch: RemoteFetch) {
         if self.fails.load(Ordering::Relaxed) {
             return fetch.fail("the shelf is locked");
         }
         let kept = self.batches.lock().unwrap();
         let all = kept.range((fetch.partition(), Offset(0))..=(fetch.partition(), Offset(u64::MAX)));
         let wanted = |batch: &BatchView| match fetch.from() {
-            HistoryFrom::Offset(offset) => batch.end_offset() > offset,
-            HistoryFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
+            RemoteFrom::Offset(offset) => batch.end_offset() > offset,
+            RemoteFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
         };
         let batches = all.map(|(_, bytes)| BatchView::read(bytes).unwrap());
         let found: Vec<_> = batches.skip_while(|batch| !wanted(batch)).take(3).collect();
@@ -88,11 +88,11 @@ pub(crate) async fn readers_cross_from_elsewhere_to_disk_without_a_seam(mut host
         let end = shelf.copy(&mut host, &p, at).await;
         at += 600;
         assert_eq!(end, Offset(at));
-        assert!(host.drive(p.kept_elsewhere(Offset(0)..end, shelf.clone())).await.is_some());
+        assert!(host.drive(p.set_remote_range(Offset(0)..end, shelf.clone())).await.is_some());
         let start = dropped(&mut host, &p, 400 * (round - 1)).await;
         let info = host.describe(&p).await;
         assert_eq!((info.log_start, info.flushed), (Offset(0), Offset(at)));
-        let extent = host.drive(p.extent()).await.unwrap();
+        let extent = host.drive(p.watermarks()).await.unwrap();
         assert!(extent.log_start() == Offset(0) && extent.local_start().0 >= start);
         check_filled(&mut host, "p", 0, at).await;
         check_filled(&mut host, "p", 37, at).await;
@@ -103,7 +103,7 @@ pub(crate) async fn readers_cross_from_elsewhere_to_disk_without_a_seam(mut host
     let p = host.partition("p");
     let local = host.describe(&p).await.log_start;
     assert!(local > Offset(0));
-    assert_eq!(host.drive(p.kept_elsewhere(Offset(0)..Offset(at), shelf)).await, Some(local));
+    assert_eq!(host.drive(p.set_remote_range(Offset(0)..Offset(at), shelf)).await, Some(local));
     check_filled(&mut host, "p", 0, at).await;
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn a_time_is_found_wherever_its_record_is(mut host: impl Host) 
     }
     let shelf = Arc::new(Shelf::default());
     let end = shelf.copy(&mut host, &p, 0).await;
-    host.drive(p.kept_elsewhere(Offset(0)..end, shelf)).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..end, shelf)).await.unwrap();
     let local = dropped(&mut host, &p, 0).await;
     for wanted in [0, 5, local - 1, local, local + 1, 599] {
         let mut reader = p.read(ReadFrom::Timestamp(1000 + wanted as i64)).to_end();
@@ -134,7 +134,7 @@ pub(crate) async fn retention_drops_nothing_that_is_kept_nowhere_else(mut host: 
     assert_eq!(host.describe(&p).await.local_start, Offset(0));
     let shelf = Arc::new(Shelf::default());
     shelf.copy(&mut host, &p, 0).await;
-    host.drive(p.kept_elsewhere(Offset(0)..Offset(250), shelf)).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..Offset(250), shelf)).await.unwrap();
     dropped(&mut host, &p, 0).await;
     host.settled().await;
     let info = host.describe(&p).await;
@@ -154,7 +154,7 @@ pub(crate) async fn what_was_kept_before_a_gap_is_gone(mut host: impl Host) {
     fill(&mut host, std::slice::from_ref(&p), 0, 10).await;
     let shelf = Arc::new(Shelf::default());
     shelf.copy(&mut host, &p, 0).await;
-    host.drive(p.kept_elsewhere(Offset(0)..Offset(50), shelf)).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..Offset(50), shelf)).await.unwrap();
     host.drive(p.trim(Offset(50))).await.unwrap();
     check_filled(&mut host, "p", 0, 100).await;
     host.drive(p.trim(Offset(60))).await.unwrap();
@@ -169,7 +169,7 @@ pub(crate) async fn a_history_that_fails_can_be_asked_again(mut host: impl Host)
     fill(&mut host, std::slice::from_ref(&p), 0, 60).await;
     let shelf = Arc::new(Shelf::default());
     let end = shelf.copy(&mut host, &p, 0).await;
-    host.drive(p.kept_elsewhere(Offset(0)..end, shelf.clone())).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..end, shelf.clone())).await.unwrap();
     dropped(&mut host, &p, 0).await;
     shelf.fails.store(true, Ordering::Relaxed);
     let error = host.try_read(&p, ReadFrom::Offset(Offset(3))).await.unwrap_err();
@@ -239,7 +239,7 @@ pub(crate) async fn compaction_waits_until_records_are_kept_elsewhere_too(mut ho
 
     // The values that somebody else keeps would be there again without the tombstones, once the disk begins
     // behind them.
-    host.drive(p.kept_elsewhere(Offset(0)..Offset(20), Arc::new(Shelf::default()))).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..Offset(20), Arc::new(Shelf::default()))).await.unwrap();
     host.until("compacted", |stats| stats.segments_merged > 1).await;
     assert!(host.describe(&p).await.merged.is_some());
     check_left(&mut host, 10..20).await;
@@ -247,7 +247,7 @@ pub(crate) async fn compaction_waits_until_records_are_kept_elsewhere_too(mut ho
 
 pub(crate) async fn what_is_uploaded_is_as_compaction_has_left_it(mut host: impl Host) {
     let p = deleted(&mut host, Retention::default()).await;
-    host.drive(p.kept_elsewhere(Offset(0)..Offset(20), Arc::new(Shelf::default()))).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..Offset(20), Arc::new(Shelf::default()))).await.unwrap();
     host.until("compacted", |stats| stats.segments_merged > 1).await;
     // The cache has all 20 still.
     let options = FetchOptions { for_history: true, ..FetchOptions::default() };
@@ -260,7 +260,7 @@ pub(crate) async fn what_is_uploaded_is_as_compaction_has_left_it(mut host: impl
 pub(crate) async fn tombstones_stay_where_the_disk_begins_behind_what_they_delete(mut host: impl Host) {
     let p = deleted(&mut host, Retention::default()).await;
     host.drive(p.trim(Offset(10))).await.unwrap();
-    host.drive(p.kept_elsewhere(Offset(0)..Offset(20), Arc::new(Shelf::default()))).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..Offset(20), Arc::new(Shelf::default()))).await.unwrap();
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     check_left(&mut host, 10..20).await;
 }
@@ -286,7 +286,7 @@ async fn leave<H: Host>(host: &mut H, p: &Partition, tombstone_age_ms: u64) {
 /// often that tombstones may go too.
 async fn compact_no_longer_tiered<H: Host>(host: &mut H, kept_to: u64) {
     let p = deleted(host, Retention::default()).await;
-    host.drive(p.kept_elsewhere(Offset(0)..Offset(kept_to), Arc::new(Shelf::default()))).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..Offset(kept_to), Arc::new(Shelf::default()))).await.unwrap();
     leave(host, &p, 0).await;
     host.until("compacted", |stats| stats.segments_merged > 1).await;
     compact_again(host, &p).await;
@@ -317,12 +317,12 @@ pub(crate) async fn a_trim_waits_for_whoever_tells_of_a_history(mut host: impl H
     let p = deleted(&mut host, Retention::default()).await;
     let shelf = Arc::new(Shelf::default());
     let end = shelf.copy(&mut host, &p, 0).await;
-    host.drive(p.kept_elsewhere(Offset(0)..end, shelf.clone())).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..end, shelf.clone())).await.unwrap();
     host.until("values and tombstones leave the disk", |stats| stats.segments_merged > 1).await;
     host.reopen().await;
     let p = host.partition("p");
     assert_eq!(host.drive(p.trim(Offset(5))).await, Err(ControlError::HistoryUnknown(p.id())));
-    host.drive(p.kept_elsewhere(Offset(0)..end, shelf)).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..end, shelf)).await.unwrap();
     host.drive(p.trim(Offset(5))).await.unwrap();
     let rows = host.read(&p, ReadFrom::Earliest).await;
     let last: BTreeMap<_, _> = rows.into_iter().map(|row| (row.record.key, row.record.value)).collect();
@@ -350,7 +350,7 @@ pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(
     let shelf = Arc::new(Shelf::default());
     let end = shelf.copy(&mut host, &p, 0).await;
     let before = host.stats().await.segments_merged;
-    host.drive(p.kept_elsewhere(Offset(0)..end, shelf.clone())).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..end, shelf.clone())).await.unwrap();
     host.until("compacted", |stats| stats.segments_merged > before).await;
     host.settled().await;
     host.reopen().await; // what is cached is shown whole
@@ -362,7 +362,7 @@ pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(
         "it left no trace on disk"
     );
 
-    host.drive(p.kept_elsewhere(Offset(0)..end, shelf)).await.unwrap();
+    host.drive(p.set_remote_range(Offset(0)..end, shelf)).await.unwrap();
     let info = host.describe(&p).await;
     assert!(info.segments > 1, "{info:?}");
     let retention = Retention { bytes_max: Some(info.bytes / 2), age_max_ms: None };

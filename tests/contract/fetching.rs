@@ -108,7 +108,7 @@ pub(crate) async fn an_extent_follows_the_log(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
     host.append(&p, "before").await;
-    let extent = host.drive(p.extent()).await.unwrap();
+    let extent = host.drive(p.watermarks()).await.unwrap();
     let look = || (extent.log_start().0, extent.flushed().0, extent.log_end().0);
     assert_eq!(look(), (0, 1, 1));
     for n in 2..20 {
@@ -118,5 +118,5 @@ pub(crate) async fn an_extent_follows_the_log(mut host: impl Host) {
     host.drive(p.trim(Offset(7))).await.unwrap();
     assert_eq!(look(), (7, 19, 19));
     host.delete("p").await.unwrap();
-    assert!(host.drive(p.extent()).await.is_none());
+    assert!(host.drive(p.watermarks()).await.is_none());
 }

@@ -190,7 +190,7 @@ fn a_device_that_never_answers_ends_the_shard_while_it_is_still_there() {
     });
     let error = error.expect("the fault hit no append");
     assert!(matches!(error, AppendError::Halted { .. }) && error.needs_reopen(), "{error}");
-    assert!(error.to_string().contains("no answer from the device for 1000 ms"), "{error}");
+    assert!(error.to_string().contains("I/O timed out after 1000 ms"), "{error}");
     // Closing waits for the device, which alone knows whether the bytes are on their way.
     mount.tear_down();
     shard.close().unwrap_err();

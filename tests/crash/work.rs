@@ -6,8 +6,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use thalweg::{
-    AppendResult, Batch, Config, ControlError, Creating, JointResult, Offset, Partition, PartitionConfig,
-    PartitionId, ShardStats, Ticket,
+    AppendResult, AtomicAppendResult, Batch, Config, ControlError, Creating, Offset, Partition,
+    PartitionConfig, PartitionId, ShardStats, Ticket,
 };
 use thalweg_tests::small;
 
@@ -44,7 +44,7 @@ pub(crate) enum Stopped {
 
 enum Waiting {
     Append(usize, Ticket<AppendResult>),
-    Joint(usize, Ticket<JointResult>),
+    Joint(usize, Ticket<AtomicAppendResult>),
     Create(String, Creating),
     Trim(String, usize, Ticket<Result<PartitionId, ControlError>>),
     Delete(String, Ticket<Result<PartitionId, ControlError>>),

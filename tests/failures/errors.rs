@@ -20,7 +20,7 @@ fn a_failed_write_stops_the_shard_and_nothing_is_acknowledged_after() {
         for ticket in tickets {
             let error = host.drive(ticket).await.unwrap_err();
             assert!(matches!(error, AppendError::Halted { .. }), "{error}");
-            assert!(error.needs_reopen() && error.to_string().contains("did not reach the disk"), "{error}");
+            assert!(error.needs_reopen() && error.to_string().contains("writing commit group"), "{error}");
         }
         host.disk.clear_faults();
         let later = host.try_append(&p, "later").await.unwrap_err();

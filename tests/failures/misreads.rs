@@ -81,7 +81,7 @@ fn a_device_that_misreads_all_the_time_is_named_and_nothing_is_dropped() {
             let told = error.to_string();
             assert!(matches!(error, OpenError::Io { .. } | OpenError::Shard { .. }), "{told}");
             // Of a WAL file a sound header behind the place may tell more.
-            assert!(told.contains(file) && (file == ".log" || told.contains("misreads")), "{told}");
+            assert!(told.contains(file) && (file == ".log" || told.contains("different results")), "{told}");
             kill(&mut host);
             host.disk.clear_faults();
         }

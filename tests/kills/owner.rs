@@ -31,8 +31,8 @@ use record::{Place, Stamp};
 use thalweg::config::BackendSetting;
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
 use thalweg::{
-    AppendOptions, AppendResult, Batch, Config, Engine, JointResult, Log, Offset, Partition, PartitionConfig,
-    ReadFrom, Record, Ticket,
+    AppendOptions, AppendResult, AtomicAppendResult, Batch, Config, Engine, Log, Offset, Partition,
+    PartitionConfig, ReadFrom, Record, Ticket,
 };
 use thalweg_io::sim::SimRandom;
 
@@ -164,7 +164,7 @@ fn look(log: &Log) -> Done<()> {
 /// An append that is under way, and how far each partition is acknowledged with it.
 enum Flying {
     One(Ticket<AppendResult>, Place),
-    Both(Ticket<JointResult>, [Place; 2]),
+    Both(Ticket<AtomicAppendResult>, [Place; 2]),
 }
 
 impl Flying {

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use thalweg::{
-    AppendError, AppendResult, Batch, ControlError, Creating, JointResult, Offset, PartitionConfig,
+    AppendError, AppendResult, AtomicAppendResult, Batch, ControlError, Creating, Offset, PartitionConfig,
     PartitionId, ReadFrom, Record, Retention, Ticket,
 };
 use thalweg_io::sim::SimRandom;
@@ -16,7 +16,7 @@ use crate::rough::Rough;
 
 enum Waiting {
     Append { name: String, facts: Vec<Record>, expected: Option<u64>, ticket: Ticket<AppendResult> },
-    Joint { id: u64, parts: Vec<(String, Vec<Record>)>, ticket: Ticket<JointResult> },
+    Joint { id: u64, parts: Vec<(String, Vec<Record>)>, ticket: Ticket<AtomicAppendResult> },
     Trim { name: String, to: u64, ticket: Ticket<Result<PartitionId, ControlError>> },
     Create { name: String, config: PartitionConfig, creating: Creating },
     Delete { name: String, ticket: Ticket<Result<PartitionId, ControlError>> },
@@ -318,7 +318,7 @@ impl<'a, H: Rough> Story<'a, H> {
         }
     }
 
-    fn joined(&mut self, id: u64, parts: &[(String, Vec<Record>)], answer: JointResult) {
+    fn joined(&mut self, id: u64, parts: &[(String, Vec<Record>)], answer: AtomicAppendResult) {
         match answer {
             Ok(places) => {
                 self.note(format!("joint append {id} is acknowledged"));

@@ -102,7 +102,7 @@ fn a_joint_append_whose_other_half_is_lost_is_cut_everywhere_and_stays_cut() {
     zero_from(path, *at);
     // The half that is there will be dropped, and `verify` says so.
     let report = verify(dir.path(), &mut |_| ()).unwrap();
-    let foretold = report.unfinished.iter().filter(|it| it.reason.contains("several shards")).count();
+    let foretold = report.unfinished.iter().filter(|it| it.reason.contains("cross-shard")).count();
     assert_eq!((report.is_clean(), foretold), (true, 1), "{report:?}");
 
     let engine = Engine::open(config(dir.path(), 2)).unwrap();

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use thalweg::{
-    AppendError, AppendResult, ControlError, Creating, JointResult, PartitionConfig, PartitionId, Record,
-    Ticket,
+    AppendError, AppendResult, AtomicAppendResult, ControlError, Creating, PartitionConfig, PartitionId,
+    Record, Ticket,
 };
 
 use crate::oracle::{Answer, is_unknown, is_unknown_change};
@@ -26,7 +26,7 @@ pub(crate) enum Asked {
     },
     Joint {
         parts: Vec<(String, Vec<Record>)>,
-        ticket: Ticket<JointResult>,
+        ticket: Ticket<AtomicAppendResult>,
     },
     Create {
         name: String,
@@ -145,7 +145,7 @@ impl World<'_> {
         self.oracle.answered(name, records, answer);
     }
 
-    fn joined(&mut self, parts: &[(String, Vec<Record>)], answer: JointResult) {
+    fn joined(&mut self, parts: &[(String, Vec<Record>)], answer: AtomicAppendResult) {
         let names: Vec<_> = parts.iter().map(|(name, _)| name.as_str()).collect();
         self.events.note(format!("joint append to {names:?}: {:?}", answer.as_ref().ok()));
         match answer {

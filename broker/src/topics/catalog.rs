@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
-use thalweg::{AppendError, ControlError, Extent, Log, Partition};
+use thalweg::{AppendError, ControlError, Log, Partition, Watermarks};
 use uuid::Uuid;
 
 use crate::errors;
@@ -368,7 +368,7 @@ impl Catalog {
         for (index, creating) in started {
             match creating.await {
                 Ok(partition) => {
-                    match partition.set_compaction_trigger(trigger).await.zip(partition.extent().await) {
+                    match partition.set_compaction_trigger(trigger).await.zip(partition.watermarks().await) {
                         Some(((), extent)) => {
                             made.push(Arc::new(TopicPartition::found(index, partition, extent, None)));
                         }
@@ -426,7 +426,7 @@ fn find(
     topic: &str,
     count: i32,
     settings: &Settings,
-) -> Result<Vec<(Partition, Extent)>, ControlError> {
+) -> Result<Vec<(Partition, Watermarks)>, ControlError> {
     let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
     let mut found = Vec::new();
     for index in 0..count {
@@ -441,7 +441,7 @@ fn find(
             }
         };
         // All are asked before the first answer is waited for.
-        let (info, extent) = (partition.describe(), partition.extent());
+        let (info, extent) = (partition.describe(), partition.watermarks());
         let triggered = partition.set_compaction_trigger(trigger);
         found.push((partition, info, extent, triggered));
     }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{Ack, AppendOptions, AppendResult, Batch, Extent, Offset, Partition, ReadFrom};
+use thalweg::{Ack, AppendOptions, AppendResult, Batch, Offset, Partition, ReadFrom, Watermarks};
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batch::{self, BatchHeader};
@@ -25,7 +25,7 @@ pub struct TopicPartition {
     /// Its index in the topic.
     pub index: i32,
     log: Partition,
-    extent: Extent,
+    extent: Watermarks,
     pub(crate) epochs: LeaderEpochs,
     producers: Mutex<Producers>,
     /// Whether `producers` knows everything that is in the log.
@@ -58,7 +58,7 @@ impl TopicPartition {
     pub(crate) fn found(
         index: i32,
         log: Partition,
-        extent: Extent,
+        extent: Watermarks,
         noted: Option<&ProducersSnapshot>,
     ) -> TopicPartition {
         // A repair may have cut the log.
@@ -315,7 +315,7 @@ mod tests {
     use crate::topics::fixture::open_engine;
 
     async fn found(log: &Partition, noted: Option<&ProducersSnapshot>) -> Arc<TopicPartition> {
-        let extent = log.extent().await.unwrap();
+        let extent = log.watermarks().await.unwrap();
         Arc::new(TopicPartition::found(0, log.clone(), extent, noted))
     }
 

@@ -157,7 +157,7 @@ fn what_only_a_copy_can_help_is_damage_and_not_sent_to_repair() {
         assert!(text.text().contains("from a backup: `thalweg repair` cannot rebuild it"), "{text:?}");
         assert!(!text.text().contains("--dry-run"), "{text:?}");
         home.run("repair --yes")
-            .fails(2, &["restore it from a copy", "hint: restore the directory from a backup"]);
+            .fails(2, &["restore it from a backup", "hint: restore the directory from a backup"]);
     }
 }
 

@@ -151,7 +151,7 @@ fn another_length_of_wal_files_is_refused_and_the_default_is_not() {
     home.run("log create p").quiet();
     home.write("config.toml", "wal.file_bytes = 8388608\n");
     home.run("log list")
-        .fails(1, &["wal.file_bytes=8388608", "made with 4194304", "leave `wal.file_bytes` unset"]);
+        .fails(1, &["wal.file_bytes=8388608", "created with 4194304", "leave `wal.file_bytes` unset"]);
     home.write("config.toml", "");
     home.run("log list").quiet();
 }

@@ -45,7 +45,7 @@ fn events(home: &Home, args: &str) -> String {
 fn a_new_directory_is_measured_and_keeps_what_was_found() {
     let home = automatic(4 << 20);
     let said = events(&home, "log create a");
-    assert!(said.contains("how commits are made") && said.contains(" takes "), "{said}");
+    assert!(said.contains("commit strategy chosen") && said.contains(" takes "), "{said}");
     assert_eq!(names(&home, "data"), ["DEVICE", "LOCK", "SUPERBLOCK", "shard-0"]);
     let found = profile(&home);
     assert_eq!((&found["kind"], &found["poll_us"]), (&"device".into(), &500.into()));
@@ -54,7 +54,7 @@ fn a_new_directory_is_measured_and_keeps_what_was_found() {
     let kept = (0..20).any(|_| {
         let before = measured_ms(&home);
         let said = events(&home, "log append a one");
-        let (kept, again) = (said.contains("measured before"), said.contains("no longer the best"));
+        let (kept, again) = (said.contains("measured before"), said.contains("no longer the fastest"));
         assert_eq!((kept, again), (measured_ms(&home) == before, measured_ms(&home) > before), "{said}");
         kept
     });
@@ -81,7 +81,7 @@ fn a_profile_that_is_damaged_or_of_another_device_is_measured_again() {
     // The golden profile is of a device that nobody has.
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/device_v1.bin");
     fs::copy(golden, &path).unwrap();
-    assert!(events(&home, "log append a one").contains("another device"));
+    assert!(events(&home, "log append a one").contains("a different device"));
     assert!(measured_ms(&home) > second);
 }
 
@@ -92,7 +92,7 @@ fn a_strategy_that_is_asked_for_by_name_is_taken_unmeasured() {
         home.write("config.toml", format!("wal.file_bytes = 4194304\ncommit.strategy = \"{strategy}\"\n"));
         let said = events(&home, "log append a --create one");
         assert!(said.contains(&format!("strategy={strategy}")), "{said}");
-        assert!(said.contains("commit.strategy asks for it"), "{said}");
+        assert!(said.contains("set by commit.strategy"), "{said}");
         assert_eq!(home.run("log read a").quiet(), "one\n");
         assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
     }
@@ -159,7 +159,7 @@ fn without_room_a_probe_says_so_and_an_engine_does_without() {
     let limited = |args: &str| home.run_within("trap '' XFSZ; ulimit -f 3072", args);
     let created = limited("log append a --create one");
     assert_eq!(created.code, Some(0), "{}", created.stderr);
-    assert!(created.stderr.contains("the device can't be measured; commits are dsync"), "{}", created.stderr);
+    assert!(created.stderr.contains("the device can't be measured; commits use dsync"), "{}", created.stderr);
     limited("probe --seconds 1").fails(1, &["cannot measure the device", "PROBE.tmp", "File too large"]);
     assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
     home.run("probe absent").fails(1, &["absent", "create the directory first"]);

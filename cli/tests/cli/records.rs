@@ -172,7 +172,7 @@ fn a_list_has_every_partition() {
 fn a_partition_is_made_once() {
     let home = Home::new();
     assert_eq!(home.run("log create p --compact").quiet(), "created \"p\", partition 0\n");
-    home.run("log create p").fails(1, &["a partition named \"p\" exists", "--if-not-exists"]);
+    home.run("log create p").fails(1, &["a partition named \"p\" already exists", "--if-not-exists"]);
     assert_eq!(home.run("log create p --compact --if-not-exists").quiet(), "\"p\" exists, partition 0\n");
     let ran = home.run("log create p --if-not-exists");
     assert_eq!(ran.code, Some(0));

@@ -100,7 +100,7 @@ impl Engine {
         });
         let chosen = boot::choose(config.threads.backend.into())?;
         if let Some(reason) = &chosen.reason {
-            tracing::warn!(reason, "io_uring can't be used; shards use blocking I/O");
+            tracing::warn!(reason, "io_uring is unavailable; shards fall back to blocking I/O");
         }
         let superblock = {
             let backend = BlockingBackend::open(&root, CommitStrategy::Dsync).map_err(io)?;
@@ -295,7 +295,7 @@ mod tests {
         let cores = pin::allowed_cores().unwrap();
         let log = engine.log().clone();
         let left = std::thread::spawn(move || {
-            log.step_back();
+            log.deprioritize_current_thread();
             pin::allowed_cores().unwrap()
         });
         // Where there is one core only it is for all.

@@ -50,7 +50,7 @@ pub struct Fetched {
 
 /// A fetch under way: a future that needs no runtime, and can be waited for. Resolves once; dropping it
 /// takes the request back.
-#[must_use = "the batches come when this resolves"]
+#[must_use = "await or wait for the fetch to get its batches"]
 pub struct Fetching {
     partition: PartitionId,
     link: ShardLink,

@@ -19,7 +19,7 @@ use crate::mailbox::atomic::{AtomicPart, Joint};
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::loss::{Refusal, RefusedBy};
 use crate::mailbox::query::{CheckedSegment, QueryRequest};
-use crate::mailbox::remote::Untiered;
+use crate::mailbox::remote::UploadBacklog;
 use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, Part};
 use crate::mailbox::slot::{Slot, this_thread};
 use crate::metrics::ShardStats;
@@ -56,8 +56,8 @@ struct ShardParts {
     loss_epoch: u64,
 }
 
-/// The answer to a joint append: where each batch went, in the order given.
-pub type JointResult = Result<Vec<Appended>, AppendError>;
+/// The result of an atomic append: where each batch went, in the order given.
+pub type AtomicAppendResult = Result<Vec<Appended>, AppendError>;
 
 impl Log {
     pub(crate) fn new(
@@ -90,14 +90,15 @@ impl Log {
         self.inner.cores.get_or_init(|| cores);
     }
 
-    /// Has the calling thread, and those it starts from now on, step back behind whoever appends or reads
-    /// what is new: for threads that compute. They keep off the cores that shards are pinned to, if there
-    /// are others, for a shard that finds its core taken sleeps between commits; and where they are they
-    /// [give way](thalweg_io::priority::give_way).
-    pub fn step_back(&self) {
-        // Only a wish: it works as well without.
+    /// Lowers the [priority](thalweg_io::priority::give_way) of the calling thread and of the threads it
+    /// starts later. It also moves them off the shards' cores if there are others, because a shard that
+    /// shares its core sleeps between commits.
+    ///
+    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
+    pub fn deprioritize_current_thread(&self) {
+        // Best effort: the thread still works at its old priority.
         if let Err(error) = priority::give_way() {
-            tracing::debug!(%error, "a thread that works in the background does not give way");
+            tracing::debug!(%error, "could not lower the priority of a background thread");
         }
         let Some(pinned) = self.inner.cores.get().filter(|cores| !cores.is_empty()) else { return };
         let mut others = pin::allowed_cores().unwrap_or_default();
@@ -105,11 +106,19 @@ impl Log {
         if !others.is_empty()
             && let Err(error) = pin::pin_to_any(&others)
         {
-            tracing::debug!(%error, "a thread may run on the shards' cores");
+            tracing::debug!(%error, "could not move a background thread off the shards' cores");
         }
     }
 
-    /// How many of the calling thread's cores are left when each shard has one; 1 if none is.
+    /// The former name of [`deprioritize_current_thread`](Self::deprioritize_current_thread).
+    #[deprecated(note = "use `deprioritize_current_thread`")]
+    pub fn step_back(&self) {
+        self.deprioritize_current_thread();
+    }
+
+    /// How many of the calling thread's cores are left when each shard has one; at least 1.
+    ///
+    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
     #[must_use]
     pub fn spare_cores(&self) -> usize {
         let pinned = self.inner.cores.get().map_or(&[][..], Vec::as_slice);
@@ -225,7 +234,7 @@ impl Log {
     /// Over several shards this costs each shard a group, and holds up what comes behind it there
     /// until the slowest shard has it on disk. If one of them has stopped already, or has no room, it is
     /// refused at once and takes no offset; the other shards go on.
-    pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<JointResult> {
+    pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<AtomicAppendResult> {
         let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
         // Ids begin at 0 in each log, so a partition of another log must not count as one of this.
         let ours = || partitions.iter().filter(|partition| self.owns(partition));
@@ -301,7 +310,7 @@ impl Log {
         &self,
         count: usize,
         by_shard: Vec<ShardParts>,
-    ) -> Result<Ticket<JointResult>, AppendError> {
+    ) -> Result<Ticket<AtomicAppendResult>, AppendError> {
         let slot = Arc::new(Slot::new());
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
         let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
@@ -339,17 +348,20 @@ impl Log {
         Ticket::send(&link.mailbox, slot, None, request)
     }
 
-    /// What tiered partitions of a shard have on disk only; none if it has ended.
-    pub fn untiered(&self, shard: usize) -> Ticket<Option<Vec<Untiered>>> {
+    /// The records of a shard's tiered partitions that are not uploaded yet; none if the shard has ended.
+    ///
+    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
+    pub fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
         let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Untiered(slot.clone()));
+        let request = Request::Query(QueryRequest::UploadBacklog(slot.clone()));
         Ticket::send(&link.mailbox, slot, None, request)
     }
 
-    /// Reads a sealed segment of a shard again, all of it, at the pace of other work in the background: the
-    /// first whose file is `from` or a later one. Changes nothing. None if there is none, or the shard has
-    /// ended.
+    /// Scrubs the shard's first sealed segment whose file is `from` or later: reads all of it at background
+    /// priority and changes nothing. None if there is no such segment, or the shard has ended.
+    ///
+    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
     pub fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
         let slot = Arc::new(Slot::new());

@@ -72,7 +72,10 @@ pub(super) fn settled<B: Backend>(reactor: Reactor<B>) -> Pin<Box<dyn Future<Out
     Box::pin(async move {
         if !reactor.settled_within(SETTLING_US_MAX).await {
             let waited_s = SETTLING_US_MAX / 1_000_000;
-            tracing::warn!(waited_s, "the device does not answer: the directory stays locked until it does");
+            tracing::warn!(
+                waited_s,
+                "the device is not responding; the directory stays locked until its I/O completes"
+            );
         }
     })
 }
@@ -135,7 +138,10 @@ impl OwnedShard {
             BackendKind::Uring => match open_ring(&root, strategy, &lock) {
                 Ok(backend) => Some(backend),
                 Err(error) if config.threads.backend == BackendSetting::Auto => {
-                    tracing::warn!(%error, "no ring for this shard; it uses blocking I/O");
+                    tracing::warn!(
+                        %error,
+                        "could not create an io_uring; the shard falls back to blocking I/O"
+                    );
                     None
                 }
                 Err(error) => return Err(io(error)),

@@ -18,12 +18,12 @@ use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
 use crate::mailbox::loss::{Refusal, RefusedBy};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
-use crate::mailbox::remote::{History, RemoteRange};
+use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{
     AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part,
 };
 use crate::mailbox::slot::{Slot, SlotPool};
-use crate::mailbox::watermarks::Extent;
+use crate::mailbox::watermarks::Watermarks;
 use crate::mailbox::{Mailbox, Refused, Request};
 use crate::record::Batch;
 use crate::wal::control::Control;
@@ -185,7 +185,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`ControlError::BeyondEnd`] if it is beyond what is flushed; [`ControlError::HistoryUnknown`] if
-    /// a tiered one that was compacted has to wait for [`kept_elsewhere`](Self::kept_elsewhere).
+    /// a tiered one that was compacted has to wait for [`set_remote_range`](Self::set_remote_range).
     pub fn trim(&self, log_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
         self.link.control(Control::Trim { partition: self.id, log_start })
     }
@@ -204,15 +204,29 @@ impl Partition {
         self.link.send_control(control, true, None)
     }
 
-    /// Says that `range` of the partition is kept by `history`, and will be: retention may drop it from disk
-    /// if the partition is `tiered`, and readers that begin there get it from `history`. Is told anew after
-    /// each opening, and whenever the range changes. The answer is the first offset on disk; none if the
-    /// partition was deleted or the engine is closed.
-    pub fn kept_elsewhere(&self, range: Range<Offset>, history: Arc<dyn History>) -> Ticket<Option<Offset>> {
+    /// Registers that `history` durably holds `range` of the partition. Retention may then drop those
+    /// records from disk if the partition is `tiered`, and fetches that begin there go to `history`. Call
+    /// it after every open, and whenever the range changes. Resolves to the first offset on disk; none if
+    /// the partition was deleted or the engine is closed.
+    pub fn set_remote_range(
+        &self,
+        range: Range<Offset>,
+        history: Arc<dyn RemoteLog>,
+    ) -> Ticket<Option<Offset>> {
         let slot = Arc::new(Slot::new());
         let kept = RemoteRange { range, by: history };
         let request = Request::Query(QueryRequest::RemoteRange(self.id, kept, slot.clone()));
         Ticket::send(&self.link.mailbox, slot, None, request)
+    }
+
+    /// The former name of [`set_remote_range`](Self::set_remote_range).
+    #[deprecated(note = "use `set_remote_range`")]
+    pub fn kept_elsewhere(
+        &self,
+        range: Range<Offset>,
+        history: Arc<dyn RemoteLog>,
+    ) -> Ticket<Option<Offset>> {
+        self.set_remote_range(range, history)
     }
 
     /// Changes the partition's settings.
@@ -238,12 +252,18 @@ impl Partition {
         Ticket::send(&self.link.mailbox, slot, None, request)
     }
 
-    /// Where the log starts and ends, to be looked at as often as one likes without asking the shard
-    /// again; none if the partition was deleted or the engine is closed.
-    pub fn extent(&self) -> Ticket<Option<Extent>> {
+    /// A live view of the partition's start and end offsets, which is read without a request to the shard;
+    /// none if the partition was deleted or the engine is closed.
+    pub fn watermarks(&self) -> Ticket<Option<Watermarks>> {
         let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Extent(self.id, slot.clone()));
+        let request = Request::Query(QueryRequest::Watermarks(self.id, slot.clone()));
         Ticket::send(&self.link.mailbox, slot, None, request)
+    }
+
+    /// The former name of [`watermarks`](Self::watermarks).
+    #[deprecated(note = "use `watermarks`")]
+    pub fn extent(&self) -> Ticket<Option<Watermarks>> {
+        self.watermarks()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::mailbox::{Mailbox, Request, Waiting};
 /// partition, with [`AppendError::EarlierAppendLost`], until a caller has received that error; `close`
 /// returns it if none has. This starts with the drop: appends made while the ticket is still held may be
 /// stored. Such appends may hold 1 GiB for each shard while they wait ([`AppendError::Backlog`]).
-#[must_use = "what was asked for is done when the ticket resolves"]
+#[must_use = "await or wait for the ticket to learn whether the request succeeded"]
 pub struct Ticket<T> {
     slot: Option<Arc<Slot<T>>>,
     pool: Option<Arc<SlotPool<T>>>,

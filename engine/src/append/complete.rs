@@ -1,4 +1,4 @@
-//! Handles the end of a commit group's write: success, failure or timeout.
+//! Step 5: handle the end of a commit group's write: success, failure or timeout.
 
 use thalweg_io::{Backend, Nanos};
 
@@ -20,7 +20,7 @@ impl<B: Backend> Committer<B> {
             busy = true;
             if let Err(error) = completion.result {
                 let Some(formed) = self.overlook(formed) else { continue };
-                let reason = format!("group {} did not reach the disk: {error}", formed.number);
+                let reason = format!("writing commit group {} failed: {error}", formed.number);
                 self.stop(formed, &reason);
                 return true;
             }
@@ -53,7 +53,12 @@ impl<B: Backend> Committer<B> {
             IoStatus::Slow => {
                 self.core.metrics.borrow_mut().groups_overdue += 1;
                 let (shard, ms) = (self.core.shard.0, self.watchdog.slow_ms());
-                tracing::warn!(shard, %group, ms, "the device has not answered for a group");
+                tracing::warn!(
+                    shard,
+                    %group,
+                    ms,
+                    "a commit is slow to complete; check the device's health and load"
+                );
                 false
             }
             IoStatus::TimedOut => {
@@ -61,7 +66,7 @@ impl<B: Backend> Committer<B> {
                 let ms = self.core.config.commit.stuck_ms;
                 self.stop(
                     formed,
-                    &format!("group {group}: no answer from the device for {ms} ms (commit.stuck_ms)"),
+                    &format!("commit group {group}: I/O timed out after {ms} ms (commit.stuck_ms)"),
                 );
                 true
             }

@@ -57,7 +57,7 @@ impl<B: Backend> Committer<B> {
         if is_atomic && let Some(error) = self.follows_a_loss() {
             // Other shards may have stored their parts: only stopping takes those back. Earlier groups first.
             if self.in_flight.is_empty() {
-                core.halt(&format!("an atomic append over several shards can't be stored: {error}"));
+                core.halt(&format!("a cross-shard atomic append can't be stored: {error}"));
             }
             return self.in_flight.is_empty();
         }

@@ -1,4 +1,4 @@
-//! Step 5: let readers see it, and tell the callers.
+//! Step 6: let readers see it, and tell the callers.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl<B: Backend> Committer<B> {
             formed.announce();
             if let Some(error) = formed.atomics.iter().find_map(|(part, _)| part.failure()) {
                 let Some(formed) = self.durable.pop_front() else { break };
-                self.stop(formed, &format!("a part of a joint append failed: {error}"));
+                self.stop(formed, &format!("a part of an atomic append failed: {error}"));
                 return true;
             }
             let decided = formed.atomics.iter().all(|(part, _)| part.joint.is_decided());

@@ -1,4 +1,4 @@
-//! When a shard refuses what is queued: it is invalid, it follows a lost append, or the WAL has no room.
+//! Rejects queued requests: those that are invalid, follow a lost append, or find the WAL full.
 
 use std::collections::VecDeque;
 
@@ -86,7 +86,7 @@ impl<B: Backend> Committer<B> {
         }
         core.mailbox.release(budget);
         if stuck {
-            core.halt(&format!("a part of an atomic append found no room: {error}"));
+            core.halt(&format!("no WAL space for a part of an atomic append: {error}"));
         }
         any
     }

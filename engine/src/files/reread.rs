@@ -41,13 +41,17 @@ pub(crate) async fn settle<B: Backend>(
             continue;
         }
         if !others.is_empty() {
-            tracing::warn!(position, len = seen.len(), "the device misread a place; read again");
+            tracing::warn!(
+                position,
+                len = seen.len(),
+                "the device returned inconsistent data; the read was retried"
+            );
         }
         return Ok(settled.map(|at| others.swap_remove(at).0));
     }
     Err(io::Error::other(format!(
-        "{READS_MAX} reads of {} B from byte {position} on gave {} answers: the device or the way to it \
-         misreads; look at the kernel's log and the device's health, then open again",
+        "{READS_MAX} reads of {} B at byte {position} gave {} different results: the device or \
+         its connection is unreliable; check the kernel log and the device's health, then reopen",
         seen.len(),
         others.len() + 1
     )))
@@ -116,7 +120,7 @@ mod tests {
             assert_eq!(settled(misread).unwrap(), [7; BLOCK], "{misread}");
         }
         let error = settled(8).unwrap_err().to_string();
-        assert!(error.contains("8 reads of 4096 B from byte 0 on gave 8 answers"), "{error}");
+        assert!(error.contains("8 reads of 4096 B at byte 0 gave 8 different results"), "{error}");
     }
 
     #[test]

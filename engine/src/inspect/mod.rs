@@ -61,7 +61,7 @@ pub enum InspectError {
         reason: String,
     },
     /// The superblock is damaged: nothing else says what the directory is.
-    #[error("{path}: {reason}; nothing else says what the directory is: restore it from a copy")]
+    #[error("{path}: {reason}; the directory can't be read without it: restore it from a backup")]
     Superblock {
         /// The file.
         path: PathBuf,
@@ -69,7 +69,7 @@ pub enum InspectError {
         reason: String,
     },
     /// A manifest is damaged: nothing else names the partitions.
-    #[error("{0}; nothing else names the partitions: restore it from a copy")]
+    #[error("{0}; the partitions can't be identified without it: restore it from a backup")]
     Manifest(ManifestError),
     /// Something in the way of a repair.
     #[error("{0}")]
@@ -104,7 +104,7 @@ fn open(data_dir: &Path, access: Access) -> Result<(DirLock, Reactor<BlockingBac
     if !data_dir.join(found).exists() {
         return Err(InspectError::NoDataDirectory {
             path: data_dir.join(found),
-            reason: "there is none, so this is no data directory".into(),
+            reason: "the file is missing, so this is not a data directory".into(),
         });
     }
     let lock = match access {
@@ -120,7 +120,7 @@ async fn read_superblock<B: Backend>(reactor: &Reactor<B>) -> Result<Superblock,
     match superblock::read(reactor).await {
         Ok(Some(found)) => Ok(found),
         Ok(None) => {
-            let reason = "there is none, so this is no data directory".into();
+            let reason = "the file is missing, so this is not a data directory".into();
             Err(InspectError::NoDataDirectory { path, reason })
         }
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {

@@ -214,7 +214,7 @@ impl<'a> Walk<'a> {
             self.file(file, header, limit.unwrap_or(GroupNumber(u64::MAX)), bytes.into());
             let last = index + 1 == live.len();
             if let Some(from) = unreadable.filter(|_| last && end.is_none()) {
-                self.rest_of_file(scan, from, "the disk can't read it");
+                self.rest_of_file(scan, from, "the disk returned a read error");
             }
         }
     }
@@ -289,7 +289,7 @@ impl<'a> Walk<'a> {
             return;
         }
         let position = if self.at.0 == header.sequence { self.at.1 } else { BLOCK as u64 };
-        let reason = format!("what came from group {} on can't be read: {why}", self.expected);
+        let reason = format!("group {} and any later groups can't be read: {why}", self.expected);
         self.remains.pieces.push(Piece::Hole(Hole { file: file.number, position, bytes, reason }));
     }
 
@@ -299,7 +299,7 @@ impl<'a> Walk<'a> {
         let unknown: Vec<_> = gone.iter().copied().chain(spare.map(|file| file.number)).collect();
         // Files whose lives are missing beside a hole are that hole.
         for file in unknown.into_iter().skip(self.absent) {
-            let state = if gone.contains(&file) { "is not there" } else { "can't be read" };
+            let state = if gone.contains(&file) { "is missing" } else { "can't be read" };
             let reason = format!("the file {state}, and may have held the last groups");
             let bytes = self.identity.file_bytes.saturating_sub(BLOCK as u64);
             self.remains.pieces.push(Piece::Hole(Hole { file, position: 0, bytes, reason }));

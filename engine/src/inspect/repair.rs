@@ -219,7 +219,7 @@ impl<'a, B: Backend> Work<'a, B> {
                     examined.flaws.first().map_or_else(String::new, ToString::to_string)
                 }
             };
-            let what = format!("{reason}: replaced by a segment of what can be read");
+            let what = format!("{reason}: replaced by a segment of the readable batches");
             self.repairs.push(Repaired { path, what });
             self.damaged_segments.push(meta.file);
         }
@@ -228,7 +228,7 @@ impl<'a, B: Backend> Work<'a, B> {
     async fn find_wal(&mut self, gone: &[FileNumber], identity: &WalIdentity) {
         for number in gone {
             let path = file_path(&self.place.dir, *number);
-            self.repairs.push(Repaired { path, what: "missing: taken out of the WAL ring".into() });
+            self.repairs.push(Repaired { path, what: "missing: removed from the WAL ring".into() });
         }
         let refused = match decide(&self.scan.tail) {
             Decision::Refuse(reason) => Some(reason),
@@ -240,7 +240,7 @@ impl<'a, B: Backend> Work<'a, B> {
         self.wal_damaged = torn || behind.is_some() || !self.damaged_segments.is_empty();
         if let Some(reason) = refused.or(behind) {
             let path = file_path(&self.place.dir, self.scan.tail.file);
-            let what = format!("byte {}: {reason}; what can be read is sealed", self.scan.tail.position);
+            let what = format!("byte {}: {reason}; the readable batches are sealed", self.scan.tail.position);
             self.repairs.push(Repaired { path, what });
         }
         if torn {

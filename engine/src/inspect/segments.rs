@@ -44,7 +44,7 @@ pub(super) async fn examine<B: Backend>(
         (trailer.file, trailer.footer_crc, len) == (meta.file, meta.footer_crc, meta.file_bytes)
     });
     if !ours || !the_one {
-        let foreign = ReadError::new(len, "is not the segment that the manifest names");
+        let foreign = ReadError::new(len, "the segment does not match its manifest entry");
         examined.flaws.push(first_only(foreign));
         return examined;
     }
@@ -78,7 +78,10 @@ pub(super) async fn examine<B: Backend>(
 /// Without its index nothing says what else should be in a segment.
 fn first_only(error: ReadError) -> ReadError {
     let ReadError { position, reason } = error;
-    ReadError { position, reason: format!("{reason} (the first damage of this file; the rest was not read)") }
+    ReadError {
+        position,
+        reason: format!("{reason} (the first corruption in this file; the rest was not read)"),
+    }
 }
 
 pub(super) fn entries<'a>(footer: &'a Footer, run: &Run) -> &'a [IndexEntry] {

@@ -89,8 +89,7 @@ pub async fn verify_on<B: Backend>(
     let superblock = match read_superblock(reactor).await {
         Ok(superblock) => superblock,
         Err(InspectError::Superblock { path, reason }) => {
-            let reason =
-                format!("{reason}; nothing else says what the directory is, so the rest was not read");
+            let reason = format!("{reason}; the rest of the directory can't be checked without it");
             verifier.hopeless(path, 0, reason);
             return Ok(verifier.report);
         }
@@ -150,7 +149,7 @@ impl<B: Backend> Verifier<'_, B> {
         let path = place.dir.join(manifest_name(loaded.generation));
         self.read(path.clone(), loaded.end);
         if let Some((position, reason)) = &loaded.torn {
-            self.unfinished(path, *position, format!("the last edit is not whole: {reason}"));
+            self.unfinished(path, *position, format!("the last edit is incomplete: {reason}"));
         }
         let mut footers = Vec::new();
         for meta in loaded.manifest.segments.values() {

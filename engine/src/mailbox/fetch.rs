@@ -7,7 +7,7 @@ use thalweg_io::View;
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::mailbox::ahead::Promise;
 use crate::mailbox::append::AppendError;
-use crate::mailbox::remote::HistoryFrom;
+use crate::mailbox::remote::RemoteFrom;
 use crate::mailbox::slot::Slot;
 use crate::record::BatchView;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
@@ -66,7 +66,7 @@ pub enum FetchError {
     /// What is stored there can't be read or is damaged. Other offsets may be fine.
     #[error(
         "partition {partition}, offset {offset}: file {0:016x}.log, byte {position}: {reason}; \
-         `thalweg verify` shows what else is damaged",
+         run `thalweg verify` to check for more corruption",
         .file.0
     )]
     Storage {
@@ -92,7 +92,7 @@ pub enum FetchError {
         reason: String,
     },
     /// Who keeps the records that are no longer on disk could not give them. Asking again may help.
-    #[error("partition {partition}, offset {offset}, no longer on disk: {reason}")]
+    #[error("partition {partition}, offset {offset}: reading from tiered storage failed: {reason}")]
     History {
         /// The partition.
         partition: PartitionId,
@@ -102,7 +102,7 @@ pub enum FetchError {
         reason: String,
     },
     /// As many fetches wait as `read.waiting_max` allows.
-    #[error("shard {0}: too many readers wait (read.waiting_max)")]
+    #[error("shard {0}: too many fetches are waiting; retry later or raise read.waiting_max")]
     TooManyWaiting(ShardId),
     /// The shard has stopped, or the engine is closed.
     #[error(transparent)]
@@ -174,11 +174,11 @@ impl FetchRequest {
 
     /// Where it begins, if that is between `start`, the first offset there is, and `log_start`, the first on
     /// disk.
-    pub(crate) fn in_history(&self, start: Offset, log_start: Offset) -> Option<HistoryFrom> {
+    pub(crate) fn in_history(&self, start: Offset, log_start: Offset) -> Option<RemoteFrom> {
         let from = match self.from {
-            ReadFrom::Earliest => HistoryFrom::Offset(start),
-            ReadFrom::Offset(wanted) if wanted < log_start => HistoryFrom::Offset(wanted),
-            ReadFrom::Timestamp(wanted) if !self.past_history => HistoryFrom::Timestamp(wanted),
+            ReadFrom::Earliest => RemoteFrom::Offset(start),
+            ReadFrom::Offset(wanted) if wanted < log_start => RemoteFrom::Offset(wanted),
+            ReadFrom::Timestamp(wanted) if !self.past_history => RemoteFrom::Timestamp(wanted),
             _ => return None,
         };
         (start < log_start).then_some(from)

@@ -7,21 +7,21 @@ use serde::Serialize;
 use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
-use crate::mailbox::remote::{RemoteRange, Untiered};
+use crate::mailbox::remote::{RemoteRange, UploadBacklog};
 use crate::mailbox::slot::Slot;
-use crate::mailbox::watermarks::Extent;
+use crate::mailbox::watermarks::Watermarks;
 use crate::metrics::ShardStats;
 use crate::segment::ReadError;
 
-/// A question, and where the answer goes. No answer comes from a shard that has ended.
+/// A request and the slot for its response. A shard that has ended responds with none.
 pub(crate) enum QueryRequest {
     Describe(PartitionId, Arc<Slot<Option<PartitionInfo>>>),
-    Extent(PartitionId, Arc<Slot<Option<Extent>>>),
+    Watermarks(PartitionId, Arc<Slot<Option<Watermarks>>>),
     Stats(Arc<Slot<Option<ShardStats>>>),
-    /// Not quite a question: what is kept elsewhere. The answer is the first offset on disk.
+    /// Registers the offsets in tiered storage. The response is the first offset on disk.
     RemoteRange(PartitionId, RemoteRange, Arc<Slot<Option<Offset>>>),
     Trigger(PartitionId, CompactionTrigger, Arc<Slot<Option<()>>>),
-    Untiered(Arc<Slot<Option<Vec<Untiered>>>>),
+    UploadBacklog(Arc<Slot<Option<Vec<UploadBacklog>>>>),
     /// Whether the first segment from a file on is whole.
     Check(FileNumber, Arc<Slot<Option<CheckedSegment>>>),
 }
@@ -41,11 +41,11 @@ impl QueryRequest {
     pub(crate) fn refuse(self) {
         match self {
             QueryRequest::Describe(_, slot) => slot.fill(None),
-            QueryRequest::Extent(_, slot) => slot.fill(None),
+            QueryRequest::Watermarks(_, slot) => slot.fill(None),
             QueryRequest::Stats(slot) => slot.fill(None),
             QueryRequest::RemoteRange(_, _, slot) => slot.fill(None),
             QueryRequest::Trigger(_, _, slot) => slot.fill(None),
-            QueryRequest::Untiered(slot) => slot.fill(None),
+            QueryRequest::UploadBacklog(slot) => slot.fill(None),
             QueryRequest::Check(_, slot) => slot.fill(None),
         }
     }
@@ -79,7 +79,7 @@ pub struct PartitionInfo {
 
 /// A sealed segment that can't be read, or is not what was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("shard-{shard}/{0:016x}.log, {flaw}; `thalweg verify` shows what else is damaged", .file.0)]
+#[error("shard-{shard}/{0:016x}.log, {flaw}; run `thalweg verify` to check for more corruption", .file.0)]
 pub struct DamagedSegment {
     /// Its shard.
     pub shard: ShardId,

@@ -1,7 +1,7 @@
-//! Records that a partition no longer has on disk, and that somebody else keeps: in an object store, say.
+//! The engine's interface to tiered storage.
 //!
-//! The engine knows no store. It is told which offsets of a partition are kept elsewhere; then retention may
-//! drop them here, and fetches that begin among them go to the [`History`]. Readers notice nothing.
+//! The engine knows no object store. It is told which offsets of a partition are remote. Retention may then
+//! drop them from disk, and fetches that begin among them go to the [`RemoteLog`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,33 +11,33 @@ use crate::mailbox::fetch::{FetchError, FetchRequest, Found};
 use crate::mailbox::{Mailbox, Request};
 use crate::record::BatchView;
 
-/// Who keeps what partitions no longer have on disk.
-pub trait History: Send + Sync + 'static {
+/// Serves the records that partitions no longer have on disk.
+pub trait RemoteLog: Send + Sync + 'static {
     /// Takes a fetch, to be answered at any time and on any thread. It is called on the shard's thread and
     /// must not block it.
-    fn fetch(&self, fetch: HistoryFetch);
+    fn fetch(&self, fetch: RemoteFetch);
 }
 
 /// Where a fetch of older records begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HistoryFrom {
+pub enum RemoteFrom {
     /// At the batch that holds this offset.
     Offset(Offset),
     /// At the first batch with a record of this time or later, ms since the Unix epoch.
     Timestamp(i64),
 }
 
-/// A fetch of records that are kept elsewhere. Dropping it tells the reader that the log was closed.
-pub struct HistoryFetch {
+/// A fetch of records in tiered storage. Dropping it tells the reader that the log was closed.
+pub struct RemoteFetch {
     request: FetchRequest,
     mailbox: Arc<Mailbox>,
-    from: HistoryFrom,
+    from: RemoteFrom,
     start: Offset,
     end: Offset,
     beside_commits: bool,
 }
 
-impl HistoryFetch {
+impl RemoteFetch {
     /// The partition.
     #[must_use]
     pub fn partition(&self) -> PartitionId {
@@ -46,7 +46,7 @@ impl HistoryFetch {
 
     /// Where to begin.
     #[must_use]
-    pub fn from(&self) -> HistoryFrom {
+    pub fn from(&self) -> RemoteFrom {
         self.from
     }
 
@@ -83,7 +83,7 @@ impl HistoryFetch {
 
     /// Tells the reader why there is no answer.
     pub fn fail(self, reason: impl ToString) {
-        let offset = if let HistoryFrom::Offset(offset) = self.from { offset } else { self.start };
+        let offset = if let RemoteFrom::Offset(offset) = self.from { offset } else { self.start };
         let (partition, reason) = (self.request.partition, reason.to_string());
         self.request.slot.fill(Err(FetchError::History { partition, offset, reason }));
     }
@@ -97,10 +97,10 @@ impl HistoryFetch {
     }
 }
 
-/// What is kept elsewhere of a partition, and by whom.
+/// A partition's offsets in tiered storage, and the log that serves them.
 pub(crate) struct RemoteRange {
     pub range: Range<Offset>,
-    pub by: Arc<dyn History>,
+    pub by: Arc<dyn RemoteLog>,
 }
 
 impl RemoteRange {
@@ -118,11 +118,11 @@ impl RemoteRange {
         log_start: Offset,
         end: Offset,
         beside_commits: bool,
-    ) -> Result<HistoryFetch, FetchRequest> {
+    ) -> Result<RemoteFetch, FetchRequest> {
         let start = self.first(log_start);
         match request.in_history(start, log_start) {
             Some(from) => {
-                Ok(HistoryFetch { request, mailbox: mailbox.clone(), from, start, end, beside_commits })
+                Ok(RemoteFetch { request, mailbox: mailbox.clone(), from, start, end, beside_commits })
             }
             None => Err(request),
         }
@@ -131,7 +131,7 @@ impl RemoteRange {
 
 /// Records that a tiered partition has on disk only.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Untiered {
+pub struct UploadBacklog {
     /// The partition.
     pub partition: PartitionId,
     /// Its name.

@@ -126,10 +126,10 @@ pub(crate) struct ControlRequest {
 pub enum ControlError {
     /// There is a partition of that name, or a shard stopped while it was made: then the next opening
     /// shows whether there is.
-    #[error("a partition named {0:?} exists")]
+    #[error("a partition named {0:?} already exists")]
     NameTaken(String),
     /// The name is empty, too long, or has characters that no name may have.
-    #[error("{name:?} is no name for a partition: {rule}")]
+    #[error("{name:?} is not a valid partition name: {rule}")]
     BadName {
         /// The name.
         name: String,
@@ -140,7 +140,7 @@ pub enum ControlError {
     #[error("there is no partition {0}")]
     NoSuchPartition(String),
     /// A log can't begin so late: there would be no room behind it.
-    #[error("partition {partition}: can't begin at {wanted}, the last offset to begin at is {limit}")]
+    #[error("partition {partition}: can't begin at {wanted}, the highest start offset is {limit}")]
     BeginsTooLate {
         /// The partition.
         partition: PartitionId,
@@ -162,29 +162,28 @@ pub enum ControlError {
     /// A trim of a partition that is `tiered` and compacted, before somebody has told what is kept elsewhere:
     /// the disk may lack tombstones for it.
     #[error(
-        "partition {0} can't be trimmed yet: deleted keys could come back from where older records are kept. \
-         Partition::kept_elsewhere has to tell what is there first, as a broker with its store.url does"
+        "partition {0} can't be trimmed yet: deleted keys could come back from tiered storage. \
+         Call Partition::set_remote_range first, or start the broker with its store.url"
     )]
     HistoryUnknown(PartitionId),
     /// A partition that compacts would no longer be `tiered`: it would lose tombstones for what is kept
     /// elsewhere.
     #[error(
-        "partition {0} compacts, so it stays `tiered`: deleted keys could come back from where older records \
-         are kept. Copy it to a new one, or keep its tombstones for ever (tombstone_age_ms: u64::MAX)"
+        "partition {0} is compacted, so it stays `tiered`: deleted keys could come back from \
+         tiered storage. Copy it to a new partition, or keep its tombstones forever \
+         (tombstone_age_ms: u64::MAX)"
     )]
     StaysTiered(PartitionId),
     /// The shard has as many partitions as `limits.partitions_max` allows.
-    #[error("the shard has {0} partitions, as many as limits.partitions_max allows")]
+    #[error("the shard already has {0} partitions; delete some or raise limits.partitions_max")]
     TooMany(u32),
     /// Every id of the shard has been given out: ids are never used twice.
-    #[error(
-        "every partition id of the shard was given out, and none is used twice; use a new data directory"
-    )]
+    #[error("the shard has run out of partition ids, which are never reused; use a new data directory")]
     NoIdsLeft,
     /// The thread that turns the shard can't sleep until the shard has answered.
     #[error(
-        "this thread turns the shard, and would wait for itself: use start_create or start_delete, and let \
-         OwnedShard::block_on wait"
+        "this thread drives the shard, so waiting would deadlock: pass start_create or \
+         start_delete to OwnedShard::block_on"
     )]
     WouldWaitForItself,
     /// As for an append.

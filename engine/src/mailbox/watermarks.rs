@@ -9,11 +9,11 @@ use crate::ids::Offset;
 /// for each partition that anybody asked for. Stays as it was when the partition is deleted or the engine
 /// closed.
 ///
-/// All of them only ever move forward, but that [`log_start`](Extent::log_start) goes back once when the
+/// All of them only ever move forward, but that [`log_start`](Watermarks::log_start) goes back once when the
 /// engine is told after opening what is kept elsewhere. Look for the lower one first, and what you have is in
 /// order.
 #[derive(Clone, Debug)]
-pub struct Extent(Arc<Ends>);
+pub struct Watermarks(Arc<Ends>);
 
 #[derive(Debug)]
 struct Ends {
@@ -24,10 +24,10 @@ struct Ends {
     first: AtomicU64,
 }
 
-impl Extent {
-    pub(crate) fn new(log_start: Offset, flushed: Offset, log_end: Offset) -> Extent {
+impl Watermarks {
+    pub(crate) fn new(log_start: Offset, flushed: Offset, log_end: Offset) -> Watermarks {
         let [log_start, flushed, log_end] = [log_start, flushed, log_end].map(|at| AtomicU64::new(at.0));
-        Extent(Arc::new(Ends { log_start, flushed, log_end, first: AtomicU64::new(u64::MAX) }))
+        Watermarks(Arc::new(Ends { log_start, flushed, log_end, first: AtomicU64::new(u64::MAX) }))
     }
 
     /// First offset kept.

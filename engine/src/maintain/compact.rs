@@ -208,18 +208,22 @@ fn compact_opaque(batch: &BatchView, rule: &Rule, format: &dyn OpaqueRecords) ->
         }
     })?;
     if let Some(offset) = beyond {
-        return Err(format!("it ends at offset {}, and has a record {offset}", header.end_offset()));
+        return Err(format!(
+            "the batch ends at offset {}, but has a record at offset {offset}",
+            header.end_offset()
+        ));
     }
     if gone.is_empty() {
         return Ok(Keep::Whole);
     }
     let Some(body) = format.retain(&opaque(batch), &|delta| !gone.contains(&delta))? else {
-        let lost = format!("its format keeps none of {kept} records");
+        let lost = format!("the batch's format dropped all {kept} records that should remain");
         return if kept == 0 { Ok(Keep::Nothing) } else { Err(lost) };
     };
     let mut bytes = vec![0; BATCH_HEADER_BYTES];
     bytes.extend_from_slice(&body);
-    let len = u32::try_from(bytes.len()).map_err(|_| format!("{} B are left of it", bytes.len()))?;
+    let len = u32::try_from(bytes.len())
+        .map_err(|_| format!("the compacted batch has an invalid size of {} B", bytes.len()))?;
     let max_timestamp_ms = max_timestamp_ms.unwrap_or(header.max_timestamp_ms);
     let mut header = BatchHeader { len, record_count: kept, max_timestamp_ms, ..*header };
     header.crc = header.seal(&mut bytes);

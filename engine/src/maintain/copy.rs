@@ -177,7 +177,7 @@ fn report_unreadable<B: Backend>(core: &Core<B>, batch: &BatchView, reason: &str
     let (partition, offset) = (batch.header().partition, batch.base_offset());
     tracing::warn!(
         shard = core.shard.0, %partition, %offset, reason,
-        "compaction can't read a batch, and keeps it as it is"
+        "compaction can't decode a batch and keeps it unchanged"
     );
 }
 

@@ -101,7 +101,11 @@ pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
 /// needs more space than they do.
 fn record_disk_full<B: Backend>(core: &Core<B>, what: &str) {
     if !std::mem::replace(&mut core.state_mut().out_of_space, true) {
-        tracing::warn!(shard = core.shard.0, what, "no space left; appends stop when the WAL is full");
+        tracing::warn!(
+            shard = core.shard.0,
+            what,
+            "no space left; free some, or appends will fail once the WAL is full"
+        );
     }
 }
 
@@ -122,7 +126,7 @@ fn record_failure<B: Backend>(core: &Core<B>, job: Job, error: &MaintainError) -
     // A full disk, and a job that keeps failing in the same way, are logged once.
     let known = before.is_some() && before == state.failures.of(job);
     if !(known || error.cause() == Cause::NoSpace && state.out_of_space) {
-        tracing::warn!(shard = core.shard.0, what, %error, "a background step failed; trying again");
+        tracing::warn!(shard = core.shard.0, what, %error, "a background job failed; retrying");
     }
     // Appends that wait for room may have to be refused now.
     core.mailbox.wake();

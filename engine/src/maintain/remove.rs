@@ -46,7 +46,12 @@ async fn shrink_file<B: Backend>(core: &Core<B>, file: FileId, mut len: u64) -> 
 pub(super) async fn remove_file<B: Backend>(core: &Core<B>, file: FileNumber) -> bool {
     let removed = try_remove(core, file).await;
     if let Err(error) = &removed {
-        tracing::warn!(shard = core.shard.0, file = file.0, %error, "a file stays on disk for now");
+        tracing::warn!(
+            shard = core.shard.0,
+            file = file.0,
+            %error,
+            "could not remove an unused file; will retry"
+        );
         defer_removal(&core.state, file, error);
     }
     removed.is_ok()

@@ -66,7 +66,7 @@ async fn verify_segment<B: Backend>(core: &Core<B>, meta: &SegmentMeta) -> Resul
     let open = core.files.open(core.path(meta.file), meta.file).await?;
     let trailer = open.trailer();
     if (trailer.file, trailer.footer_crc, open.len()) != (meta.file, meta.footer_crc, meta.file_bytes) {
-        return Err(ReadError::new(open.len(), "is not the segment that the manifest names"));
+        return Err(ReadError::new(open.len(), "the segment does not match its manifest entry"));
     }
     let reader = SegmentReader::new(&core.governor, Work::Upkeep, open.id(), open.len());
     let footer = reader.footer(trailer).await?;

@@ -45,12 +45,14 @@ impl<'a, B: Backend> Source<'a, B> {
         let file_bytes = self.core.state().wal.file_bytes;
         let (sequence, byte) = entry.position.split(file_bytes);
         let bytes = self.whole(sequence).await?.slice(byte as usize, entry.len as usize);
-        let bytes =
-            bytes.ok_or_else(|| ReadError::new(byte, "a batch reaches beyond the end of the file"))?;
+        let bytes = bytes.ok_or_else(|| ReadError::new(byte, "a batch extends past the end of the file"))?;
         let header = check_batch(&bytes).map_err(|error| ReadError::new(byte, error))?;
         let found = (header.partition, header.base_offset, header.end_offset(), header.len);
         if found != (partition, entry.base_offset, entry.end_offset(), entry.len) {
-            return Err(ReadError::new(byte, "the WAL file holds another batch than was written there"));
+            return Err(ReadError::new(
+                byte,
+                "the batch in the WAL file is not the one that was written there",
+            ));
         }
         Ok((header, bytes))
     }

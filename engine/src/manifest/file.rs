@@ -45,7 +45,7 @@ pub enum ManifestError {
     #[error("manifest: {0}")]
     Conflict(#[from] Conflict),
     /// The disk failed while an edit was on its way: it may be in force or not.
-    #[error("manifest {path}: {source}; whether the last edit is in force is not known")]
+    #[error("manifest {path}: {source}; the last edit may or may not be stored; reopen to recover")]
     Uncertain {
         /// The file.
         path: PathBuf,
@@ -326,7 +326,9 @@ impl<B: Backend> ManifestFile<B> {
             let bytes = read_settled(reactor, file, 0, loaded.end as usize).await.map_err(io)?;
             let again = parse(&bytes, &path, generation, shard, directory)?;
             if (again.end, again.last_crc) != (loaded.end, loaded.last_crc) {
-                return Err(io(io::Error::other("reads of it differ: the device misreads; open again")));
+                return Err(io(io::Error::other(
+                    "repeated reads gave different results; check the device's health, then reopen",
+                )));
             }
             // Each edit was synced before the next one began, and a snapshot before it had its name.
             let is_doubtful = loaded.manifest.revision > proven && loaded.last_edit > 0;
@@ -431,7 +433,7 @@ impl<B: Backend> ManifestFile<B> {
             Ok(written) => written,
             // The new name is not there, so the old generation is in force; a later edit tries again.
             Err((Named::No, source)) => {
-                tracing::warn!(%source, "no fresh manifest was written; going on with the old one");
+                tracing::warn!(%source, "could not write a new manifest; continuing with the old one");
                 return Ok(());
             }
             // Which generation a reopen would find is not known, so nothing may follow either.

@@ -32,7 +32,7 @@ pub enum Conflict {
         current: Offset,
     },
     /// A number that only grows would shrink.
-    #[error("{0} would go back")]
+    #[error("{0} would decrease")]
     Backwards(&'static str),
 }
 
@@ -76,7 +76,7 @@ pub(super) fn check(state: &Manifest, change: &Change) -> Result<(), Conflict> {
         }
         Change::Durable(group) => require(*group >= state.durable, Conflict::Backwards("the durable mark")),
         Change::JointResolved(last) => {
-            require(*last >= state.joint_resolved, Conflict::Backwards("the last joint append"))
+            require(*last >= state.joint_resolved, Conflict::Backwards("the last atomic append"))
         }
     }
 }

@@ -196,10 +196,10 @@ fn explain(
         _ => format!("{what}{}", which.join(", ")),
     };
     let slower = others.iter().filter(|each| sound.contains(each) && !equals.contains(each));
-    why += &listed("; more: ", slower.map(|each| name(each)).collect());
+    why += &listed("; slower: ", slower.map(|each| name(each)).collect());
     let equal = others.iter().filter(|each| equals.contains(each));
     why += &listed(
-        "; as good alone, not better with several in flight: ",
+        "; as fast alone, and no faster with several in flight: ",
         equal.map(|each| name(each)).collect(),
     );
     let unsound = others.iter().filter(|each| !sound.contains(each));
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn the_lowest_median_wins() {
         let all = [figures(Dsync, 38, 120), figures(Hybrid, 46, 110), figures(Blocking, 42, 100)];
-        check(&all, Dsync, true, &["dsync takes 38 µs", "more: hybrid 46 µs, blocking 42 µs"]);
+        check(&all, Dsync, true, &["dsync takes 38 µs", "slower: hybrid 46 µs, blocking 42 µs"]);
         let all = [figures(Dsync, 60, 120), figures(WriteThenSync, 58, 110), figures(Blocking, 42, 100)];
         check(&all, Blocking, true, &[]);
         assert_eq!(choose(&[]), None);
@@ -266,7 +266,7 @@ mod tests {
             let (dsync, blocking) = (figures(Dsync, 41, 100), figures(Blocking, 40, 100));
             [dsync, blocking, under(dsync, 4096, 4, dsync_rate), under(blocking, 4096, 4, 25e3)]
         };
-        check(&all(50e3), Dsync, true, &["as good alone", "blocking 40 µs"]);
+        check(&all(50e3), Dsync, true, &["as fast alone", "blocking 40 µs"]);
         check(&all(20e3), Blocking, true, &[]);
         // As fast with several in flight too: the one that leaves the thread free.
         check(&all(24.5e3), Dsync, true, &[]);
@@ -280,7 +280,7 @@ mod tests {
             let (dsync, blocking) = (figures(Dsync, dsync_us, 200), figures(Blocking, 40, 100));
             [dsync, blocking, under(dsync, 4096, 4, 25e3), under(blocking, 4096, 4, blocking_rate)]
         };
-        check(&all(50, 6e3), Dsync, true, &["as good alone", "blocking 40 µs"]);
+        check(&all(50, 6e3), Dsync, true, &["as fast alone", "blocking 40 µs"]);
         check(&all(50, 20e3), Blocking, true, &[]);
         check(&all(55, 6e3), Blocking, true, &[]);
     }

@@ -61,13 +61,13 @@ pub(super) fn as_a_shard<T: Send>(
     let worked = std::thread::scope(|scope| {
         let pinned = scope.spawn(move || {
             if let Err(error) = pin::pin_to(core) {
-                tracing::debug!(core, %error, "the probe is not pinned");
+                tracing::debug!(core, %error, "could not pin the probe's thread");
             }
             work(&others)
         });
         pinned.join()
     });
-    worked.unwrap_or_else(|_| Err(io::Error::other("the measuring thread ended in a panic")))
+    worked.unwrap_or_else(|_| Err(io::Error::other("the measuring thread panicked")))
 }
 
 fn measure_here(
@@ -107,7 +107,7 @@ pub(crate) fn keep_workers_off(backend: &mut UringBackend, others: &[usize]) {
     if !others.is_empty()
         && let Err(error) = backend.set_worker_cores(others)
     {
-        tracing::debug!(%error, "the ring's workers may run on the shard's core");
+        tracing::debug!(%error, "could not move the io_uring workers off the shard's core");
     }
 }
 

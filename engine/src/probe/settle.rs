@@ -45,7 +45,7 @@ const CHANGED_TIMES: u64 = 2;
 pub(crate) fn settle(config: &Config, kind: BackendKind, core: Option<usize>) -> Settled {
     let settled = match config.commit.strategy.forced() {
         Some(strategy) => {
-            let why = "commit.strategy asks for it".to_owned();
+            let why = "set by commit.strategy".to_owned();
             let choice = CommitChoice { strategy, polls: true, why, profile: None };
             Settled { choice, stored: true }
         }
@@ -53,7 +53,7 @@ pub(crate) fn settle(config: &Config, kind: BackendKind, core: Option<usize>) ->
             let poll_us = config.threads.poll_us;
             let conditions = Conditions { root: &config.data_dir, kind, core, poll_us };
             find_out(conditions).unwrap_or_else(|error| {
-                tracing::warn!(%error, "the device can't be measured; commits are dsync");
+                tracing::warn!(%error, "the device can't be measured; commits use dsync");
                 let why = format!("the device can't be measured: {error}");
                 let strategy = CommitStrategy::Dsync;
                 let choice = CommitChoice { strategy, polls: true, why, profile: None };
@@ -62,7 +62,7 @@ pub(crate) fn settle(config: &Config, kind: BackendKind, core: Option<usize>) ->
         }
     };
     let CommitChoice { strategy, polls, why, .. } = &settled.choice;
-    tracing::info!(%strategy, polls, why, "how commits are made");
+    tracing::info!(%strategy, polls, why, "commit strategy chosen");
     settled
 }
 
@@ -78,7 +78,7 @@ impl Settled {
     pub(crate) fn store(&self, root: &Path) {
         let Some(profile) = self.choice.profile.as_ref().filter(|_| !self.stored) else { return };
         if let Err(error) = store(root, profile) {
-            tracing::warn!(%error, "{DEVICE_NAME} is not written; the next opening measures again");
+            tracing::warn!(%error, "could not write {DEVICE_NAME}; the next open measures again");
         }
     }
 }
@@ -96,7 +96,7 @@ fn find_out(conditions: Conditions<'_>) -> io::Result<Settled> {
     let fits = |profile: &&DeviceProfile| profile.fits(&device, conditions.kind, conditions.poll_us);
     let stored = found.as_ref().filter(fits);
     if found.is_some() && stored.is_none() {
-        tracing::info!("{DEVICE_NAME} is about another device, kernel, backend or way to wait");
+        tracing::info!("{DEVICE_NAME} describes a different device, kernel, backend or polling mode");
     }
     // Held while measuring: whoever opens a directory meanwhile would disturb it, and can use it.
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -152,7 +152,7 @@ fn words(commits: &[Profiled]) -> String {
 /// still the best that is known.
 fn is_believed(conditions: Conditions<'_>, profile: &DeviceProfile) -> bool {
     is_still_right(conditions, profile).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the device can't be looked at again; commits are as {DEVICE_NAME} says");
+        tracing::warn!(%error, "could not recheck the device; using the strategy in {DEVICE_NAME}");
         true
     })
 }
@@ -171,13 +171,17 @@ fn is_still_right(conditions: Conditions<'_>, profile: &DeviceProfile) -> io::Re
     if is_doubtful(chosen, other) {
         tracing::info!(
             chosen = %profile.way.strategy, chosen_ns = chosen, other = %next.way.strategy, other_ns = other,
-            "the way to commit is no longer the best; the device is measured again"
+            "the commit strategy is no longer the fastest; measuring the device again"
         );
         return Ok(false);
     }
     let before = profile.chosen().map_or(chosen, |each| u64::from(each.p50_ns));
     if chosen > before * CHANGED_TIMES || chosen * CHANGED_TIMES < before {
-        tracing::info!(before_ns = before, now_ns = chosen, "a commit takes another time than when measured");
+        tracing::info!(
+            before_ns = before,
+            now_ns = chosen,
+            "commit latency has changed since the device was measured"
+        );
     }
     Ok(true)
 }

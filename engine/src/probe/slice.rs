@@ -120,7 +120,7 @@ impl<B: Switch> Bench<B> {
     pub(super) fn remove(self) {
         let closed = self.reactor.block_on(self.reactor.run(Op::Close { file: self.file }));
         if let Err(error) = closed {
-            tracing::debug!(%error, "the probe's file is not closed");
+            tracing::debug!(%error, "could not close the probe's file");
         }
         remove_file(&self.reactor);
     }
@@ -275,7 +275,7 @@ async fn fill<B: Backend>(
 fn remove_file<B: Backend>(reactor: &Reactor<B>) {
     match reactor.block_on(reactor.run(Op::Remove { path: PROBE_NAME.into() })) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(%error, "{PROBE_NAME} is left behind; the next probe removes it");
+            tracing::warn!(%error, "could not remove {PROBE_NAME}; the next probe removes it");
         }
         _ => {}
     }

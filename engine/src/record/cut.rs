@@ -91,7 +91,8 @@ pub(crate) fn cut_expected(
         && !planted(Planted::PlaceUnchecked)
         && !planted(Planted::IndexUnchecked)
     {
-        let reason = format!("holds other batches than those of offsets {}..{}", expected.base, expected.end);
+        let reason =
+            format!("does not hold the expected batches for offsets {}..{}", expected.base, expected.end);
         return Err(Flaw { position: piece.position, reason });
     }
     out.extend(found.into_iter().filter(|batch| wanted(batch.header(), bounds)));

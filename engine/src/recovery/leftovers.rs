@@ -44,7 +44,10 @@ impl<B: Backend> Recovering<B> {
             let made = if moved { Ok(()) } else { quarantine.make().await };
             match made {
                 Err(error) if is_full(&error) => {
-                    tracing::warn!(file = %path.display(), "not in the manifest; no space to move it");
+                    tracing::warn!(
+                        file = %path.display(),
+                        "file is not in the manifest, and there is no space to quarantine it"
+                    );
                     continue;
                 }
                 made => made?,

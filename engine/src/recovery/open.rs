@@ -40,7 +40,10 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The directory was made with another number of shards.
-    #[error("shards={wanted}: {path} was made with {found} shards, which is fixed; leave `shards` unset")]
+    #[error(
+        "shards={wanted}: {path} was created with {found} shards, which can't be changed; leave \
+     `shards` unset"
+    )]
     Shards {
         /// The directory.
         path: PathBuf,
@@ -51,7 +54,8 @@ pub enum OpenError {
     },
     /// The directory was made with another length of WAL files.
     #[error(
-        "wal.file_bytes={wanted}: {path} was made with {found}, which is fixed; leave `wal.file_bytes` unset"
+        "wal.file_bytes={wanted}: {path} was created with {found}, which can't be changed; leave \
+         `wal.file_bytes` unset"
     )]
     WalFileBytes {
         /// The directory.
@@ -62,7 +66,7 @@ pub enum OpenError {
         found: u64,
     },
     /// There is no room for a new directory. What was made of it is gone.
-    #[error("{path}: no space left: a new directory needs {needed} B (`shards` times two of wal.file_bytes)")]
+    #[error("{path}: no space left: a new directory needs {needed} B (2 * shards * wal.file_bytes)")]
     NoSpace {
         /// The directory.
         path: PathBuf,
@@ -72,7 +76,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The directory holds shards, and nothing that says whose they are.
-    #[error("{path}: {SUPERBLOCK_NAME} is missing, but there are shards; restore it from a copy")]
+    #[error("{path}: {SUPERBLOCK_NAME} is missing, but there are shards; restore it from a backup")]
     NoSuperblock {
         /// The directory.
         path: PathBuf,
@@ -86,7 +90,9 @@ pub enum OpenError {
         source: RecoverError,
     },
     /// Two shards have partitions of one name.
-    #[error("two partitions are named {name:?}; the data directory is mixed up")]
+    #[error(
+        "two partitions are named {name:?}; the data directory is inconsistent: restore it from a backup"
+    )]
     TwoOfAName {
         /// The name.
         name: String,
@@ -216,7 +222,7 @@ async fn make<B: Backend>(reactor: &Reactor<B>, config: &Config) -> io::Result<S
     }
     superblock::write(reactor, &made).await?;
     remove_mark(reactor).await?;
-    tracing::info!(?made, "made a data directory");
+    tracing::info!(?made, "created a data directory");
     Ok(made)
 }
 

@@ -72,7 +72,7 @@ impl<'a, B: Backend> Quarantine<'a, B> {
         for (index, entry) in entries.iter().enumerate() {
             bytes += entry.len;
             if index >= KEPT_FILES_MIN && bytes > KEPT_BYTES_MAX {
-                tracing::info!(file = entry.name, bytes = entry.len, "an old file leaves quarantine");
+                tracing::info!(file = entry.name, bytes = entry.len, "removing an old file from quarantine");
                 self.reactor.run(Op::Remove { path: self.dir.join(&entry.name) }).await?;
             }
         }

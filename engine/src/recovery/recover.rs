@@ -55,8 +55,8 @@ pub enum RecoverError {
     Manifest(#[from] ManifestError),
     /// Acknowledged records may be damaged or missing. Nothing was changed.
     #[error(
-        "{path}, byte {position}: {reason}. Nothing was changed; `thalweg verify` shows the damage, \
-         `thalweg repair` what can be saved"
+        "{path}, byte {position}: {reason}. Nothing was changed; run `thalweg verify` to list the \
+         corruption, and `thalweg repair` to see what can be saved"
     )]
     Damaged {
         /// The file.
@@ -124,7 +124,7 @@ pub(crate) fn atomics(scan: &Scan) -> Vec<FoundAtomic> {
 
 /// What is dropped from the end of a WAL to cut a joint append that is not whole.
 pub(crate) fn dropped_from(cut: GroupNumber) -> String {
-    format!("groups from {cut} on: part of an append over several shards that is not whole")
+    format!("groups from {cut} on: part of an incomplete cross-shard atomic append")
 }
 
 /// What recovery removed from the end of the WAL.
@@ -395,7 +395,11 @@ async fn start_file<B: Backend>(core: &Rc<Core<B>>) -> Result<(), RecoverError> 
         let prepared = prepare_spare(core, true).await;
         if let Err(error) = prepared {
             // A full disk leaves the shard readable; appends are refused until there is room.
-            tracing::warn!(shard = core.shard.0, %error, "no WAL file for new appends yet");
+            tracing::warn!(
+                shard = core.shard.0,
+                %error,
+                "could not create a WAL file; appends fail until a retry succeeds"
+            );
             record_prepare_failure(&core.state, &error);
             return Ok(());
         }
@@ -424,7 +428,7 @@ async fn read_footers<B: Backend>(
             if !ours || trailer.footer_crc != meta.footer_crc || len != meta.file_bytes {
                 return Err(crate::segment::ReadError::new(
                     len,
-                    "is not the segment that the manifest names",
+                    "the segment does not match its manifest entry",
                 ));
             }
             let footer = SegmentReader::new(&governor, Work::Upkeep, file, len).footer(&trailer).await?;

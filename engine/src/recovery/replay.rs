@@ -270,7 +270,7 @@ impl Found<'_> {
                     continue; // deleted since
                 }
                 return Err(damaged(format!(
-                    "holds records of partition {}, which never was",
+                    "holds records of partition {}, which was never created",
                     placed.partition
                 )));
             };

@@ -33,7 +33,7 @@ pub async fn read_trailer<B: Backend>(
     len: u64,
 ) -> Result<Trailer, ReadError> {
     if len < BLOCK as u64 || !len.is_multiple_of(BLOCK as u64) {
-        return Err(ReadError::new(0, format!("{len} B is no length for a segment")));
+        return Err(ReadError::new(0, format!("{len} B is not a valid segment length")));
     }
     let position = len - BLOCK as u64;
     let (buf, read) = reactor.read(file, position, AlignedBuf::zeroed(BLOCK)).await;
@@ -88,7 +88,10 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         let start = position / BLOCK as u64 * BLOCK as u64;
         let lead = (position - start) as usize;
         if position.checked_add(len as u64).is_none_or(|end| end > self.len) {
-            return Err(ReadError::new(position, format!("{len} B reach beyond the end, {}", self.len)));
+            return Err(ReadError::new(
+                position,
+                format!("a read of {len} B extends past the end at byte {}", self.len),
+            ));
         }
         let total = (lead + len).next_multiple_of(BLOCK);
         let read = self.governor.read(self.work, self.file, start, AlignedBuf::to_fill(total)).await;

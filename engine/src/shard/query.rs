@@ -8,7 +8,7 @@ use thalweg_io::Backend;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, PartitionId};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
-use crate::mailbox::watermarks::Extent;
+use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::manifest::SegmentKind;
 use crate::metrics::ShardStats;
@@ -20,11 +20,11 @@ use crate::state::{Core, State};
 pub(crate) fn serve_query<B: Backend>(core: &Rc<Core<B>>, request: QueryRequest) {
     match request {
         QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state, id)),
-        QueryRequest::Extent(id, slot) => slot.fill(watermarks(&core.state, id)),
+        QueryRequest::Watermarks(id, slot) => slot.fill(watermarks(&core.state, id)),
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),
         QueryRequest::RemoteRange(id, kept, slot) => slot.fill(set_remote_range(core, id, kept)),
         QueryRequest::Trigger(id, trigger, slot) => slot.fill(set_trigger(&core.state, id, trigger)),
-        QueryRequest::Untiered(slot) => list_upload_backlog(core, slot),
+        QueryRequest::UploadBacklog(slot) => list_upload_backlog(core, slot),
         QueryRequest::Check(from, slot) => scrub_next(core, from, slot),
     }
 }
@@ -36,7 +36,7 @@ fn set_trigger(state: &RefCell<State>, id: PartitionId, trigger: CompactionTrigg
     Some(())
 }
 
-fn watermarks(state: &RefCell<State>, id: PartitionId) -> Option<Extent> {
+fn watermarks(state: &RefCell<State>, id: PartitionId) -> Option<Watermarks> {
     let mut state = state.borrow_mut();
     let extent = state.partitions.get_mut(id).map(Partition::extent);
     state.publish_first_offset(id);

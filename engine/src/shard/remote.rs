@@ -7,7 +7,7 @@ use thalweg_io::Backend;
 
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::query::ReplyGuard;
-use crate::mailbox::remote::{RemoteRange, Untiered};
+use crate::mailbox::remote::{RemoteRange, UploadBacklog};
 use crate::mailbox::slot::Slot;
 use crate::maintain::walk::walk_partitions;
 use crate::state::Core;
@@ -29,7 +29,10 @@ pub(crate) fn set_remote_range<B: Backend>(
 }
 
 /// Answers with what tiered partitions have on disk only, some of them at a time.
-pub(crate) fn list_upload_backlog<B: Backend>(core: &Rc<Core<B>>, slot: Arc<Slot<Option<Vec<Untiered>>>>) {
+pub(crate) fn list_upload_backlog<B: Backend>(
+    core: &Rc<Core<B>>,
+    slot: Arc<Slot<Option<Vec<UploadBacklog>>>>,
+) {
     let (task_core, slot) = (core.clone(), ReplyGuard(slot));
     core.reactor.spawn(async move {
         let mut all = Vec::new();

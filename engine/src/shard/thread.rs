@@ -64,7 +64,7 @@ pub(crate) fn run(start: ThreadStart) {
     if let Some(core) = start.core
         && let Err(error) = pin::pin_to(core)
     {
-        tracing::warn!(shard = start.shard.0, core, %error, "the shard is not pinned");
+        tracing::warn!(shard = start.shard.0, core, %error, "could not pin the shard to its core");
     }
     let root = &start.config.data_dir;
     let strategy = start.strategy;
@@ -76,7 +76,11 @@ pub(crate) fn run(start: ThreadStart) {
                 return run_on(backend, start);
             }
             Err(error) if start.config.threads.backend == BackendSetting::Auto => {
-                tracing::warn!(shard = start.shard.0, %error, "no ring for this shard; it uses blocking I/O");
+                tracing::warn!(
+                    shard = start.shard.0,
+                    %error,
+                    "could not create an io_uring; the shard falls back to blocking I/O"
+                );
             }
             Err(error) => return drop(start.channels.read.send(Err(failed(error)))),
         },

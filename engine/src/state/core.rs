@@ -104,7 +104,11 @@ impl<B: Backend> Core<B> {
         }
         // Without it the log is whole all the same; it is only less provable.
         if let Err(error) = self.commit_manifest(vec![Change::Durable(durable)]).await {
-            tracing::warn!(shard = self.shard.0, %error, "the end of the log is not in the manifest");
+            tracing::warn!(
+                shard = self.shard.0,
+                %error,
+                "could not record the end of the log in the manifest"
+            );
         }
     }
 
@@ -124,7 +128,11 @@ impl<B: Backend> Core<B> {
         if state.halted.is_some() {
             return;
         }
-        tracing::error!(shard = self.shard.0, reason, "shard stopped; nothing is acknowledged any more");
+        tracing::error!(
+            shard = self.shard.0,
+            reason,
+            "shard stopped and acknowledges no more appends; fix the cause and reopen the log"
+        );
         let reason: Arc<str> = reason.into();
         state.halted = Some(reason.clone());
         let error = AppendError::Halted { shard: self.shard, reason };

@@ -10,7 +10,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset, PartitionId, WalPosition, WalSequence};
-use crate::mailbox::watermarks::Extent;
+use crate::mailbox::watermarks::Watermarks;
 use crate::wal::group::Placed;
 
 /// A batch that is still in the WAL.
@@ -69,7 +69,7 @@ pub(crate) struct Partition {
     /// Offsets below it have been compacted by key.
     pub compacted_to: Offset,
     /// Who looks at its offsets without asking.
-    shown: Option<Extent>,
+    shown: Option<Watermarks>,
     /// Its deletion is on the way to the disk: it takes nothing new, and is kept until then.
     pub deleting: bool,
 }
@@ -117,9 +117,9 @@ impl Partition {
     }
 
     /// Its offsets, for somebody who looks at them without asking.
-    pub(crate) fn extent(&mut self) -> Extent {
+    pub(crate) fn extent(&mut self) -> Watermarks {
         let (log_start, flushed, log_end) = (self.log_start, self.flushed, self.log_end);
-        self.shown.get_or_insert_with(|| Extent::new(log_start, flushed, log_end)).clone()
+        self.shown.get_or_insert_with(|| Watermarks::new(log_start, flushed, log_end)).clone()
     }
 
     /// Shows its offsets to whoever looks at them: called after every change of one.

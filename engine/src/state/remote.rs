@@ -1,7 +1,7 @@
 //! Which offsets of a shard's partitions are in tiered storage, and which still await upload.
 
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::remote::Untiered;
+use crate::mailbox::remote::UploadBacklog;
 use crate::manifest::SegmentKind;
 use crate::state::State;
 use crate::state::partitions::{Partition, RunRef};
@@ -54,10 +54,10 @@ impl State {
         partition.show_first(self.first_offset(id, partition));
     }
 
-    pub(crate) fn untiered(&self, id: PartitionId, partition: &Partition) -> Option<Untiered> {
+    pub(crate) fn untiered(&self, id: PartitionId, partition: &Partition) -> Option<UploadBacklog> {
         let kept_to = self.remote_ranges.get(&id).map_or(Offset(0), |kept| kept.range.end);
         let (from, to) = (kept_to.max(partition.log_start), partition.flushed);
         let (name, bytes) = (&partition.name, || partition.bytes_from(from));
-        (from < to).then(|| Untiered { partition: id, name: name.clone(), from, to, bytes: bytes() })
+        (from < to).then(|| UploadBacklog { partition: id, name: name.clone(), from, to, bytes: bytes() })
     }
 }

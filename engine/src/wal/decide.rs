@@ -86,7 +86,8 @@ pub fn decide(tail: &Tail) -> Decision {
         && !planted(Planted::CutInTheMiddle)
     {
         return Decision::Refuse(format!(
-            "group {missing} is damaged, but group {} (file {:016x}, byte {}) shows that it was durable",
+            "group {missing} is corrupt, but group {} (file {:016x}, byte {}) shows that it was \
+             durable",
             proof.said_by, proof.file.0, proof.position
         ));
     }
@@ -98,9 +99,9 @@ pub fn decide(tail: &Tail) -> Decision {
     }
     match &tail.state {
         TailState::Unreadable(_) if planted(Planted::UnreadableIsTorn) => Decision::Cut { fresh_file: true },
-        TailState::Unreadable(why) => {
-            Decision::Refuse(format!("group {missing} can't be read ({why}), which proves no torn write"))
-        }
+        TailState::Unreadable(why) => Decision::Refuse(format!(
+            "group {missing} can't be read ({why}), so it can't be treated as a torn write"
+        )),
         TailState::Untouched if tail.later_durable.is_none() => Decision::End,
         TailState::Untouched | TailState::Broken(_) => {
             Decision::Cut { fresh_file: tail.later_durable.is_some() }
@@ -113,7 +114,7 @@ pub fn decide(tail: &Tail) -> Decision {
 pub fn dropped(decision: &Decision, tail: &Tail) -> Option<String> {
     let Decision::Cut { fresh_file } = decision else { return None };
     let TailState::Broken(why) = &tail.state else {
-        return Some(format!("groups behind {}, which was never written", tail.missing));
+        return Some(format!("groups after {}, which was never written", tail.missing));
     };
     // Behind the last group of a recycled file lie bytes of its earlier lives: no news.
     let ours = *fresh_file || !why.contains("magic");

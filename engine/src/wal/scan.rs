@@ -224,7 +224,7 @@ impl Walk<'_> {
         }
         if let Life::Headless(_) = file.life {
             // A header that is lost with its groups there: whether they count is for the proofs.
-            let why = "the file's header is damaged".to_owned();
+            let why = "the file's header is corrupt".to_owned();
             self.missing = Some((file.number, 0, TailState::Broken(why)));
             return self.look_for_proofs(file, header, bytes, at).await;
         }
@@ -288,7 +288,7 @@ impl Walk<'_> {
         if !right && !planted(Planted::NoSalt) && !planted(Planted::NoPositionCheck) {
             let (number, position) = (header.number, header.position);
             return Err(TailState::Broken(format!(
-                "holds group {number} of byte {position}, not group {} as it should",
+                "holds group {number} of byte {position}, but group {} was expected",
                 self.expected
             )));
         }

@@ -96,7 +96,7 @@ impl Tier {
         let runtime = Builder::new_multi_thread()
             .worker_threads(THREADS)
             .thread_name("thalweg-tier")
-            .on_thread_start(move || shards.step_back())
+            .on_thread_start(move || shards.deprioritize_current_thread())
             .enable_all()
             .build()
             .map_err(StartError::Threads)?;

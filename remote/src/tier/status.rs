@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
-use thalweg::{PartitionId, Retention, Untiered};
+use thalweg::{PartitionId, Retention, UploadBacklog};
 use tokio::time::Instant;
 
 use super::config::TierConfig;
@@ -95,7 +95,7 @@ impl Shared {
     }
 
     /// Records a shard's upload backlog.
-    pub(crate) fn measured(&self, shard: usize, untiered: &[Untiered]) {
+    pub(crate) fn measured(&self, shard: usize, untiered: &[UploadBacklog]) {
         let (mut counted, now) = (self.lock(), Instant::now());
         if counted.waiting.len() <= shard {
             counted.waiting.resize(shard + 1, Waiting::default());

@@ -126,7 +126,7 @@ impl Worker {
         if takes_over {
             // Also clear the ranges that the log learned from a previous store.
             for partition in self.log.partitions() {
-                partition.kept_elsewhere(Offset(0)..Offset(0), Arc::new(self.reader.clone())).await;
+                partition.set_remote_range(Offset(0)..Offset(0), Arc::new(self.reader.clone())).await;
             }
             return self.take_ownership().await;
         }
@@ -147,7 +147,7 @@ impl Worker {
         let mut extents = Vec::new();
         for (id, name, kept_end) in &all {
             if let Some(partition) = self.log.partition(name).ok().filter(|found| found.id() == *id) {
-                extents.push((name, *kept_end, partition.extent()));
+                extents.push((name, *kept_end, partition.watermarks()));
             }
         }
         for (name, kept_end, extent) in extents {
@@ -312,7 +312,7 @@ impl Worker {
                 .map(|kept| (kept.meta.name.clone(), kept.meta.start..kept.end()));
             let Some((name, range)) = kept else { continue };
             if let Some(partition) = self.log.partition(&name).ok().filter(|found| found.id() == id) {
-                told.push(partition.kept_elsewhere(range, Arc::new(self.reader.clone())));
+                told.push(partition.set_remote_range(range, Arc::new(self.reader.clone())));
             }
         }
         for ticket in told {

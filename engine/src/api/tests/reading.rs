@@ -13,8 +13,8 @@ use crate::recovery::recover::{Recovering, ShardPlace};
 use crate::shard::thread::finish_open;
 use crate::shard::turn::Shard;
 use crate::{
-    Ack, AppendOptions, Batch, FetchOptions, History, HistoryFetch, Log, Offset, PartitionConfig, ReadFrom,
-    ReadLevel,
+    Ack, AppendOptions, Batch, FetchOptions, Log, Offset, PartitionConfig, ReadFrom, ReadLevel, RemoteFetch,
+    RemoteLog,
 };
 
 fn open(disk: &SimDisk) -> (Shard<SimBackend>, Log) {
@@ -106,8 +106,8 @@ fn an_upload_gets_the_cached_batches_that_a_reader_gets_but_fewer_at_a_time() {
 #[test]
 fn a_shard_does_not_stay_awake_for_readers_of_the_history() {
     struct Emptied;
-    impl History for Emptied {
-        fn fetch(&self, fetch: HistoryFetch) {
+    impl RemoteLog for Emptied {
+        fn fetch(&self, fetch: RemoteFetch) {
             fetch.answer(Vec::new(), Offset(1));
         }
     }
@@ -116,7 +116,7 @@ fn a_shard_does_not_stay_awake_for_readers_of_the_history() {
     let tiered = PartitionConfig { tiered: true, ..PartitionConfig::default() };
     let p = block_on(&mut shard, log.start_create("p", tiered)).unwrap();
     block_on(&mut shard, p.append("a record")).unwrap();
-    block_on(&mut shard, p.kept_elsewhere(Offset(0)..Offset(1), Arc::new(Emptied))).unwrap();
+    block_on(&mut shard, p.set_remote_range(Offset(0)..Offset(1), Arc::new(Emptied))).unwrap();
     block_on(&mut shard, p.trim(Offset(1))).unwrap();
     while shard.turn() {}
     shard.park_unless(|| true);

@@ -4,7 +4,7 @@
 //! compacted data on disk, or is partly corrupt, one commit replaces all of it with a new upload from disk.
 
 use thalweg::manifest::SegmentKind;
-use thalweg::{PartitionId, ShardId, Untiered};
+use thalweg::{PartitionId, ShardId, UploadBacklog};
 
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{Change, TieredRun};
@@ -48,7 +48,7 @@ impl Worker {
             return Ok(true);
         }
         let (name, from, to) = (info.name.as_str().into(), info.local_start, kept.end());
-        let all = Untiered { partition: id, name, from, to, bytes: info.bytes };
+        let all = UploadBacklog { partition: id, name, from, to, bytes: info.bytes };
         let plans = plan(vec![all], id, self.config.object_bytes_max, usize::MAX);
         let mut replaces: Vec<_> = kept.runs.iter().map(|placed| placed.file).collect();
         replaces.dedup();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thalweg::segment::Run;
-use thalweg::{FileNumber, HistoryFrom, Offset, PartitionId};
+use thalweg::{FileNumber, Offset, PartitionId, RemoteFrom};
 
 use super::edit::{Change, Edit, ObjectMeta, TieredPartition, TieredRun};
 
@@ -132,13 +132,11 @@ impl Catalog {
 
     /// Where a fetch begins: the first run that may hold it.
     #[must_use]
-    pub fn locate(&self, id: PartitionId, from: HistoryFrom) -> Option<Placed> {
+    pub fn locate(&self, id: PartitionId, from: RemoteFrom) -> Option<Placed> {
         let kept = self.of_id(id)?;
         let at = match from {
-            HistoryFrom::Offset(wanted) => {
-                kept.runs.partition_point(|placed| placed.run.end_offset <= wanted)
-            }
-            HistoryFrom::Timestamp(wanted) => kept.runs.iter().position(|placed| {
+            RemoteFrom::Offset(wanted) => kept.runs.partition_point(|placed| placed.run.end_offset <= wanted),
+            RemoteFrom::Timestamp(wanted) => kept.runs.iter().position(|placed| {
                 self.newest_ms(placed) >= wanted && placed.run.end_offset > kept.meta.start
             })?,
         };
@@ -367,12 +365,12 @@ mod tests {
     fn runs_are_found_by_offset_and_by_time() {
         let catalog = filled();
         let at = |from| catalog.locate(PartitionId(100), from).map(|placed| placed.file.0);
-        assert_eq!(at(HistoryFrom::Offset(Offset(9))), Some(1));
-        assert_eq!(at(HistoryFrom::Offset(Offset(10))), Some(2));
-        assert_eq!(at(HistoryFrom::Offset(Offset(30))), None);
-        assert_eq!(at(HistoryFrom::Timestamp(10)), Some(1));
-        assert_eq!(at(HistoryFrom::Timestamp(11)), Some(2));
-        assert_eq!(at(HistoryFrom::Timestamp(31)), None);
+        assert_eq!(at(RemoteFrom::Offset(Offset(9))), Some(1));
+        assert_eq!(at(RemoteFrom::Offset(Offset(10))), Some(2));
+        assert_eq!(at(RemoteFrom::Offset(Offset(30))), None);
+        assert_eq!(at(RemoteFrom::Timestamp(10)), Some(1));
+        assert_eq!(at(RemoteFrom::Timestamp(11)), Some(2));
+        assert_eq!(at(RemoteFrom::Timestamp(31)), None);
     }
 
     #[test]

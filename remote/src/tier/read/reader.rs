@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run};
-use thalweg::{BatchView, FileNumber, History, HistoryFetch, HistoryFrom, Offset, PartitionId};
+use thalweg::{BatchView, FileNumber, Offset, PartitionId, RemoteFetch, RemoteFrom, RemoteLog};
 use tokio::runtime::Handle;
 
 use super::quota::ReadQuota;
@@ -89,10 +89,10 @@ fn bytes_of(entries: &[IndexEntry]) -> u64 {
 }
 
 /// Whether a fetch begins in this entry or before it. Offsets and times only grow within a run.
-fn reaches(entry: &IndexEntry, from: HistoryFrom) -> bool {
+fn reaches(entry: &IndexEntry, from: RemoteFrom) -> bool {
     match from {
-        HistoryFrom::Offset(offset) => entry.end_offset > offset,
-        HistoryFrom::Timestamp(ms) => entry.max_timestamp_ms >= ms,
+        RemoteFrom::Offset(offset) => entry.end_offset > offset,
+        RemoteFrom::Timestamp(ms) => entry.max_timestamp_ms >= ms,
     }
 }
 
@@ -107,8 +107,8 @@ fn in_pieces(entries: Vec<IndexEntry>) -> Index {
     pieces.into()
 }
 
-impl History for Reader {
-    fn fetch(&self, fetch: HistoryFetch) {
+impl RemoteLog for Reader {
+    fn fetch(&self, fetch: RemoteFetch) {
         self.0.quota.set_beside_commits(fetch.is_beside_commits());
         let reader = self.clone();
         self.0.runtime.spawn(async move { reader.answer(fetch).await });
@@ -137,15 +137,15 @@ impl Reader {
         Reader(Arc::new(Inner { runtime, store, catalog, cache, quota, places: Mutex::default() }))
     }
 
-    async fn answer(&self, fetch: HistoryFetch) {
+    async fn answer(&self, fetch: RemoteFetch) {
         if !fetch.is_wanted() {
             return;
         }
         let placed = self.0.catalog.read().locate(fetch.partition(), fetch.from());
         let Some(placed) = placed else {
             return match fetch.from() {
-                HistoryFrom::Timestamp(_) => fetch.pass_on(),
-                HistoryFrom::Offset(_) => fetch.fail("the offset is not in the remote manifest"),
+                RemoteFrom::Timestamp(_) => fetch.pass_on(),
+                RemoteFrom::Offset(_) => fetch.fail("the offset is not in the remote manifest"),
             };
         };
         let mut read = self.read(&placed, &fetch).await;
@@ -161,12 +161,12 @@ impl Reader {
     }
 
     /// The batches from the fetch's start on that lie in one piece, and where to go on.
-    async fn read(&self, placed: &Placed, fetch: &HistoryFetch) -> Result<(Vec<BatchView>, Offset), String> {
+    async fn read(&self, placed: &Placed, fetch: &RemoteFetch) -> Result<(Vec<BatchView>, Offset), String> {
         let from = match fetch.from() {
             // The index is no guide to time if it lacks the timestamps of some batches.
-            HistoryFrom::Timestamp(_) if placed.run.has_untimed() => {
+            RemoteFrom::Timestamp(_) if placed.run.has_untimed() => {
                 let start = self.0.catalog.read().of_id(fetch.partition()).map(|kept| kept.meta.start);
-                HistoryFrom::Offset(start.unwrap_or(placed.run.base_offset))
+                RemoteFrom::Offset(start.unwrap_or(placed.run.base_offset))
             }
             from => from,
         };
@@ -176,7 +176,7 @@ impl Reader {
             return Ok((Vec::new(), placed.run.end_offset));
         }
         let mut asked_to = 0;
-        if let HistoryFrom::Offset(offset) = fetch.from()
+        if let RemoteFrom::Offset(offset) = fetch.from()
             && let Some(before) = self.went_on(fetch.partition(), offset)
         {
             asked_to = if self.0.quota.is_crowded() { before } else { self.reach(&index, piece + 1) };
@@ -186,8 +186,8 @@ impl Reader {
         }
         let found = self.piece(placed, &index, piece, Some(fetch)).await?;
         let begins = |batch: &&BatchView| match from {
-            HistoryFrom::Offset(offset) => batch.end_offset() > offset,
-            HistoryFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
+            RemoteFrom::Offset(offset) => batch.end_offset() > offset,
+            RemoteFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
         };
         let (mut batches, mut left) = (Vec::new(), u64::from(fetch.bytes_max()));
         for batch in found.iter().skip_while(|batch| !begins(batch)) {
@@ -210,7 +210,7 @@ impl Reader {
     async fn index_around(
         &self,
         Placed { file, mut run }: Placed,
-        from: HistoryFrom,
+        from: RemoteFrom,
         wanted: impl Fn() -> bool + Copy,
     ) -> Result<(Placed, Index), String> {
         let bytes_max = INDEX_BYTES_MAX.min(self.0.cache.capacity() / INDEX_ONE_IN);
@@ -262,7 +262,7 @@ impl Reader {
         placed: &Placed,
         index: &Index,
         piece: usize,
-        fetch: Option<&HistoryFetch>,
+        fetch: Option<&RemoteFetch>,
     ) -> Result<Arc<[BatchView]>, String> {
         let key = Key::Piece(placed.file, placed.run.first_entry, piece);
         let read = async {
@@ -272,7 +272,7 @@ impl Reader {
             // Timestamp lookups are exempt from the rate limit: a client makes one per partition, in
             // sequence. A read that has waited for the limit goes ahead even if its fetch was cancelled, so
             // that the retry finds it cached.
-            if !fetch.is_some_and(|fetch| matches!(fetch.from(), HistoryFrom::Timestamp(_))) {
+            if !fetch.is_some_and(|fetch| matches!(fetch.from(), RemoteFrom::Timestamp(_))) {
                 self.0.quota.take(bytes_of(&index[piece])).await;
             }
             self.read_piece(placed, &index[piece]).await
@@ -325,7 +325,7 @@ impl Reader {
             }
         }
         if index.len() <= pieces.end {
-            let end = HistoryFrom::Offset(placed.run.end_offset);
+            let end = RemoteFrom::Offset(placed.run.end_offset);
             let next = self.0.catalog.read().locate(id, end);
             if let Some(next) = next {
                 let reader = self.clone();

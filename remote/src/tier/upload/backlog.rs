@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{Log, Untiered};
+use thalweg::{Log, UploadBacklog};
 use tokio::time::sleep;
 
 use crate::memory::PoolUser;
@@ -13,7 +13,7 @@ use crate::tier::status::Shared;
 const AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Asks each shard for its backlog, and records it.
-pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<Untiered>> {
+pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<UploadBacklog>> {
     let mut all = Vec::with_capacity(log.shards());
     for shard in 0..log.shards() {
         let untiered = log.untiered(shard).await.unwrap_or_default();

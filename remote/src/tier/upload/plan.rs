@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use thalweg::{Offset, PartitionId, Untiered};
+use thalweg::{Offset, PartitionId, UploadBacklog};
 
 use crate::tier::config::TierConfig;
 
@@ -23,7 +23,7 @@ pub(crate) struct Part {
 pub(crate) type Plan = Vec<Part>;
 
 /// Whether a shard's backlog is large or old enough to upload. `waited_ms` is its age.
-pub(crate) fn is_due(untiered: &[Untiered], waited_ms: u64, config: &TierConfig) -> bool {
+pub(crate) fn is_due(untiered: &[UploadBacklog], waited_ms: u64, config: &TierConfig) -> bool {
     let bytes: u64 = untiered.iter().map(|each| each.bytes).sum();
     !untiered.is_empty() && (bytes >= config.upload_bytes_min || waited_ms >= config.upload_age_max_ms)
 }
@@ -42,7 +42,7 @@ pub(crate) fn last_turn(plans: &[Plan], last: PartitionId) -> PartitionId {
 /// Distributes a shard's backlog over at most `objects_max` objects of about `bytes_max`, starting with the
 /// partition after `last`. Partitions that do not fit come first in the next round.
 pub(crate) fn plan(
-    mut untiered: Vec<Untiered>,
+    mut untiered: Vec<UploadBacklog>,
     last: PartitionId,
     bytes_max: u64,
     objects_max: usize,
@@ -51,7 +51,7 @@ pub(crate) fn plan(
     let mut plans: Vec<Plan> = Vec::new();
     let mut room = 0;
     'full: for each in untiered {
-        let Untiered { partition, name, from, to, bytes } = each;
+        let UploadBacklog { partition, name, from, to, bytes } = each;
         let mut at = from;
         while at < to {
             if room == 0 {
@@ -86,13 +86,13 @@ fn scaled(value: u64, part: u64, whole: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn untiered(partition: u32, from: u64, to: u64, bytes: u64) -> Untiered {
+    fn untiered(partition: u32, from: u64, to: u64, bytes: u64) -> UploadBacklog {
         let name = "p".into();
-        Untiered { partition: PartitionId(partition), name, from: Offset(from), to: Offset(to), bytes }
+        UploadBacklog { partition: PartitionId(partition), name, from: Offset(from), to: Offset(to), bytes }
     }
 
     #[track_caller]
-    fn check(all: &[Untiered], objects_max: usize, want: &[&[(u32, u64, u64)]]) {
+    fn check(all: &[UploadBacklog], objects_max: usize, want: &[&[(u32, u64, u64)]]) {
         let plans = plan(all.to_vec(), PartitionId(0), 100, objects_max);
         let found: Vec<Vec<_>> = plans
             .iter()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::Run;
-use thalweg::{FetchError, FileNumber, Offset, PartitionId, ShardId, Untiered};
+use thalweg::{FetchError, FileNumber, Offset, PartitionId, ShardId, UploadBacklog};
 use thalweg_io::wall_ms;
 
 use super::backlog::measure;
@@ -115,7 +115,11 @@ impl Worker {
 
     /// The manifest changes for new objects: new partitions, and each run that continues its partition. Other
     /// runs belong to partitions that were trimmed or deleted meanwhile, and are left out.
-    async fn changes(&self, starts: &BTreeMap<PartitionId, Untiered>, uploaded: &[Uploaded]) -> Vec<Change> {
+    async fn changes(
+        &self,
+        starts: &BTreeMap<PartitionId, UploadBacklog>,
+        uploaded: &[Uploaded],
+    ) -> Vec<Change> {
         let mut changes = Vec::new();
         let mut known: BTreeMap<PartitionId, RemoteEnd> = BTreeMap::new();
         let mut next_number = self.manifest.catalog().read().next_partition();
@@ -153,7 +157,7 @@ impl Worker {
 
     async fn describe(
         &self,
-        each: &Untiered,
+        each: &UploadBacklog,
         kept: Option<&PartitionEntry>,
         number: u32,
     ) -> Option<TieredPartition> {
