@@ -163,7 +163,10 @@ impl DirLock {
         lock.wait(root, FlockOperation::NonBlockingLockExclusive, patience)?;
         if let Err(error) = write_holder(lock.as_fd(), &Holder::this_process()) {
             // A full disk must not keep its owner out.
-            tracing::warn!(%error, "acquired the directory lock, but cannot record this process as its holder");
+            tracing::warn!(
+                %error,
+                "acquired the directory lock, but cannot record this process as its holder"
+            );
         }
         Ok(lock)
     }
@@ -322,7 +325,7 @@ mod tests {
             (getpid().as_raw_pid(), ours, false),
         ] {
             let holder = Holder { pid, pid_namespace, since_ms: 0, program: "log".to_owned() };
-            assert_eq!(holder.to_string().contains("it has ended"), ended, "{holder:?}");
+            assert_eq!(holder.to_string().contains("it has exited"), ended, "{holder:?}");
         }
     }
 

@@ -29,7 +29,11 @@ impl Owner {
     pub(crate) fn give(self, created: BorrowedFd<'_>) {
         if let Err(error) = rustix::fs::fchown(created, Some(self.0), Some(self.1)) {
             let uid = self.0.as_raw();
-            tracing::warn!(%error, uid, "cannot change the owner of a new file to the data directory's owner; run chown on it");
+            tracing::warn!(
+                %error,
+                uid,
+                "cannot change the owner of a new file to the data directory's owner; run chown on it"
+            );
         }
     }
 }

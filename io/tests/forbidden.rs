@@ -129,7 +129,7 @@ fn a_ring_that_is_forbidden_later_fails_its_operations_and_ends() {
         for _ in 0..2 {
             let (file, buf) = (thalweg_io::FileId(0), AlignedBuf::padded(&[8; BLOCK]));
             let (buf, result) = reactor.block_on(reactor.write(file, 0, buf, Durability::Durable));
-            assert!(result.unwrap_err().to_string().contains("no longer serves the ring"));
+            assert!(result.unwrap_err().to_string().contains("io_uring is no longer usable"));
             assert_eq!(buf.len(), BLOCK);
         }
         let soon = reactor.now().plus_us(5_000);

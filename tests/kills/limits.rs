@@ -116,9 +116,9 @@ const FORBIDDEN: [(&str, &str, Option<&str>); 8] = [
     // The kernel has no room for a moment.
     ("io_uring_enter:error=EAGAIN:when=40+7", "uring", None),
     // While it opens, and while it appends: one shard stops before the other.
-    ("io_uring_enter:error=EPERM:when=40+", "uring", Some("no longer serves the ring")),
-    ("io_uring_enter:error=EPERM:when=150+", "uring", Some("no longer serves the ring")),
-    ("io_uring_enter:error=EPERM:when=700+", "uring", Some("no longer serves the ring")),
+    ("io_uring_enter:error=EPERM:when=40+", "uring", Some("io_uring is no longer usable")),
+    ("io_uring_enter:error=EPERM:when=150+", "uring", Some("io_uring is no longer usable")),
+    ("io_uring_enter:error=EPERM:when=700+", "uring", Some("io_uring is no longer usable")),
 ];
 
 #[test]

@@ -23,7 +23,7 @@ fn stopped(backend: &str) -> Result<(), String> {
             .map(drop)
             .map_err(|error| error.to_string());
         let words = refused.err().ok_or("a stopped owner's directory was given away")?;
-        if !words.contains(&format!("process {}", appending.id())) || words.contains("has ended") {
+        if !words.contains(&format!("process {}", appending.id())) || words.contains("has exited") {
             return Err(format!("{} is stopped, and the lock says: {words}", appending.id()));
         }
         if round % 2 == 0 {

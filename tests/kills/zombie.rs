@@ -102,7 +102,7 @@ fn outlived(disk: &SlowDisk, log: &mut Cycles<'_>) -> Result<bool, String> {
         Ok(_) => false,
         Err(LockError::Held { holder: Some(_), .. }) => {
             let words = taken.as_ref().map(drop).map_err(ToString::to_string).unwrap_err();
-            if !words.contains("it has ended, but its last writes are still on their way") {
+            if !words.contains("it has exited, but its last writes are still in flight") {
                 return Err(format!("the lock of a dead owner says: {words}"));
             }
             true

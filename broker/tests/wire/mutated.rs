@@ -30,7 +30,7 @@ fn five_bytes_cannot_ask_for_gigabytes() {
     // Metadata version 0 about i32::MAX topics.
     let frame = Bytes::from_static(&[0, 3, 0, 0, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff, 0]);
     let refused = decode(frame).unwrap_err().to_string();
-    assert!(refused.contains("`topics` claims 2147483647"), "{refused}");
+    assert!(refused.contains("`topics` declares 2147483647"), "{refused}");
 }
 
 #[test]

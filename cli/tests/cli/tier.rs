@@ -81,7 +81,7 @@ fn damage_is_named_with_its_place_and_what_it_hits() {
     fs::remove_file(&files[4]).unwrap();
     let ran = home.run(&verify);
     assert_eq!((ran.code, ran.stderr.as_str()), (Some(1), ""), "{ran:?}");
-    for words in ["it holds \"a\", offsets 10..20", "\"b\", offsets 10..20", "it is not there", "3 corrupt"] {
+    for words in ["it holds \"a\", offsets 10..20", "\"b\", offsets 10..20", "object is missing", "3 corrupt"] {
         assert!(ran.text().contains(words), "{words:?} is not in {}", ran.text());
     }
     let ran = home.run(&format!("{verify} --json"));
@@ -176,7 +176,7 @@ fn a_store_without_a_history_is_refused_and_nothing_is_made() {
     fs::create_dir(home.path("store")).unwrap();
     home.run(&format!("recover {from}")).fails(1, &["no tiered log was found"]);
     assert!(!home.path("data").exists());
-    home.run("tier status --from bucket").fails(1, &["begins with memory:, file:///path"]);
+    home.run("tier status --from bucket").fails(1, &["must begin with memory:, file:///path"]);
 }
 
 #[test]

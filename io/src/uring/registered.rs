@@ -74,7 +74,11 @@ impl FileTable {
         if std::mem::take(used)
             && let Err(error) = update(submitter, file.0, -1)
         {
-            tracing::warn!(%error, slot = file.0, "cannot unregister a closed file from io_uring; it stays open until its slot is reused");
+            tracing::warn!(
+                %error,
+                slot = file.0,
+                "cannot unregister a closed file from io_uring; it stays open until its slot is reused"
+            );
         }
     }
 

@@ -184,7 +184,7 @@ fn a_broken_ring_fails_what_is_in_flight_and_all_that_follows() {
     life.backend.ops[key].flying = true;
     life.backend.fail_all(&Errno::PERM.into());
     let done = end(&mut life.backend);
-    assert!(done.result.unwrap_err().to_string().contains("no longer serves"));
+    assert!(done.result.unwrap_err().to_string().contains("no longer usable"));
     assert_eq!(done.buffer.unwrap().as_slice(), vec![0; 4 * BLOCK]);
     life.backend.submit(Op::Sync { file: life.file }, Tag(3));
     assert!(end(&mut life.backend).result.is_err());

@@ -133,7 +133,8 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// One request of [`list`](Self::list): its first page, or the page that `token` continues with.
     ///
     /// All pages together contain what `list` returns, in any order and possibly with other objects.
-    /// [`RetryingStore`] applies its timeout and retries to each page. The default implementation calls `list`.
+    /// [`RetryingStore`] applies its timeout and retries to each page. The default implementation calls
+    /// `list`.
     ///
     /// # Errors
     /// [`StoreError`]. The same page may be requested again.

@@ -65,7 +65,8 @@ impl fmt::Display for RaceReport {
 /// Lets `writers` create one name at the same time, `rounds` times, below `race/`. Nothing stays there.
 ///
 /// Thirty rounds of sixteen find a store that looks before it writes; one that only does so in rare moments
-/// may need hundreds. A real store is asked through a [`RetryingStore`](super::RetryingStore): some hang up on who lost.
+/// may need hundreds. A real store is used through a [`RetryingStore`](super::RetryingStore), because
+/// some stores close the connection of a writer that loses.
 ///
 /// # Errors
 /// [`StoreError`]: the store did not answer, which says nothing about its promise.

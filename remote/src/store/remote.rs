@@ -117,7 +117,7 @@ impl Remote {
                 name: name.to_owned(),
                 failure: Failure::Short,
                 reason: format!(
-                    "received {length} B, but bytes {}..{} were requested",
+                    "the object has {length} B, but bytes {}..{} were requested",
                     range.start, range.end
                 ),
             }),

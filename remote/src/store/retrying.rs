@@ -106,7 +106,11 @@ impl RetryingStore {
             }
             // The caller gets the error only at the deadline, which may be minutes away.
             if began.elapsed() >= Duration::from_millis(self.config.answer_ms) && self.warnings.allows() {
-                tracing::warn!(%error, attempts = failures, "an object store request keeps failing; retrying");
+                tracing::warn!(
+                    %error,
+                    attempts = failures,
+                    "an object store request keeps failing; retrying"
+                );
             } else {
                 tracing::debug!(%error, attempts = failures, "an object store request failed; retrying");
             }

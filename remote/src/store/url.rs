@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_bad_url_is_told_what_to_do() {
-        assert!(refused("bucket").contains("begins with memory:, file:///path"));
+        assert!(refused("bucket").contains("must begin with memory:, file:///path"));
         assert!(refused("http://x").contains("not with http://"));
         assert!(refused("file://relative").contains("three slashes"));
         assert!(

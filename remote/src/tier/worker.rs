@@ -213,7 +213,8 @@ impl Worker {
         let is_missing = matches!(&done, Err(TierError::Store(error)) if error.failure == Failure::NotFound);
         if is_missing
             && self.owns
-            && let Err(fatal @ TierError::Fenced { owner, .. }) = catch_panic(self.manifest.check_owner()).await
+            && let Err(fatal) = catch_panic(self.manifest.check_owner()).await
+            && let TierError::Fenced { owner, .. } = fatal
             // Otherwise it is our own commit, whose response was lost.
             && owner != self.log.identity()
         {

@@ -220,7 +220,7 @@ pub(crate) async fn another_layout_is_refused(store: &Shared) {
     keys::check_layout(&**store).await.unwrap();
     store.put_if(Put::new(keys::LAYOUT, "2"), &[]).await.unwrap();
     let refused = keys::check_layout(&**store).await.unwrap_err().to_string();
-    assert!(refused.contains("layout 2"), "{refused}");
+    assert!(refused.contains("layout has version 2"), "{refused}");
 }
 
 pub(crate) async fn progress_never_goes_backwards(store: &Shared) {

@@ -115,7 +115,7 @@ fn an_error_names_the_file_and_what_is_wrong_with_it() {
     let missing = error(&TlsConfig { key: dir.path().join("none.key"), ..good.clone() });
     assert!(missing.contains("tls.key=") && missing.contains("none.key") && missing.contains("No such file"));
     let swapped = error(&TlsConfig { certificate: good.key.clone(), ..good.clone() });
-    assert!(swapped.contains("server.key") && swapped.contains("holds no certificate"), "{swapped}");
+    assert!(swapped.contains("server.key") && swapped.contains("contains no certificate"), "{swapped}");
     issue(dir.path(), "other", &root(), &[(DnType::CommonName, "other")]);
     let unpaired = error(&TlsConfig { key: dir.path().join("other.key"), ..good.clone() });
     assert!(unpaired.contains("server.pem") && unpaired.contains("other.key"), "{unpaired}");

@@ -90,7 +90,10 @@ impl Turns {
                 Err(error) if !is_the_end(&error) => RETRY,
                 Err(AppendError::Closed) => return,
                 Err(error) => {
-                    tracing::error!(%error, "the metadata store has stopped accepting writes; reopen the log");
+                    tracing::error!(
+                        %error,
+                        "the metadata store has stopped accepting writes; reopen the log"
+                    );
                     return;
                 }
             };

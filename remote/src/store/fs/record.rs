@@ -8,7 +8,7 @@
 //! | 12..16 | `length`      | of what follows, without the zeros that fill the last block    |
 //! | 16..24 | `position`    | where it begins in the file: one within an object is not taken |
 //! | 24..32 | `modified_ms` | when the object came; 0 if it goes                             |
-//! | 32     | `comes`       | 1 or 0                                                         |
+//! | 32     | `operation`   | 1: create, 0: delete                                           |
 //! | 33..   | name          | prefixed; behind it the object's bytes                         |
 //!
 //! Source: `docs/format.md`, "The copy of the catalog".
@@ -63,9 +63,9 @@ pub(super) fn decode(position: u64, bytes: &[u8]) -> Result<(String, Option<Obje
     if value != position {
         return Err(Malformed::Impossible { field: "journal position", value });
     }
-    let (modified_ms, comes) = (fields.i64("journal modified_ms")?, fields.u8("journal operation")? == 1);
+    let (modified_ms, exists) = (fields.i64("journal modified_ms")?, fields.u8("journal operation")? == 1);
     let name = String::from_utf8_lossy(fields.prefixed("journal name")?).into_owned();
-    let object = comes.then(|| Object { bytes: body[fields.position()..].to_vec().into(), modified_ms });
+    let object = exists.then(|| Object { bytes: body[fields.position()..].to_vec().into(), modified_ms });
     Ok((name, object, (HEADER_BYTES + length).next_multiple_of(BLOCK)))
 }
 

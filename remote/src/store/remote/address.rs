@@ -94,16 +94,17 @@ mod tests {
     fn a_bad_bucket_is_told_what_to_do() {
         assert!(refused("/prefix").contains("the bucket is missing"));
         assert!(
-            refused("bucket?regio=x").contains("no parameter \"regio\"; there is endpoint, region, style")
+            refused("bucket?regio=x")
+                .contains("unknown parameter \"regio\"; supported: endpoint, region, style")
         );
-        assert!(refused("bucket?region=").contains("region has one value"));
+        assert!(refused("bucket?region=").contains("region needs exactly one value"));
         for endpoint in ["host:9000", "HTTP://host:9000"] {
             assert!(
                 refused(&format!("bucket?endpoint={endpoint}"))
-                    .contains("endpoint must be http://host:port or https://host:port. {KEYS}")
+                    .contains("endpoint must be http://host:port or https://host:port")
             );
         }
-        assert!(refused("bucket/a b").contains("a prefix has"));
+        assert!(refused("bucket/a b").contains("a prefix may contain only"));
     }
 
     #[test]
@@ -113,7 +114,7 @@ mod tests {
             "bucket?secret_access_key=SECRET",
             "bucket?endpoint=http://id:SECRET@host",
         ] {
-            assert!(refused(rest).contains("never from a URL"), "{rest}");
+            assert!(refused(rest).contains("never from the URL"), "{rest}");
         }
     }
 }

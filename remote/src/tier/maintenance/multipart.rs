@@ -89,8 +89,11 @@ impl Notes {
             Ok(_) => self.delete_below(&self.name("")).await,
             // A missing permission must not block other work.
             Err(error) if error.failure == Failure::Refused => {
-                tracing::warn!(%error, "cannot abort a multipart upload, so its parts remain; give the credentials permission \
-                     to abort uploads");
+                tracing::warn!(
+                    %error,
+                    "cannot abort a multipart upload, so its parts remain; give the credentials permission \
+                     to abort uploads"
+                );
                 Ok(())
             }
             Err(error) => Err(error),

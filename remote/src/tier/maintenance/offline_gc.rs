@@ -41,8 +41,8 @@ pub async fn find_unused(store: &dyn ObjectStore, catalog: &Catalog) -> Result<V
     Ok(unused)
 }
 
-/// Deletes objects that [`find_unused`] found, for the owner of the history. No [`Tier`](crate::tier::Tier) may be
-/// started for it. `progress` hears of objects done. Returns how many went.
+/// Deletes objects that [`find_unused`] found, for the owner of the history. No [`Tier`](crate::tier::Tier)
+/// may be started for it. `progress` hears of objects done. Returns how many went.
 ///
 /// # Errors
 /// [`TierError::Fenced`] if the history is another directory's, and others.

@@ -34,8 +34,12 @@ impl Worker {
             if let Some(partition) = partition
                 && let Err(error) = partition.trim(meta.start).await
             {
-                tracing::warn!(partition = meta.name, %error, "cannot trim the local copy of records that remote retention has deleted; they remain \
-                     on disk");
+                tracing::warn!(
+                    partition = meta.name,
+                    %error,
+                    "cannot trim the local copy of records that remote retention has deleted; they remain \
+                     on disk"
+                );
             }
         }
         Ok(())

@@ -37,7 +37,10 @@ async fn scrub_segment(log: Log, shared: Arc<Shared>, mut place: ScrubPosition) 
         };
         let is_intact = checked.is_ok();
         let file = checked.unwrap_or_else(|damaged| {
-            tracing::error!(error = %damaged, "a local segment is corrupt or unreadable; stop the log and run `thalweg verify`");
+            tracing::error!(
+                error = %damaged,
+                "a local segment is corrupt or unreadable; stop the log and run `thalweg verify`"
+            );
             shared.failed(&damaged);
             damaged.file
         });
@@ -103,8 +106,11 @@ impl Worker {
                 self.shared.scrubbed(true);
             }
             Err(error) if error.is_loss() => {
-                tracing::error!(%error, "an object in the store is corrupt or missing; it will be replaced if its records are \
-                     still on disk");
+                tracing::error!(
+                    %error,
+                    "an object in the store is corrupt or missing; it will be replaced if its records are \
+                     still on disk"
+                );
                 self.shared.scrubbed(false);
                 self.shared.failed(&error);
                 self.damaged.insert(object.file);

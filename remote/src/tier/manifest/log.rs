@@ -102,7 +102,10 @@ impl ManifestLog {
         match load(&*manifest.store).await {
             Err(TierError::Store(error)) if error.is_retryable() && !takes_over => {
                 let kept = manifest.copy.load(manifest.store.url()).await?.ok_or(error.clone())?;
-                tracing::warn!(%error, "the object store is unreachable; starting from the local copy of the remote manifest");
+                tracing::warn!(
+                    %error,
+                    "the object store is unreachable; starting from the local copy of the remote manifest"
+                );
                 manifest.catalog.replace(kept);
             }
             loaded => manifest.adopt(loaded?).await?,
@@ -263,10 +266,16 @@ impl ManifestLog {
         self.settle().await?;
         if let Err(error) = self.update_copy().await {
             // The commit stands. On a full disk, it is what allows space to be freed.
-            tracing::warn!(%error, "cannot update the local copy of the remote manifest; retrying before the next commit");
+            tracing::warn!(
+                %error,
+                "cannot update the local copy of the remote manifest; retrying before the next commit"
+            );
         }
         if let Err(error) = self.publish().await {
-            tracing::warn!(%error, "cannot publish the manifest version to the metadata store; retrying at the next commit");
+            tracing::warn!(
+                %error,
+                "cannot publish the manifest version to the metadata store; retrying at the next commit"
+            );
         }
         Ok(())
     }
