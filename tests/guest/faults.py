@@ -12,7 +12,7 @@ CLOCK = "/sys/devices/system/clocksource/clocksource0/current_clocksource"
 SETTINGS = [
     ("scheduler", f"{QUEUE}/scheduler", "none", "mq-deadline", "nvme0n1: mq-deadline"),
     ("write-back-throttling", f"{QUEUE}/wbt_lat_usec", "2000", "0", "off"),
-    ("completion-core", f"{QUEUE}/rq_affinity", "1", "0", "on the interrupted core"),
+    ("completion-core", f"{QUEUE}/rq_affinity", "1", "0", "wherever the interrupt is"),
     ("io-timeout", f"{QUEUE}/io_timeout", "3600000", "30000", "nvme0n1: 30 s"),
     ("frequency", f"{CORE}/cpufreq/scaling_governor", "performance", "schedutil", "schedutil on 2"),
     ("idle-states", f"{CORE}/cpuidle/state2/disable", "1", "0", "C2 allowed"),
@@ -20,7 +20,7 @@ SETTINGS = [
     ("huge-page-defrag", f"{HUGE}/defrag", "madvise", "always", "always"),
     ("swappiness", "/proc/sys/vm/swappiness", "1", "60", "60"),
     ("dirty-pages", "/proc/sys/vm/dirty_background_ratio", "1", "90", " GiB"),
-    ("zone-reclaim", "/proc/sys/vm/zone_reclaim_mode", "0", "1", "on"),
+    ("zone-reclaim", "/proc/sys/vm/zone_reclaim_mode", "0", "1", "avoided"),
     ("numa-balancing", "/proc/sys/kernel/numa_balancing", "0", "1", "on"),
     # A file of the host's says 100, and nobody else looks at this one.
     ("kept-settings", "/proc/sys/vm/vfs_cache_pressure", "100", "50", "vm.vfs_cache_pressure is 50"),
@@ -81,7 +81,7 @@ def polling(queues):
 
 
 FAULTS = [
-    Fault("io-uring", "unavailable", "sysctl -w kernel.io_uring_disabled=2", "sysctl -w kernel.io_uring_disabled=0"),
+    Fault("io-uring", "can't be used", "sysctl -w kernel.io_uring_disabled=2", "sysctl -w kernel.io_uring_disabled=0"),
     Fault("memlock", "64 KiB", """ulimit -l 64
         thalweg() { setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock /usr/bin/thalweg "$@"; }"""),
     Fault("open-files", "1024", "ulimit -Sn 1024"),
@@ -104,7 +104,7 @@ FAULTS = [
     Fault("siblings", "2, 3 share a physical core", """echo 'shards = 2' > /run/two.toml
         export THALWEG_CONFIG=/run/two.toml THALWEG_DATA_DIR=/nvme/another"""),
     Fault("isolation disk-node", "2, 3", "taskset -pc 0,1 $$"),
-    Fault("time-sync", "not synchronised", "adjtimex --status 65"),
+    Fault("time-sync", "on its own", "adjtimex --status 65"),
     Fault("unit", "forbids io_uring", """mkdir /etc/systemd/system/thalweg.service.d
         echo 'SystemCallFilter=~@aio' > /etc/systemd/system/thalweg.service.d/safe.conf""",
           "rm -r /etc/systemd/system/thalweg.service.d"),

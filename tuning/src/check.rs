@@ -94,7 +94,7 @@ pub static CHECKS: &[Check] = &[
     check("memory", "huge-page-defrag", "huge page defragmentation", memory::defrag),
     check("memory", "swappiness", "swapping", memory::swappiness),
     check("memory", "dirty-pages", "dirty page writeback", memory::dirty_pages),
-    check("numa", "zone-reclaim", "NUMA zone reclaim", numa::zone_reclaim),
+    check("numa", "zone-reclaim", "memory of other NUMA nodes", numa::zone_reclaim),
     check("numa", "numa-balancing", "automatic NUMA balancing", numa::balancing),
     check("numa", "disk-node", "the disk's NUMA node", numa::disk_node),
     check("clock", "clock-source", "clock source", clock::source),

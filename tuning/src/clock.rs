@@ -27,7 +27,7 @@ pub(crate) fn synchronised(host: &Host) -> Result<Finding, Unseen> {
     Ok(match host.answers.synchronised.ok_or_else(|| host.unanswered("the clock"))? {
         true => Finding::pass("synchronised", "records get accurate timestamps"),
         false => Finding::warn(
-            "not synchronised",
+            "on its own",
             "no time service corrects this clock, and record timestamps come from it",
         )
         .cited("retention by age and reads by timestamp depend on the clock", "docs/retention.md")

@@ -17,7 +17,7 @@ pub(crate) fn frequency(host: &Host) -> Result<Finding, Unseen> {
         if !host.exists(&path) {
             let how =
                 "this kernel does not control the CPU frequency; in a virtual machine the hypervisor does";
-            return Err(Unseen::new("not available", how));
+            return Err(Unseen::new("not set here", how));
         }
         let governor = host.read(&path)?;
         if governor != "performance" {
@@ -54,7 +54,7 @@ pub(crate) fn deep_states(host: &Host) -> Result<Vec<DeepState>, Unseen> {
         let names = host.names(&states);
         if names.is_empty() {
             let how = "this kernel exposes no idle states; in a virtual machine the hypervisor controls them";
-            return Err(Unseen::new("not available", how));
+            return Err(Unseen::new("not set here", how));
         }
         for state in names.iter().filter(|name| name.starts_with("state")) {
             let at = format!("{states}/{state}");

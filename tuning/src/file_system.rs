@@ -97,7 +97,7 @@ pub(crate) fn options(host: &Host) -> Result<Finding, Unseen> {
 }
 
 pub(crate) fn space(host: &Host) -> Result<Finding, Unseen> {
-    let space = host.answers.space.ok_or_else(|| host.unanswered("free space"))?;
+    let space = host.answers.space.ok_or_else(|| host.unanswered("room"))?;
     let found = format!("{} of {}", bytes(space.free), bytes(space.total));
     let advice = "free up space, or lower retention: `thalweg log configure NAME --retention-bytes`";
     Ok(if space.free < FREE_BYTES_MIN {
@@ -118,7 +118,7 @@ pub(crate) fn pre_written(host: &Host) -> Result<Finding, Unseen> {
     let Some(files) = host.answers.written else {
         let how = "there is no log yet, or its file system does not report extents; the engine \
             preallocates its files";
-        return Ok(Finding::pass("no log to inspect", how));
+        return Ok(Finding::pass("no log to look at", how));
     };
     let missing = files.len.saturating_sub(files.written);
     if missing <= files.len / MISSING_PART {

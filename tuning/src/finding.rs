@@ -79,7 +79,7 @@ pub struct Fix {
 pub struct Finding {
     /// How good that is.
     pub verdict: Verdict,
-    /// The state of the host, in a few words.
+    /// The state of the host, in a few words. Scripts compare the fixed values, so those never change.
     pub found: String,
     /// Why the verdict is what it is; of `unknown`, how it could be seen.
     pub reason: String,

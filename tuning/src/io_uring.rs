@@ -12,7 +12,7 @@ pub(crate) fn usable(host: &Host) -> Result<Finding, Unseen> {
     let disabled = host.value("/proc/sys/kernel/io_uring_disabled").unwrap_or(0);
     let ring = host.answers.ring.as_ref().ok_or_else(|| host.unanswered("io_uring"))?;
     if let Some(how) = says_little(host, ring.is_ok(), filtered, disabled) {
-        return Err(Unseen::new("not tested for the log's process", how));
+        return Err(Unseen::new("only tried by doctor", how));
     }
     let reason = match ring {
         Ok(_) if filtered => {
@@ -21,7 +21,7 @@ pub(crate) fn usable(host: &Host) -> Result<Finding, Unseen> {
         Ok(_) => return Ok(Finding::pass("works", "doctor created and used a ring")),
         Err(reason) => reason,
     };
-    let finding = Finding::warn("unavailable", reason.as_str()).measured(
+    let finding = Finding::warn("can't be used", reason.as_str()).measured(
         "the engine falls back to blocking calls: the same latency for single requests, more CPU time, \
          and no concurrent I/O",
     );

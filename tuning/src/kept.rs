@@ -51,7 +51,7 @@ pub(crate) fn kept(host: &Host) -> Result<Finding, Unseen> {
         _ if files.is_empty() => {
             Finding::pass("none", format!("no persistent settings are installed for the log{tuned}"))
         }
-        _ => Finding::pass("applied", format!("all of {}{tuned}", files.join(", "))),
+        _ => Finding::pass("in force", format!("all of {}{tuned}", files.join(", "))),
     })
 }
 
@@ -157,15 +157,15 @@ mod tests {
     #[test]
     fn a_kept_setting_that_is_not_in_force_is_told() {
         let kept = Fake::server().file(SYSCTL_FILE, "# why\nvm.swappiness = 60\nvm.none_such = 1\nodd");
-        kept.expect("kept-settings", Pass, "applied");
+        kept.expect("kept-settings", Pass, "in force");
         let changed = kept.file("/proc/sys/vm/swappiness", "100");
         let finding = changed.expect("kept-settings", Warn, "vm.swappiness is 100");
         assert_eq!(finding.fix.unwrap().now[0].value, "60");
         let twice = Fake::server().file(SYSCTL_FILE, "vm.swappiness = 10\nvm.swappiness = 60");
-        twice.file("/proc/sys/vm/swappiness", "60").expect("kept-settings", Pass, "applied");
+        twice.file("/proc/sys/vm/swappiness", "60").expect("kept-settings", Pass, "in force");
         let several = Fake::server().file(SYSCTL_FILE, "net.ipv4.tcp_rmem = 4096 131072 6291456");
         let several = several.file("/proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t6291456");
-        several.expect("kept-settings", Pass, "applied");
+        several.expect("kept-settings", Pass, "in force");
         let pair = |bytes| {
             let (ratio, bytes) = (("ratio", "0"), ("bytes", bytes));
             let kept = Fake::server().file(SYSCTL_FILE, "vm.dirty_background_ratio = 1");
@@ -173,7 +173,7 @@ mod tests {
                 fake.file(&format!("/proc/sys/vm/dirty_background_{unit}"), value)
             })
         };
-        pair("268435456").expect("kept-settings", Pass, "applied");
+        pair("268435456").expect("kept-settings", Pass, "in force");
         pair("0").expect("kept-settings", Warn, "vm.dirty_background_ratio is 0");
     }
 
@@ -197,7 +197,7 @@ mod tests {
         let host = server.host();
         let own = Disk::of_data(&host).unwrap()[0].rule(&host, "scheduler", "none");
         for rules in [include_str!("../udev.rules"), own.as_str()] {
-            Fake::server().file(UDEV_FILE, rules).expect("kept-settings", Pass, "applied");
+            Fake::server().file(UDEV_FILE, rules).expect("kept-settings", Pass, "in force");
             let finding = changed().file(UDEV_FILE, rules).expect("kept-settings", Warn, "is mq-deadline");
             let fix = finding.fix.unwrap();
             assert_eq!(fix.now.len(), 1);
@@ -205,7 +205,7 @@ mod tests {
         }
         for other in [r#"KERNEL=="sd[a-z]*""#, r#"ATTR{wwid}=="eui.another""#] {
             let rule = format!(r#"{other}, ATTR{{queue/scheduler}}="none""#);
-            changed().file(UDEV_FILE, &rule).expect("kept-settings", Pass, "applied");
+            changed().file(UDEV_FILE, &rule).expect("kept-settings", Pass, "in force");
         }
     }
 

@@ -112,7 +112,7 @@ fn throttling(host: &Host) -> Result<Sides, Unseen> {
 }
 
 fn completion_core(host: &Host) -> Result<Sides, Unseen> {
-    let names = ["near the submitting core", "on the interrupted core"];
+    let names = ["near the core that asked", "wherever the interrupt is"];
     Sides::of_disks(host, "rq_affinity", names, ["1", "0"])
 }
 

@@ -27,10 +27,16 @@ fn one_node() -> Finding {
 pub(crate) fn zone_reclaim(host: &Host) -> Result<Finding, Unseen> {
     let now: u32 = host.value("/proc/sys/vm/zone_reclaim_mode")?;
     Ok(match now {
-        0 => Finding::pass("off", "allocations use another node's memory instead of waiting for reclaim"),
-        _ => Finding::warn("on", "the kernel reclaims the local node's memory before it uses another node's")
-            .cited("allocations wait for pages to be freed", GUIDE)
-            .sysctl("vm.zone_reclaim_mode", "0"),
+        0 => Finding::pass(
+            "used when the own is full",
+            "allocations use another node's memory instead of waiting for reclaim",
+        ),
+        _ => Finding::warn(
+            "avoided",
+            "the kernel reclaims the local node's memory before it uses another node's",
+        )
+        .cited("allocations wait for pages to be freed", GUIDE)
+        .sysctl("vm.zone_reclaim_mode", "0"),
     })
 }
 
@@ -75,7 +81,7 @@ pub(crate) fn disk_node(host: &Host) -> Result<Finding, Unseen> {
             )));
         }
     }
-    Ok(Finding::pass("local to the shards", "writes do not cross NUMA nodes"))
+    Ok(Finding::pass("near the shards", "writes do not cross NUMA nodes"))
 }
 
 #[cfg(test)]
@@ -106,10 +112,10 @@ mod tests {
 
     #[test]
     fn shards_belong_near_their_disk() {
-        two_nodes().expect("disk-node", Pass, "local to the shards");
+        two_nodes().expect("disk-node", Pass, "near the shards");
         let far = two_nodes().file("/sys/devices/pci0000:00/0000:00:04.0/numa_node", "1");
         far.expect("disk-node", Warn, "--cpunodebind=1");
         let nowhere = two_nodes().file("/sys/devices/pci0000:00/0000:00:04.0/numa_node", "-1");
-        nowhere.expect("disk-node", Pass, "local to the shards");
+        nowhere.expect("disk-node", Pass, "near the shards");
     }
 }

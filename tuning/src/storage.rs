@@ -33,7 +33,7 @@ pub(crate) fn write_cache(host: &Host) -> Result<Finding, Unseen> {
         let fua = disk.queue_value(host, "fua").is_ok_and(|fua: u8| fua == 1);
         found.push(match (cache.as_str(), fua) {
             ("write through", _) => format!("{}: nothing to flush", disk.name),
-            (_, true) => format!("{}: bypassed (FUA)", disk.name),
+            (_, true) => format!("{}: written past (FUA)", disk.name),
             (_, false) => format!("{}: flushed after each write", disk.name),
         });
     }
@@ -98,7 +98,7 @@ pub(crate) fn throttling(host: &Host) -> Result<Finding, Unseen> {
         // With it the kernel keeps this off.
         let schedulers: String = disk.queue_value(host, "scheduler").unwrap_or_default();
         if chosen(&schedulers) == "bfq" && is_right(host, &disk, &schedulers) {
-            found = "handled by bfq";
+            found = "left to bfq";
             continue;
         }
         let usual = if disk.turns(host) { "75000" } else { "2000" };
@@ -123,7 +123,7 @@ pub(crate) fn completion_core(host: &Host) -> Result<Finding, Unseen> {
         }
         let warn = finding.take().unwrap_or_else(|| {
             Finding::warn(
-                "on the interrupted core",
+                "wherever the interrupt is",
                 "requests complete away from the core that has them cached",
             )
             .unmeasured("less CPU time per request", "thalweg doctor experiment completion-core")
@@ -133,7 +133,7 @@ pub(crate) fn completion_core(host: &Host) -> Result<Finding, Unseen> {
         );
     }
     Ok(finding
-        .unwrap_or_else(|| Finding::pass("near the submitting core", "that core has the request cached")))
+        .unwrap_or_else(|| Finding::pass("near the core that asked", "that core has the request cached")))
 }
 
 pub(crate) fn block_size(host: &Host) -> Result<Finding, Unseen> {

@@ -160,7 +160,7 @@ fn in_a_container_what_is_missing_is_named_with_its_cure_and_the_log_runs() {
         let report = run("doctor --json --only io-uring,ring-features,memlock").json().remove(0);
         assert_eq!(report["worst"], "warn");
         for (at, id, found, reason, cure) in [
-            (0, "io-uring", "unavailable", "seccomp", "tuning/seccomp.json"),
+            (0, "io-uring", "can't be used", "seccomp", "tuning/seccomp.json"),
             (2, "memlock", "64 KiB", "tail cache", "--ulimit memlock=-1:-1"),
         ] {
             let check = &report["checks"][at];
