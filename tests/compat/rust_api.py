@@ -4,7 +4,8 @@
     tests/compat/rust_api.py [--release] CARGO_ARGUMENTS...
 
 The cargo arguments select the test build (see tests/selection). Additions pass. An item may move if its old
-path remains as a `pub use` or a type alias. With --release, a passing check rewrites the list.
+path remains as a `pub use` or a type alias, also to another crate of the workspace. With --release, a passing
+check rewrites the list.
 """
 
 import json
@@ -69,6 +70,12 @@ def key_of(crate: Json, id: int | None) -> Key:
     return (summary["kind"], *summary["path"]) if summary else ()
 
 
+def namespace(key: Key) -> str:
+    """Rust resolves values, macros and types separately, so a function and a module can share a name."""
+    kind = key[0] if key else ""
+    return "value" if kind in ("function", "constant", "static") else "macro" if kind == "macro" else "type"
+
+
 def foreign_name(key: Key) -> str:
     """The name of a dependency's type without its private modules, which change with its versions."""
     crate, name = key[1], key[-1]
@@ -100,15 +107,21 @@ class Api:
                 self.paths[key].add(hidden)
 
     def exports(self, module: Item) -> Iterator[tuple[str, Key]]:
+        """The names in a module or enum. As in Rust, an explicit name shadows one from a glob import."""
+        explicit: list[tuple[str, Key]] = []
+        globbed: list[tuple[str, Key]] = []
         for child in module.children(module.inner["items" if module.kind == "module" else "variants"]):
             if child.kind != "use":
-                yield child.name, key_of(module.crate, child.data["id"])
+                explicit.append((child.name, key_of(module.crate, child.data["id"])))
             elif not child.inner["is_glob"]:
-                yield child.inner["name"], key_of(module.crate, child.inner["id"])
+                explicit.append((child.inner["name"], key_of(module.crate, child.inner["id"])))
             elif local := module.children([child.inner["id"]]):
-                yield from self.exports(local[0])
+                globbed += self.exports(local[0])
             elif source := self.items.get(key_of(module.crate, child.inner["id"])):
-                yield from self.exports(source)
+                globbed += self.exports(source)
+        taken = {(name, namespace(key)) for name, key in explicit}
+        yield from explicit
+        yield from ((name, key) for name, key in globbed if (name, namespace(key)) not in taken)
 
     def export(self, path: str, key: Key, parents: tuple[Key, ...]) -> None:
         if not key or key in parents:

@@ -24,12 +24,21 @@ CONFIG = "pub struct Config { pub size: u32 }"
 OFFSET = "pub struct Offset(pub u64);"
 
 
-def document(source):
+def document(source, dependency=None):
+    """The JSON of the crate `lib`, and of the crate `moved` that it depends on, if given."""
     with tempfile.TemporaryDirectory() as folder:
+        rustdoc = [rust_api.HERE / "rustdoc-json", "--edition=2024"]
+        env = {**os.environ, "THALWEG_API_JSON": folder}
+        if dependency is not None:
+            path = Path(folder, "moved.rs")
+            path.write_text(dependency)
+            rustc = ["rustc", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--out-dir", folder]
+            subprocess.run([*rustc, path], check=True)
+            subprocess.run([*rustdoc, path], env=env, check=True)
+            rustdoc += ["--extern", f"moved={folder}/libmoved.rmeta"]
         Path(folder, "lib.rs").write_text(source)
-        command = [rust_api.HERE / "rustdoc-json", "--edition=2024", Path(folder, "lib.rs")]
-        subprocess.run(command, env={**os.environ, "THALWEG_API_JSON": folder}, check=True)
-        return [json.loads(Path(folder, "lib.json").read_text())]
+        subprocess.run([*rustdoc, Path(folder, "lib.rs")], env=env, check=True)
+        return [json.loads(path.read_text()) for path in Path(folder).glob("*.json")]
 
 
 class Changes(unittest.TestCase):
@@ -73,3 +82,60 @@ class Changes(unittest.TestCase):
         ]:
             with self.subTest(new):
                 self.assertIn(reported, "\n".join(self.breaks(old, new)))
+
+
+class MovesToAnotherCrate(unittest.TestCase):
+    RELEASED = """
+    pub mod tier {
+        pub struct Patient { pub tries: u8 }
+        pub enum Claim { Ours, Theirs }
+        pub fn catalog() {}
+        pub mod catalog {
+            pub struct Kept;
+            pub fn load(store: &super::Patient) -> u8 { store.tries }
+        }
+    }
+    """
+    MOVED = """
+    pub mod tier {
+        mod store {
+            pub struct Retrying { pub tries: u8 }
+            pub enum Outcome { Ours, Theirs }
+        }
+        mod manifest {
+            pub mod catalog {
+                pub struct Entry;
+                pub fn load(store: &crate::tier::Retrying) -> u8 { store.tries }
+            }
+        }
+        pub use manifest::catalog;
+        pub use store::*;
+        pub fn catalog() {}
+    }
+    """
+    FACADE = """
+    pub mod tier {
+        pub use moved::tier::*;
+        pub use moved::tier::Outcome as Claim;
+        pub type Patient = Retrying;
+        pub mod catalog {
+            pub use moved::tier::catalog::*;
+            pub use moved::tier::catalog::Entry as Kept;
+        }
+    }
+    """
+
+    def breaks(self, facade, moved):
+        listed = set(rust_api.Api(document(self.RELEASED), set()).facts())
+        return rust_api.compare(listed, document(facade, moved), set())
+
+    def test_re_exports_pass(self):
+        self.assertEqual(self.breaks(self.FACADE, self.MOVED), [])
+
+    def test_a_change_in_the_other_crate_is_reported_at_the_released_path(self):
+        breaks = self.breaks(self.FACADE, self.MOVED.replace("Theirs", "Theirs, Unknown"))
+        self.assertEqual(breaks, ["lib::tier::Claim: changed or removed: exhaustive Ours | Theirs"])
+
+    def test_a_shadowed_module_provides_nothing(self):
+        breaks = self.breaks(self.FACADE.replace("pub use moved::tier::catalog::*;", ""), self.MOVED)
+        self.assertEqual(breaks, ["lib::tier::catalog::load: removed"])
