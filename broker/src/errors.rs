@@ -24,8 +24,8 @@ pub fn of_fetch(error: &FetchError) -> ResponseError {
     match error {
         FetchError::NoSuchPartition(_) => ResponseError::UnknownTopicOrPartition,
         FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. } => ResponseError::OffsetOutOfRange,
-        // Damage on the disk: the bytes were checked before they would have been sent.
-        FetchError::Malformed { .. } => ResponseError::CorruptMessage,
+        // Clients report this error to the application, whereas they retry a storage error forever.
+        FetchError::Malformed { .. } | FetchError::CorruptHistory { .. } => ResponseError::CorruptMessage,
         _ => ResponseError::KafkaStorageError,
     }
 }
@@ -54,7 +54,7 @@ pub fn of_journal(_: &JournalError) -> ResponseError {
 
 #[cfg(test)]
 mod tests {
-    use thalweg::{PartitionId, ShardId};
+    use thalweg::{Offset, PartitionId, ShardId};
 
     use super::*;
 
@@ -74,5 +74,14 @@ mod tests {
             let told = of_append(&error);
             assert_eq!((told.code(), told.is_retriable()), (code, again), "{error}");
         }
+    }
+
+    #[test]
+    fn corruption_in_the_store_and_an_outage_have_different_codes() {
+        let (partition, offset) = (PartitionId(1), Offset(0));
+        let corrupt = FetchError::CorruptHistory { partition, offset, reason: "wrong checksum".into() };
+        assert_eq!(of_fetch(&corrupt), ResponseError::CorruptMessage);
+        let outage = FetchError::History { partition, offset, reason: "timed out".into() };
+        assert_eq!(of_fetch(&outage), ResponseError::KafkaStorageError);
     }
 }

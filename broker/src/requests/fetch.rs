@@ -262,6 +262,11 @@ impl Place {
     fn take(&mut self, read: Option<Result<Fetched, FetchError>>, budget: &mut Budget) -> usize {
         let (fetched, partition) = match read.zip(self.partition.as_ref()) {
             Some((Ok(fetched), partition)) => (fetched, partition),
+            // Clients discard the batches that come with an error. The next request reports the corruption.
+            Some((Err(FetchError::CorruptHistory { .. }), _)) if !self.answer.batches.is_empty() => {
+                (self.bytes_max, budget.is_cut) = (0, true);
+                return 0;
+            }
             Some((Err(error), _)) => {
                 self.answer.error = errors::of_fetch(&error).code();
                 return 0;

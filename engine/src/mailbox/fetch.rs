@@ -101,6 +101,16 @@ pub enum FetchError {
         /// What went wrong.
         reason: String,
     },
+    /// The records are no longer on disk, and their copy in tiered storage is corrupt. A retry does not help.
+    #[error("partition {partition}, offset {offset}, is corrupt in tiered storage: {reason}")]
+    CorruptHistory {
+        /// The partition.
+        partition: PartitionId,
+        /// The requested offset.
+        offset: Offset,
+        /// The object, and what is wrong with it.
+        reason: String,
+    },
     /// As many fetches wait as `read.waiting_max` allows.
     #[error("shard {0}: too many fetches are waiting; retry later or raise read.waiting_max")]
     TooManyWaiting(ShardId),

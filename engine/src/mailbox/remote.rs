@@ -83,9 +83,19 @@ impl RemoteFetch {
 
     /// Tells the reader why there is no answer.
     pub fn fail(self, reason: impl ToString) {
-        let offset = if let RemoteFrom::Offset(offset) = self.from { offset } else { self.start };
-        let (partition, reason) = (self.request.partition, reason.to_string());
+        let (partition, offset, reason) = (self.partition(), self.offset(), reason.to_string());
         self.request.slot.fill(Err(FetchError::History { partition, offset, reason }));
+    }
+
+    /// Tells the reader that the stored records are corrupt, so that it does not retry.
+    pub fn fail_corrupt(self, reason: impl ToString) {
+        let (partition, offset, reason) = (self.partition(), self.offset(), reason.to_string());
+        self.request.slot.fill(Err(FetchError::CorruptHistory { partition, offset, reason }));
+    }
+
+    /// The offset that an error reports.
+    fn offset(&self) -> Offset {
+        if let RemoteFrom::Offset(offset) = self.from { offset } else { self.start }
     }
 
     /// There is no record of that time here: the shard looks among those on disk.

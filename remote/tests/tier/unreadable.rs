@@ -1,15 +1,17 @@
-//! Records that the disk has lost.
+//! Records that the disk or the store has lost.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use thalweg::Offset;
 use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::{FetchError, Offset, ReadFrom};
+use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::TierError;
 
 use crate::away::Away;
+use crate::keeping::damage;
 use crate::world::{World, wait};
 
 /// The segment with these bytes, and where they are.
@@ -71,4 +73,36 @@ fn damage_on_disk_is_found_where_nobody_reads() {
     let said = status.last_failure.unwrap();
     assert!(said.contains(file) && said.contains("byte "), "{said}");
     assert!(path.exists(), "it is left for a repair");
+}
+
+#[test]
+fn a_fetch_distinguishes_a_corrupt_object_from_an_outage() {
+    let store = Arc::new(Away::default());
+    let world = World::on(store.clone());
+    let partition = world.create("a", 1 << 30);
+    for round in 0..2 {
+        world.fill("a", round * 10, (round + 1) * 10);
+        world.flush();
+    }
+    partition.trim(Offset(20)).wait().unwrap(); // from disk only
+    let name = wait(async { Ok(store.list("segment/", "", 1).await?) }).unwrap().remove(0).name;
+    let read = || partition.read(ReadFrom::Earliest).to_end().records().next().unwrap().unwrap_err();
+    let assert_corrupt = |error: FetchError| {
+        assert!(matches!(error, FetchError::CorruptHistory { offset: Offset(0), .. }), "{error}");
+        assert!(error.to_string().contains(&name), "{error}");
+    };
+
+    store.go(true);
+    assert!(matches!(read(), FetchError::History { .. }), "an outage is retriable");
+    store.go(false);
+
+    damage(&world, 0);
+    assert_corrupt(read());
+    world.check("a", 10, 20);
+
+    wait(async { Ok(store.delete(&name).await?) }).unwrap();
+    assert!(matches!(read(), FetchError::History { .. }), "the bucket may only be unmounted");
+
+    wait(async { Ok(store.create(&name, "truncated".into()).await?) }).unwrap();
+    assert_corrupt(read());
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run, read_entry};
 use thalweg::{BatchView, FileNumber, PartitionId};
 
-use crate::store::{ObjectStore, StoreError};
+use crate::store::{Failure, ObjectStore, Operation, StoreError};
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
 use crate::tier::upload::object::corrupt;
 
@@ -18,7 +18,7 @@ const READS: u32 = 3;
 /// Reads a range, and returns what `check` decodes from it.
 ///
 /// # Errors
-/// [`StoreError`]; with what `check` says, as [`Failure::Damaged`](crate::store::Failure::Damaged).
+/// [`StoreError`]; with what `check` says, as [`Failure::Damaged`].
 pub(crate) async fn read<T>(
     store: &dyn ObjectStore,
     file: FileNumber,
@@ -38,6 +38,18 @@ pub(crate) async fn read<T>(
         }
     }
     Err(corrupt(store, &name, &reason))
+}
+
+/// Whether an error of [`read`] shows that the stored object is corrupt or truncated.
+///
+/// A range request that itself fails as damaged was cut off in transit. A missing object proves nothing
+/// either, because an unmounted directory or a missing bucket gives the same error.
+pub(crate) fn is_corrupt(error: &StoreError) -> bool {
+    match error.failure {
+        Failure::Short => true,
+        Failure::Damaged => error.operation != Operation::GetRange,
+        _ => false,
+    }
 }
 
 /// The entries of a run.

@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 
 use super::quota::ReadQuota;
 use super::ranges;
-use crate::store::ObjectStore;
+use crate::store::{ObjectStore, StoreError};
+use crate::throttle::LogThrottle;
 use crate::tier::manifest::catalog::Placed;
 use crate::tier::manifest::log::SharedCatalog;
 
@@ -78,10 +79,20 @@ struct Inner {
     quota: ReadQuota,
     /// Where fetches would go on, and the first piece of that run which was not asked for ahead.
     places: Mutex<BTreeMap<(PartitionId, Offset), usize>>,
+    warnings: LogThrottle,
 }
 
-fn unwanted() -> String {
-    "the fetch was cancelled".to_owned()
+/// Why a read failed.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("the fetch was cancelled")]
+    Cancelled,
+    #[error("object {0} is no longer in the remote manifest")]
+    Deleted(FileNumber),
+    #[error("internal error: the cache entry has the wrong type")]
+    WrongType,
 }
 
 fn bytes_of(entries: &[IndexEntry]) -> u64 {
@@ -134,7 +145,8 @@ impl Reader {
         let options = options.build().expect("both capacities are given");
         let cache =
             Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Reader(Arc::new(Inner { runtime, store, catalog, cache, quota, places: Mutex::default() }))
+        let (places, warnings) = Default::default();
+        Reader(Arc::new(Inner { runtime, store, catalog, cache, quota, places, warnings }))
     }
 
     async fn answer(&self, fetch: RemoteFetch) {
@@ -156,12 +168,30 @@ impl Reader {
         }
         match read {
             Ok((batches, next)) => fetch.answer(batches, next),
-            Err(reason) => fetch.fail(reason),
+            Err(ReadError::Store(error)) => self.report(fetch, &error),
+            Err(error) => fetch.fail(error),
         }
     }
 
+    /// Fails a fetch. Kafka clients get only an error code, so the log must name the object. The store logs
+    /// outages itself.
+    fn report(&self, fetch: RemoteFetch, error: &StoreError) {
+        let is_corrupt = ranges::is_corrupt(error);
+        if (is_corrupt || !error.is_retryable()) && self.0.warnings.allows() {
+            tracing::warn!(
+                %error,
+                "cannot read records from an object in tiered storage; run `thalweg tier verify`"
+            );
+        }
+        if is_corrupt { fetch.fail_corrupt(error) } else { fetch.fail(error) }
+    }
+
     /// The batches from the fetch's start on that lie in one piece, and where to go on.
-    async fn read(&self, placed: &Placed, fetch: &RemoteFetch) -> Result<(Vec<BatchView>, Offset), String> {
+    async fn read(
+        &self,
+        placed: &Placed,
+        fetch: &RemoteFetch,
+    ) -> Result<(Vec<BatchView>, Offset), ReadError> {
         let from = match fetch.from() {
             // The index is no guide to time if it lacks the timestamps of some batches.
             RemoteFrom::Timestamp(_) if placed.run.has_untimed() => {
@@ -212,7 +242,7 @@ impl Reader {
         Placed { file, mut run }: Placed,
         from: RemoteFrom,
         wanted: impl Fn() -> bool + Copy,
-    ) -> Result<(Placed, Index), String> {
+    ) -> Result<(Placed, Index), ReadError> {
         let bytes_max = INDEX_BYTES_MAX.min(self.0.cache.capacity() / INDEX_ONE_IN);
         while u64::from(run.entry_count) * ENTRY_BYTES as u64 > bytes_max {
             let half = run.entry_count / 2;
@@ -236,24 +266,20 @@ impl Reader {
 
     /// The index of a run. `wanted` is checked just before the request, because the fetch may have been
     /// cancelled while it waited.
-    async fn index(&self, placed: &Placed, wanted: impl Fn() -> bool) -> Result<Index, String> {
+    async fn index(&self, placed: &Placed, wanted: impl Fn() -> bool) -> Result<Index, ReadError> {
         let key = Key::Index(placed.file, placed.run.first_entry, placed.run.entry_count);
-        let read = async { if wanted() { self.read_index(placed).await } else { Err(unwanted()) } };
+        let read = async { if wanted() { self.read_index(placed).await } else { Err(ReadError::Cancelled) } };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
-        if let Cached::Index(index) = cached {
-            Ok(index)
-        } else {
-            Err("internal error: the cache entry has the wrong type".to_owned())
-        }
+        if let Cached::Index(index) = cached { Ok(index) } else { Err(ReadError::WrongType) }
     }
 
-    async fn read_index(&self, placed: &Placed) -> Result<Cached, String> {
+    async fn read_index(&self, placed: &Placed) -> Result<Cached, ReadError> {
         let object = self.0.catalog.read().objects.get(&placed.file).copied();
         let Some(object) = object else {
-            return Err(format!("object {} is no longer in the remote manifest", placed.file));
+            return Err(ReadError::Deleted(placed.file));
         };
         let entries = ranges::index(&*self.0.store, &object.meta, &placed.run).await;
-        Ok(Cached::Index(in_pieces(entries.map_err(|error| error.to_string())?)))
+        Ok(Cached::Index(in_pieces(entries?)))
     }
 
     /// A piece of a run: whole batches, checked. Without a `fetch` it is read ahead.
@@ -263,11 +289,11 @@ impl Reader {
         index: &Index,
         piece: usize,
         fetch: Option<&RemoteFetch>,
-    ) -> Result<Arc<[BatchView]>, String> {
+    ) -> Result<Arc<[BatchView]>, ReadError> {
         let key = Key::Piece(placed.file, placed.run.first_entry, piece);
         let read = async {
             if fetch.is_some_and(|fetch| !fetch.is_wanted()) {
-                return Err(unwanted());
+                return Err(ReadError::Cancelled);
             }
             // Timestamp lookups are exempt from the rate limit: a client makes one per partition, in
             // sequence. A read that has waited for the limit goes ahead even if its fetch was cancelled, so
@@ -278,16 +304,12 @@ impl Reader {
             self.read_piece(placed, &index[piece]).await
         };
         let cached = self.0.cache.get_or_insert_async(&key, read).await?;
-        if let Cached::Piece(batches) = cached {
-            Ok(batches)
-        } else {
-            Err("internal error: the cache entry has the wrong type".to_owned())
-        }
+        if let Cached::Piece(batches) = cached { Ok(batches) } else { Err(ReadError::WrongType) }
     }
 
-    async fn read_piece(&self, placed: &Placed, entries: &[IndexEntry]) -> Result<Cached, String> {
+    async fn read_piece(&self, placed: &Placed, entries: &[IndexEntry]) -> Result<Cached, ReadError> {
         let batches = ranges::batches(&*self.0.store, placed.file, placed.run.partition, entries).await;
-        Ok(Cached::Piece(batches.map_err(|error| error.to_string())?.into()))
+        Ok(Cached::Piece(batches?.into()))
     }
 
     /// If this fetch continues an earlier one, the end of that one's read-ahead.
