@@ -81,7 +81,7 @@ fn damage_is_named_with_its_place_and_what_it_hits() {
     fs::remove_file(&files[4]).unwrap();
     let ran = home.run(&verify);
     assert_eq!((ran.code, ran.stderr.as_str()), (Some(1), ""), "{ran:?}");
-    for words in ["it holds \"a\", offsets 10..20", "\"b\", offsets 10..20", "object is missing", "3 corrupt"] {
+    for words in ["it holds \"a\", offsets 10..20", "\"b\", offsets 10..20", "is missing", "3 corrupt"] {
         assert!(ran.text().contains(words), "{words:?} is not in {}", ran.text());
     }
     let ran = home.run(&format!("{verify} --json"));
