@@ -27,7 +27,7 @@ pub(crate) fn existing_dir(global: &Global) -> anyhow::Result<PathBuf> {
 }
 
 fn require_data_dir(data_dir: &Path) -> anyhow::Result<()> {
-    let hint = "give the right --data-dir (or THALWEG_DATA_DIR); `thalweg log create` makes a new one";
+    let hint = "give the right --data-dir (or THALWEG_DATA_DIR); `thalweg log create` creates a new one";
     let superblock = data_dir.join(SUPERBLOCK_NAME);
     match fs::symlink_metadata(&superblock) {
         Ok(_) => Ok(()),
@@ -89,15 +89,17 @@ fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> a
 fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     let hint = match &error {
         OpenError::Lock(thalweg::LockError::Held { .. }) => Some(
-            "only one process at a time can open a data directory: stop the other process, or wait for it to exit",
+            "only one process at a time can open a data directory: stop the other process, or wait for it \
+             to exit",
         ),
         OpenError::NoSpace { .. } => Some(
-            "free some disk space, or create the directory with a smaller wal.file_bytes in the --config file",
+            "free some disk space, or create the directory with a smaller wal.file_bytes in the --config \
+             file",
         ),
         OpenError::Backend(_) => Some("set threads.backend = \"auto\" to fall back to blocking I/O"),
         _ => None,
     };
-    let error = anyhow!(error).context(format!("can't open {}", data_dir.display()));
+    let error = anyhow!(error).context(format!("cannot open {}", data_dir.display()));
     match hint {
         Some(hint) => error.context(crate::errors::Hint(hint.to_owned())),
         None => error,
@@ -133,6 +135,6 @@ pub(crate) fn describe(engine: &Engine, partition: &Partition) -> anyhow::Result
     let info = partition.describe().wait();
     info.ok_or_else(|| match engine.ended() {
         Some(reason) => anyhow!(reason),
-        None => anyhow!("partition {:?} does not exist any more", partition.name()),
+        None => anyhow!("partition {:?} no longer exists", partition.name()),
     })
 }

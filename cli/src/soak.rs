@@ -38,7 +38,7 @@ pub(crate) struct SoakArgs {
     /// Appends per second; records have 9 to 2047 bytes
     #[arg(long, value_name = "N", default_value_t = 2000.0, value_parser = number::real)]
     per_second: f64,
-    /// How progress is shown
+    /// How to show progress
     #[arg(long, value_enum, default_value_t)]
     progress: ProgressKind,
 }

@@ -86,7 +86,7 @@ fn print(out: &mut Out, report: &VerifyReport) -> io::Result<()> {
         ))?;
     }
     for Damage { path, position, reason, .. } in &report.damage {
-        out.line(format_args!("CORRUPT: {}, byte {position}: {reason}", path.display()))?;
+        out.line(format_args!("DAMAGED: {}, byte {position}: {reason}", path.display()))?;
     }
     out.line(verdict(report))
 }

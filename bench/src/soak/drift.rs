@@ -125,7 +125,7 @@ impl SoakReport {
     #[must_use]
     pub fn table(&self) -> String {
         let mib = |bytes: f64| bytes / f64::from(1 << 20);
-        let header = ["TIME", "MEMORY MiB", "OPEN FILES", "RECORDS/S", "P50 µs", "P99 µs", "P99.9 µs"];
+        let header = ["TIME", "MEMORY MiB", "DESCRIPTORS", "RECORDS/S", "P50 µs", "P99 µs", "P99.9 µs"];
         let mut rows = vec![header.map(str::to_owned)];
         rows.extend(self.samples.iter().map(|sample| {
             [

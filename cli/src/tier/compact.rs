@@ -19,7 +19,7 @@ use crate::progress::{Progress, ProgressKind, Unit};
 pub(crate) struct CompactArgs {
     #[command(flatten)]
     from: FromArgs,
-    /// Merge each partition into one object of up to 16 GiB; run the command again to resume an interruption
+    /// Merge each partition into one object of up to 16 GiB; if interrupted, run it again to resume
     #[arg(long)]
     single_object: bool,
     /// How to show progress

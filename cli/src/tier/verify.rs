@@ -66,7 +66,7 @@ pub(super) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode
 fn print(out: &mut Out, report: &JsonReport<'_>) -> io::Result<()> {
     out.line(format_args!("read {} objects, {}", report.objects, size(report.bytes)))?;
     for CorruptObject { object, reason, holds } in report.damage {
-        out.line(format_args!("CORRUPT: {}/{object}: {reason}", report.store))?;
+        out.line(format_args!("DAMAGED: {}/{object}: {reason}", report.store))?;
         for Held { partition, from, to } in holds {
             out.line(format_args!("  it holds {partition:?}, offsets {from}..{to}"))?;
         }

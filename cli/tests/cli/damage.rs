@@ -54,8 +54,8 @@ fn damage_is_found_named_and_repaired_around() {
     let name = path.file_name().unwrap().to_str().unwrap();
     let ran = home.run("verify");
     assert_eq!(ran.code, Some(1), "{ran:?}");
-    assert!(ran.text().contains("CORRUPT: ") && ran.text().contains(name), "{}", ran.text());
-    home.run("log read p").fails(1, &["can't open", name, "thalweg verify", "thalweg repair"]);
+    assert!(ran.text().contains("DAMAGED: ") && ran.text().contains(name), "{}", ran.text());
+    home.run("log read p").fails(1, &["cannot open", name, "thalweg verify", "thalweg repair"]);
 
     let plan = home.run("repair --dry-run");
     assert_eq!(plan.code, Some(1), "{plan:?}");

@@ -121,9 +121,9 @@ fn a_probe_of_any_directory_shows_every_strategy_and_leaves_nothing() {
     let text = home.run("probe disk --seconds 1 --sizes");
     assert!(text.quiet().contains("not a data directory yet"), "{}", text.text());
     assert!(text.text().contains("\nSTRATEGY "), "{}", text.text());
-    assert!(text.text().contains("\nreads    a commit beside reads"), "{}", text.text());
+    assert!(text.text().contains("\nreads    commit latency during reads"), "{}", text.text());
     assert!(
-        text.text().contains("\n1024 ") && text.text().contains("never written over one"),
+        text.text().contains("\n1024 ") && text.text().contains("newly allocated blocks / zero-filled"),
         "{}",
         text.text()
     );

@@ -43,7 +43,7 @@ fn a_directory_in_use_is_refused_with_the_name_of_its_owner() {
     let home = five();
     let mut child = owner(&home);
     let owner = format!("locked by process {}", child.id());
-    home.run("log tail p").fails(1, &["can't open", "data", &owner, "stop the other process, or wait"]);
+    home.run("log tail p").fails(1, &["cannot open", "data", &owner, "stop the other process, or wait"]);
     home.run("verify").fails(2, &[&owner]);
     signal(&child, "INT");
     assert_eq!(wait_for(&mut child), Some(130));

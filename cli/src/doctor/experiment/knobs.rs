@@ -44,21 +44,21 @@ static ENGINE: &[Ways] = &[
     Ways {
         topic: "file-system",
         id: "pre-written",
-        names: ["zero-filled", "never written"],
+        names: ["written before", "never written"],
         needs: Needs::Nothing,
         setups: |usual| [Blocks::Written, Blocks::Fresh].map(|blocks| Setup { blocks, ..usual }),
     },
     Ways {
         topic: "cpu",
         id: "polling",
-        names: ["polling", "sleeping"],
+        names: ["looks for the end", "sleeps until the end"],
         needs: Needs::Ring,
         setups: |usual| [true, false].map(|polls| by_ring(usual, CommitStrategy::Dsync, polls)),
     },
     Ways {
         topic: "cpu",
         id: "pinning",
-        names: ["pinned", "not pinned"],
+        names: ["keeps to a core", "runs anywhere"],
         needs: Needs::TwoCores,
         setups: |usual| {
             let core = usual.core.or_else(|| pin::allowed_cores().ok()?.first().copied());
