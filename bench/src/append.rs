@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use thalweg::{Engine, OwnedShard, Partition, PartitionConfig, Retention};
 
-use crate::bench::{Bench, Counted, Place, counted, quiet, run_at, settle};
+use crate::bench::{Bench, Counted, Place, counted, quiet, run_at};
 use crate::clock;
 use crate::floor::{Floor, FloorKind};
 use crate::load::{self, RECORD_BYTES, Waiting};
@@ -23,6 +23,8 @@ pub(crate) const LONE_GROUP_BYTES: usize = RECORD_BYTES + 256;
 const IN_FLIGHT: [usize; 6] = [1, 4, 16, 64, 256, 512];
 /// What a log keeps that is not to grow: its dead segments become WAL files again.
 pub(crate) const KEPT_BYTES: u64 = 256 << 20;
+/// The longest warm-up of a quick run.
+const WARM_UP_QUICK: Duration = Duration::from_millis(600);
 
 /// Runs it all.
 ///
@@ -105,6 +107,14 @@ fn one_in_flight(bench: &Bench<'_>) -> Result<()> {
     for ((id, name), histogram) in ids.iter().zip(names).zip(all) {
         bench.curve(id, name, "one append in flight", Loop::Closed, histogram);
     }
+    report_one_in_flight(bench, ratios, &wakeups);
+    styles.shard.close()?;
+    styles.engine.close()?;
+    bench.clear("turn")?;
+    bench.clear("engine")
+}
+
+fn report_one_in_flight(bench: &Bench<'_>, ratios: [Vec<f64>; 5], wakeups: &[f64]) {
     let mut report = bench.report.borrow_mut();
     let [turn_p50, turn_p99, spin, park, over] = ratios;
     let at_most = Target::AtMost;
@@ -137,12 +147,7 @@ fn one_in_flight(bench: &Bench<'_>) -> Result<()> {
         &over,
     );
     report.figure("append.park.p50", "wait(), 1 in flight: p50 / device baseline", Unit::Ratio, &park);
-    report.figure("wakeup", "thread wake-up on another core after 100 µs of sleep: p50", Unit::Us, &wakeups);
-    drop(report);
-    styles.shard.close()?;
-    styles.engine.close()?;
-    bench.clear("turn")?;
-    bench.clear("engine")
+    report.figure("wakeup", "thread wake-up on another core after 100 µs of sleep: p50", Unit::Us, wakeups);
 }
 
 /// What it takes to wake a thread on another core, µs, p50: half of a round trip of two threads, one
@@ -226,7 +231,7 @@ fn many_in_flight(bench: &Bench<'_>) -> Result<()> {
         let name = format!("depth-{depth}");
         let engine = bench.engine(&name, |config| config.group.in_flight_max = *depth)?;
         let partition = engine.create("log", kept())?;
-        warm_up(&partition)?;
+        warm_up(bench, &partition)?;
         for _ in bench.rounds(&format!("many appends in flight, {depth} commit groups")) {
             for (index, in_flight) in IN_FLIGHT.iter().enumerate() {
                 let found = throughput(bench, &mut floor, &engine, &partition, *in_flight)?;
@@ -239,7 +244,7 @@ fn many_in_flight(bench: &Bench<'_>) -> Result<()> {
         let point = |(n, rates): (&usize, &Vec<f64>)| (*n as f64, crate::result::median(rates));
         let points = IN_FLIGHT.iter().zip(&rates[at]).map(point).collect();
         let plural = if *depth == 1 { "group" } else { "groups" };
-        lines.push(Line { name: format!("{depth} commit {plural} in flight"), points });
+        lines.push(Line { name: format!("{depth} {plural} in flight"), points });
     }
     let mut report = bench.report.borrow_mut();
     let best = ratios.pop().unwrap_or_default();
@@ -279,11 +284,11 @@ fn many_in_flight(bench: &Bench<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Appends until the log has come around: from here on its blocks are used again.
-pub(crate) fn warm_up(partition: &Partition) -> Result<()> {
-    let bytes = 2 * KEPT_BYTES;
+/// Appends until the log reuses its blocks. A quick run does not wait that long on a slow machine.
+pub(crate) fn warm_up(bench: &Bench<'_>, partition: &Partition) -> Result<()> {
+    let (begin, time_max) = (Instant::now(), bench.if_quick(WARM_UP_QUICK, Duration::MAX));
     let (mut sent, step) = (0, Duration::from_millis(100));
-    while sent < bytes {
+    while sent < 2 * KEPT_BYTES && begin.elapsed() < time_max {
         sent += load::closed(std::slice::from_ref(partition), 256, Waiting::Park, step)?.records
             * RECORD_BYTES as u64;
     }
@@ -294,8 +299,8 @@ pub(crate) fn warm_up(partition: &Partition) -> Result<()> {
 fn open_loop(bench: &Bench<'_>) -> Result<()> {
     let engine = bench.engine("open", |_| {})?;
     let partition = engine.create("log", kept())?;
-    warm_up(&partition)?;
-    settle(&engine)?;
+    warm_up(bench, &partition)?;
+    bench.settle(&engine)?;
     run_at(Place::Caller);
     for per_s in [1_000u32, 10_000, 50_000] {
         let mut all = load::histogram();
@@ -315,8 +320,8 @@ fn costs(bench: &Bench<'_>) -> Result<()> {
     // A shard that looks for its work uses a core whatever there is to do: here it sleeps.
     let engine = bench.engine("costs", |config| config.threads.poll_us = 0)?;
     let partition = engine.create("log", kept())?;
-    warm_up(&partition)?;
-    settle(&engine)?;
+    warm_up(bench, &partition)?;
+    bench.settle(&engine)?;
     run_at(Place::Caller);
     let (mut cpu, mut heap, mut device, mut calls) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for _ in bench.rounds("cost per record") {
@@ -354,7 +359,7 @@ fn idle(bench: &Bench<'_>) -> Result<()> {
     let engine = bench.engine("idle", |_| {})?;
     let partition = engine.create("log", kept())?;
     partition.append(load::record()).wait()?;
-    settle(&engine)?;
+    bench.settle(&engine)?;
     let mut parts = Vec::new();
     for _ in bench.rounds("an idle engine") {
         let (used, time) = (shard_cpu_ns(), bench.time().max(Duration::from_millis(500)));

@@ -37,6 +37,16 @@ impl Bench<'_> {
         Duration::from_secs_f64(self.effort.seconds)
     }
 
+    /// `quick` in a quick run, and otherwise `full`.
+    pub(crate) fn if_quick<T>(&self, quick: T, full: T) -> T {
+        if self.effort.quick { quick } else { full }
+    }
+
+    /// Waits for background work: to its end ([`settle`]), or in a quick run to its first pause ([`quiet`]).
+    pub(crate) fn settle(&self, engine: &Log) -> Result<()> {
+        if self.effort.quick { quiet(engine) } else { settle(engine) }
+    }
+
     /// The rounds, each announced.
     pub fn rounds<'a>(&'a self, what: &'a str) -> impl Iterator<Item = usize> + 'a {
         let rounds = self.effort.rounds;

@@ -33,6 +33,9 @@ const CACHE_BYTES: u64 = 8 << 20;
 const FILES_MIN: u64 = 3;
 const FILES_MAX: u64 = 64;
 
+/// The recovery target of a quick run: the time to fill the WAL grows with it.
+const TARGET_QUICK_MS: u32 = 200;
+
 /// How much longer than its target an opening may take.
 const OVER_MAX: f64 = 1.2;
 
@@ -76,6 +79,9 @@ pub(crate) fn fill(engine: &Engine, bytes: u64) -> Result<()> {
 pub fn measure(bench: &Bench<'_>) -> Result<Vec<Bound>> {
     let mut config = bench.config_with_little_cache("bound", CACHE_BYTES);
     config.segment.background_bytes_per_s = BACKGROUND_BYTES_PER_S;
+    if bench.effort.quick {
+        config.wal.recovery_target_ms = config.wal.recovery_target_ms.min(TARGET_QUICK_MS);
+    }
     let mut bounds = Vec::new();
     for _ in bench.rounds("crash recovery with the largest allowed WAL") {
         Engine::open(config.clone())?.close()?;

@@ -11,13 +11,14 @@ use thalweg::{Engine, FetchError, Partition, PartitionConfig, ReadFrom};
 
 use crate::Result;
 use crate::append::{kept, warm_up};
-use crate::bench::{Bench, Place, run_at, settle};
+use crate::bench::{Bench, Place, run_at};
 use crate::clock;
 use crate::load::{self, Loaded, Waiting};
 use crate::result::{Loop, Target, Unit};
 
 /// Bytes that the scan reads before it begins anew: far more than the tail cache.
 const COLD_BYTES: u64 = 512 << 20;
+const COLD_BYTES_QUICK: u64 = 128 << 20;
 /// Tail cache, bytes.
 const CACHE_BYTES: u64 = 16 << 20;
 /// Records of an append that fills it.
@@ -50,9 +51,9 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     let cold = engine.create("cold", PartitionConfig::default())?;
     let hot = engine.create("hot", kept())?;
     (bench.progress)("writing the data to scan");
-    load::fill(&cold, COLD_BYTES, load::RECORD_BYTES, FILL_RECORDS)?;
-    warm_up(&hot)?;
-    settle(&engine)?;
+    load::fill(&cold, bench.if_quick(COLD_BYTES_QUICK, COLD_BYTES), load::RECORD_BYTES, FILL_RECORDS)?;
+    warm_up(bench, &hot)?;
+    bench.settle(&engine)?;
     run_at(Place::Caller);
     let time = bench.time();
     let scan_alone = beside_scan(&cold, || {
@@ -80,9 +81,9 @@ fn one_load(
     let (mut ratios, mut speeds) = (Vec::new(), Vec::new());
     let [mut alone_all, mut beside_all] = [load::histogram(), load::histogram()];
     for _ in bench.rounds(&format!("during a cold scan, {words}")) {
-        settle(engine)?;
+        bench.settle(engine)?;
         let alone = send(hot, load, time)?;
-        settle(engine)?;
+        bench.settle(engine)?;
         let (beside, scanned) = beside_scan(cold, || send(hot, load, time))?;
         ratios.push(p99(&beside) / p99(&alone));
         speeds.push(scanned as f64 / beside.time.as_secs_f64());

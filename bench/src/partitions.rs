@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use thalweg::{Engine, Partition, PartitionConfig};
 
 use crate::Result;
-use crate::bench::{Bench, Place, counted, quiet, run_at, settle};
+use crate::bench::{Bench, Place, counted, quiet, run_at};
 use crate::load::{self, RECORD_BYTES, Waiting};
 use crate::meter::Device;
 use crate::result::{Line, Loop, Sweep, Target, Unit, median, over};
@@ -25,6 +25,8 @@ const WEIGHINGS_MAX: usize = 3;
 /// The WAL has stopped growing when so many of its files were sealed since it last grew.
 const STEADY_FILES: u64 = 12;
 const GROWING_MAX: Duration = Duration::from_secs(6);
+/// A quick run spends at most this long on growing the WAL, and on its only weighing.
+const PHASE_QUICK: Duration = Duration::from_secs(1);
 
 /// An engine with so many partitions.
 struct Case {
@@ -133,10 +135,10 @@ fn device_bytes(bench: &Bench<'_>, case: &Case) -> Result<Vec<f64>> {
     grow(bench, case)?;
     for weighing in 1..=WEIGHINGS_MAX {
         (bench.progress)("write amplification with 10,000 partitions: measuring");
-        settle(&case.engine)?;
+        bench.settle(&case.engine)?;
         let files = counted(&case.engine)?.wal_files;
         let Some(weighed) = weigh(bench, case)? else { break };
-        if counted(&case.engine)?.wal_files == files || weighing == WEIGHINGS_MAX {
+        if counted(&case.engine)?.wal_files == files || weighing == bench.if_quick(1, WEIGHINGS_MAX) {
             return Ok(vec![weighed]);
         }
     }
@@ -150,11 +152,11 @@ fn weigh(bench: &Bench<'_>, case: &Case) -> Result<Option<f64>> {
     let Some(device) = Device::start(&bench.dir) else { return Ok(None) };
     let begin = Instant::now();
     let mut payload = 0;
-    while payload < WEIGHED_BYTES_MIN && begin.elapsed() < WEIGHED_MAX {
+    while payload < WEIGHED_BYTES_MIN && begin.elapsed() < bench.if_quick(PHASE_QUICK, WEIGHED_MAX) {
         payload += load::closed(&case.partitions, IN_FLIGHT, Waiting::Spin, bench.time())?.records
             * RECORD_BYTES as u64;
     }
-    settle(&case.engine)?;
+    bench.settle(&case.engine)?;
     let owed = counted(&case.engine)?.unsealed_bytes as f64 - unsealed_before as f64;
     Ok(device.written_bytes().map(|written| (written as f64 + owed) / payload as f64))
 }
@@ -163,7 +165,7 @@ fn weigh(bench: &Bench<'_>, case: &Case) -> Result<Option<f64>> {
 fn grow(bench: &Bench<'_>, case: &Case) -> Result<()> {
     let begin = Instant::now();
     let mut grown = counted(&case.engine)?;
-    while begin.elapsed() < GROWING_MAX {
+    while begin.elapsed() < bench.if_quick(PHASE_QUICK, GROWING_MAX) {
         load::closed(&case.partitions, IN_FLIGHT, Waiting::Spin, bench.time())?;
         let now = counted(&case.engine)?;
         if now.wal_files > grown.wal_files {

@@ -41,10 +41,10 @@ pub(crate) enum Until {
 
 /// Bytes in segments that a clean reopening finds; a quick run has fewer.
 const CLEAN_BYTES: u64 = 10 << 30;
-const CLEAN_BYTES_QUICK: u64 = 1 << 30;
+const CLEAN_BYTES_QUICK: u64 = 256 << 20;
 /// Length of the WAL that is read back, and of a quick run's.
 const WAL_BYTES: u64 = 1 << 30;
-const WAL_BYTES_QUICK: u64 = 256 << 20;
+const WAL_BYTES_QUICK: u64 = 128 << 20;
 
 /// Runs it all. The program itself is run again as `bench fill-wal DIR`, which calls [`load()`].
 ///

@@ -15,7 +15,7 @@ use thalweg::config::CommitSetting;
 
 use crate::Result;
 use crate::append::{kept, warm_up};
-use crate::bench::{Bench, Place, run_at, settle};
+use crate::bench::{Bench, Place, run_at};
 use crate::load;
 use crate::result::{Line, Sweep, Target, Unit, median, over};
 
@@ -93,8 +93,8 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
 fn prepare(bench: &Bench<'_>) -> Result<CommitSetting> {
     let engine = bench.engine(NAME, |config| config.commit.strategy = CommitSetting::Auto)?;
     let strategy = engine.commit().strategy;
-    warm_up(&engine.create(NAME, kept())?)?;
-    settle(&engine)?;
+    warm_up(bench, &engine.create(NAME, kept())?)?;
+    bench.settle(&engine)?;
     engine.close()?;
     let chosen = FORCED.into_iter().find(|setting| setting.forced() == Some(strategy));
     Ok(chosen.ok_or("internal error: the probe chose an unknown commit strategy")?)

@@ -8,7 +8,7 @@ use thalweg::{Batch, Partition};
 
 use crate::Result;
 use crate::append::{LONE_GROUP_BYTES, kept, us, warm_up};
-use crate::bench::{Bench, Place, quiet, run_at, settle};
+use crate::bench::{Bench, Place, quiet, run_at};
 use crate::clock;
 use crate::floor::{Floor, FloorKind};
 use crate::kafka::bare;
@@ -45,8 +45,8 @@ const TURN: Duration = Duration::from_millis(23);
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     let served = Served::start(bench, NAME)?;
     let engine = served.log().create("beside the topics", kept())?;
-    warm_up(&engine)?;
-    settle(served.log())?;
+    warm_up(bench, &engine)?;
+    bench.settle(served.log())?;
     one_in_flight(bench, &served, &engine)?;
     let mut clients: Vec<Box<dyn Client>> = vec![Box::new(Producers(served.address))];
     #[cfg(feature = "librdkafka")]
@@ -157,7 +157,7 @@ fn many_in_flight(
     }
     let names =
         PARTITIONS.iter().map(|count| format!("{count} partition{}", if *count == 1 { "" } else { "s" }));
-    let names = names.chain(["engine alone, 1 partition".to_owned()]);
+    let names = names.chain(["the engine itself, 1 partition".to_owned()]);
     let line = |(name, rates): (String, Vec<Vec<f64>>)| {
         let point = |(n, rates): (&usize, &Vec<f64>)| (*n as f64, median(rates));
         Line { name, points: IN_FLIGHT.iter().zip(&rates).map(point).collect() }

@@ -37,9 +37,11 @@ const TURNS: usize = 12;
 const TURNS_QUICK: usize = 1;
 /// The backlog of a turn, bytes: as much as makes an upload due.
 const UPLOAD_BYTES: u64 = 8 << 20;
-/// What the reader goes through again and again, and what of it the history's cache holds, bytes.
+/// Bytes that the reader reads repeatedly, and the same in a quick run.
 const READ_BYTES: u64 = 128 << 20;
-const CACHE_BYTES: u64 = 16 << 20;
+const READ_BYTES_QUICK: u64 = 32 << 20;
+/// The tier's cache holds one part in so many of them.
+const CACHED_ONE_IN: u64 = 8;
 /// The rest before a round, on top of that until the log has settled. Two seconds after memory is freed a
 /// guest gives it back to its host, and the disk stands still for 10 ms or more.
 const REST: Duration = Duration::from_millis(1500);
@@ -114,9 +116,11 @@ pub(super) struct Beside {
 
 impl Beside {
     pub(super) fn open(bench: &Bench<'_>, runtime: &Runtime) -> Result<Beside> {
-        let bed = Bed::open(bench, runtime, "tier-beside", Arc::new(Memory::default()), CACHE_BYTES)?;
-        warm_up(&bed.engine.create("first", kept())?)?;
-        let old = bed.fill("old", READ_BYTES, true)?;
+        let bytes = bench.if_quick(READ_BYTES_QUICK, READ_BYTES);
+        let bed =
+            Bed::open(bench, runtime, "tier-beside", Arc::new(Memory::default()), bytes / CACHED_ONE_IN)?;
+        warm_up(bench, &bed.engine.create("first", kept())?)?;
+        let old = bed.fill("old", bytes, true)?;
         bed.upload()?;
         let (end, objects) = (forget(&old)?, objects(&bed)?);
         let appends = RATES.map(|per_s| Appends {
@@ -216,8 +220,7 @@ impl Stage {
     /// read ahead the last time, so that next to nothing comes from the cache.
     fn read_for(&self, time: Duration) -> Result<f64> {
         let (old, end) = (&self.old.0, self.old.1.0);
-        let mut from =
-            Offset((self.read_to.load(Ordering::Relaxed) + end / (READ_BYTES / CACHE_BYTES)) % end);
+        let mut from = Offset((self.read_to.load(Ordering::Relaxed) + end / CACHED_ONE_IN) % end);
         let (begin, mut bytes) = (Instant::now(), 0);
         loop {
             for batch in old.read(ReadFrom::Offset(std::mem::take(&mut from))).to_end() {

@@ -27,7 +27,7 @@ use crate::result::{Loop, Target, Unit, over};
 
 /// Bytes that go to the store in one measurement, and in one of a quick run.
 const BYTES: u64 = 512 << 20;
-const BYTES_QUICK: u64 = 64 << 20;
+const BYTES_QUICK: u64 = 16 << 20;
 /// One part in so many of them fits into the cache of the history.
 const CACHED_ONE_IN: u64 = 8;
 /// So long after the last commit, a trim too, readers are no longer held back for the next.
