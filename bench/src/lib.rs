@@ -10,6 +10,7 @@
 pub mod append;
 pub mod bench;
 pub mod bound;
+mod catch_up;
 pub mod clock;
 pub mod columns;
 pub mod floor;
@@ -19,7 +20,6 @@ pub mod machine;
 pub mod meter;
 pub mod mixed;
 pub mod partitions;
-#[cfg(feature = "peers")]
 pub mod peers;
 pub mod read;
 pub mod recover;
@@ -28,6 +28,7 @@ pub mod result;
 pub mod soak;
 pub mod strategies;
 pub mod suite;
+mod sustained;
 pub mod tail;
 pub mod tier;
 

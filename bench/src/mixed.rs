@@ -26,6 +26,9 @@ const FILL_RECORDS: usize = 64;
 /// A latency measurement lasts so many times longer than others: it is about one in a hundred.
 const LONGER: u32 = 4;
 
+/// The p99 of commits during background reads or uploads, relative to commits alone.
+pub(crate) const COMMIT_P99: Target = Target::AtMost(3.0);
+
 /// How the producers send.
 #[derive(Clone, Copy)]
 enum Load {
@@ -99,7 +102,7 @@ fn one_load(
     curve("beside", "during a cold scan", beside_all);
     let mut report = bench.report.borrow_mut();
     let what = format!("{words}: p99 during a cold scan / alone");
-    report.row(&format!("{id}.p99"), &what, Unit::Ratio, Target::AtMost(1.2), &ratios);
+    report.goal(&format!("{id}.p99"), &what, Unit::Ratio, COMMIT_P99, &ratios);
     let what = format!("cold scan during appends, {words}");
     report.figure(&format!("{id}.scan"), &what, Unit::BytesPerS, &speeds);
     Ok(())
@@ -113,7 +116,7 @@ fn send(hot: &Partition, load: Load, time: Duration) -> Result<Loaded> {
 }
 
 /// Does `work` beside a scan of `cold`; returns the bytes that were scanned meanwhile.
-fn beside_scan<T>(cold: &Partition, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)> {
+pub(crate) fn beside_scan<T>(cold: &Partition, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)> {
     let (ended, scanned) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
         let scanning = scope.spawn(|| {

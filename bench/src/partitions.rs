@@ -90,16 +90,26 @@ fn name(count: usize) -> String {
 
 fn open(bench: &Bench<'_>, count: usize) -> Result<Case> {
     let engine = bench.engine(&name(count), |_| {})?;
+    let partitions = create(&engine, count, PartitionConfig::default())?;
+    Ok(Case { engine, partitions })
+}
+
+/// The name that [`create`] gives its `nth` partition.
+pub(crate) fn partition_name(nth: usize) -> String {
+    format!("p{nth}")
+}
+
+/// Creates `count` partitions with `config`.
+pub(crate) fn create(engine: &Engine, count: usize, config: PartitionConfig) -> Result<Vec<Partition>> {
     let mut partitions = Vec::with_capacity(count);
-    let names: Vec<_> = (0..count).map(|n| format!("p{n}")).collect();
+    let names: Vec<_> = (0..count).map(partition_name).collect();
     for names in names.chunks(CREATED_AT_ONCE) {
-        let tickets: Vec<_> =
-            names.iter().map(|name| engine.start_create(name, PartitionConfig::default())).collect();
+        let tickets: Vec<_> = names.iter().map(|name| engine.start_create(name, config)).collect();
         for ticket in tickets {
             partitions.push(ticket.wait()?);
         }
     }
-    Ok(Case { engine, partitions })
+    Ok(partitions)
 }
 
 fn report(bench: &Bench<'_>, rounds: &[Rounds]) {

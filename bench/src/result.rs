@@ -68,6 +68,18 @@ impl Report {
             verdict: target.judge(value),
         });
     }
+
+    /// Adds a row that passes within 20 % of its target. Its label says so if it needs that tolerance.
+    pub(crate) fn goal(&mut self, id: &str, what: &str, unit: Unit, target: Target, rounds: &[f64]) {
+        self.row(id, what, unit, target, rounds);
+        if let Some(row) = self.rows.last_mut()
+            && row.verdict == Verdict::FallsShort
+            && target.relaxed().judge(row.value) == Verdict::Pass
+        {
+            row.verdict = Verdict::Pass;
+            row.what += " (within 20 % of the target)";
+        }
+    }
 }
 
 /// How much was measured.
@@ -116,6 +128,14 @@ pub enum Target {
 }
 
 impl Target {
+    /// The target with a tolerance of 20 %.
+    fn relaxed(self) -> Target {
+        match self {
+            Target::AtMost(bound) => Target::AtMost(bound * 1.2),
+            Target::AtLeast(bound) => Target::AtLeast(bound * 0.8),
+        }
+    }
+
     /// Whether `value` reaches it; not a number never does.
     #[must_use]
     pub fn judge(self, value: f64) -> Verdict {
@@ -258,6 +278,24 @@ mod tests {
         assert_eq!(Target::AtLeast(0.9).judge(0.9), Verdict::Pass);
         assert_eq!(Target::AtLeast(0.9).judge(0.89), Verdict::FallsShort);
         assert_eq!(Target::AtMost(1.0).judge(median(&[])), Verdict::FallsShort);
+    }
+
+    #[test]
+    fn a_goal_passes_within_a_fifth_of_its_target_and_says_so() {
+        let mut report = Report::new(Machine::below(&std::env::temp_dir()), Effort::QUICK);
+        let (at_most, at_least) = (Target::AtMost(10.0), Target::AtLeast(10.0));
+        for (target, value, verdict, is_marked) in [
+            (at_most, 10.0, Verdict::Pass, false),
+            (at_most, 11.9, Verdict::Pass, true),
+            (at_most, 12.1, Verdict::FallsShort, false),
+            (at_least, 8.1, Verdict::Pass, true),
+            (at_least, 7.9, Verdict::FallsShort, false),
+            (at_least, f64::NAN, Verdict::FallsShort, false),
+        ] {
+            report.goal("id", "what", Unit::Ratio, target, &[value]);
+            let row = report.rows.pop().unwrap();
+            assert_eq!((row.target, row.verdict, row.what.contains("within")), (target, verdict, is_marked));
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::path::Path;
+use std::time::Duration;
 
 use tempfile::TempDir;
 use thalweg::{Config, Engine};
@@ -10,7 +11,10 @@ use crate::bench::{Bench, Place, run_at};
 use crate::machine::Machine;
 use crate::report::Recorded;
 use crate::result::{Effort, Report};
-use crate::{Result, append, kafka, mixed, partitions, read, recover, strategies, tail, tier};
+use crate::{
+    Result, append, catch_up, kafka, mixed, partitions, peers, read, recover, strategies, sustained, tail,
+    tier,
+};
 
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +134,71 @@ impl Benchmark {
             Benchmark::Kafka => kafka::run(bench),
             Benchmark::Tier => tier::run(bench),
             #[cfg(feature = "peers")]
-            Benchmark::Peers => crate::peers::run(bench),
+            Benchmark::Peers => peers::run(bench),
+        }
+    }
+}
+
+/// Anything that `thalweg bench` runs by name. New benchmarks go here, because [`Benchmark`] is exhaustive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Task {
+    /// A [`Benchmark`].
+    Benchmark(Benchmark),
+    /// Readers that catch up from disk during appends.
+    CatchUp,
+    /// Appends at full speed for many seconds.
+    Sustained,
+    /// Callers that wait for each append.
+    Waiting,
+}
+
+impl Task {
+    const OWN: [Task; 3] = [Task::CatchUp, Task::Sustained, Task::Waiting];
+
+    /// The tasks of a full run, in order.
+    pub fn all() -> impl Iterator<Item = Task> {
+        Benchmark::ALL.into_iter().map(Task::Benchmark).chain(Task::OWN)
+    }
+
+    /// All tasks that can be named.
+    pub fn known() -> impl Iterator<Item = Task> {
+        Benchmark::known().map(Task::Benchmark).chain(Task::OWN)
+    }
+
+    /// Its name on the command line.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.words().0
+    }
+
+    /// What it measures, in one line.
+    #[must_use]
+    pub fn about(self) -> &'static str {
+        self.words().1
+    }
+
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Task::Benchmark(benchmark) => benchmark.words(),
+            Task::CatchUp => {
+                ("catch-up", "Readers and Kafka consumers that catch up from disk during appends")
+            }
+            Task::Sustained => {
+                ("sustained", "Appends at full speed: stalls, write amplification and disk use")
+            }
+            Task::Waiting => {
+                ("waiting", "Callers that wait for each append, compared with write and fdatasync")
+            }
+        }
+    }
+
+    fn run(self, bench: &Bench<'_>, duration: Duration) -> Result<()> {
+        match self {
+            Task::Benchmark(benchmark) => benchmark.run(bench),
+            Task::CatchUp => catch_up::run(bench, duration),
+            Task::Sustained => sustained::run(bench, duration),
+            Task::Waiting => peers::waiting::run(bench),
         }
     }
 }
@@ -165,6 +233,23 @@ pub fn run(
     benchmarks: &[Benchmark],
     progress: &dyn Fn(&str),
 ) -> Result<Ran> {
+    let tasks: Vec<_> = benchmarks.iter().copied().map(Task::Benchmark).collect();
+    run_tasks(folder, config, store, effort, Duration::ZERO, &tasks, progress)
+}
+
+/// Like [`run`], for any tasks. Each load of [`Task::CatchUp`] and [`Task::Sustained`] lasts `duration`.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_tasks(
+    folder: &Folder,
+    config: &Config,
+    store: Option<&str>,
+    effort: Effort,
+    duration: Duration,
+    tasks: &[Task],
+    progress: &dyn Fn(&str),
+) -> Result<Ran> {
     let mut machine = Machine::below(folder.path());
     let engine = Engine::open(Config { data_dir: folder.path().join("conditions"), ..config.clone() })?;
     machine.backend = engine.backend().kind.to_string();
@@ -181,9 +266,9 @@ pub fn run(
         recorded: RefCell::default(),
         progress,
     };
-    let ended = benchmarks.iter().try_for_each(|benchmark| {
+    let ended = tasks.iter().try_for_each(|task| {
         run_at(Place::Anywhere);
-        benchmark.run(&bench).map_err(|error| format!("{}: {error}", benchmark.name()).into())
+        task.run(&bench, duration).map_err(|error| format!("{}: {error}", task.name()).into())
     });
     Ok(Ran { report: bench.report.into_inner(), recorded: bench.recorded.into_inner(), ended })
 }

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
 use thalweg_bench::result::Effort;
-use thalweg_bench::suite::{self, Benchmark, Folder, Ran};
+use thalweg_bench::suite::{self, Benchmark, Folder, Ran, Task};
 use thalweg_bench::{recover, report};
 
 use crate::Global;
@@ -18,12 +19,10 @@ use crate::output::Out;
 use crate::values::{duration, number};
 
 /// Takes a benchmark by its name.
-fn benchmark() -> impl TypedValueParser<Value = Benchmark> {
-    let names = Benchmark::known().map(|each| PossibleValue::new(each.name()).help(each.about()));
+fn benchmark() -> impl TypedValueParser<Value = Task> {
+    let names = Task::known().map(|each| PossibleValue::new(each.name()).help(each.about()));
     PossibleValuesParser::new(names).try_map(|name| {
-        Benchmark::known()
-            .find(|each| each.name().eq_ignore_ascii_case(&name))
-            .ok_or("there is no such benchmark")
+        Task::known().find(|each| each.name().eq_ignore_ascii_case(&name)).ok_or("there is no such benchmark")
     })
 }
 
@@ -34,7 +33,7 @@ pub(crate) struct BenchArgs {
     command: Option<BenchCommand>,
     /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
-    what: Vec<Benchmark>,
+    what: Vec<Task>,
     /// Run all benchmarks
     #[arg(long, conflicts_with = "what")]
     all: bool,
@@ -53,6 +52,10 @@ pub(crate) struct BenchArgs {
     /// Duration of one measurement in a trial: seconds, or a duration such as 500ms
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     seconds: Option<f64>,
+    /// How long each load of `catch-up` and `sustained` lasts: seconds, or a duration such as 2min
+    /// [default: 10; 60 with --all; 1 with --quick]
+    #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
+    duration: Option<f64>,
     /// Write report.html, report.json and the percentile files to this directory
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
@@ -81,12 +84,12 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         }
         None => {}
     }
-    let (effort, benchmarks) = (effort(args)?, benchmarks(args)?);
+    let (effort, duration, benchmarks) = (effort(args)?, load_duration(args)?, benchmarks(args)?);
     let config = config::engine::for_benchmark(global)?;
     let folder = Folder::below(&args.on).map_err(|error| anyhow!(error))?;
     let interrupt = Interrupt::install_without(folder.path().to_owned())?;
     #[cfg(feature = "peers")]
-    if benchmarks.contains(&Benchmark::Peers)
+    if benchmarks.contains(&Task::Benchmark(Benchmark::Peers))
         && let Some(status) =
             thalweg_bench::peers::run_again(folder.path()).map_err(|error| anyhow!(error))?
     {
@@ -100,7 +103,8 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         bar.set_message(what.to_owned());
         bar.tick();
     };
-    let found = suite::run(&folder, &config, args.store.as_deref(), effort, &benchmarks, &progress);
+    let found =
+        suite::run_tasks(&folder, &config, args.store.as_deref(), effort, duration, &benchmarks, &progress);
     bar.finish_and_clear();
     interrupt.end_if_set();
     let ran = found.map_err(|error| anyhow!(error)).context("the benchmark could not start")?;
@@ -142,19 +146,37 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
     Ok(effort)
 }
 
+/// How long each load of `catch-up` and `sustained` lasts.
+fn load_duration(args: &BenchArgs) -> anyhow::Result<Duration> {
+    let seconds = match args.duration {
+        Some(seconds) => seconds,
+        None if args.quick => 1.0,
+        None if args.all => 60.0,
+        None => 10.0,
+    };
+    if !(0.1..=3600.0).contains(&seconds) {
+        bail!("--duration={seconds}: must be 0.1 to 3600 seconds");
+    }
+    let applies = args.all || args.what.iter().any(|task| matches!(task, Task::CatchUp | Task::Sustained));
+    if args.duration.is_some() && !applies {
+        bail!("--duration applies only to `catch-up` and `sustained`; the other benchmarks take --seconds");
+    }
+    Ok(Duration::from_secs_f64(seconds))
+}
+
 /// What is measured, each once, if it can be and its report can be written.
-fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Benchmark>> {
+fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Task>> {
     if !args.on.is_dir() {
         bail!("--on={}: there is no such directory", args.on.display());
     }
     if let Some(file) = args.report.as_ref().filter(|path| path.exists() && !path.is_dir()) {
         bail!("--report={}: this is a file; give a directory for the report", file.display());
     }
-    if args.store.is_some() && !args.all && !args.what.contains(&Benchmark::Tier) {
+    if args.store.is_some() && !args.all && !args.what.contains(&Task::Benchmark(Benchmark::Tier)) {
         bail!("--store applies only to the `tier` benchmark");
     }
     if args.all {
-        return Ok(Benchmark::ALL.to_vec());
+        return Ok(Task::all().collect());
     }
     let mut once = Vec::new();
     for benchmark in &args.what {
@@ -163,7 +185,7 @@ fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Benchmark>> {
         }
     }
     #[cfg(feature = "peers")]
-    if once.contains(&Benchmark::Peers) && once.len() > 1 {
+    if once.contains(&Task::Benchmark(Benchmark::Peers)) && once.len() > 1 {
         bail!("run `peers` on its own: the other benchmarks pin threads and leave some running");
     }
     Ok(once)

@@ -12,7 +12,7 @@ use thalweg_broker::topics::Topic;
 
 use crate::Result;
 use crate::kafka::frames;
-use crate::kafka::producer::{PATIENCE, Producer, Requests};
+use crate::kafka::producer::{PATIENCE, Requests, paced};
 use crate::load::{histogram, note};
 
 /// From the start of the consumer to the first record: it waits by then.
@@ -28,8 +28,8 @@ pub(super) fn deliver(
 ) -> Result<Histogram<u64>> {
     let total = (f64::from(per_s) * time.as_secs_f64()).max(1.0) as u32;
     let mut requests = Requests::new(&topic.name, 1, 1)?;
-    let mut producer = Producer::connect(address)?;
-    let mut consumer = Consumer::connect(address, topic)?;
+    let end = topic.partition(0).ok_or("the topic has no partitions")?.high_watermark();
+    let mut consumer = Consumer::connect(address, &topic.name, end)?;
     let begin = Instant::now() + LEAD;
     let due = |index: u32| begin + Duration::from_secs(1) * index / per_s;
     thread::scope(|scope| {
@@ -45,37 +45,29 @@ pub(super) fn deliver(
             }
             Ok(latency)
         });
-        for index in 0..total {
-            thread::sleep(due(index).saturating_duration_since(Instant::now()));
-            producer.take(false, |_| {})?;
-            let one_more = producer.in_flight() + 1;
-            producer.send(&mut requests, one_more, Instant::now())?;
-        }
-        while producer.in_flight() > 0 {
-            producer.take(true, |_| {})?;
-        }
+        paced(address, &mut requests, (0..total).map(due))?;
         consuming.join().map_err(|_| "the consumer panicked")?
     })
 }
 
-/// A consumer of partition 0, from the end of what is there.
-struct Consumer {
+/// A consumer of partition 0.
+pub(super) struct Consumer {
     stream: TcpStream,
     topic: String,
     next: i64,
 }
 
 impl Consumer {
-    fn connect(address: SocketAddr, topic: &Topic) -> Result<Consumer> {
+    /// Connects to read from offset `next` on.
+    pub(super) fn connect(address: SocketAddr, topic: &str, next: i64) -> Result<Consumer> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
-        let next = topic.partition(0).ok_or("the topic has no partitions")?.high_watermark();
-        Ok(Consumer { stream, topic: topic.name.to_string(), next })
+        Ok(Consumer { stream, topic: topic.to_owned(), next })
     }
 
     /// Asks for what is new; returns how many records that is.
-    fn poll(&mut self) -> Result<u32> {
+    pub(super) fn poll(&mut self) -> Result<u32> {
         self.stream.write_all(&frames::fetch(&self.topic, self.next)?)?;
         let mut len = [0; 4];
         self.stream.read_exact(&mut len)?;

@@ -2,6 +2,7 @@
 //! and the device in the same rounds.
 
 mod bare;
+mod catch_up;
 mod client;
 mod delivery;
 mod frames;
@@ -12,4 +13,5 @@ mod run;
 mod served;
 mod validation;
 
+pub(crate) use catch_up::catch_up;
 pub use run::run;

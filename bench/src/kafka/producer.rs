@@ -161,6 +161,24 @@ pub(super) fn closed(
     Ok(Loaded { records: latency.len() * u64::from(requests.records), time: begin.elapsed(), latency })
 }
 
+/// Sends one request at each of the times `due`, and waits for all responses.
+pub(super) fn paced(
+    address: SocketAddr,
+    requests: &mut Requests,
+    due: impl Iterator<Item = Instant>,
+) -> Result<()> {
+    let mut producer = Producer::connect(address)?;
+    for due in due {
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        producer.take(false, |_| {})?;
+        producer.send(requests, producer.in_flight() + 1, Instant::now())?;
+    }
+    while producer.in_flight() > 0 {
+        producer.take(true, |_| {})?;
+    }
+    Ok(())
+}
+
 fn wait_for_any(producers: &[Producer]) -> Result<()> {
     let mut polled: Vec<_> =
         producers.iter().map(|producer| PollFd::new(&producer.stream, PollFlags::IN)).collect();

@@ -48,7 +48,12 @@ impl Served {
 
     /// Makes a topic that keeps little, so that the device's blocks are used again.
     pub(super) fn topic(&self, name: &str, partitions: i32) -> Result<Arc<Topic>> {
-        let kept = KEPT_BYTES / u64::from(partitions.unsigned_abs().max(1));
+        self.topic_retaining(name, partitions, KEPT_BYTES)
+    }
+
+    /// Creates a topic whose partitions retain `bytes` together.
+    pub(super) fn topic_retaining(&self, name: &str, partitions: i32, bytes: u64) -> Result<Arc<Topic>> {
+        let kept = bytes / u64::from(partitions.unsigned_abs().max(1));
         let settings = Settings::new([("retention.bytes".to_owned(), kept.to_string())])?;
         Ok(self.runtime.block_on(self.broker.topics.create(name, partitions, settings))?)
     }

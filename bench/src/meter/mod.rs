@@ -2,8 +2,10 @@
 
 mod cpu;
 mod device;
+mod disk;
 mod syscalls;
 
 pub use cpu::{Cpu, shard_cpu_ns};
 pub use device::Device;
+pub(crate) use disk::{Traffic, space_limit, used_bytes};
 pub use syscalls::Syscalls;

@@ -10,7 +10,7 @@ use crate::result::{Loop, Unit, over};
 const LOCKED: &str = include_str!(concat!(env!("OUT_DIR"), "/Cargo.lock"));
 
 impl About {
-    fn is_floor(self) -> bool {
+    pub(super) fn is_floor(self) -> bool {
         self.package.is_none()
     }
 
@@ -32,11 +32,11 @@ impl About {
 }
 
 impl Row {
-    fn each(&self, figure: impl Fn(&Measured) -> f64) -> Vec<f64> {
+    pub(super) fn each(&self, figure: impl Fn(&Measured) -> f64) -> Vec<f64> {
         self.rounds.iter().map(figure).collect()
     }
 
-    fn total(&self, figure: impl Fn(&Measured) -> u64) -> f64 {
+    pub(super) fn total(&self, figure: impl Fn(&Measured) -> u64) -> f64 {
         self.rounds.iter().map(figure).sum::<u64>() as f64
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! What a peer is stands here; each has a file, which says what it really syncs. `run.rs` has the
 //! rounds, `load.rs` the load, `figures.rs` what they come to. Nothing is pinned but Thalweg's shard,
-//! which pins itself: a peer is driven by 64 threads.
+//! which pins itself: a peer is driven by 64 threads. Without the `peers` feature, only Thalweg and the
+//! device are measured.
 //!
 //! Left out, because what they acknowledge is not on the device: commitlog 0.2 (`flush` syncs its
 //! index; for the records it is [`std::io::Write::flush`] on a `File`, which does nothing), and sled
@@ -11,14 +12,21 @@
 
 mod device;
 mod figures;
+#[cfg(feature = "peers")]
 mod fjall;
 mod load;
+#[cfg(feature = "peers")]
 mod okaywal;
+#[cfg(feature = "peers")]
 mod raft_engine;
+#[cfg(feature = "peers")]
 mod redb;
 mod run;
+#[cfg(feature = "peers")]
 mod sqlite;
 mod thalweg;
+pub(crate) mod waiting;
+#[cfg(feature = "peers")]
 mod walrus;
 
 use crate::Result;
@@ -29,6 +37,7 @@ use crate::load::Loaded;
 use load::{Load, Workload};
 
 pub use run::run;
+#[cfg(feature = "peers")]
 pub use walrus::run_again;
 
 /// What has rows, by name.
@@ -92,6 +101,14 @@ fn open(bench: &Bench<'_>) -> Result<Vec<Box<dyn Subject>>> {
         Box::new(device::Device::open(dir, FloorKind::WriteThenSync)?),
     ];
     subjects.extend(thalweg::open(bench)?);
+    #[cfg(feature = "peers")]
+    subjects.extend(open_peers(dir)?);
+    Ok(subjects)
+}
+
+#[cfg(feature = "peers")]
+fn open_peers(dir: &std::path::Path) -> Result<Vec<Box<dyn Subject>>> {
+    let mut subjects: Vec<Box<dyn Subject>> = Vec::new();
     for files in [raft_engine::Files::Growing, raft_engine::Files::Prefilled] {
         subjects.push(Box::new(Driven(raft_engine::RaftEngine::open(dir, files)?)));
     }

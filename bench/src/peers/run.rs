@@ -1,6 +1,7 @@
 //! The rounds: in each, a workload on every subject, so that what drifts hits all alike.
 
 use std::fs::File;
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
@@ -37,24 +38,26 @@ pub(super) struct Row {
 /// Measures every workload on everything that is compared.
 ///
 /// # Errors
-/// An engine's or the host's; or the process is not the one that [`run_again`](super::run_again) made.
+/// An engine's or the host's; or the process is not the one that `run_again` made.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("opening the engines to compare");
     let mut subjects = open(bench)?;
     for workload in Workload::ALL {
-        let rows = workload_on_all(bench, &mut subjects, workload)?;
+        let rows = workload_on_all(bench, &mut subjects, workload, bench.time())?;
         figures::report(bench, workload, &rows);
     }
     Ok(())
 }
 
-fn workload_on_all(
+/// Measures `workload` for `time` per trial on each subject that takes it.
+pub(super) fn workload_on_all(
     bench: &Bench<'_>,
     subjects: &mut [Box<dyn Subject>],
     workload: Workload,
+    time: Duration,
 ) -> Result<Vec<Row>> {
     let mut takers: Vec<_> = subjects.iter_mut().filter(|subject| subject.takes(workload)).collect();
-    let (warm_up, load) = (Load::new(bench.time().mul_f64(WARM_UP)), Load::new(bench.time()));
+    let (warm_up, load) = (Load::new(time.mul_f64(WARM_UP)), Load::new(time));
     let mut rows = Vec::new();
     for subject in &mut takers {
         subject.run(workload, &warm_up)?;

@@ -22,6 +22,18 @@ const SPIN: About = About { name: "thalweg spin", package: PACKAGE };
 const TURN: About = About { name: "thalweg turn", package: PACKAGE };
 /// As thalweg; one thread keeps 64 tickets in flight, its natural style.
 const TICKETS: About = About { name: "thalweg tickets", package: PACKAGE };
+/// As thalweg; each record of a batch goes to another of [`SPREAD_PARTITIONS`] partitions.
+const SPREAD: About = About { name: "thalweg 1000 partitions", package: PACKAGE };
+const SPREAD_PARTITIONS: usize = 1000;
+
+/// Opens the styles that sleep in `wait()`, each with its own engine below the directory `parent`.
+pub(super) fn open_waiting(bench: &Bench<'_>, parent: &str) -> Result<Vec<Box<dyn Subject>>> {
+    let engine = bench.engine(&format!("{parent}/one"), |_| {})?;
+    let wait = Wait { partition: engine.create("log", PartitionConfig::default())?, _engine: engine };
+    let engine = bench.engine(&format!("{parent}/spread"), |_| {})?;
+    let partitions = crate::partitions::create(&engine, SPREAD_PARTITIONS, PartitionConfig::default())?;
+    Ok(vec![Box::new(Driven(wait)), Box::new(Spread { partitions, _engine: engine })])
+}
 
 /// Opens all styles. Those of the engine share one, and one partition.
 pub(super) fn open(bench: &Bench<'_>) -> Result<Vec<Box<dyn Subject>>> {
@@ -52,6 +64,29 @@ impl Peer for Wait {
         let records: Vec<Record> = records.iter().map(|record| owned(record)).collect();
         self.partition.append(records).wait()?;
         Ok(())
+    }
+}
+
+struct Spread {
+    partitions: Vec<Partition>,
+    _engine: Engine,
+}
+
+impl Subject for Spread {
+    fn about(&self) -> About {
+        SPREAD
+    }
+
+    fn takes(&self, workload: Workload) -> bool {
+        workload == Workload::Batch
+    }
+
+    fn run(&mut self, _: Workload, load: &Load) -> Result<Loaded> {
+        let (mut partitions, mut tickets) = (self.partitions.iter().cycle(), Vec::new());
+        load.in_batches(|records| {
+            tickets.extend(records.iter().zip(&mut partitions).map(|(record, to)| to.append(owned(record))));
+            Ok(tickets.drain(..).try_for_each(|ticket| ticket.wait().map(drop))?)
+        })
     }
 }
 

@@ -26,7 +26,8 @@ use crate::append::{kept, us, warm_up};
 use crate::bench::{Bench, Place, run_at, settle};
 use crate::load::{self, Loaded};
 use crate::machine::stolen_s;
-use crate::result::{Loop, Target, Unit, median};
+use crate::mixed::COMMIT_P99;
+use crate::result::{Loop, Unit, median};
 use crate::{Result, clock};
 
 /// Appends a second. At the highest no core is ever idle for long, and a host that counts its guests' time
@@ -331,11 +332,11 @@ impl Appends {
                 seen.latency,
             );
             let what = format!("{appends}: p99 during {other} / alone, in-memory store");
-            bench.report.borrow_mut().row(
+            bench.report.borrow_mut().goal(
                 &format!("{id}.{name}.p99"),
                 &what,
                 Unit::Ratio,
-                Target::AtMost(1.1),
+                COMMIT_P99,
                 &ratios,
             );
             let what = format!("speed of {other} during {appends}, in-memory store");

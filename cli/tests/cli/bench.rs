@@ -28,6 +28,8 @@ fn what_can_not_be_measured_is_refused() {
     let home = Home::new();
     home.run("bench append --on nowhere").fails(2, &["--on=nowhere", "no such directory"]);
     home.run("bench append --rounds 0").fails(2, &["--rounds=0", "--rounds must be at least 1"]);
+    home.run("bench sustained --duration 0").fails(2, &["--duration=0", "0.1 to 3600"]);
+    home.run("bench tail --duration 5").fails(2, &["--duration applies only", "--seconds"]);
     home.run("bench").fails(2, &["Usage"]);
     home.run("bench everything").fails(2, &["everything", "possible values: append, read, tail"]);
     home.run("bench tail --store memory:").fails(2, &["--store", "only to the `tier`"]);

@@ -1,0 +1,196 @@
+//! Readers that catch up from disk during appends, and what they cost those appends.
+
+use std::slice;
+use std::time::{Duration, Instant};
+
+use thalweg::{Engine, Partition, PartitionConfig, ReadFrom, Retention};
+
+use crate::append::us;
+use crate::bench::{Bench, quiet};
+use crate::load::{self, Loaded, RECORD_BYTES};
+use crate::meter::space_limit;
+use crate::mixed::{COMMIT_P99, beside_scan};
+use crate::result::{Target, Unit, over};
+use crate::{Result, clock, kafka, partitions, sustained};
+
+const NAME: &str = "catch-up";
+/// Bytes that a reader has to catch up on, and the same in a quick run.
+const BACKLOG_BYTES: u64 = 1 << 30;
+const BACKLOG_BYTES_QUICK: u64 = 64 << 20;
+/// Records of an append that writes the backlog.
+const FILL_RECORDS: usize = 64;
+/// The two ingest rates, MB/s.
+const INGEST_MB_PER_S: [u32; 2] = [20, 100];
+/// Partitions that are read one after the other.
+const PARTITIONS: usize = 1000;
+/// A load's duration is divided among at most so many trials.
+const TRIALS_MAX: usize = 3;
+
+/// How much is measured.
+#[derive(Clone, Copy)]
+pub(crate) struct Plan {
+    pub(crate) backlog_bytes: u64,
+    pub(crate) trials: usize,
+    /// How long a reader runs during appends, in each trial.
+    pub(crate) together: Duration,
+    /// How long a reader or a writer runs alone, in each trial.
+    pub(crate) alone: Duration,
+}
+
+/// One trial at one ingest rate.
+struct Trial {
+    read_bytes_per_s: f64,
+    alone: Loaded,
+    together: Loaded,
+}
+
+/// Runs each combination of a reader and a writer for `duration`.
+pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
+    let trials = bench.effort.rounds.clamp(1, TRIALS_MAX);
+    let together = duration / trials as u32;
+    let backlog_bytes = bench.if_quick(BACKLOG_BYTES_QUICK, BACKLOG_BYTES);
+    let plan = Plan { backlog_bytes, trials, together, alone: together / 3 };
+    during_appends(bench, plan)?;
+    kafka::catch_up(bench, plan)?;
+    many_partitions(bench, plan)
+}
+
+/// Reopens the engine, which empties its tail cache.
+fn reopen(bench: &Bench<'_>, engine: Engine) -> Result<Engine> {
+    quiet(&engine)?;
+    engine.close()?;
+    let engine = bench.engine(NAME, |_| {})?;
+    bench.settle(&engine)?;
+    Ok(engine)
+}
+
+fn during_appends(bench: &Bench<'_>, plan: Plan) -> Result<()> {
+    (bench.progress)("writing the backlog");
+    let engine = bench.engine(NAME, |_| {})?;
+    let backlog = engine.create("backlog", PartitionConfig::default())?;
+    load::fill(&backlog, plan.backlog_bytes, RECORD_BYTES, FILL_RECORDS)?;
+    let engine = reopen(bench, engine)?;
+    let backlog = engine.partition("backlog")?;
+    let bytes_max = Some(space_limit(&bench.dir)?.saturating_sub(plan.backlog_bytes));
+    let retention = Retention { bytes_max, ..Retention::default() };
+    let ingest = engine.create("ingest", PartitionConfig { retention, ..PartitionConfig::default() })?;
+    let (mut read_alone, mut by_rate) = (Vec::new(), INGEST_MB_PER_S.map(|_| Vec::new()));
+    for trial in 1..=plan.trials {
+        (bench.progress)(&format!("a cold reader during appends: trial {trial} of {}", plan.trials));
+        bench.settle(&engine)?;
+        let ((), bytes) = beside_scan(&backlog, || {
+            std::thread::sleep(plan.alone);
+            Ok(())
+        })?;
+        read_alone.push(bytes as f64 / plan.alone.as_secs_f64());
+        for (mb_per_s, trials) in INGEST_MB_PER_S.into_iter().zip(&mut by_rate) {
+            let per_s = f64::from(mb_per_s) * 1e6 / RECORD_BYTES as f64;
+            let append = |time| clock::open(slice::from_ref(&ingest), per_s, time);
+            let alone = append(plan.alone)?;
+            let (together, bytes) = beside_scan(&backlog, || append(plan.together))?;
+            trials.push(Trial {
+                read_bytes_per_s: bytes as f64 / together.time.as_secs_f64(),
+                alone,
+                together,
+            });
+        }
+    }
+    engine.close()?;
+    report_reader(bench, &read_alone, &by_rate);
+    for (mb_per_s, trials) in INGEST_MB_PER_S.into_iter().zip(&by_rate) {
+        report_writer(bench, mb_per_s, trials);
+    }
+    bench.clear(NAME)
+}
+
+fn report_reader(bench: &Bench<'_>, alone: &[f64], by_rate: &[Vec<Trial>; 2]) {
+    let mut report = bench.report.borrow_mut();
+    let speeds =
+        by_rate.each_ref().map(|trials| trials.iter().map(|of| of.read_bytes_per_s).collect::<Vec<_>>());
+    report.figure("catch_up.alone", "cold reader alone", Unit::BytesPerS, alone);
+    for (mb_per_s, speeds) in INGEST_MB_PER_S.into_iter().zip(&speeds) {
+        let what = format!("cold reader during {mb_per_s} MB/s of appends");
+        report.figure(&format!("catch_up.{mb_per_s}.speed"), &what, Unit::BytesPerS, speeds);
+    }
+    let [low, high] = INGEST_MB_PER_S;
+    let (id, what) = (format!("catch_up.{low}"), format!("cold reader during {low} MB/s of appends / alone"));
+    report.goal(&id, &what, Unit::RateRatio, Target::AtLeast(0.25), &over(&speeds[0], alone));
+    // Divided by the offered rate, so that slowing the writer down does not improve the result.
+    let gains: Vec<_> = speeds[1].iter().map(|speed| speed / (f64::from(high) * 1e6)).collect();
+    let what = format!("cold reader during {high} MB/s of appends / that rate");
+    report.goal(&format!("catch_up.{high}"), &what, Unit::RateRatio, Target::AtLeast(2.0), &gains);
+}
+
+fn report_writer(bench: &Bench<'_>, mb_per_s: u32, trials: &[Trial]) {
+    let mut report = bench.report.borrow_mut();
+    let each = |value: &dyn Fn(&Trial) -> f64| trials.iter().map(value).collect::<Vec<_>>();
+    let (id, appends) = (format!("catch_up.{mb_per_s}"), format!("{mb_per_s} MB/s of appends"));
+    let achieved = each(&|trial| trial.together.per_s() * RECORD_BYTES as f64);
+    let what = format!("{appends}: rate achieved with a cold reader");
+    report.figure(&format!("{id}.ingest"), &what, Unit::BytesPerS, &achieved);
+    for (name, quantile, target) in [("p50", 0.5, Target::AtMost(1.5)), ("p99", 0.99, COMMIT_P99)] {
+        let (id, what) = (format!("{id}.{name}"), format!("{appends}: {name}"));
+        let alone = each(&|trial| us(&trial.alone.latency, quantile));
+        let together = each(&|trial| us(&trial.together.latency, quantile));
+        report.figure(&format!("{id}.alone"), &format!("{what} alone"), Unit::Us, &alone);
+        let what = format!("{what} with a cold reader");
+        report.figure(&format!("{id}.reader"), &what, Unit::Us, &together);
+        report.goal(&id, &format!("{what} / alone"), Unit::Ratio, target, &over(&together, &alone));
+    }
+}
+
+/// Reads partitions whose records arrived interleaved, and as many records from one partition.
+fn many_partitions(bench: &Bench<'_>, plan: Plan) -> Result<()> {
+    (bench.progress)(&format!("a cold read of {PARTITIONS} partitions"));
+    let records = plan.backlog_bytes / 2 / RECORD_BYTES as u64;
+    let engine = bench.engine(NAME, |_| {})?;
+    let many = partitions::create(&engine, PARTITIONS, PartitionConfig::default())?;
+    let one = vec![engine.create("one", PartitionConfig::default())?];
+    for partitions in [many, one] {
+        sustained::flat_out(&partitions, &[load::record()], |sent, _| sent < records, |_, _| {})?;
+    }
+    let engine = reopen(bench, engine)?;
+    let open = |nth| engine.partition(&partitions::partition_name(nth));
+    let many = (0..PARTITIONS).map(open).collect::<std::result::Result<Vec<_>, _>>()?;
+    let one = [engine.partition("one")?];
+    let (mut of_many, mut of_one) = (Vec::new(), Vec::new());
+    for _ in 0..plan.trials {
+        of_one.push(read_all(&one, records)?);
+        of_many.push(read_all(&many, records)?);
+    }
+    engine.close()?;
+    let mut report = bench.report.borrow_mut();
+    let what = format!("cold read of {PARTITIONS} partitions in turn");
+    report.figure("catch_up.partitions.speed", &what, Unit::BytesPerS, &of_many);
+    report.figure(
+        "catch_up.partitions.one",
+        "cold read of the same records in 1 partition",
+        Unit::BytesPerS,
+        &of_one,
+    );
+    let what = format!("{what} / 1 partition");
+    report.goal(
+        "catch_up.partitions",
+        &what,
+        Unit::RateRatio,
+        Target::AtLeast(0.3),
+        &over(&of_many, &of_one),
+    );
+    bench.clear(NAME)
+}
+
+/// Reads each partition to its end, expecting `records` in all. Returns payload bytes per second.
+fn read_all(partitions: &[Partition], records: u64) -> Result<f64> {
+    let (begin, mut found) = (Instant::now(), 0);
+    for partition in partitions {
+        let mut end = 0;
+        for batch in partition.read(ReadFrom::Earliest).to_end() {
+            end = batch?.end_offset().0;
+        }
+        found += end;
+    }
+    if found != records {
+        return Err(format!("read {found} records, expected {records}").into());
+    }
+    Ok((records * RECORD_BYTES as u64) as f64 / begin.elapsed().as_secs_f64())
+}

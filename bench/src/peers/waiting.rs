@@ -1,0 +1,120 @@
+//! Callers that wait for each append: Thalweg, a plain write and `fdatasync`, and the fastest peers if the
+//! build has them.
+
+use std::path::Path;
+
+use super::device::Device;
+use super::load::Workload;
+use super::run::{Measured, Row, workload_on_all};
+use super::{Result, Subject, thalweg};
+use crate::bench::Bench;
+use crate::floor::FloorKind;
+use crate::result::{Report, Target, Unit, median, over};
+
+const NAME: &str = "waiting";
+/// A measurement takes this part of the usual time, because a trial has up to 15 of them.
+const TIME_ONE_IN: u32 = 3;
+
+pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
+    (bench.progress)("opening the engines to compare");
+    let dir = bench.dir.join(NAME);
+    std::fs::create_dir(&dir)?;
+    let mut subjects = thalweg::open_waiting(bench, NAME)?;
+    subjects.push(Box::new(Device::open(&dir, FloorKind::WriteThenSync)?));
+    subjects.extend(fastest_peers(&dir)?);
+    for workload in Workload::ALL {
+        let rows = workload_on_all(bench, &mut subjects, workload, bench.time() / TIME_ONE_IN)?;
+        let mut report = bench.report.borrow_mut();
+        rows.iter().for_each(|row| figures(&mut report, workload, row));
+        compare(&mut report, workload, &rows);
+    }
+    drop(subjects);
+    bench.clear(NAME)
+}
+
+/// The peers that lead `thalweg bench peers` in some workload.
+#[cfg(feature = "peers")]
+fn fastest_peers(dir: &Path) -> Result<Vec<Box<dyn Subject>>> {
+    use super::Driven;
+    use super::okaywal::OkayWal;
+    use super::raft_engine::{Files, RaftEngine};
+    Ok(vec![
+        Box::new(Driven(OkayWal::open(dir)?)),
+        Box::new(Driven(RaftEngine::open(dir, Files::Growing)?)),
+        Box::new(Driven(RaftEngine::open(dir, Files::Prefilled)?)),
+    ])
+}
+
+#[cfg(not(feature = "peers"))]
+fn fastest_peers(_: &Path) -> Result<Vec<Box<dyn Subject>>> {
+    Ok(Vec::new())
+}
+
+/// The id and the label of a row's results.
+fn names(workload: Workload, row: &Row) -> (String, String) {
+    let id = format!("waiting.{}.{}", workload.id(), row.about.name.replace(' ', "_"));
+    let load = match workload {
+        Workload::One => "1 thread",
+        Workload::Many => "64 threads",
+        Workload::Batch => "64 records at a time",
+    };
+    let subject = match (row.about.is_floor(), workload) {
+        (true, Workload::Many) => "write + fdatasync of all 64",
+        (true, _) => "write + fdatasync",
+        (false, _) => row.about.name,
+    };
+    (id, format!("{load}, {subject}"))
+}
+
+fn rate(of: &Measured) -> f64 {
+    of.records_per_s
+}
+
+fn p99(of: &Measured) -> f64 {
+    of.p99_us
+}
+
+/// Over all trials together, because background work comes in bursts.
+fn cpu_ns(row: &Row) -> f64 {
+    row.total(|of| of.cpu_ns) / row.total(|of| of.records)
+}
+
+fn figures(report: &mut Report, workload: Workload, row: &Row) {
+    let (id, what) = names(workload, row);
+    report.figure(&format!("{id}.rate"), &format!("{what}: throughput"), Unit::RecordsPerS, &row.each(rate));
+    report.figure(&format!("{id}.p99"), &format!("{what}: p99"), Unit::Us, &row.each(p99));
+    report.figure(&format!("{id}.cpu"), &format!("{what}: CPU per record"), Unit::Ns, &[cpu_ns(row)]);
+}
+
+/// Compares Thalweg with the plain loop, and with the peer whose median throughput is highest.
+fn compare(report: &mut Report, workload: Workload, rows: &[Row]) {
+    let is_own = |row: &&Row| row.about.package == thalweg::WAIT.package;
+    let peers = rows.iter().filter(|row| !is_own(row) && !row.about.is_floor());
+    let best = peers.max_by(|a, b| median(&a.each(rate)).total_cmp(&median(&b.each(rate))));
+    for own in rows.iter().filter(is_own) {
+        let (id, what) = names(workload, own);
+        if let Some(plain) = rows.iter().find(|row| row.about.is_floor()) {
+            let (id, what) =
+                (format!("{id}.rate.of_plain"), format!("{what}: throughput / write + fdatasync"));
+            report.figure(&id, &what, Unit::RateRatio, &over(&own.each(rate), &plain.each(rate)));
+        }
+        let Some(best) = best else { continue };
+        let mut goal = |name: &str, figure: &str, unit, target, ratios: &[f64]| {
+            let what = format!("{what}: {figure} / best peer ({})", best.about.name);
+            report.goal(&format!("{id}.{name}.of_peer"), &what, unit, target, ratios);
+        };
+        let least = match workload {
+            Workload::One => 1.0,
+            Workload::Many => 2.5,
+            Workload::Batch => 1.3,
+        };
+        let rates = over(&own.each(rate), &best.each(rate));
+        goal("rate", "throughput", Unit::RateRatio, Target::AtLeast(least), &rates);
+        let twice = Target::AtMost(2.0);
+        match workload {
+            Workload::One => goal("cpu", "CPU per record", Unit::Ratio, twice, &[cpu_ns(own) / cpu_ns(best)]),
+            Workload::Batch => goal("p99", "p99", Unit::Ratio, twice, &over(&own.each(p99), &best.each(p99))),
+            Workload::Many => {}
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Appends at full speed for many seconds, so that sealing, merging, compaction and retention must keep up.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use thalweg::{Partition, PartitionConfig, Record, Retention};
+
+use crate::bench::{Bench, quiet};
+use crate::load::RECORD_BYTES;
+use crate::meter::{Traffic, space_limit, used_bytes};
+use crate::result::{Report, Target, Unit};
+use crate::{Result, partitions};
+
+const NAME: &str = "sustained";
+/// Appends in flight, of one record each.
+const IN_FLIGHT: usize = 1024;
+/// Throughput is counted per second, but in at least so many intervals.
+const INTERVALS_MIN: u32 = 4;
+/// How often disk use is sampled.
+const SAMPLE: Duration = Duration::from_millis(100);
+const MIB: f64 = (1 << 20) as f64;
+
+/// What a load is judged by.
+#[derive(Clone, Copy)]
+enum Goal {
+    /// No long stall, even throughput, and little data read back.
+    Steady,
+    /// At most so many bytes written per byte of payload.
+    Written(f64),
+    /// At most so many MiB on disk at the end.
+    DiskMib(f64),
+}
+
+struct Case {
+    id: &'static str,
+    what: &'static str,
+    partitions: usize,
+    config: PartitionConfig,
+    /// Sent in turn.
+    records: Vec<Record>,
+    value_bytes: usize,
+    goal: Goal,
+}
+
+fn cases() -> [Case; 6] {
+    let case = |id, what, partitions, value_bytes, goal| {
+        let records = vec![Record::new(vec![b'x'; value_bytes])];
+        Case { id, what, partitions, config: PartitionConfig::default(), records, value_bytes, goal }
+    };
+    let mut compacted = case("compacted", "10,000 compacted keys", 1, RECORD_BYTES, Goal::DiskMib(1024.0));
+    compacted.config.compact = true;
+    let record = compacted.records.remove(0);
+    compacted.records.extend((0..10_000).map(|key| record.clone().with_key(format!("{key:04}"))));
+    let mut retained =
+        case("retained", "100 partitions that retain 1 GiB", 100, RECORD_BYTES, Goal::DiskMib(2048.0));
+    retained.config.retention = Retention { bytes_max: Some((1 << 30) / 100), ..Retention::default() };
+    [
+        case("100", "100 partitions", 100, RECORD_BYTES, Goal::Steady),
+        case("10000", "10,000 partitions", 10_000, RECORD_BYTES, Goal::Steady),
+        case("one", "1 growing partition", 1, RECORD_BYTES, Goal::Written(1.15)),
+        case("small", "1 growing partition, 100 B records", 1, 100, Goal::Written(1.5)),
+        compacted,
+        retained,
+    ]
+}
+
+/// What one load came to.
+struct Outcome {
+    /// Shorter than asked for if the log reached its space limit.
+    time: Duration,
+    records: u64,
+    longest: Duration,
+    interval: Duration,
+    /// Records acknowledged in each whole interval.
+    counts: Vec<u64>,
+    /// Including the background work just after the last append.
+    traffic: Option<Traffic>,
+    /// Samples of the bytes on disk, from the first append to the last.
+    disk: Vec<u64>,
+}
+
+/// Runs each load once, for `duration`, on a new engine.
+pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
+    for case in cases() {
+        (bench.progress)(&format!("sustained appends: {}", case.what));
+        let outcome = measure(bench, &case, duration)?;
+        bench.clear(NAME)?;
+        report(&mut bench.report.borrow_mut(), &case, &outcome);
+    }
+    Ok(())
+}
+
+/// Keeps appends in flight while `go_on(sent, now)`, sending `records` to `partitions`, both in turn. Calls
+/// `acked(sent_at, now)` for each acknowledgement.
+pub(crate) fn flat_out(
+    partitions: &[Partition],
+    records: &[Record],
+    go_on: impl Fn(u64, Instant) -> bool,
+    mut acked: impl FnMut(Instant, Instant),
+) -> Result<u64> {
+    let (mut in_flight, mut sent) = (VecDeque::with_capacity(IN_FLIGHT), 0);
+    let mut now = Instant::now();
+    loop {
+        while in_flight.len() < IN_FLIGHT && go_on(sent as u64, now) {
+            let record = records[sent % records.len()].clone();
+            in_flight.push_back((now, partitions[sent % partitions.len()].append(record)));
+            sent += 1;
+        }
+        let Some((sent_at, ticket)) = in_flight.pop_front() else { return Ok(sent as u64) };
+        ticket.wait()?;
+        now = Instant::now();
+        acked(sent_at, now);
+        while in_flight.front().is_some_and(|(_, ticket)| ticket.is_ready()) {
+            let Some((sent_at, ticket)) = in_flight.pop_front() else { break };
+            ticket.wait()?;
+            acked(sent_at, now);
+        }
+    }
+}
+
+fn measure(bench: &Bench<'_>, case: &Case, duration: Duration) -> Result<Outcome> {
+    let (dir, limit) = (bench.dir.join(NAME), space_limit(&bench.dir)?);
+    let engine = bench.engine(NAME, |_| {})?;
+    let partitions = partitions::create(&engine, case.partitions, case.config)?;
+    quiet(&engine)?;
+    let interval = (duration / INTERVALS_MIN).min(Duration::from_secs(1));
+    let intervals = |time: Duration| time.div_duration_f64(interval) as usize;
+    let (mut counts, mut longest) = (vec![0; intervals(duration)], Duration::ZERO);
+    let (stop, before, begin) = (AtomicBool::new(false), Traffic::total(), Instant::now());
+    let end = begin + duration;
+    let (records, time, disk) = thread::scope(|scope| {
+        let sampler = scope.spawn(|| sample_disk(&dir, limit, &stop));
+        let go_on = |_, now| now < end && !stop.load(Ordering::Relaxed);
+        let records = flat_out(&partitions, &case.records, go_on, |sent_at, now| {
+            longest = longest.max(now - sent_at);
+            if let Some(count) = counts.get_mut(intervals(now - begin)) {
+                *count += 1;
+            }
+        });
+        stop.store(true, Ordering::Relaxed);
+        (records, begin.elapsed(), sampler.join())
+    });
+    let (records, disk) = (records?, disk.map_err(|_| "the disk sampler panicked")?);
+    counts.truncate(intervals(time));
+    quiet(&engine)?;
+    let traffic = before.and_then(Traffic::since);
+    engine.close()?;
+    Ok(Outcome { time, records, longest, interval, counts, traffic, disk })
+}
+
+/// Samples the size of `dir` until `stop` is set, and sets it when the size reaches `limit`.
+fn sample_disk(dir: &Path, limit: u64, stop: &AtomicBool) -> Vec<u64> {
+    let mut samples = Vec::new();
+    while !stop.load(Ordering::Relaxed) {
+        thread::sleep(SAMPLE);
+        let used = used_bytes(dir);
+        samples.push(used);
+        if used >= limit {
+            stop.store(true, Ordering::Relaxed);
+        }
+    }
+    samples
+}
+
+/// The peak of the last third of `samples` over the peak of the middle third: 1 if they have levelled off,
+/// and 1.5 if they grow linearly.
+fn growth(samples: &[u64]) -> f64 {
+    let third = samples.len() / 3;
+    let peak = |part: &[u64]| part.iter().max().map_or(f64::NAN, |peak| *peak as f64);
+    let (earlier, last) = samples.split_at(samples.len() - third);
+    peak(last) / peak(&earlier[earlier.len() - third..])
+}
+
+fn report(report: &mut Report, case: &Case, outcome: &Outcome) {
+    let Outcome { time, records, longest, interval, counts, traffic, disk } = outcome;
+    let mut add = |id: &str, what: &str, unit, target: Option<Target>, value: Option<f64>| {
+        let id = format!("sustained.{}.{id}", case.id);
+        let what = format!("{}, {:.0} s: {what}", case.what, time.as_secs_f64());
+        match target {
+            Some(target) => report.goal(&id, &what, unit, target, value.as_slice()),
+            None => report.figure(&id, &what, unit, value.as_slice()),
+        }
+    };
+    let (per_s, payload) = (*records as f64 / time.as_secs_f64(), *records as f64 * case.value_bytes as f64);
+    let steady = |target| matches!(case.goal, Goal::Steady).then_some(target);
+    add("rate", "throughput", Unit::RecordsPerS, None, Some(per_s));
+    add("longest", "longest append", Unit::S, steady(Target::AtMost(0.05)), Some(longest.as_secs_f64()));
+    let worst = counts.iter().min().map(|count| *count as f64 / interval.as_secs_f64() / per_s);
+    let what = format!("throughput in the worst {} s / mean", interval.as_secs_f64());
+    add("worst", &what, Unit::RateRatio, steady(Target::AtLeast(0.7)), worst);
+    let read = traffic.map(|traffic| traffic.read_bytes as f64 / payload);
+    add("read", "bytes read back / payload", Unit::Ratio, steady(Target::AtMost(0.2)), read);
+    let written = traffic.map(|traffic| traffic.written_bytes as f64 / payload);
+    let target = if let Goal::Written(bound) = case.goal { Some(Target::AtMost(bound)) } else { None };
+    add("written", "bytes written / payload", Unit::Ratio, target, written);
+    if let Goal::DiskMib(bound) = case.goal {
+        let mib = |bytes: Option<&u64>| bytes.map(|bytes| *bytes as f64 / MIB);
+        add("disk", "MiB on disk at the end", Unit::Count, Some(Target::AtMost(bound)), mib(disk.last()));
+        add("disk.peak", "MiB on disk at the peak", Unit::Count, None, mib(disk.iter().max()));
+        add("disk.growth", "peak disk use, last third / middle third", Unit::Ratio, None, Some(growth(disk)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_tells_a_level_sawtooth_from_a_rising_line() {
+        assert_eq!(growth(&[1, 2, 9, 4, 5, 9]), 1.0);
+        assert_eq!(growth(&[1, 2, 3, 4, 5, 6]), 1.5);
+        assert!(growth(&[1, 2]).is_nan());
+    }
+
+    #[test]
+    fn the_load_is_stopped_at_the_space_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("shard")).unwrap();
+        std::fs::write(dir.path().join("shard/file"), [1; 8192]).unwrap();
+        let stop = AtomicBool::new(false);
+        assert_eq!(sample_disk(dir.path(), 1, &stop).len(), 1);
+        assert!(stop.into_inner());
+    }
+}
