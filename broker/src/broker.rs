@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thalweg::{Engine, Log, OpaqueFormat, OpenError};
 use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::task::{JoinHandle, JoinSet};
 use uuid::Uuid;
 
 use crate::admin::Admin;
@@ -278,15 +279,10 @@ impl Running {
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
         let Running { broker, engine, listeners, mut admin } = self;
         let (stopping, stopped) = watch::channel(false);
-        let places = Arc::new(Semaphore::new(broker.config.limits.connections_max as usize));
-        let mut tasks = tokio::task::JoinSet::new();
-        for listener in listeners {
-            tasks.spawn(listener.serve(broker.clone(), places.clone(), Stop(stopped.clone())));
-        }
+        let (mut tasks, noting) = spawn_tasks(&broker, listeners, &Stop(stopped));
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
-        let noting = tokio::spawn(note_producers(broker.clone()));
         stop.await;
         if let Some(admin) = &admin {
             admin.stopping();
@@ -313,6 +309,17 @@ impl Running {
             Err(ended) => Err(gave_up(ended)),
         }
     }
+}
+
+/// Starts the listeners and the task that snapshots producers. It is neither generic nor async, so the
+/// request path is compiled once, in this crate, and not in every crate that calls [`Running::serve`].
+fn spawn_tasks(broker: &Arc<Broker>, listeners: Vec<Bound>, stop: &Stop) -> (JoinSet<()>, JoinHandle<()>) {
+    let places = Arc::new(Semaphore::new(broker.config.limits.connections_max as usize));
+    let mut tasks = JoinSet::new();
+    for listener in listeners {
+        tasks.spawn(listener.serve(broker.clone(), places.clone(), Stop(stop.0.clone())));
+    }
+    (tasks, tokio::spawn(note_producers(broker.clone())))
 }
 
 /// Work on another thread did not come to its end: a panic goes on here, else the runtime was ended.
