@@ -38,7 +38,7 @@ struct Ready {
 pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let mut settings = args.config.clone();
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
-    let Effective { config, topic_defaults, .. } = load(global, &settings)?;
+    let Effective { config, topic_defaults, io_policy, .. } = load(global, &settings)?;
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
         return Ok(ExitCode::SUCCESS);
@@ -48,6 +48,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         // Taken over first: who asks for an end while the log opens gets a clean one.
         let asked = stop()?;
         let running = Running::start_with(config, topic_defaults).await?;
+        running.engine().set_io_policy(io_policy);
         say(global, &Ready::of(&running))?;
         running.serve(asked).await?;
         anyhow::Ok(())

@@ -14,7 +14,7 @@ use thalweg_io::BLOCK;
 use thalweg_io::boot::BackendChoice;
 
 use crate::record::OpaqueFormat;
-use crate::scheduler::share;
+use crate::scheduler::PERCENT_MIN;
 
 /// Bytes at the end of a WAL file that only changes to the partition table may use.
 pub(crate) const CONTROL_RESERVE: u64 = 16 * BLOCK as u64;
@@ -241,15 +241,12 @@ pub struct SegmentConfig {
     pub live_percent_min: u32,
     /// How often retention, merging and compaction look for work, ms.
     pub check_interval_ms: u64,
-    /// Most bytes per second for background I/O of a shard while commits are in flight, for reads and
-    /// for the rest each. Without commits it takes the whole device, as does what appends wait for; what is
-    /// read to be kept elsewhere may always be half as much again as comes in.
+    /// Rate limit for each of reads from disk, maintenance and uploads while commits are active, bytes/s. It
+    /// never takes them below their guaranteed minimum: see [`IoPolicy`](crate::IoPolicy). The default is
+    /// above any device's speed.
     pub background_bytes_per_s: u64,
-    /// Least part of the device's time that an upload may take for its backlog while commits are in flight,
-    /// percent, on top of four times what comes in. It is more where commits leave much of the time idle,
-    /// and for as long as they get no slower. Below 100 an upload pauses for a tenth of the time; it always
-    /// keeps to the pace of all background I/O.
-    /// 2: a backlog goes some day, and few commits meet a read.
+    /// Raises the share of the device's time that uploads get while commits are active, if the
+    /// [`IoPolicy`](crate::IoPolicy) gives them less, percent.
     pub upload_percent_min: u32,
 }
 
@@ -264,8 +261,8 @@ impl Default for SegmentConfig {
             run_bytes_min: 8 << 10,
             live_percent_min: 50,
             check_interval_ms: 1000,
-            background_bytes_per_s: 200 << 20,
-            upload_percent_min: share::PERCENT_MIN,
+            background_bytes_per_s: 16 << 30,
+            upload_percent_min: PERCENT_MIN,
         }
     }
 }
@@ -369,7 +366,7 @@ impl Config {
             ("segment.live_percent_min", segment.live_percent_min.into(), 0, 100),
             ("segment.check_interval_ms", segment.check_interval_ms, 1, 86_400_000),
             ("segment.background_bytes_per_s", segment.background_bytes_per_s, 1 << 20, any),
-            ("segment.upload_percent_min", segment.upload_percent_min.into(), share::PERCENT_MIN.into(), 100),
+            ("segment.upload_percent_min", segment.upload_percent_min.into(), PERCENT_MIN.into(), 100),
             ("read.fetch_bytes_max", read.fetch_bytes_max.into(), BLOCK as u64, 1 << 30),
             ("read.disk_fetches_max", read.disk_fetches_max.into(), 1, 1024),
             ("read.open_files_max", read.open_files_max.into(), 4, 900),

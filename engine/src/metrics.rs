@@ -25,6 +25,8 @@ pub(crate) struct Metrics {
     pub segments_merged: u64,
     pub segments_removed: u64,
     pub background_errors: u64,
+    appends_throttled_ns: u64,
+    append_stall_ns_max: u64,
 }
 
 impl Default for Metrics {
@@ -47,6 +49,8 @@ impl Default for Metrics {
             segments_merged: 0,
             segments_removed: 0,
             background_errors: 0,
+            appends_throttled_ns: 0,
+            append_stall_ns_max: 0,
         }
     }
 }
@@ -78,6 +82,12 @@ impl Metrics {
         record(&mut self.publish, times.published.since(times.durable), count);
     }
 
+    /// A commit group waited this long for maintenance.
+    pub(crate) fn group_stalled(&mut self, nanos: u64) {
+        self.appends_throttled_ns += nanos;
+        self.append_stall_ns_max = self.append_stall_ns_max.max(nanos);
+    }
+
     pub(crate) fn snapshot(&self) -> ShardStats {
         ShardStats {
             groups: self.groups,
@@ -91,6 +101,8 @@ impl Metrics {
             segments_merged: self.segments_merged,
             segments_removed: self.segments_removed,
             background_errors: self.background_errors,
+            appends_throttled_ns: self.appends_throttled_ns,
+            append_stall_ns_max: self.append_stall_ns_max,
             queue: Latency::of(&self.queue),
             group: Latency::of(&self.group),
             device: Latency::of(&self.device),
@@ -159,6 +171,19 @@ pub struct ShardStats {
     pub group_bytes: u64,
     /// Bytes read and written in the background.
     pub background_bytes: u64,
+    /// Bytes of segments that wait to be compacted, rewritten or removed.
+    pub maintenance_backlog_bytes: u64,
+    /// The total time that reads from disk have waited for the I/O scheduler while commits were active.
+    pub reads_throttled_ns: u64,
+    /// The same for maintenance.
+    pub maintenance_throttled_ns: u64,
+    /// The same for the reads of uploads.
+    pub uploads_throttled_ns: u64,
+    /// The total time that appends have waited because maintenance was behind: for backpressure, a WAL file
+    /// or space in the tail cache.
+    pub appends_throttled_ns: u64,
+    /// The longest such wait.
+    pub append_stall_ns_max: u64,
     /// WAL files sealed.
     pub files_sealed: u64,
     /// WAL files that became segments where they lay.

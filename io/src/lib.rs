@@ -42,6 +42,7 @@ mod pwrite;
 pub mod reactor;
 mod real_files;
 pub mod sim;
+pub mod spin;
 mod stat;
 pub mod time_sync;
 mod transfer;

@@ -8,8 +8,8 @@ mod damage;
 mod errors;
 mod leaks;
 mod misreads;
-mod pace;
 mod races;
+mod scheduling;
 mod space;
 mod upkeep;
 

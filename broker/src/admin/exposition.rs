@@ -38,6 +38,8 @@ pub(super) struct Family {
 pub(super) enum Value {
     /// Of a counter.
     Count(u64),
+    /// Of a counter.
+    Total(f64),
     /// Of a gauge.
     Level(u64),
     /// Of a gauge.
@@ -70,6 +72,7 @@ impl Value {
     fn encode(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
         match self {
             Value::Count(count) => metric.encode_counter::<NoLabelSet, _, u64>(count, None),
+            Value::Total(total) => metric.encode_counter::<NoLabelSet, _, u64>(total, None),
             Value::Level(level) => metric.encode_gauge(level),
             Value::Measure(measure) => metric.encode_gauge(measure),
             Value::Times { sum, count, buckets } => {

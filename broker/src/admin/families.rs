@@ -20,6 +20,7 @@ const ALL: &str = "all";
 /// All metrics of a broker.
 pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     let mut families = engine(&survey.shards);
+    families.extend(scheduler(&survey.shards));
     families.extend(requests(metrics));
     families.extend(traffic(metrics));
     families.extend(topics(&survey.topics));
@@ -123,6 +124,30 @@ fn engine(shards: &[ShardStats]) -> Vec<Family> {
             each(|stats| stats.background_errors),
         ),
     ]
+}
+
+fn scheduler(shards: &[ShardStats]) -> Vec<Family> {
+    let shard = |stats: &ShardStats| ("shard", stats.shard.to_string());
+    let throttled = shards.iter().flat_map(|stats| {
+        let classes = [
+            ("append", stats.appends_throttled_ns),
+            ("read", stats.reads_throttled_ns),
+            ("maintenance", stats.maintenance_throttled_ns),
+            ("upload", stats.uploads_throttled_ns),
+        ];
+        classes
+            .map(|(class, ns)| (vec![shard(stats), ("class", class.to_owned())], Value::Total(seconds(ns))))
+    });
+    let throttled = Family {
+        name: "io_throttled",
+        help: "Time that appends waited for maintenance, and that other requests waited because of commits.",
+        unit: Some(Unit::Seconds),
+        kind: MetricType::Counter,
+        series: throttled.collect(),
+    };
+    let backlog = shards.iter().map(|stats| (vec![shard(stats)], stats.maintenance_backlog_bytes));
+    let help = "Bytes of segments that wait to be compacted, rewritten or removed.";
+    vec![throttled, gauge("maintenance_backlog", help, Some(Unit::Bytes), backlog)]
 }
 
 fn quantiles(latency: &Latency) -> [(&'static str, u64); 4] {

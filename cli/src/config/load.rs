@@ -11,7 +11,7 @@ use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{env, stored, topic_defaults};
+use crate::config::{env, io_policy, stored, topic_defaults};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -31,6 +31,7 @@ pub(crate) struct Effective {
     pub(crate) config: BrokerConfig,
     /// The defaults for topic settings.
     pub(crate) topic_defaults: Settings,
+    pub(crate) io_policy: thalweg::IoPolicy,
     layers: Layers,
 }
 
@@ -87,6 +88,7 @@ fn load_from(
 /// Gives the values their types, fills in what follows from them, and validates the whole.
 fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
+    let io_policy = io_policy::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
     config.engine = fit_batch_limit(config.engine);
     advertise_host_names(&mut config, &mut layers);
@@ -94,7 +96,8 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     config.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
     layers.tree = serde_json::to_value(&config)?;
     layers.tree[topic_defaults::TABLE] = shown_defaults;
-    Ok(Effective { config, topic_defaults, layers })
+    layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
+    Ok(Effective { config, topic_defaults, io_policy, layers })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.
@@ -226,6 +229,18 @@ mod tests {
         given.refused(&["--set: topic_defaults.compression_type", "zstd"]);
         given.set = vec!["log.retention.hours=1"];
         given.refused(&["topic_defaults.retention_ms"]);
+    }
+
+    #[test]
+    fn the_io_policy_comes_from_every_source_and_is_validated() {
+        use thalweg::IoPolicy;
+        assert_eq!(given("").load().unwrap().io_policy, IoPolicy::Balanced);
+        let mut given = given("io_policy = \"latency\"\n");
+        assert_eq!(given.load().unwrap().io_policy, IoPolicy::Latency);
+        given.variables = vec![("THALWEG_IO_POLICY", "Throughput")];
+        assert_eq!(given.load().unwrap().io_policy, IoPolicy::Throughput);
+        given.set = vec!["io_policy=fast"];
+        given.refused(&["--set: io_policy", "latency, balanced, throughput"]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 pub(crate) mod engine;
 mod env;
 mod file;
+mod io_policy;
 mod kafka;
 mod keys;
 mod layers;

@@ -21,7 +21,7 @@ use crate::recovery::open::{
     AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_joint, superblock,
 };
 use crate::recovery::recover::{RecoverError, RecoveryReport};
-use crate::scheduler::governor::Pace;
+use crate::scheduler::Device;
 use crate::shard::thread::{Channels, Opened, ThreadStart, run};
 
 /// How long to wait for the last owner's writes to land before saying who has the directory.
@@ -116,7 +116,7 @@ impl Engine {
             config.threads.poll_us = 0;
         }
         let config = fixed_config(&config, &superblock)?;
-        let pace = Pace::of_device(boot::device_of(&root).map_err(io)?);
+        let device = Device::of_host(boot::device_of(&root).map_err(io)?);
         let cores = pin::allowed_cores().unwrap_or_default();
         let mut starting = Vec::new();
         for shard in 0..superblock.shards {
@@ -133,7 +133,7 @@ impl Engine {
                 strategy: settled.choice.strategy,
                 lock: lock.clone(),
                 core,
-                pace: pace.clone(),
+                device: device.clone(),
                 channels: Channels { read: read_to, decide: decide_from, opened: opened_to },
             };
             let name = format!("thalweg-{shard}");
@@ -262,7 +262,7 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64)
     let limits = Arc::new(config.limits.clone());
     let links = opened.iter().map(|opened| ShardLink {
         mailbox: opened.mailbox.clone(),
-        pool: Arc::new(SlotPool::new(SLOTS_KEPT_MAX)),
+        pool: Arc::new(SlotPool::new(SLOTS_KEPT_MAX, config.threads.poll_us)),
         limits: limits.clone(),
         fetch_bytes_max: config.read.fetch_bytes_max,
         ahead: AheadBudget::new(

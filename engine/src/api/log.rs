@@ -24,6 +24,7 @@ use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, Part};
 use crate::mailbox::slot::{Slot, this_thread};
 use crate::metrics::ShardStats;
 use crate::record::Batch;
+use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
 
 /// Partitions by name. Cheap to clone, shared freely between threads and tasks.
@@ -125,6 +126,12 @@ impl Log {
         let allowed = pin::allowed_cores().unwrap_or_default();
         let others = allowed.iter().filter(|core| !pinned.contains(core)).count();
         others.saturating_sub(self.shards().saturating_sub(pinned.len())).max(1)
+    }
+
+    /// Chooses how the log trades commit latency against reads from disk, maintenance and uploads. It applies
+    /// at once and is not stored.
+    pub fn set_io_policy(&self, policy: IoPolicy) {
+        self.inner.links.iter().for_each(|link| link.mailbox.io_policy.set(policy));
     }
 
     fn check_may_wait(&self) -> Result<(), ControlError> {

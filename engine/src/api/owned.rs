@@ -19,7 +19,7 @@ use crate::mailbox::append::AppendError;
 use crate::probe::{CommitChoice, settle};
 use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_joint, superblock};
 use crate::recovery::recover::{Recovering, RecoveryReport, ShardPlace};
-use crate::scheduler::governor::Pace;
+use crate::scheduler::Device;
 use crate::shard::thread::{finish_open, open_ring};
 use crate::shard::turn::Shard;
 
@@ -133,7 +133,7 @@ impl OwnedShard {
         if !settled.choice.polls {
             config.threads.poll_us = 0;
         }
-        let pace = Pace::of_device(boot::device_of(&root).map_err(io)?);
+        let device = Device::of_host(boot::device_of(&root).map_err(io)?);
         let ring = match chosen.kind {
             BackendKind::Uring => match open_ring(&root, strategy, &lock) {
                 Ok(backend) => Some(backend),
@@ -149,10 +149,10 @@ impl OwnedShard {
             BackendKind::Blocking => None,
         };
         let mut opened = match ring {
-            Some(backend) => OwnedShard::start(backend, config, Some(lock), pace),
+            Some(backend) => OwnedShard::start(backend, config, Some(lock), device),
             None => {
                 let backend = BlockingBackend::open(&root, strategy).map_err(io)?;
-                OwnedShard::start(backend, config, Some(lock), pace)
+                OwnedShard::start(backend, config, Some(lock), device)
             }
         }?;
         settled.store(&root);
@@ -170,17 +170,17 @@ impl OwnedShard {
         config: Config,
         lock: Option<DirLock>,
     ) -> Result<OwnedShard, OpenError> {
-        OwnedShard::start(backend, config, lock, Pace::new())
+        OwnedShard::start(backend, config, lock, Device::new())
     }
 
     fn start(
         backend: impl Backend,
         config: Config,
         lock: Option<DirLock>,
-        pace: Arc<Pace>,
+        device: Arc<Device>,
     ) -> Result<OwnedShard, OpenError> {
         let reactor = Reactor::new(backend);
-        reactor.block_on(OwnedShard::open_async(&reactor, config, lock, pace))
+        reactor.block_on(OwnedShard::open_async(&reactor, config, lock, device))
     }
 
     /// Opens a shard inside somebody's executor, whose thread must not block: glommio's.
@@ -195,8 +195,8 @@ impl OwnedShard {
         backend.hold(lock.as_fd()).map_err(io)?;
         let reactor = Reactor::new(backend);
         let device = boot::device_of(&root).map_err(io)?;
-        let pace = Pace::of_device(device);
-        let opened = reactor.drive(OwnedShard::open_async(&reactor, config, Some(lock), pace)).await;
+        let device = Device::of_host(device);
+        let opened = reactor.drive(OwnedShard::open_async(&reactor, config, Some(lock), device)).await;
         if opened.is_err() {
             // Whoever mends the cause can open the directory at once.
             reactor.shutdown();
@@ -209,7 +209,7 @@ impl OwnedShard {
         reactor: &Reactor<B>,
         mut config: Config,
         lock: Option<DirLock>,
-        pace: Arc<Pace>,
+        device: Arc<Device>,
     ) -> Result<OwnedShard, OpenError> {
         config.shards.get_or_insert(1);
         config.validate()?;
@@ -227,7 +227,7 @@ impl OwnedShard {
         for recovering in read {
             let id = recovering.shard();
             let finishing =
-                finish_open(reactor, recovering, cuts.get(&id).copied(), pace.clone(), &config).await;
+                finish_open(reactor, recovering, cuts.get(&id).copied(), device.clone(), &config).await;
             let (shard, of_shard) = finishing.map_err(failed(id))?;
             shards.push(shard);
             opened.push(of_shard);

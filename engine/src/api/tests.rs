@@ -64,7 +64,7 @@ fn open(
     let place = ShardPlace::new(ShardId(0), superblock);
     let recovering = reactor.block_on(Recovering::read(&reactor, place, config.clone())).unwrap();
     let cut = cut(&recovering);
-    let opening = finish_open(&reactor, recovering, cut, crate::scheduler::governor::Pace::new(), &config);
+    let opening = finish_open(&reactor, recovering, cut, crate::scheduler::Device::new(), &config);
     let (shard, opened) = reactor.block_on(opening).unwrap();
     let log = crate::api::engine::make_log(&config, std::slice::from_ref(&opened), 1).unwrap();
     (shard, log)

@@ -65,8 +65,11 @@ impl<T> Ticket<T> {
         self.slot.as_ref().is_some_and(|slot| slot.is_ready())
     }
 
-    /// Sleeps until the answer is there.
+    /// Blocks until the result is there. A caller that waits for an append spins first, if commits end within
+    /// `threads.poll_us` and the machine has a core for it; otherwise it sleeps.
     pub fn wait(self) -> T {
+        let pool = if self.is_ready() { None } else { self.pool.clone() };
+        let _waiter = pool.as_ref().map(|pool| pool.spin.spin(|| self.is_ready()));
         block_on(self)
     }
 

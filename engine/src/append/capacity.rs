@@ -6,7 +6,6 @@ use crate::append::committer::{Committer, WalFile};
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::WalPosition;
 use crate::mailbox::append::AppendError;
-use crate::maintain::is_wal_low;
 
 /// Whether the next group has a place in the WAL and in the tail cache.
 pub(crate) enum Capacity {
@@ -42,8 +41,8 @@ impl<B: Backend> Committer<B> {
             }
             let salt = self.core.reactor.random();
             let rolled = state.wal.roll(salt, now_ms);
-            self.core.governor.set_urgent(is_wal_low(&self.core, &state.wal));
-            // ReplyGuard once: whoever waits for a file comes here every turn.
+            self.core.scheduler.backpressure.set_lacks_spare(!rolled);
+            // Notify once: a group that waits for a file comes here every turn.
             if rolled || self.wal_file == WalFile::Available {
                 self.core.maintain.notify(usize::MAX);
             }

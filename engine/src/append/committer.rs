@@ -57,6 +57,8 @@ pub(crate) struct Committer<B: Backend> {
     pub(crate) proof: Proof,
     pub(super) wal_file: WalFile,
     pub(crate) next_group: NextGroup,
+    /// Since when the next group has been held up by backpressure or lack of capacity.
+    pub(super) stalled_since: Option<Nanos>,
     pub(crate) admission: Admission,
     pub(crate) watchdog: Watchdog,
     /// Allocations that the next group reuses.
@@ -73,6 +75,7 @@ impl<B: Backend> Committer<B> {
             proof,
             wal_file: WalFile::Available,
             next_group: NextGroup::Ready,
+            stalled_since: None,
             admission: Admission::Accepting,
             watchdog: Watchdog::new(core.config.commit.stuck_ms),
             assigned: Vec::new(),

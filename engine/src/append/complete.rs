@@ -34,9 +34,6 @@ impl<B: Backend> Committer<B> {
         self.core.state_mut().wal.durable = formed.number;
         self.last_durable = self.core.reactor.now();
         self.core.polling.borrow_mut().committed(self.last_durable.since(formed.formed_at));
-        if !formed.marker {
-            self.core.governor.committed(formed.formed_at, self.last_durable, formed.bytes);
-        }
         if planted(Planted::PartAnnouncedEarly) {
             formed.announce();
         }

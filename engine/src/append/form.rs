@@ -1,6 +1,6 @@
 //! Decides when the next commit group starts, and which queued requests go into it.
 
-use thalweg_io::Backend;
+use thalweg_io::{Backend, Nanos};
 
 use crate::append::assign::take_append;
 use crate::append::capacity::Capacity;
@@ -43,7 +43,13 @@ impl<B: Backend> Committer<B> {
                 return false;
             }
         }
-        let lingering = core.reactor.now().since(oldest) < u64::from(config.linger_us) * 1000;
+        let now = core.reactor.now();
+        if now < self.resume_at() {
+            self.next_group = NextGroup::Ready;
+            self.set_stalled(true, now);
+            return false;
+        }
+        let lingering = now.since(oldest) < u64::from(config.linger_us) * 1000;
         if lingering && waiting < u64::from(config.bytes_max) {
             self.next_group = NextGroup::Ready;
             return false;
@@ -64,6 +70,7 @@ impl<B: Backend> Committer<B> {
         let room = self.reserve_capacity(first, waiting, has_reserve);
         self.next_group =
             if matches!(room, Capacity::Reserved) { NextGroup::Ready } else { NextGroup::Blocked };
+        self.set_stalled(matches!(room, Capacity::Pending), now);
         match room {
             Capacity::Reserved => {
                 // The next one might find the reserve used up.
@@ -75,6 +82,21 @@ impl<B: Backend> Committer<B> {
             }
             Capacity::Pending => false,
             Capacity::Exhausted(error) => self.reject_queued(&error),
+        }
+    }
+
+    /// When backpressure lets the next group start. A log that is closing writes what is queued at once.
+    pub(crate) fn resume_at(&self) -> Nanos {
+        let resume_at = self.core.scheduler.backpressure.resume_at();
+        if resume_at > Nanos(0) && self.core.mailbox.is_closing() { Nanos(0) } else { resume_at }
+    }
+
+    /// Measures how long groups wait for maintenance. While a write is in flight, they would wait anyway.
+    fn set_stalled(&mut self, is_stalled: bool, now: Nanos) {
+        if is_stalled && self.in_flight.is_empty() {
+            self.stalled_since.get_or_insert(now);
+        } else if let Some(since) = self.stalled_since.take() {
+            self.core.metrics.borrow_mut().group_stalled(now.since(since));
         }
     }
 

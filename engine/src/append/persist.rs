@@ -7,6 +7,7 @@ use crate::append::formed::{Formed, InFlight};
 use crate::append::group::{Assigned, GroupBuilder, GroupStart};
 use crate::append::planted::{group_durability, proven};
 use crate::ids::WalPosition;
+use crate::maintain::backlog::update_wal_backlog;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::serve_fetch;
 use crate::wal::file_header::FILE_HEADER_BYTES;
@@ -68,6 +69,7 @@ impl<B: Backend> Committer<B> {
         state.record_placed(&formed.placed, now_ms);
         let Some(view) = state.cache.publish(total) else { unreachable!("reserved above") };
         let early = state.take_early_readers(&formed.placed);
+        update_wal_backlog(&core, &state.wal);
         self.record_submission(&mut formed, total as u64);
         let (buf, durability) = (Buffer::View(view), group_durability());
         let pending = core.reactor.start(Op::Write { file, position: at, buf, durability });
@@ -87,7 +89,8 @@ impl<B: Backend> Committer<B> {
     fn record_submission(&self, formed: &mut Formed, bytes: u64) {
         (formed.bytes, formed.formed_at) = (bytes, self.core.reactor.now());
         if !formed.marker {
-            self.core.governor.committing(formed.formed_at);
+            let batch_bytes = formed.placed.iter().map(|placed| u64::from(placed.len)).sum();
+            self.core.scheduler.commit_started(formed.formed_at, batch_bytes, bytes);
         }
     }
 }

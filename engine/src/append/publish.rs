@@ -41,15 +41,13 @@ impl<B: Backend> Committer<B> {
     fn publish(&mut self, mut formed: Formed) {
         let core = self.core.clone();
         {
-            let (mut state, mut tiered) = (core.state_mut(), 0);
+            let mut state = core.state_mut();
             for placed in &formed.placed {
                 let Some(partition) = state.partitions.get_mut(placed.partition) else { continue };
                 partition.flushed = placed.base_offset.plus(u64::from(placed.span));
                 partition.check();
                 partition.show();
-                tiered += u64::from(placed.len) * u64::from(partition.config.tiered);
             }
-            core.governor.allowance().appended(tiered);
         }
         for index in 0..formed.controls.len() {
             self.publish_control(index, &mut formed);

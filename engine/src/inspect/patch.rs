@@ -13,7 +13,7 @@ use crate::inspect::repair::Work;
 use crate::inspect::salvage::Saved;
 use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta};
 use crate::recovery::quarantine::Quarantine;
-use crate::scheduler::governor::Governor;
+use crate::scheduler::Scheduler;
 use crate::segment::{SegmentIdentity, SegmentWriter};
 use crate::wal::life::{Life, read_file};
 
@@ -125,8 +125,8 @@ async fn write_patches<B: Backend>(
     identity: SegmentIdentity,
     patches: &[Patch],
 ) -> io::Result<SegmentMeta> {
-    let governor = Governor::alone(reactor.clone());
-    let mut writer = SegmentWriter::create(&governor, path, identity).await?;
+    let scheduler = Scheduler::offline(reactor.clone());
+    let mut writer = SegmentWriter::create(&scheduler, path, identity).await?;
     for patch in patches {
         writer.begin_run(patch.partition, patch.base);
         for saved in &patch.batches {

@@ -7,7 +7,7 @@ use crate::inspect::salvage::Pool;
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::record::{BatchHeader, check_batch};
 use crate::recovery::recover::ShardPlace;
-use crate::scheduler::governor::{Governor, Work};
+use crate::scheduler::{Class, Scheduler};
 use crate::segment::{Footer, IndexEntry, ReadError, Run, SegmentReader, Trailer, Window, read_trailer};
 
 /// What reading a whole segment found.
@@ -49,8 +49,8 @@ pub(super) async fn examine<B: Backend>(
         return examined;
     }
     examined.trailer = Some(trailer);
-    let governor = Governor::alone(reactor.clone());
-    let reader = SegmentReader::new(&governor, Work::Upkeep, file, len);
+    let scheduler = Scheduler::offline(reactor.clone());
+    let reader = SegmentReader::new(&scheduler, Class::Maintenance, file, len);
     let footer = match reader.footer(&trailer).await {
         Ok(footer) => footer,
         Err(error) => {
@@ -61,7 +61,8 @@ pub(super) async fn examine<B: Backend>(
     let mut window = Window::default();
     for run in &footer.runs {
         for entry in entries(&footer, run) {
-            match reader.bytes_near(&mut window, entry.position, entry.bytes as usize).await {
+            // No more read-ahead than the least: a bad sector should cost few entries.
+            match reader.entry_bytes(&mut window, entry, &[]).await {
                 Ok(bytes) => {
                     let mut whole = |_: usize, _: &BatchHeader| examined.batches += 1;
                     let flaws = walk_entry(&bytes, run, entry, &mut whole);

@@ -11,7 +11,7 @@ use crate::mailbox::remote::RemoteFrom;
 use crate::mailbox::slot::Slot;
 use crate::record::BatchView;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
-use crate::scheduler::governor::Work;
+use crate::scheduler::Class;
 
 /// Where to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,8 +195,8 @@ impl FetchRequest {
     }
 
     /// What reading from disk for it counts as.
-    pub(crate) fn work(&self) -> Work {
-        if self.for_history { Work::History } else { Work::Read }
+    pub(crate) fn class(&self) -> Class {
+        if self.for_history { Class::Upload } else { Class::Read }
     }
 
     /// Says where the next fetch will go on.

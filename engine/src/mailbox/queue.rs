@@ -13,6 +13,7 @@ use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::loss::Losses;
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{AppendRequest, Arrival, ControlRequest};
+use crate::scheduler::SharedPolicy;
 
 /// What callers ask of a shard.
 pub(crate) enum Request {
@@ -107,6 +108,7 @@ impl Lane {
 /// The bounded queue of one shard: `limits.queue_requests_max` requests, and
 /// `limits.queue_bytes_max` bytes of appends that are not acknowledged yet.
 pub(crate) struct Mailbox {
+    pub io_policy: Arc<SharedPolicy>,
     shard: ShardId,
     arrivals: Lane,
     /// Reads and questions, which go on while appends have to wait.
@@ -135,6 +137,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Mailbox {
     pub(crate) fn new(shard: ShardId, requests_max: u32, bytes_max: u64, wake: Arc<Wake>) -> Mailbox {
         Mailbox {
+            io_policy: Arc::default(),
             shard,
             arrivals: Lane::new(requests_max),
             reads: Lane::new(requests_max),
@@ -285,6 +288,11 @@ impl Mailbox {
     /// Whether appends or changes of the catalog wait.
     pub(crate) fn has_arrivals(&self) -> bool {
         !self.arrivals.queue.is_empty()
+    }
+
+    /// How many of those are queued.
+    pub(crate) fn arrival_count(&self) -> usize {
+        self.arrivals.queue.len()
     }
 
     /// Whether nothing waits, in the queue or in line for it.

@@ -34,7 +34,7 @@ pub struct RemoteFetch {
     from: RemoteFrom,
     start: Offset,
     end: Offset,
-    beside_commits: bool,
+    rate_min: Option<u64>,
 }
 
 impl RemoteFetch {
@@ -60,7 +60,14 @@ impl RemoteFetch {
     /// them their cores.
     #[must_use]
     pub fn is_beside_commits(&self) -> bool {
-        self.beside_commits
+        self.rate_min.is_some()
+    }
+
+    /// If commits were active, the rate that the log's [`IoPolicy`](crate::IoPolicy) guarantees to readers,
+    /// bytes/s. A rate limit on remote reads should not go below it.
+    #[must_use]
+    pub fn bytes_per_s_min(&self) -> Option<u64> {
+        self.rate_min
     }
 
     /// Whether anybody still waits for the answer.
@@ -127,13 +134,11 @@ impl RemoteRange {
         mailbox: &Arc<Mailbox>,
         log_start: Offset,
         end: Offset,
-        beside_commits: bool,
+        rate_min: Option<u64>,
     ) -> Result<RemoteFetch, FetchRequest> {
         let start = self.first(log_start);
         match request.in_history(start, log_start) {
-            Some(from) => {
-                Ok(RemoteFetch { request, mailbox: mailbox.clone(), from, start, end, beside_commits })
-            }
+            Some(from) => Ok(RemoteFetch { request, mailbox: mailbox.clone(), from, start, end, rate_min }),
             None => Err(request),
         }
     }

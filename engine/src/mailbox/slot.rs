@@ -10,6 +10,7 @@ use std::thread::Thread;
 use std::thread::ThreadId;
 
 use crossbeam_queue::ArrayQueue;
+use thalweg_io::spin::SpinWait;
 
 /// Learns whether a caller took an answer: if none did, it is dropped with the slot and was never called.
 pub(crate) trait Receipt: Send {
@@ -89,22 +90,31 @@ impl<T> Slot<T> {
 }
 
 /// Slots to use again, so that an append allocates nothing in the long run.
-pub(crate) struct SlotPool<T>(ArrayQueue<Arc<Slot<T>>>);
+pub(crate) struct SlotPool<T> {
+    free: ArrayQueue<Arc<Slot<T>>>,
+    /// For the callers that block on these slots.
+    pub spin: SpinWait,
+}
 
 impl<T> SlotPool<T> {
-    pub(crate) fn new(kept_max: usize) -> SlotPool<T> {
-        SlotPool(ArrayQueue::new(kept_max))
+    pub(crate) fn new(kept_max: usize, spin_us: u32) -> SlotPool<T> {
+        SlotPool { free: ArrayQueue::new(kept_max), spin: SpinWait::new(spin_us) }
     }
 
     pub(crate) fn take(&self) -> Arc<Slot<T>> {
-        self.0.pop().unwrap_or_else(|| Arc::new(Slot::new()))
+        if let Some(mut slot) = self.free.pop() {
+            if let Some(unshared) = Arc::get_mut(&mut slot) {
+                unshared.reset();
+                return slot;
+            }
+            // A caller that spins can be back before the shard has dropped its reference.
+            self.give_back(slot);
+        }
+        Arc::new(Slot::new())
     }
 
-    pub(crate) fn give_back(&self, mut slot: Arc<Slot<T>>) {
-        if let Some(unshared) = Arc::get_mut(&mut slot) {
-            unshared.reset();
-            let _ = self.0.push(slot);
-        }
+    pub(crate) fn give_back(&self, slot: Arc<Slot<T>>) {
+        let _ = self.free.push(slot);
     }
 }
 
@@ -158,15 +168,15 @@ mod tests {
     }
 
     #[test]
-    fn a_pooled_slot_starts_anew_and_a_shared_one_is_not_pooled() {
-        let pool = SlotPool::new(4);
+    fn a_pooled_slot_is_reset_and_not_reused_while_it_is_shared() {
+        let pool = SlotPool::new(4, 0);
         let slot = pool.take();
         slot.fill(1);
-        assert!(slot.is_ready());
-        let shared = slot.clone();
+        let (shared, address) = (slot.clone(), Arc::as_ptr(&slot));
         pool.give_back(slot);
-        pool.give_back(shared);
+        assert!(!Arc::ptr_eq(&pool.take(), &shared) && shared.is_ready());
+        drop(shared);
         let again = pool.take();
-        assert!(!again.is_ready());
+        assert!(Arc::as_ptr(&again) == address && !again.is_ready());
     }
 }

@@ -67,14 +67,17 @@ fn pick(state: &State, config: &SegmentConfig, scope: &Scope<'_>) -> Option<Vec<
             return Some(short);
         }
     }
-    // The sizes come from the disk.
-    let live_percent_min = u128::from(config.live_percent_min);
     let sparse = free.filter(|segment| {
-        let is_sparse =
-            u128::from(segment.live_bytes) * 100 < u128::from(segment.meta.batch_bytes) * live_percent_min;
-        is_sparse && scope.fits(segment.live_bytes, segment.meta.batch_bytes)
+        is_sparse(segment, config) && scope.fits(segment.live_bytes, segment.meta.batch_bytes)
     });
     Some(vec![sparse.min_by_key(|segment| segment.meta.file)?.meta.file])
+}
+
+/// Whether so little of a segment is live that it should be rewritten.
+pub(super) fn is_sparse(segment: &SegmentState, config: &SegmentConfig) -> bool {
+    // The sizes come from the disk, and could overflow 64 bits.
+    u128::from(segment.live_bytes) * 100
+        < u128::from(segment.meta.batch_bytes) * u128::from(config.live_percent_min)
 }
 
 /// Whether merging a segment with others is worth writing each of its bytes once more.
@@ -126,6 +129,19 @@ fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64) -> &
     &runs[..runs.iter().take_while(fits).count()]
 }
 
+/// The runs that compaction may take and their sizes, if a partition is due for it.
+pub(super) fn due_compaction<'a>(
+    state: &State,
+    id: PartitionId,
+    partition: &'a Partition,
+    now_ms: i64,
+) -> Option<(&'a [RunRef], Backlog)> {
+    let runs = ripe_runs(state, id, partition, now_ms);
+    let trigger = state.triggers.get(&id).copied().unwrap_or_default();
+    let backlog = backlog(state, runs, partition.compacted_to, now_ms);
+    trigger.is_due(backlog, partition.config.segment_age_max_ms).then_some((runs, backlog))
+}
+
 /// The segments to rewrite so that a partition is compacted, if it is worth it and they may be.
 fn to_compact(
     state: &State,
@@ -134,12 +150,7 @@ fn to_compact(
     now_ms: i64,
     scope: &Scope<'_>,
 ) -> Option<Vec<FileNumber>> {
-    let runs = ripe_runs(state, id, partition, now_ms);
-    let trigger = state.triggers.get(&id).copied().unwrap_or_default();
-    let backlog = backlog(state, runs, partition.compacted_to, now_ms);
-    if !trigger.is_due(backlog, partition.config.segment_age_max_ms) {
-        return None;
-    }
+    let (runs, _) = due_compaction(state, id, partition, now_ms)?;
     let taken = |new_bytes_max| {
         let runs = taken_at_once(runs, partition.compacted_to, new_bytes_max);
         let files: BTreeSet<_> = runs.iter().map(|run| run.file).collect();

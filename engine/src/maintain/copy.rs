@@ -16,8 +16,8 @@ use crate::maintain::pieces::piece_bytes;
 use crate::planted::{Planted, planted};
 use crate::record::cut::{Bounds, Piece, cut_piece};
 use crate::record::{BatchKind, BatchView, OpaqueFormat};
-use crate::scheduler::governor::Work;
-use crate::segment::{ENTRY_BYTES, IndexEntry, ReadError, SegmentReader, SegmentWriter, Window};
+use crate::scheduler::Class;
+use crate::segment::{ReadError, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
 use crate::state::grace::CompactionState;
 use crate::state::partitions::RunRef;
 use crate::state::{Core, State};
@@ -192,23 +192,18 @@ async fn for_each_batch<B: Backend>(
 ) -> Result<(), MaintainError> {
     let blame = |source| MaintainError::Segment { file: run.file, source };
     let open = core.files.open(core.path(run.file), run.file).await.map_err(blame)?;
-    let reader = SegmentReader::new(&core.governor, Work::Upkeep, open.id(), open.len());
-    let first = open.trailer().footer_position + u64::from(run.first_entry) * ENTRY_BYTES as u64;
+    let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
     if windows.len() >= core.config.segment.merge_fan_in as usize && !windows.contains_key(&run.file) {
         windows.clear(); // a partition may have runs in thousands of files
     }
     let windows = windows.entry(run.file).or_default();
-    let entries = reader.bytes_near(&mut windows.0, first, run.entry_count as usize * ENTRY_BYTES).await;
-    let entries: Vec<_> = entries
-        .map_err(blame)?
-        .chunks_exact(ENTRY_BYTES)
-        .map(IndexEntry::read)
-        .collect::<Result<_, _>>()
-        .map_err(|error| blame(ReadError::new(first, error)))?;
+    let entries =
+        reader.entries_near(&mut windows.0, WINDOW_BYTES, open.trailer(), run.first_entry, run.entry_count);
+    let entries = entries.await.map_err(blame)?;
     let from = from.max(stretch.log_start);
     let bounds = Bounds { partition: stretch.partition, from, end: Offset(u64::MAX) };
-    for entry in entries.iter().filter(|entry| entry.end_offset > from) {
-        let bytes = reader.bytes_near(&mut windows.1, entry.position, entry.bytes as usize).await;
+    for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.end_offset > from) {
+        let bytes = reader.entry_bytes(&mut windows.1, entry, &entries[at + 1..]).await;
         let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
         let mut batches = Vec::new();
         cut_piece(&piece, &bounds, &mut batches)

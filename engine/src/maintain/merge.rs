@@ -273,7 +273,7 @@ async fn merge_writer<B: Backend>(
         created_ms,
         sequence_end: 0,
     };
-    Ok(SegmentWriter::create(&core.governor, core.path(number), identity).await?)
+    Ok(SegmentWriter::create(&core.scheduler, core.path(number), identity).await?)
 }
 
 /// Whether the new segments cover what the old ones did: nothing may be deleted otherwise.

@@ -1,8 +1,9 @@
 //! What a shard does in the background: it keeps spare WAL files ready, seals full ones into
-//! segments, enforces retention, merges and compacts. All of it at the governor's pace, a step at
+//! segments, enforces retention, merges and compacts. All of it through the scheduler, a step at
 //! a time between turns; none of it holds up a commit.
 
 mod adopt;
+pub(crate) mod backlog;
 mod choose;
 mod compact;
 mod copy;
@@ -27,10 +28,10 @@ use std::rc::Rc;
 use thalweg_io::Backend;
 
 use crate::ids::FileNumber;
+use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::choose::pick_merge;
-use crate::maintain::due::files_max;
 use crate::maintain::merge::merge_segments;
-use crate::maintain::prepare::{Spare, prepare_spare, wanted_spare};
+use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, wanted_spare};
 use crate::maintain::remove::remove_left_over;
 use crate::maintain::retain::{drop_dead_segments, enforce_retention, recycle};
 use crate::maintain::seal::{request_roll_by_age, seal_due};
@@ -41,10 +42,11 @@ use crate::manifest::{ManifestError, is_full};
 use crate::segment::ReadError;
 use crate::state::failures::{Cause, Job};
 use crate::state::{Core, State};
-use crate::wal::ring::WalRing;
 
 /// How long to wait before trying again what the disk refused, µs.
 const RETRY_AFTER_US: u64 = 500_000;
+/// How often the segment backlog is measured while it slows appends, µs.
+const BEHIND_RECHECK_US: u64 = 20_000;
 
 /// Why a step in the background did not happen.
 #[derive(Debug, thiserror::Error)]
@@ -89,10 +91,11 @@ impl MaintainError {
 
 /// Starts the background tasks.
 pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
-    core.maintenance_tasks.set(4);
+    core.maintenance_tasks.set(5);
     core.reactor.spawn(keep_spares(core.clone()));
     core.reactor.spawn(keep_sealed(core.clone()));
     core.reactor.spawn(keep_retention(core.clone()));
+    core.reactor.spawn(keep_removed(core.clone()));
     core.reactor.spawn(merge(core.clone()));
     start_watching(core);
 }
@@ -161,6 +164,7 @@ async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
     while !core.is_stopping() {
         let step = match wanted_spare(&core) {
             Some(Spare::Recycled(dead)) => recycle(&core, dead).await,
+            Some(Spare::Unfilled(spare)) => fill_spare(&core, spare).await,
             Some(Spare::New) => prepare_spare(&core, false).await,
             None => {
                 // Sealing has freed a file: none is missing any more.
@@ -201,17 +205,32 @@ async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
     core.task_ended();
 }
 
-/// Enforces retention and drops dead segments: by itself, because a merge may take minutes.
+/// Enforces retention, and measures the backlog that this and the merge task leave.
 async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
     while !core.is_stopping() {
-        remove_left_over(&core).await;
         enforce_retention(&core).await;
-        match drop_dead_segments(&core).await {
-            Ok(()) => core.state_mut().failures.succeeded(Job::Retain),
-            Err(error) if record_failure(&core, Job::Retain, &error) => {}
+        update_segment_backlog(&core).await;
+        let interval_us = core.config.segment.check_interval_ms * 1000;
+        let is_behind = core.scheduler.backpressure.slows_for_segments();
+        wait_for_work(&core, if is_behind { interval_us.min(BEHIND_RECHECK_US) } else { interval_us }).await;
+    }
+    core.task_ended();
+}
+
+/// Removes dead segments: in a task of its own, because a merge or a long removal must not delay the others.
+async fn keep_removed<B: Backend>(core: Rc<Core<B>>) {
+    while !core.is_stopping() {
+        remove_left_over(&core).await;
+        let removed = drop_dead_segments(&core).await;
+        match &removed {
+            Ok(_) => core.state_mut().failures.succeeded(Job::Retain),
+            Err(error) if record_failure(&core, Job::Retain, error) => {}
             Err(_) => break,
         }
-        wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
+        // More may have died during a removal.
+        if !matches!(removed, Ok(true)) {
+            wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
+        }
     }
     core.task_ended();
 }
@@ -221,7 +240,9 @@ async fn merge<B: Backend>(core: Rc<Core<B>>) {
     let mut setbacks = Setbacks::default();
     while !core.is_stopping() {
         let retries_later = setbacks.any_rests(core.reactor.now());
-        let Some(inputs) = pick_merge(&core, &setbacks).await else {
+        let picked = pick_merge(&core, &setbacks).await;
+        core.state_mut().is_merging = picked.is_some();
+        let Some(inputs) = picked else {
             if !retries_later {
                 // The segments that failed are gone, or need no merge any more.
                 core.state_mut().failures.succeeded(Job::Merge);
@@ -235,6 +256,7 @@ async fn merge<B: Backend>(core: Rc<Core<B>>) {
                     MaintainError::Segment { file, .. } => std::slice::from_ref(file),
                     _ => &inputs,
                 };
+                core.state_mut().is_merging = false;
                 setbacks.note(at_fault, core.reactor.now());
                 if !record_failure(&core, Job::Merge, &error) {
                     break;
@@ -248,14 +270,6 @@ async fn merge<B: Backend>(core: Rc<Core<B>>) {
     core.task_ended();
 }
 
-/// Whether the log may need a file before the next ones are sealed, if those are not hurried: half
-/// of the ring is full, or it has no more files left than are sealed in two steps.
-pub(crate) fn is_wal_low<B: Backend>(core: &Core<B>, wal: &WalRing) -> bool {
-    let left = wal.spares.len() + core.wal_files_max.saturating_sub(wal.files());
-    let at_once = files_max(&core.config, wal.file_bytes, core.wal_files_max);
-    wal.spares.is_empty() || (left <= (2 * at_once).max(core.wal_files_max / 2) && !wal.full.is_empty())
-}
-
 /// A step of keeping the WAL went well, or is tried again a little later. Returns whether to
 /// go on.
 async fn finish_step<B: Backend>(core: &Core<B>, job: Job, step: Result<(), MaintainError>) -> bool {
@@ -266,7 +280,7 @@ async fn finish_step<B: Backend>(core: &Core<B>, job: Job, step: Result<(), Main
             if !state.wal.spares.is_empty() {
                 state.out_of_space = false;
             }
-            core.governor.set_urgent(is_wal_low(core, &state.wal));
+            update_wal_backlog(core, &state.wal);
             true
         }
         Err(error) => {

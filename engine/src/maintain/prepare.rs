@@ -1,22 +1,22 @@
 //! Spare WAL files: zero-filled ahead of use, so that a commit changes no extent of the file system.
 //!
 //! A commit into blocks never written costs 1.4 to 2.9 times as much, and with a journalling file
-//! system it is the journal that a lost write then cuts. Where appends come faster than zeros they do
-//! not wait: the space is reserved.
+//! system it is the journal that a lost write then cuts. Appends never wait for the zeros: the space is
+//! reserved. While commits are large, files are not filled, because that would write each byte twice.
 
 use std::cell::RefCell;
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reply};
+use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, FileId, Op, OpenMode, Reply};
 
 use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
 use crate::maintain::remove::remove_file;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
-use crate::scheduler::governor::{Governor, REQUEST_BYTES_MAX, Work};
+use crate::scheduler::{Class, REQUEST_BYTES_MAX, Scheduler};
 use crate::state::{Core, State};
 use crate::wal::ring::{Filling, SpareFile};
 
@@ -30,16 +30,17 @@ fn zeros(len: u64) -> AlignedBuf {
 /// # Errors
 /// The host's.
 pub(crate) async fn zero_fill<B: Backend>(
-    governor: &Governor<B>,
+    scheduler: &Scheduler<B>,
     file: FileId,
     from: u64,
     to: u64,
 ) -> io::Result<()> {
     let (mut at, mut zeros) = (from, zeros(to - from));
     while at < to {
-        let permit = governor.permit(Work::Upkeep, (REQUEST_BYTES_MAX as u64).min(to - at) as usize).await;
+        let permit =
+            scheduler.permit(Class::Maintenance, (REQUEST_BYTES_MAX as u64).min(to - at) as usize).await;
         zeros.set_len(permit.bytes());
-        let (back, written) = governor.reactor().write(file, at, zeros, Durability::Volatile).await;
+        let (back, written) = scheduler.reactor().write(file, at, zeros, Durability::Volatile).await;
         written?;
         zeros = back;
         at += zeros.len() as u64;
@@ -53,12 +54,12 @@ pub(crate) async fn zero_fill<B: Backend>(
 /// # Errors
 /// The host's; nothing is left under `path` then.
 pub(crate) async fn make_file<B: Backend>(
-    governor: &Governor<B>,
+    scheduler: &Scheduler<B>,
     path: PathBuf,
     len: u64,
     filled: bool,
 ) -> io::Result<(FileId, bool)> {
-    let reactor = governor.reactor();
+    let reactor = scheduler.reactor();
     let temporary = path.with_extension("tmp");
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -69,13 +70,13 @@ pub(crate) async fn make_file<B: Backend>(
         let reply = reactor.start(Op::Allocate { file, len }).await.result?;
         let filled = filled || matches!(reply, Reply::Unreserved);
         if filled {
-            zero_fill(governor, file, 0, len).await?;
+            zero_fill(scheduler, file, 0, len).await?;
         }
         reactor.run(Op::Sync { file }).await?;
         let (from, to) = (temporary.clone(), path.clone());
         match planted(Planted::NoDirectorySyncOfWal) {
             true => reactor.run(Op::Rename { from, to }).await?,
-            false => governor.put(from, to).await?,
+            false => scheduler.put(from, to).await?,
         }
         Ok(filled)
     };
@@ -95,26 +96,39 @@ pub(crate) async fn make_file<B: Backend>(
 pub(super) enum Spare {
     /// A promoted segment that nobody needs any more: its blocks are written already.
     Recycled(FileNumber),
+    /// A spare file that was left unfilled while commits were large.
+    Unfilled(SpareFile),
     /// A new file.
     New,
 }
 
 /// Spare files that are kept when they cost nothing: from dead segments.
 const RECYCLED_SPARES_MAX: usize = 3;
+/// From this size on, writing a commit's bytes twice costs more than converting its extent.
+const LARGE_COMMIT_BYTES: u64 = 32 << 10;
+
+fn has_large_commits<B: Backend>(core: &Core<B>) -> bool {
+    // Groups that are limited to less count when they are half full: their producers wait for throughput.
+    let half_full = u64::from(core.config.group.bytes_max) / 2;
+    core.scheduler.commit_bytes() >= half_full.clamp(2 * BLOCK as u64, LARGE_COMMIT_BYTES)
+}
 
 /// Whether the ring should have one more file, and which.
 pub(super) fn wanted_spare<B: Backend>(core: &Core<B>) -> Option<Spare> {
     let state = core.state();
+    let is_large = has_large_commits(core);
+    let unfilled = state.wal.spares.iter().find(|spare| !is_large && spare.filled_to < state.wal.file_bytes);
+    let unfilled = unfilled.copied().map(Spare::Unfilled);
     if state.wal.files() >= core.wal_files_max {
-        return None;
+        return unfilled;
     }
     let spares = state.wal.spares.len();
     if let Some(dead) = state.recyclable().filter(|_| spares < RECYCLED_SPARES_MAX) {
         return Some(Spare::Recycled(dead));
     }
-    // A second one while the WAL fills faster than it is sealed.
-    let wanted = 1 + usize::from(!state.wal.full.is_empty());
-    (spares < wanted).then_some(Spare::New)
+    // A second one while the WAL fills quickly.
+    let wanted = 1 + usize::from(is_large || !state.wal.full.is_empty());
+    if spares < wanted { Some(Spare::New) } else { unfilled }
 }
 
 /// Whether a dead promoted segment waits for the ring to have room for it.
@@ -128,7 +142,7 @@ pub(super) fn keeps_dead<B: Backend>(core: &Core<B>) -> bool {
 pub(crate) async fn prepare_spare<B: Backend>(core: &Rc<Core<B>>, filled: bool) -> Result<(), MaintainError> {
     let number: FileNumber = core.state_mut().take_file_number();
     let file_bytes = core.state().wal.file_bytes;
-    let (id, filled) = make_file(&core.governor, core.path(number), file_bytes, filled).await?;
+    let (id, filled) = make_file(&core.scheduler, core.path(number), file_bytes, filled).await?;
     // Named in the manifest before it is used: if it is missing later, that is a loss.
     if let Err(error) = core.commit_manifest(vec![Change::WalFileAdded(number)]).await {
         let error = MaintainError::from(error);
@@ -138,23 +152,33 @@ pub(crate) async fn prepare_spare<B: Backend>(core: &Rc<Core<B>>, filled: bool) 
         }
         return Err(error);
     }
+    let spare = SpareFile { number, id, filled_to: if filled { file_bytes } else { 0 } };
     {
         let mut state = core.state_mut();
-        state.wal.spares.push_back(SpareFile { number, id });
+        state.wal.spares.push_back(spare);
         state.out_of_space = false;
-        if filled {
-            return Ok(());
-        }
-        state.wal.filling = Some(Filling { number, writing: false, wanted: false });
+    }
+    if filled {
+        return Ok(());
     }
     core.mailbox.wake();
-    let written = fill_spare(core, number, id, file_bytes).await;
+    fill_spare(core, spare).await
+}
+
+/// Fills a spare file with zeros, until the log takes it or commits become large.
+pub(super) async fn fill_spare<B: Backend>(
+    core: &Rc<Core<B>>,
+    spare: SpareFile,
+) -> Result<(), MaintainError> {
+    let number = spare.number;
+    core.state_mut().wal.filling = Some(Filling { number, writing: false, wanted: false });
+    let written = write_zeros(core, spare).await;
     let ours = core.state().wal.is_filling(number);
     if ours {
         core.state_mut().wal.filling = None;
     }
     if ours && written.is_err() {
-        discard_spare(core, SpareFile { number, id }).await?;
+        discard_spare(core, spare).await?;
     }
     Ok(written?)
 }
@@ -170,20 +194,16 @@ async fn discard_spare<B: Backend>(core: &Rc<Core<B>>, spare: SpareFile) -> Resu
     Ok(())
 }
 
-/// Fills a spare file with zeros until the log takes it.
-async fn fill_spare<B: Backend>(
-    core: &Core<B>,
-    number: FileNumber,
-    file: FileId,
-    len: u64,
-) -> io::Result<()> {
-    let (governor, mut zeros, mut at) = (&core.governor, zeros(len), 0);
-    while at < len {
+async fn write_zeros<B: Backend>(core: &Core<B>, spare: SpareFile) -> io::Result<()> {
+    if has_large_commits(core) {
+        return Ok(());
+    }
+    let SpareFile { number, id: file, filled_to: mut at } = spare;
+    let len = core.state().wal.file_bytes;
+    let mut zeros = zeros(len);
+    while at < len && !has_large_commits(core) {
         let want = (REQUEST_BYTES_MAX as u64).min(len - at) as usize;
-        let permit = match is_ahead_of_the_log(&core.state, at) {
-            true => governor.permit(Work::Upkeep, want).await,
-            false => governor.permit_urgent(want).await,
-        };
+        let permit = core.scheduler.permit(Class::Maintenance, want).await;
         if core.is_stopping() || !set_writing(&core.state, number, true) {
             return Ok(());
         }
@@ -203,18 +223,13 @@ async fn fill_spare<B: Backend>(
         return Ok(());
     }
     core.reactor.run(Op::Sync { file }).await?;
+    if let Some(spare) = core.state_mut().wal.spares.iter_mut().find(|spare| spare.number == number) {
+        spare.filled_to = at;
+    }
     if !set_writing(&core.state, number, false) {
         core.mailbox.wake();
     }
     Ok(())
-}
-
-/// Whether so many bytes of zeros are a good way ahead of what the log has filled of its file.
-fn is_ahead_of_the_log(state: &RefCell<State>, zeroed: u64) -> bool {
-    let state = state.borrow();
-    let ahead = state.wal.file_bytes / 4;
-    let others = state.wal.spares.len() > 1;
-    others || state.wal.active.as_ref().is_none_or(|active| zeroed > active.position + ahead)
 }
 
 /// Notes that zeros are being written to a file or synced, or no longer. Returns false if the log

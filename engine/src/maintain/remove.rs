@@ -7,14 +7,14 @@ use thalweg_io::{Backend, FileId, Op, OpenMode};
 
 use crate::ids::FileNumber;
 use crate::maintain::cause_of;
-use crate::scheduler::governor::Work;
+use crate::scheduler::Class;
 use crate::state::failures::Job;
 use crate::state::{Core, State};
 
-/// Bytes of a file that are given back at once. With the mount option `discard` the device is told of them,
-/// and a commit behind that waits: 17 ms for 32 MiB on a virtual disk, 1 ms for this.
-const STEP_BYTES: u64 = 1 << 20;
-/// What such a step takes of the pace of background writes, bytes.
+/// A file is freed in steps of this many times the scheduler's request size. With the mount option `discard`,
+/// a commit waits behind a step: on a virtual disk 17 ms for 32 MiB, and 1 ms for 1 MiB.
+const STEP_REQUESTS: u64 = 16;
+/// A step counts as a request of this size.
 const STEP_COST_BYTES: usize = 16 << 10;
 
 /// Removes a segment that is in no manifest and will not be again. If it is `unread` it goes a piece at a
@@ -34,12 +34,15 @@ pub(super) async fn remove_segment<B: Backend>(core: &Core<B>, file: FileNumber,
 }
 
 async fn shrink_file<B: Backend>(core: &Core<B>, file: FileId, mut len: u64) -> io::Result<()> {
-    while len > STEP_BYTES && !core.is_stopping() {
-        len -= STEP_BYTES;
-        let _permit = core.governor.permit(Work::Upkeep, STEP_COST_BYTES).await;
+    loop {
+        let step = STEP_REQUESTS * core.scheduler.request_bytes(Class::Maintenance) as u64;
+        if len <= step || core.is_stopping() {
+            return Ok(());
+        }
+        len -= step;
+        let _permit = core.scheduler.permit(Class::Maintenance, STEP_COST_BYTES).await;
         core.reactor.run(Op::Truncate { file, len }).await?;
     }
-    Ok(())
 }
 
 /// Removes a file that is in no manifest and will not be again. Returns whether it is gone.

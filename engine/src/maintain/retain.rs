@@ -125,8 +125,10 @@ fn request_trim<B: Backend>(
     slot
 }
 
-/// Removes segments that no partition refers to, first from the manifest, then from the disk.
-pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result<(), MaintainError> {
+/// Removes segments that no partition refers to, first from the manifest, then from the disk. Returns
+/// whether it removed any.
+pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result<bool, MaintainError> {
+    let mut removed = false;
     let dead: Vec<(FileNumber, SegmentKind)> = {
         let state = core.state();
         let dead = state.segments.values().filter(|segment| segment.is_dead());
@@ -149,8 +151,9 @@ pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result
         core.state_mut().segments.remove(&file);
         remove_segment(core, file, unread).await;
         core.metrics.borrow_mut().segments_removed += 1;
+        removed = true;
     }
-    Ok(())
+    Ok(removed)
 }
 
 /// Gives a dead promoted segment back to the WAL ring: its blocks are written already.
@@ -182,7 +185,7 @@ pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) 
         if len > file_bytes {
             core.reactor.run(Op::Truncate { file: id, len: file_bytes }).await?;
         }
-        zero_fill(&core.governor, id, len.min(file_bytes), file_bytes).await?;
+        zero_fill(&core.scheduler, id, len.min(file_bytes), file_bytes).await?;
         core.reactor.run(Op::Sync { file: id }).await
     };
     let committed = match ready.await {
@@ -200,7 +203,7 @@ pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) 
         return Err(error);
     }
     let mut state = core.state_mut();
-    state.wal.spares.push_back(SpareFile { number, id });
+    state.wal.spares.push_back(SpareFile::filled(number, id));
     drop(state);
     core.metrics.borrow_mut().files_recycled += 1;
     Ok(())

@@ -11,7 +11,7 @@ use crate::ids::FileNumber;
 use crate::mailbox::query::{CheckedSegment, DamagedSegment, ReplyGuard};
 use crate::mailbox::slot::Slot;
 use crate::manifest::SegmentMeta;
-use crate::scheduler::governor::Work;
+use crate::scheduler::Class;
 use crate::segment::{ReadError, SegmentReader, check_segment};
 use crate::state::{Core, State};
 
@@ -68,7 +68,7 @@ async fn verify_segment<B: Backend>(core: &Core<B>, meta: &SegmentMeta) -> Resul
     if (trailer.file, trailer.footer_crc, open.len()) != (meta.file, meta.footer_crc, meta.file_bytes) {
         return Err(ReadError::new(open.len(), "the segment does not match its manifest entry"));
     }
-    let reader = SegmentReader::new(&core.governor, Work::Upkeep, open.id(), open.len());
+    let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
     let footer = reader.footer(trailer).await?;
-    check_segment(&core.governor, open.id(), trailer, &footer).await
+    check_segment(&core.scheduler, open.id(), trailer, &footer).await
 }

@@ -287,7 +287,7 @@ async fn promote_file<B: Backend>(
         front.shortened = true;
     }
     let identity = segment_identity(core, file.number, SegmentKind::Promoted, job);
-    Ok(promote(&core.governor, file.id, file.end, identity, index).await?)
+    Ok(promote(&core.scheduler, file.id, file.end, identity, index).await?)
 }
 
 async fn build_segments<B: Backend>(
@@ -341,7 +341,7 @@ async fn build_one<B: Backend>(
     let number = core.state_mut().take_file_number();
     let identity = segment_identity(core, number, kind, job);
     let path = core.path(number);
-    let mut writer = SegmentWriter::create(&core.governor, path, identity).await?;
+    let mut writer = SegmentWriter::create(&core.scheduler, path, identity).await?;
     let filled = fill(&mut writer, source, partitions).await;
     if let Err(error) = filled {
         writer.abandon().await;
@@ -367,7 +367,7 @@ async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built]
         if promoted || sealed.shortened {
             close_later(core, file.id);
         } else {
-            state.wal.spares.push_back(SpareFile { number: file.number, id: file.id });
+            state.wal.spares.push_back(SpareFile::filled(file.number, file.id));
         }
     }
 }

@@ -9,7 +9,7 @@ use thalweg_io::{Backend, Nanos, View};
 use crate::ids::{PartitionId, WalSequence};
 use crate::maintain::seal::JobFile;
 use crate::record::{BatchHeader, check_batch};
-use crate::scheduler::governor::Work;
+use crate::scheduler::Class;
 use crate::segment::{Pieces, ReadError, SegmentReader};
 use crate::state::Core;
 use crate::state::partitions::TailEntry;
@@ -66,7 +66,7 @@ impl<'a, B: Backend> Source<'a, B> {
         if let Some(whole) = loaded {
             return Ok(whole);
         }
-        let reader = SegmentReader::new(&self.core.governor, Work::Upkeep, file.id, file.end);
+        let reader = SegmentReader::new(&self.core.scheduler, Class::Maintenance, file.id, file.end);
         Ok(loaded.insert(Pieces::read(&reader, file.end as usize).await?))
     }
 

@@ -18,7 +18,7 @@ use crate::manifest::predicate::Conflict;
 use crate::manifest::snapshot::{Named, write, write_snapshot};
 use crate::manifest::state::Manifest;
 use crate::planted::{Planted, planted};
-use crate::scheduler::governor::Governor;
+use crate::scheduler::Scheduler;
 
 /// Why the manifest could not be read or changed.
 #[derive(Debug, thiserror::Error)]
@@ -213,8 +213,8 @@ fn whole_edit_behind(bytes: &[u8]) -> bool {
 /// The open manifest file of a shard.
 pub struct ManifestFile<B: Backend> {
     reactor: Reactor<B>,
-    /// The pace of what is written, once the shard is open.
-    governor: Option<Rc<Governor<B>>>,
+    /// Admits its writes, once the shard is open.
+    scheduler: Option<Rc<Scheduler<B>>>,
     dir: PathBuf,
     shard: ShardId,
     directory: u128,
@@ -249,7 +249,7 @@ impl<B: Backend> ManifestFile<B> {
         })?;
         Ok(ManifestFile {
             reactor: reactor.clone(),
-            governor: None,
+            scheduler: None,
             dir: dir.to_owned(),
             shard,
             directory,
@@ -263,9 +263,9 @@ impl<B: Backend> ManifestFile<B> {
         })
     }
 
-    /// Writes at the governor's pace from now on: there are commits to be kept clear of.
-    pub(crate) fn govern(&mut self, governor: Rc<Governor<B>>) {
-        self.governor = Some(governor);
+    /// Writes through the scheduler from now on: there are commits to be kept clear of.
+    pub(crate) fn set_scheduler(&mut self, scheduler: Rc<Scheduler<B>>) {
+        self.scheduler = Some(scheduler);
     }
 
     /// Goes on from a loaded manifest, in a fresh generation: a torn edit is left behind with the
@@ -344,7 +344,7 @@ impl<B: Backend> ManifestFile<B> {
         }
         Ok(ManifestFile {
             reactor: reactor.clone(),
-            governor: None,
+            scheduler: None,
             dir: dir.to_owned(),
             shard,
             directory,
@@ -411,7 +411,7 @@ impl<B: Backend> ManifestFile<B> {
     }
 
     async fn append(&self, buf: AlignedBuf) -> io::Result<()> {
-        write(&self.reactor, self.governor.as_deref(), self.file, self.end, buf).await?;
+        write(&self.reactor, self.scheduler.as_deref(), self.file, self.end, buf).await?;
         if planted(Planted::ManifestNotSynced) {
             return Ok(());
         }
@@ -425,9 +425,9 @@ impl<B: Backend> ManifestFile<B> {
     async fn rewrite(&mut self, manifest: &Manifest) -> Result<(), ManifestError> {
         let generation = self.generation + 1;
         let name = manifest_name(generation);
-        let governor = self.governor.as_deref();
+        let scheduler = self.scheduler.as_deref();
         let written =
-            write_snapshot(&self.reactor, governor, &self.dir, &name, self.shard, self.directory, manifest)
+            write_snapshot(&self.reactor, scheduler, &self.dir, &name, self.shard, self.directory, manifest)
                 .await;
         let (file, end, last_crc) = match written {
             Ok(written) => written,

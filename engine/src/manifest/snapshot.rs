@@ -9,7 +9,7 @@ use crate::ids::ShardId;
 use crate::manifest::codec::encode_edit;
 use crate::manifest::state::Manifest;
 use crate::planted::{Planted, planted};
-use crate::scheduler::governor::{Governor, Work};
+use crate::scheduler::Scheduler;
 use crate::scheduler::names;
 
 /// Whether a failed snapshot may be found under its final name.
@@ -19,16 +19,16 @@ pub(super) enum Named {
     Perhaps,
 }
 
-/// Writes `buf`, at the governor's pace where there is one.
+/// Writes `buf`, through the scheduler where there is one.
 pub(super) async fn write<B: Backend>(
     reactor: &Reactor<B>,
-    governor: Option<&Governor<B>>,
+    scheduler: Option<&Scheduler<B>>,
     file: FileId,
     position: u64,
     buf: AlignedBuf,
 ) -> io::Result<()> {
-    match governor {
-        Some(governor) => governor.write(Work::Upkeep, file, position, &buf).await,
+    match scheduler {
+        Some(scheduler) => scheduler.write(file, position, buf).await,
         None => reactor.write(file, position, buf, Durability::Volatile).await.1,
     }
 }
@@ -40,7 +40,7 @@ pub(super) async fn write<B: Backend>(
 /// The host's, and whether the name may be there.
 pub(super) async fn write_snapshot<B: Backend>(
     reactor: &Reactor<B>,
-    governor: Option<&Governor<B>>,
+    scheduler: Option<&Scheduler<B>>,
     dir: &Path,
     name: &str,
     shard: ShardId,
@@ -58,14 +58,14 @@ pub(super) async fn write_snapshot<B: Backend>(
     let buf = AlignedBuf::padded(&bytes);
     let end = buf.len() as u64;
     let written = async {
-        write(reactor, governor, file, 0, buf).await.map_err(|error| (Named::No, error))?;
+        write(reactor, scheduler, file, 0, buf).await.map_err(|error| (Named::No, error))?;
         reactor.run(Op::Sync { file }).await.map_err(|error| (Named::No, error))?;
         let perhaps = |error| (Named::Perhaps, error);
-        match governor {
+        match scheduler {
             _ if planted(Planted::NoDirectorySyncOfManifest) => {
                 reactor.run(Op::Rename { from: temporary, to: dir.join(name) }).await.map_err(perhaps)
             }
-            Some(governor) => governor.put(temporary, dir.join(name)).await.map_err(perhaps),
+            Some(scheduler) => scheduler.put(temporary, dir.join(name)).await.map_err(perhaps),
             None => names::put(reactor, temporary, dir.join(name)).await.map_err(perhaps),
         }
     };

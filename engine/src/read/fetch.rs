@@ -5,10 +5,12 @@ use std::rc::Rc;
 
 use thalweg_io::Backend;
 
+use crate::config::ReadConfig;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, Unchecked};
 use crate::planted::{Planted, planted};
-use crate::read::disk::{check_pieces, fetch_bytes, read_run, read_wal};
+use crate::read::disk::{check_pieces, read_runs, read_wal};
+use crate::read::extents::EXTENTS_MAX;
 use crate::read::locate::{Located, Target, locate, visible_end};
 use crate::read::remote::fetch_remote;
 use crate::read::wait::wait_at_end;
@@ -27,10 +29,10 @@ const LENT_HISTORY_MAX: usize = 1024;
 
 /// What a disk fetch is to read: taken from the state, so that nothing is borrowed while it reads.
 enum Plan {
-    /// Entries of the tail that lie close together in one WAL file.
+    /// Entries of the tail in one WAL file.
     Wal(Vec<TailEntry>),
-    /// A run of a segment.
-    Run(RunRef, Target),
+    /// Consecutive runs, at least one, and where to start in the first.
+    Runs(Vec<RunRef>, Target),
 }
 
 /// What looking in memory came to.
@@ -78,7 +80,9 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
             let log_start = partition.log_start;
             Lookup::Done(Ok(Found { next: end, log_start, end, ..Found::default() }))
         }
-        Located::Run { index, target } => Lookup::Disk(Plan::Run(partition.runs[index], target), bounds),
+        Located::Run { index, target } => {
+            Lookup::Disk(plan_runs(&core.config.read, request, &partition.runs[index..], target), bounds)
+        }
         Located::Tail { index } => {
             let first = partition.tail[index];
             // The cache still has what compaction has left out, and may let go of it in the middle of an
@@ -91,8 +95,9 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
             if as_stored || state.wal.locate(first.position).is_none() {
                 // Sealed and no longer cached: the segment has it.
                 let run = partition.runs.partition_point(|run| run.end_offset <= first.base_offset);
-                if let Some(run) = partition.runs.get(run) {
-                    return Lookup::Disk(Plan::Run(*run, Target::Offset(first.base_offset)), bounds);
+                if run < partition.runs.len() {
+                    let (runs, target) = (&partition.runs[run..], Target::Offset(first.base_offset));
+                    return Lookup::Disk(plan_runs(&core.config.read, request, runs, target), bounds);
                 }
             }
             // Accepted, let go of by the cache, and not on the disk yet: wait until it is.
@@ -101,15 +106,7 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
                 return Lookup::Wait;
             }
             let entries = entries.take_while(|entry| entry.end_offset() <= flushed);
-            let file_bytes = state.wal.file_bytes;
-            Lookup::Disk(
-                Plan::Wal(close_entries(
-                    entries,
-                    fetch_bytes(&core.config, &core.governor, request),
-                    file_bytes,
-                )),
-                bounds,
-            )
+            Lookup::Disk(plan_wal(entries, request.bytes_max, state.wal.file_bytes), bounds)
         }
     }
 }
@@ -167,14 +164,14 @@ async fn read_plan<B: Backend>(
     for _ in 0..RETRIES_MAX {
         let read = match &plan {
             Plan::Wal(entries) => read_wal(core, request, entries, &bounds).await,
-            Plan::Run(run, target) => read_run(core, request, run, *target, &bounds).await,
+            Plan::Runs(runs, target) => read_runs(core, request, runs, *target, &bounds).await,
         };
         let checked = match read {
             Ok(read) if !request.check => {
                 return Ok(build_response(&core.state, request, Vec::new(), read.pieces, read.next, &bounds));
             }
             Ok(read) => {
-                let target = if let Plan::Run(_, target) = &plan { Some(*target) } else { None };
+                let target = if let Plan::Runs(_, target) = &plan { Some(*target) } else { None };
                 check_pieces(&core.reactor, &read, target).await.map(|batches| (batches, read.next))
             }
             Err(error) => Err(error),
@@ -224,7 +221,7 @@ impl Plan {
     fn is(&self, other: &Plan) -> bool {
         match (self, other) {
             (Plan::Wal(a), Plan::Wal(b)) => a.first() == b.first(),
-            (Plan::Run(a, _), Plan::Run(b, _)) => a == b,
+            (Plan::Runs(a, _), Plan::Runs(b, _)) => a.first() == b.first(),
             _ => false,
         }
     }
@@ -253,22 +250,35 @@ fn lend<'a>(
     Some(Found { next: batches.last()?.end_offset(), batches, ..Found::default() })
 }
 
-/// Entries from the first on that one read can get: in one WAL file, not too far apart.
-fn close_entries<'a>(
-    entries: impl Iterator<Item = &'a TailEntry>,
-    bytes_max: u32,
-    file_bytes: u64,
-) -> Vec<TailEntry> {
-    let mut close: Vec<TailEntry> = Vec::new();
-    for entry in entries {
-        if let Some(first) = close.first() {
-            let span = entry.position.0 + u64::from(entry.len) - first.position.0;
-            let same_file = entry.position.split(file_bytes).0 == first.position.split(file_bytes).0;
-            if span > u64::from(bytes_max) || !same_file {
-                break;
-            }
+/// The entries from the first on that lie in its WAL file, as many as a fetch could take.
+fn plan_wal<'a>(entries: impl Iterator<Item = &'a TailEntry>, bytes_max: u32, file_bytes: u64) -> Plan {
+    let file = |entry: &TailEntry| entry.position.split(file_bytes).0;
+    let (mut taken, mut bytes) = (Vec::<TailEntry>::new(), 0);
+    for entry in entries.take(LENT_MAX) {
+        bytes += u64::from(entry.len);
+        if taken.first().is_some_and(|first| bytes > u64::from(bytes_max) || file(first) != file(entry)) {
+            break;
         }
-        close.push(*entry);
+        taken.push(*entry);
     }
-    close
+    Plan::Wal(taken)
+}
+
+/// The first of `runs`, and those that follow until the fetch is probably full.
+fn plan_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], target: Target) -> Plan {
+    let (first, mut taken) = (runs[0], vec![runs[0]]);
+    // When the shard checks, it is looking for a timestamp or for the file that is corrupt.
+    let (Target::Offset(from), false) = (target, request.check) else { return Plan::Runs(taken, target) };
+    // Each run keeps a file open.
+    let count_max = ((config.open_files_max / config.disk_fetches_max) as usize).min(EXTENTS_MAX);
+    let offsets_from = |from: Offset| first.end_offset.0.saturating_sub(from.0).max(1) as f64;
+    let mut bytes = (first.bytes as f64 * offsets_from(from) / offsets_from(first.base_offset)) as u64;
+    for run in runs.iter().take(count_max).skip(1) {
+        if bytes >= u64::from(request.bytes_max) {
+            break;
+        }
+        bytes = bytes.saturating_add(run.bytes);
+        taken.push(*run);
+    }
+    Plan::Runs(taken, target)
 }

@@ -5,6 +5,7 @@
 //! partition grows.
 
 mod disk;
+mod extents;
 pub(crate) mod fetch;
 pub(crate) mod locate;
 mod remote;

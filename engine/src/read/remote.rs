@@ -23,7 +23,7 @@ pub(crate) fn fetch_remote<B: Backend>(core: &Core<B>, request: FetchRequest) ->
         return None;
     }
     let end = visible_end(partition, request.level);
-    match kept.take(request, &core.mailbox, log_start, end, !core.governor.is_quiet()) {
+    match kept.take(request, &core.mailbox, log_start, end, core.scheduler.read_rate_min()) {
         Ok(fetch) => {
             let by = kept.by.clone();
             drop(state);

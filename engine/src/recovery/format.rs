@@ -10,7 +10,7 @@ use crate::ids::{FileNumber, GroupNumber, PartitionId, WalSequence};
 use crate::maintain::prepare::make_file;
 use crate::manifest::{Change, Edit, Manifest, ManifestFile};
 use crate::recovery::recover::ShardPlace;
-use crate::scheduler::governor::Governor;
+use crate::scheduler::Scheduler;
 
 /// Files a fresh WAL ring has.
 pub(crate) const WAL_FILES_FIRST: u64 = 2;
@@ -26,7 +26,7 @@ pub(crate) async fn format<B: Backend>(reactor: &Reactor<B>, place: &ShardPlace)
         Change::NextPartition(PartitionId(u32::from(place.shard.0))),
         Change::Floor { sequence: WalSequence(1), group: GroupNumber(1) },
     ];
-    let governor = Governor::alone(reactor.clone());
+    let scheduler = Scheduler::offline(reactor.clone());
     let mut speed = 0;
     for number in 0..WAL_FILES_FIRST {
         let path = file_path(&place.dir, FileNumber(number));
@@ -35,7 +35,7 @@ pub(crate) async fn format<B: Backend>(reactor: &Reactor<B>, place: &ShardPlace)
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let (file, _) = make_file(&governor, path, file_bytes, true).await?;
+        let (file, _) = make_file(&scheduler, path, file_bytes, true).await?;
         if number == 0 {
             speed = measure_replay(reactor, file, file_bytes).await?;
         }

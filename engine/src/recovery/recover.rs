@@ -20,7 +20,7 @@ use crate::metrics::Metrics;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::quarantine::Quarantine;
 use crate::recovery::replay::{Found, FoundSegment, check_revision};
-use crate::scheduler::governor::{Governor, Pace, Work};
+use crate::scheduler::{Class, Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
 use crate::segment::{SegmentReader, read_trailer};
 use crate::state::core::ManifestPair;
@@ -231,7 +231,7 @@ impl<B: Backend> Recovering<B> {
     pub(crate) async fn finish(
         mut self,
         cut: Option<GroupNumber>,
-        pace: Arc<Pace>,
+        device: Arc<Device>,
         mailbox: Arc<Mailbox>,
         region: Arc<Region>,
     ) -> Result<Recovered<B>, RecoverError> {
@@ -251,7 +251,7 @@ impl<B: Backend> Recovering<B> {
             dropped: self.describe_dropped(cut),
         };
         if self.mode == OpenMode::Read {
-            return Ok(self.finish_read_only(state, report, pace, mailbox).await);
+            return Ok(self.finish_read_only(state, report, device, mailbox).await);
         }
         // Nothing was changed so far; from here on nothing can be refused.
         let entries = self.reactor.list(&self.place.dir).await.map_err(io)?;
@@ -275,7 +275,7 @@ impl<B: Backend> Recovering<B> {
         if fresh && let Some(active) = state.wal.active.take() {
             state.wal.full.push_back(active);
         }
-        let core = self.into_core(state, pace, mailbox, Some(manifest_file));
+        let core = self.into_core(state, device, mailbox, Some(manifest_file));
         if core.state().wal.active.is_none() {
             start_file(&core).await?;
         }
@@ -292,7 +292,7 @@ impl<B: Backend> Recovering<B> {
         self,
         state: State,
         report: RecoveryReport,
-        pace: Arc<Pace>,
+        device: Arc<Device>,
         mailbox: Arc<Mailbox>,
     ) -> Recovered<B> {
         // A killed writer's last group may not be durable yet, and what was read must not be lost later. A
@@ -300,7 +300,7 @@ impl<B: Backend> Recovering<B> {
         for (_, file, _) in self.scan.live() {
             let _ = self.reactor.run(Op::Sync { file: file.id }).await;
         }
-        Recovered { core: self.into_core(state, pace, mailbox, None), report, tail: None }
+        Recovered { core: self.into_core(state, device, mailbox, None), report, tail: None }
     }
 
     fn describe_dropped(&self, cut: Option<GroupNumber>) -> Option<String> {
@@ -349,7 +349,7 @@ impl<B: Backend> Recovering<B> {
     fn into_core(
         self,
         state: State,
-        pace: Arc<Pace>,
+        device: Arc<Device>,
         mailbox: Arc<Mailbox>,
         mut file: Option<ManifestFile<B>>,
     ) -> Rc<Core<B>> {
@@ -358,11 +358,13 @@ impl<B: Backend> Recovering<B> {
             u128::from(place.superblock.replay_speed) * u128::from(config.wal.recovery_target_ms) / 1000;
         let files = (target_bytes / u128::from(place.superblock.wal_file_bytes)) as u64;
         let (least, most) = WAL_FILES_RANGE;
-        let rate_max = config.segment.background_bytes_per_s;
-        let governor = Governor::new(reactor.clone(), pace, rate_max);
-        let governor = Rc::new(governor.with_upload_percent_min(config.segment.upload_percent_min));
+        let limits = Limits {
+            bytes_per_s_max: config.segment.background_bytes_per_s,
+            upload_percent_min: config.segment.upload_percent_min,
+        };
+        let scheduler = Rc::new(Scheduler::new(reactor.clone(), device, mailbox.io_policy.clone(), limits));
         if let Some(file) = &mut file {
-            file.govern(governor.clone());
+            file.set_scheduler(scheduler.clone());
         }
         let files_max = config.read.open_files_max as usize;
         let revision = loaded.manifest.revision;
@@ -374,7 +376,7 @@ impl<B: Backend> Recovering<B> {
             mailbox,
             state: state.into(),
             manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.manifest, file }),
-            governor,
+            scheduler,
             leases: Leases::default(),
             files: SegmentFiles::new(reactor.clone(), files_max),
             metrics: Metrics::default().into(),
@@ -415,7 +417,7 @@ async fn read_footers<B: Backend>(
     place: &ShardPlace,
     manifest: &Manifest,
 ) -> Result<Vec<FoundSegment>, RecoverError> {
-    let governor = Governor::alone(reactor.clone());
+    let scheduler = Scheduler::offline(reactor.clone());
     let mut footers = Vec::with_capacity(manifest.segments.len());
     for meta in manifest.segments.values() {
         let path = file_path(&place.dir, meta.file);
@@ -431,7 +433,8 @@ async fn read_footers<B: Backend>(
                     "the segment does not match its manifest entry",
                 ));
             }
-            let footer = SegmentReader::new(&governor, Work::Upkeep, file, len).footer(&trailer).await?;
+            let footer =
+                SegmentReader::new(&scheduler, Class::Maintenance, file, len).footer(&trailer).await?;
             Ok(FoundSegment { file: meta.file, created_ms: trailer.created_ms, runs: footer.runs })
         };
         let found = match read().await {

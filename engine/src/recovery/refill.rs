@@ -10,18 +10,18 @@ use thalweg_io::{BLOCK, Backend, FileId, Op};
 use crate::maintain::prepare::zero_fill;
 use crate::manifest::is_full;
 use crate::recovery::recover::Recovering;
-use crate::scheduler::governor::Governor;
+use crate::scheduler::Scheduler;
 use crate::wal::ring::WalRing;
 
 impl<B: Backend> Recovering<B> {
     /// Writes zeros wherever the WAL will write and has no blocks.
     pub(super) async fn refill(&self, wal: &WalRing) -> io::Result<()> {
-        let governor = Governor::alone(self.reactor.clone());
+        let scheduler = Scheduler::offline(self.reactor.clone());
         for spare in &wal.spares {
             let found = self.scan.files.iter().find(|found| found.number == spare.number);
             if let Some(found) = found.filter(|found| found.len != wal.file_bytes) {
                 let from = found.len.min(wal.file_bytes) / BLOCK as u64 * BLOCK as u64;
-                zero_fill(&governor, spare.id, from, wal.file_bytes).await?;
+                zero_fill(&scheduler, spare.id, from, wal.file_bytes).await?;
                 self.reactor.run(Op::Truncate { file: spare.id, len: wal.file_bytes }).await?;
                 self.reactor.run(Op::Sync { file: spare.id }).await?;
             }
@@ -31,7 +31,7 @@ impl<B: Backend> Recovering<B> {
         let used = used.map(|file| (file.id, file.position));
         let (shard, mut bytes) = (self.place.shard.0, 0);
         for (file, from) in used.chain(wal.spares.iter().map(|spare| (spare.id, 0))) {
-            match self.fill_holes(&governor, file, from).await {
+            match self.fill_holes(&scheduler, file, from).await {
                 // Reading, and making room, must still be possible.
                 Err(error) if is_full(&error) => {
                     tracing::warn!(shard, %error, "no space to fill the holes of sparse WAL files");
@@ -47,12 +47,12 @@ impl<B: Backend> Recovering<B> {
     }
 
     /// Fills the holes of a file from byte `from` on. Returns the bytes written.
-    async fn fill_holes(&self, governor: &Governor<B>, file: FileId, from: u64) -> io::Result<u64> {
+    async fn fill_holes(&self, scheduler: &Scheduler<B>, file: FileId, from: u64) -> io::Result<u64> {
         let holes = self.reactor.with_backend(|backend| backend.holes(file));
         let mut bytes = 0;
         for hole in holes.into_iter().filter(|hole| hole.end > from) {
             let start = hole.start.max(from);
-            zero_fill(governor, file, start, hole.end).await?;
+            zero_fill(scheduler, file, start, hole.end).await?;
             bytes += hole.end - start;
         }
         if bytes > 0 {

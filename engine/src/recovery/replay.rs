@@ -154,6 +154,7 @@ impl Found<'_> {
             halted: None,
             out_of_space: false,
             failures: Failures::default(),
+            is_merging: false,
             roll_wanted: false,
             closing: false,
         }
@@ -203,13 +204,13 @@ impl Found<'_> {
                 // All of it lies behind a cut, now or in an earlier opening: the file is free. It
                 // begins behind the group at which the file after it does.
                 Life::Live(_) if whole && !ends.contains_key(&index) && (self.cut || index < last_live) => {
-                    state.wal.spares.push_back(SpareFile { number: found.number, id: found.id });
+                    state.wal.spares.push_back(SpareFile::filled(found.number, found.id));
                     continue;
                 }
                 Life::Live(header) => *header,
                 // A torn first write of a life: nothing in it counts, the file is free.
                 Life::Headless(_) | Life::Spare => {
-                    state.wal.spares.push_back(SpareFile { number: found.number, id: found.id });
+                    state.wal.spares.push_back(SpareFile::filled(found.number, found.id));
                     continue;
                 }
             };

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use thalweg_io::{Backend, Op, Reactor};
 
 use crate::planted::{Planted, planted};
-use crate::scheduler::governor::Governor;
+use crate::scheduler::Scheduler;
 
 /// Renames `from` to `to`, in the same directory, and makes that durable.
 ///
@@ -25,7 +25,7 @@ pub(crate) async fn put<B: Backend>(reactor: &Reactor<B>, from: PathBuf, to: Pat
     synced
 }
 
-impl<B: Backend> Governor<B> {
+impl<B: Backend> Scheduler<B> {
     /// As [`put`], while no other name of the shard is on its way.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl<B: Backend> Governor<B> {
     pub(crate) async fn put(&self, from: PathBuf, to: PathBuf) -> io::Result<()> {
         let _alone = match planted(Planted::NamesTogether) {
             true => None,
-            false => Some(self.naming().lock().await),
+            false => Some(self.naming.lock().await),
         };
         put(self.reactor(), from, to).await
     }
@@ -51,14 +51,14 @@ mod tests {
         for seed in 0..40 {
             let disk = SimDisk::with_options(seed, SimOptions::strict());
             let reactor = Reactor::new(disk.backend());
-            let governor = Governor::alone(reactor.clone());
+            let scheduler = Scheduler::offline(reactor.clone());
             let both = async {
                 for name in ["a.tmp", "b.tmp"] {
                     reactor.open(name, OpenMode::CreateNew).await.unwrap();
                 }
                 disk.fail_next(OpKind::SyncDir, "", 5);
-                let a = governor.put("a.tmp".into(), "a".into());
-                let b = governor.put("b.tmp".into(), "b".into());
+                let a = scheduler.put("a.tmp".into(), "a".into());
+                let b = scheduler.put("b.tmp".into(), "b".into());
                 futures_lite::future::zip(a, b).await
             };
             let (a, b) = reactor.block_on(both);

@@ -9,7 +9,7 @@ use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
 use crate::record::BatchHeader;
 use crate::record::cut::{Bounds, Expected, Piece, cut_expected};
-use crate::scheduler::governor::{Governor, Work};
+use crate::scheduler::{Class, Scheduler};
 use crate::segment::encode::Steps;
 use crate::segment::footer::{Footer, IndexEntry, Run, Trailer};
 use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
@@ -17,8 +17,8 @@ use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
 /// An index entry covers about so many bytes: one read finds a batch.
 const ENTRY_BYTES_MIN: u32 = 64 << 10;
 
-/// Bytes that a writer gathers before it asks for a request.
-const BUFFER_BYTES: usize = 128 << 10;
+/// Bytes of a footer that are checked at a time.
+const FOOTER_STEP_BYTES: usize = 128 << 10;
 
 /// A segment that is whole, durable and checked, and not yet in the manifest.
 #[derive(Clone, Debug)]
@@ -143,7 +143,7 @@ impl SegmentIdentity {
 
 /// Writes a new segment file.
 pub struct SegmentWriter<'a, B: Backend> {
-    governor: &'a Governor<B>,
+    scheduler: &'a Scheduler<B>,
     identity: SegmentIdentity,
     temporary: PathBuf,
     path: PathBuf,
@@ -160,20 +160,20 @@ impl<'a, B: Backend> SegmentWriter<'a, B> {
     /// # Errors
     /// The host's.
     pub(crate) async fn create(
-        governor: &'a Governor<B>,
+        scheduler: &'a Scheduler<B>,
         path: PathBuf,
         identity: SegmentIdentity,
     ) -> std::io::Result<Self> {
-        let reactor = governor.reactor();
+        let reactor = scheduler.reactor();
         let temporary = path.with_extension("tmp");
         let (file, _) = reactor.open(&temporary, OpenMode::CreateNew).await?;
         Ok(SegmentWriter {
-            governor,
+            scheduler,
             identity,
             temporary,
             path,
             file,
-            buf: AlignedBuf::zeroed(BUFFER_BYTES),
+            buf: write_buffer(scheduler),
             filled: 0,
             written: 0,
             index: IndexBuilder::default(),
@@ -217,11 +217,14 @@ impl<'a, B: Backend> SegmentWriter<'a, B> {
     }
 
     async fn flush_full(&mut self) -> std::io::Result<()> {
-        if self.filled == self.buf.len() { self.flush(BUFFER_BYTES).await } else { Ok(()) }
+        if self.filled == self.buf.len() { self.flush(self.filled).await } else { Ok(()) }
     }
 
     async fn flush(&mut self, len: usize) -> std::io::Result<()> {
-        self.governor.write(Work::Upkeep, self.file, self.written, &self.buf[..len]).await?;
+        let mut full = std::mem::replace(&mut self.buf, write_buffer(self.scheduler));
+        full[self.filled..len].fill(0);
+        full.set_len(len);
+        self.scheduler.write(self.file, self.written, full).await?;
         (self.written, self.filled) = (self.written + len as u64, 0);
         Ok(())
     }
@@ -247,18 +250,18 @@ impl<'a, B: Backend> SegmentWriter<'a, B> {
             self.flush(len).await?;
         }
         let mut trailer = self.identity.trailer(self.written, batch_bytes);
-        write_footer(self.governor, self.file, &self.index.footer, &mut trailer).await?;
-        let reactor = self.governor.reactor();
+        write_footer(self.scheduler, self.file, &self.index.footer, &mut trailer).await?;
+        let reactor = self.scheduler.reactor();
         if !planted(Planted::SegmentNotSynced) {
             reactor.run(Op::Sync { file: self.file }).await?;
         }
-        let checked = check_segment(self.governor, self.file, &trailer, &self.index.footer).await;
+        let checked = check_segment(self.scheduler, self.file, &trailer, &self.index.footer).await;
         let checked = if planted(Planted::SegmentNotReadBack) { Ok(()) } else { checked };
         checked.map_err(|error| std::io::Error::other(format!("reading it back: {error}")))?;
         let (from, to) = (self.temporary.clone(), self.path.clone());
         match planted(Planted::NoDirectorySyncOfSegment) {
             true => reactor.run(Op::Rename { from, to }).await?,
-            false => self.governor.put(from, to).await?,
+            false => self.scheduler.put(from, to).await?,
         }
         reactor.run(Op::Close { file: self.file }).await?;
         Ok(trailer)
@@ -266,12 +269,17 @@ impl<'a, B: Backend> SegmentWriter<'a, B> {
 
     /// Gives up: removes what was written. Errors do not matter, opening tidies as well.
     pub(crate) async fn abandon(self) {
-        let reactor = self.governor.reactor();
+        let reactor = self.scheduler.reactor();
         let _ = reactor.run(Op::Close { file: self.file }).await;
         let _ = reactor.run(Op::Remove { path: self.temporary }).await;
         // It has this name if finishing failed late; nobody refers to it yet.
         let _ = reactor.run(Op::Remove { path: self.path }).await;
     }
+}
+
+/// A buffer for one request. It grows when maintenance has to hurry.
+fn write_buffer<B: Backend>(scheduler: &Scheduler<B>) -> AlignedBuf {
+    AlignedBuf::to_fill(scheduler.request_bytes(Class::Maintenance))
 }
 
 fn built(trailer: &Trailer, footer: Footer) -> Built {
@@ -288,14 +296,14 @@ fn built(trailer: &Trailer, footer: Footer) -> Built {
 
 /// Writes footer and trailer at `trailer.footer_position`.
 async fn write_footer<B: Backend>(
-    governor: &Governor<B>,
+    scheduler: &Scheduler<B>,
     file: FileId,
     footer: &Footer,
     trailer: &mut Trailer,
 ) -> std::io::Result<()> {
     let mut position = trailer.footer_position;
     for step in Steps::new(footer, trailer) {
-        governor.write(Work::Upkeep, file, position, &step).await?;
+        scheduler.write(file, position, AlignedBuf::padded(&step)).await?;
         position += step.len() as u64;
     }
     Ok(())
@@ -303,20 +311,20 @@ async fn write_footer<B: Backend>(
 
 /// Reads a segment's trailer and footer, and checks that they are the ones written.
 async fn check_footer<B: Backend>(
-    governor: &Governor<B>,
+    scheduler: &Scheduler<B>,
     file: FileId,
     trailer: &Trailer,
 ) -> Result<(), ReadError> {
     let len = trailer.file_bytes();
-    let found = read_trailer(governor.reactor(), file, len).await?;
+    let found = read_trailer(scheduler.reactor(), file, len).await?;
     if found != *trailer {
         return Err(ReadError::new(len, "the trailer is not the one written"));
     }
-    let reader = SegmentReader::new(governor, Work::Upkeep, file, len);
+    let reader = SegmentReader::new(scheduler, Class::Maintenance, file, len);
     let (mut at, end) = (trailer.footer_position, trailer.footer_position + trailer.footer_bytes());
     let mut crc = 0;
     while at < end {
-        let step = (end - at).min(BUFFER_BYTES as u64);
+        let step = (end - at).min(FOOTER_STEP_BYTES as u64);
         crc = crc32c::crc32c_append(crc, &reader.bytes(at, step as usize).await?);
         at += step;
     }
@@ -331,19 +339,19 @@ async fn check_footer<B: Backend>(
 /// # Errors
 /// [`ReadError`] at the first thing that is wrong.
 pub(crate) async fn check_segment<B: Backend>(
-    governor: &Governor<B>,
+    scheduler: &Scheduler<B>,
     file: FileId,
     trailer: &Trailer,
     footer: &Footer,
 ) -> Result<(), ReadError> {
-    check_footer(governor, file, trailer).await?;
-    let reader = SegmentReader::new(governor, Work::Upkeep, file, trailer.file_bytes());
+    check_footer(scheduler, file, trailer).await?;
+    let reader = SegmentReader::new(scheduler, Class::Maintenance, file, trailer.file_bytes());
     let mut window = Window::default();
     for run in &footer.runs {
-        let entries = &footer.entries[run.first_entry as usize..(run.first_entry + run.entry_count) as usize];
         let bounds = Bounds { partition: run.partition, from: Offset(0), end: Offset(u64::MAX) };
-        for entry in entries {
-            let bytes = reader.bytes_near(&mut window, entry.position, entry.bytes as usize).await?;
+        for at in run.first_entry as usize..(run.first_entry + run.entry_count) as usize {
+            let entry = &footer.entries[at];
+            let bytes = reader.entry_bytes(&mut window, entry, &footer.entries[at + 1..]).await?;
             let piece = Piece { bytes, position: entry.position };
             let expected =
                 Expected { base: entry.base_offset, end: entry.end_offset, batches: entry.batches as usize };
@@ -361,7 +369,7 @@ pub(crate) async fn check_segment<B: Backend>(
 /// # Errors
 /// The host's, or that what was read back is not what was written.
 pub(crate) async fn promote<B: Backend>(
-    governor: &Governor<B>,
+    scheduler: &Scheduler<B>,
     file: FileId,
     end: u64,
     identity: SegmentIdentity,
@@ -369,13 +377,13 @@ pub(crate) async fn promote<B: Backend>(
 ) -> std::io::Result<Built> {
     let batch_bytes = index.footer.runs.iter().map(|run| run.bytes).sum();
     let mut trailer = identity.trailer(end, batch_bytes);
-    write_footer(governor, file, &index.footer, &mut trailer).await?;
-    let reactor = governor.reactor();
+    write_footer(scheduler, file, &index.footer, &mut trailer).await?;
+    let reactor = scheduler.reactor();
     // A WAL file that is shorter than it was made has a whole trailer at its end, or is damaged.
     reactor.run(Op::Sync { file }).await?;
     reactor.run(Op::Truncate { file, len: trailer.file_bytes() }).await?;
     reactor.run(Op::Sync { file }).await?;
-    let checked = check_footer(governor, file, &trailer).await;
+    let checked = check_footer(scheduler, file, &trailer).await;
     checked.map_err(|error| std::io::Error::other(format!("reading it back: {error}")))?;
     Ok(built(&trailer, index.footer))
 }

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use rustc_hash::FxHashMap;
-use thalweg_io::{Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::ids::FileNumber;
 use crate::planted::{Planted, planted};
-use crate::segment::footer::{IndexEntry, Trailer};
-use crate::segment::read::{ReadError, SegmentReader, read_trailer};
+use crate::segment::footer::{ENTRY_BYTES, IndexEntry, Trailer};
+use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
 
 /// Index entries kept with open files before all are let go: 40 B each.
 const INDEX_ENTRIES_MAX: usize = 100_000;
@@ -24,6 +24,8 @@ pub(crate) struct OpenSegment<B: Backend> {
     used: Cell<u64>,
     /// The index of the run that was read last, by its first entry.
     index: RefCell<Option<(u32, Rc<[IndexEntry]>)>>,
+    /// The blocks that held it, if it is short: they hold those of the neighbouring partitions too.
+    index_blocks: Cell<Window>,
 }
 
 impl<B: Backend> OpenSegment<B> {
@@ -108,7 +110,11 @@ impl<B: Backend> SegmentFiles<B> {
         {
             return Ok(entries.clone());
         }
-        let entries = reader.entries(&opened.trailer, first_entry, entry_count).await?;
+        let mut blocks = opened.index_blocks.take();
+        let entries = reader.entries_near(&mut blocks, 0, &opened.trailer, first_entry, entry_count).await?;
+        if entries.len() * ENTRY_BYTES <= BLOCK {
+            opened.index_blocks.set(blocks);
+        }
         let entries: Rc<[IndexEntry]> = entries.into();
         let held = |file: &OpenSegment<B>| file.index.borrow().as_ref().map_or(0, |(_, held)| held.len());
         if self.open.borrow().values().map(|file| held(file)).sum::<usize>() > INDEX_ENTRIES_MAX {
@@ -128,12 +134,21 @@ impl<B: Backend> SegmentFiles<B> {
             }
         };
         let (used, index) = (Cell::new(self.clock.get()), RefCell::default());
-        Ok(OpenSegment { reactor: self.reactor.clone(), id, len, trailer, used, index })
+        Ok(OpenSegment {
+            reactor: self.reactor.clone(),
+            id,
+            len,
+            trailer,
+            used,
+            index,
+            index_blocks: Cell::default(),
+        })
     }
 
     fn make_room(&self) {
         let mut open = self.open.borrow_mut();
-        while open.len() >= self.open_max && !planted(Planted::SegmentsStayOpen) {
+        while open.len() + self.opening.borrow().len() >= self.open_max && !planted(Planted::SegmentsStayOpen)
+        {
             let oldest = open.iter().filter(|(_, file)| Rc::strong_count(file) == 1);
             let Some(number) = oldest.min_by_key(|(_, file)| file.used.get()).map(|(number, _)| *number)
             else {

@@ -15,5 +15,5 @@ pub use encode::encode_footer;
 pub use footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
 pub use image::{SegmentImage, read_entry};
 pub(crate) use pieces::Pieces;
-pub(crate) use read::Window;
 pub use read::{ReadError, SegmentReader, read_trailer};
+pub(crate) use read::{WINDOW_BYTES, Window};

@@ -4,7 +4,7 @@ use std::io;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Reactor, View};
 
-use crate::scheduler::governor::{Governor, Work};
+use crate::scheduler::{Class, Scheduler};
 use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, TRAILER_BYTES, Trailer, decode_footer};
 
 /// A segment that can't be read as it should.
@@ -50,7 +50,7 @@ pub async fn read_trailer<B: Backend>(
 }
 
 /// Bytes that are read at a time from places that mostly follow each other.
-const WINDOW_BYTES: usize = 128 << 10;
+pub(crate) const WINDOW_BYTES: usize = 128 << 10;
 
 /// Bytes around the place that was read last.
 #[derive(Debug, Default)]
@@ -68,16 +68,16 @@ impl Window {
 
 /// Reads from one open segment.
 pub struct SegmentReader<'a, B: Backend> {
-    governor: &'a Governor<B>,
-    work: Work,
+    scheduler: &'a Scheduler<B>,
+    class: Class,
     file: FileId,
     len: u64,
 }
 
 impl<'a, B: Backend> SegmentReader<'a, B> {
-    /// Reads from `file` of `len` bytes, at the governor's pace.
-    pub(crate) fn new(governor: &'a Governor<B>, work: Work, file: FileId, len: u64) -> Self {
-        SegmentReader { governor, work, file, len }
+    /// Reads from `file` of `len` bytes, through the scheduler.
+    pub(crate) fn new(scheduler: &'a Scheduler<B>, class: Class, file: FileId, len: u64) -> Self {
+        SegmentReader { scheduler, class, file, len }
     }
 
     /// Reads `len` bytes at `position`, in requests as large as may be.
@@ -94,19 +94,17 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
             ));
         }
         let total = (lead + len).next_multiple_of(BLOCK);
-        let read = self.governor.read(self.work, self.file, start, AlignedBuf::to_fill(total)).await;
+        let read = self.scheduler.read(self.class, self.file, start, AlignedBuf::to_fill(total)).await;
         let buf = read.map_err(|(position, error)| ReadError::new(position, error))?;
         Ok(View::of(buf, lead + len).slice(lead..lead + len))
     }
 
-    /// As [`bytes`](Self::bytes), for places that mostly follow each other: `window` keeps what was
-    /// read around the last one.
-    ///
-    /// # Errors
-    /// As [`bytes`](Self::bytes).
-    pub(crate) async fn bytes_near(
+    /// As [`bytes`](Self::bytes), from `window` if it has them. Otherwise it reads at least `window_bytes`,
+    /// and keeps them in `window`.
+    async fn bytes_near(
         &self,
         window: &mut Window,
+        window_bytes: usize,
         position: u64,
         len: usize,
     ) -> Result<View, ReadError> {
@@ -115,13 +113,36 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         }
         let start = position / BLOCK as u64 * BLOCK as u64;
         let want = (position - start) as usize + len;
-        let size =
-            want.max(WINDOW_BYTES).min(usize::try_from(self.len - start.min(self.len)).unwrap_or(want));
+        let rest = usize::try_from(self.len.saturating_sub(start)).unwrap_or(want);
+        let size = want.max(window_bytes).next_multiple_of(BLOCK).min(rest);
         if size < want {
             return self.bytes(position, len).await; // which says what is wrong
         }
         window.bytes = Some((start, self.bytes(start, size).await?));
         window.find(position, len).ok_or_else(|| ReadError::new(position, "the window is too small"))
+    }
+
+    /// The bytes of an index entry. Reads ahead into `window` as many of `following` as fit one request.
+    ///
+    /// # Errors
+    /// As [`bytes`](Self::bytes).
+    pub(crate) async fn entry_bytes(
+        &self,
+        window: &mut Window,
+        entry: &IndexEntry,
+        following: &[IndexEntry],
+    ) -> Result<View, ReadError> {
+        if let Some(found) = window.find(entry.position, entry.bytes as usize) {
+            return Ok(found);
+        }
+        let (start, limit) =
+            (entry.position / BLOCK as u64 * BLOCK as u64, self.scheduler.request_bytes(self.class));
+        let span = |next: &IndexEntry| next.position.checked_sub(start)?.checked_add(next.bytes.into());
+        let fitting = following.iter().map_while(|next| span(next).filter(|span| *span <= limit as u64));
+        let (count, ahead) = fitting.fold((0, 0), |(count, most), span| (count + 1, most.max(span as usize)));
+        // Behind the last entry lies the next partition's run, which a merge probably wants next.
+        let ahead = if count == following.len() { ahead.max(WINDOW_BYTES) } else { ahead };
+        self.bytes_near(window, ahead, entry.position, entry.bytes as usize).await
     }
 
     /// Some entries of the index, each checked by itself.
@@ -134,11 +155,23 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         first: u32,
         count: u32,
     ) -> Result<Vec<IndexEntry>, ReadError> {
+        self.entries_near(&mut Window::default(), 0, trailer, first, count).await
+    }
+
+    /// As [`entries`](Self::entries), through a window of at least `window_bytes`.
+    pub(crate) async fn entries_near(
+        &self,
+        window: &mut Window,
+        window_bytes: usize,
+        trailer: &Trailer,
+        first: u32,
+        count: u32,
+    ) -> Result<Vec<IndexEntry>, ReadError> {
         if u64::from(first) + u64::from(count) > u64::from(trailer.entry_count) {
             return Err(ReadError::new(trailer.footer_position, "the index has fewer entries"));
         }
         let position = trailer.footer_position + u64::from(first) * ENTRY_BYTES as u64;
-        let bytes = self.bytes(position, count as usize * ENTRY_BYTES).await?;
+        let bytes = self.bytes_near(window, window_bytes, position, count as usize * ENTRY_BYTES).await?;
         let each = bytes.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
         each.collect::<Result<_, _>>().map_err(|error| ReadError::new(position, error))
     }

@@ -12,6 +12,7 @@ use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::manifest::SegmentKind;
 use crate::metrics::ShardStats;
+use crate::scheduler::Class;
 use crate::shard::remote::{list_upload_backlog, set_remote_range};
 use crate::state::partitions::Partition;
 use crate::state::{Core, State};
@@ -73,7 +74,11 @@ pub(crate) fn stats<B: Backend>(core: &Core<B>) -> ShardStats {
         wal_files: state.wal.files() as u64,
         unsealed_bytes: state.wal.unsealed_bytes(),
         waiting_fetches: state.waiting_count as u64,
-        background_bytes: core.governor.bytes(),
+        background_bytes: core.scheduler.bytes(),
+        maintenance_backlog_bytes: core.scheduler.backpressure.segment_backlog(),
+        reads_throttled_ns: core.scheduler.throttled_ns(Class::Read),
+        maintenance_throttled_ns: core.scheduler.throttled_ns(Class::Maintenance),
+        uploads_throttled_ns: core.scheduler.throttled_ns(Class::Upload),
         ..core.metrics.borrow().snapshot()
     }
 }

@@ -17,7 +17,7 @@ use crate::mailbox::Mailbox;
 use crate::probe::keep_workers_off;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
-use crate::scheduler::governor::Pace;
+use crate::scheduler::Device;
 use crate::shard::turn::Shard;
 use crate::superblock::Superblock;
 
@@ -49,7 +49,7 @@ pub(crate) struct ThreadStart {
     pub strategy: CommitStrategy,
     pub lock: Arc<DirLock>,
     pub core: Option<usize>,
-    pub pace: Arc<Pace>,
+    pub device: Arc<Device>,
     pub channels: Channels,
 }
 
@@ -112,7 +112,7 @@ fn run_on<B: Backend>(backend: B, start: ThreadStart) {
         return;
     }
     let Ok(cut) = start.channels.decide.recv() else { return };
-    let opened = finish(&reactor, recovering, cut, start.pace, &start.config);
+    let opened = finish(&reactor, recovering, cut, start.device, &start.config);
     drop(reactor);
     match opened {
         Ok((shard, opened)) => {
@@ -128,10 +128,10 @@ fn finish<B: Backend>(
     reactor: &Reactor<B>,
     recovering: Recovering<B>,
     cut: Option<GroupNumber>,
-    pace: Arc<Pace>,
+    device: Arc<Device>,
     config: &Config,
 ) -> Result<(Shard<B>, Opened), RecoverError> {
-    reactor.block_on(finish_open(reactor, recovering, cut, pace, config))
+    reactor.block_on(finish_open(reactor, recovering, cut, device, config))
 }
 
 /// Makes the tail cache and the mailbox, and opens the shard on them.
@@ -139,7 +139,7 @@ pub(crate) async fn finish_open<B: Backend>(
     reactor: &Reactor<B>,
     recovering: Recovering<B>,
     cut: Option<GroupNumber>,
-    pace: Arc<Pace>,
+    device: Arc<Device>,
     config: &Config,
 ) -> Result<(Shard<B>, Opened), RecoverError> {
     let chunk_bytes = config.chunk_bytes();
@@ -151,7 +151,7 @@ pub(crate) async fn finish_open<B: Backend>(
     let shard = recovering.shard();
     let mailbox =
         Arc::new(Mailbox::new(shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake()));
-    let recovered = recovering.finish(cut, pace, mailbox.clone(), region).await?;
+    let recovered = recovering.finish(cut, device, mailbox.clone(), region).await?;
     let (shard, report) = Shard::start(recovered).await?;
     let partitions = {
         let state = shard.core.state();
@@ -170,6 +170,7 @@ fn live<B: Backend>(mut shard: Shard<B>) {
         if closing && shard.wind_down() {
             return;
         }
+        shard.await_burst();
         if !shard.turn() {
             // Closing rings once, and the shard may have been awake then.
             shard.park_unless(|| shard.mailbox().is_closing() != closing);

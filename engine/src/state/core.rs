@@ -16,7 +16,7 @@ use crate::mailbox::Mailbox;
 use crate::mailbox::append::AppendError;
 use crate::manifest::{Change, Manifest, ManifestError, ManifestFile};
 use crate::metrics::Metrics;
-use crate::scheduler::governor::Governor;
+use crate::scheduler::Scheduler;
 use crate::segment::files::SegmentFiles;
 use crate::state::State;
 use crate::state::polling::Polling;
@@ -43,7 +43,7 @@ pub(crate) struct Core<B: Backend> {
     pub manifest: Mutex<ManifestPair<B>>,
     /// The manifest's last durable revision.
     pub revision: Cell<u64>,
-    pub governor: Rc<Governor<B>>,
+    pub scheduler: Rc<Scheduler<B>>,
     /// Who reads from WAL files.
     pub leases: Leases,
     pub files: SegmentFiles<B>,

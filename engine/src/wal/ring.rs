@@ -12,6 +12,15 @@ use crate::wal::file_header::FileHeader;
 pub(crate) struct SpareFile {
     pub number: FileNumber,
     pub id: FileId,
+    /// Its blocks are written up to here, and only reserved from here on.
+    pub filled_to: u64,
+}
+
+impl SpareFile {
+    /// A file whose blocks are all written.
+    pub(crate) fn filled(number: FileNumber, id: FileId) -> SpareFile {
+        SpareFile { number, id, filled_to: u64::MAX }
+    }
 }
 
 /// The spare file that is being filled with zeros.

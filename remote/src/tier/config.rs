@@ -31,9 +31,8 @@ pub struct TierConfig {
     pub uploads_max: u32,
     /// Size of the cache for remote reads. Default: 64 MiB, enough for the read-ahead of several readers.
     pub cache_bytes: u64,
-    /// Most that readers get from the store while records are appended, bytes/s for each core that is no
-    /// shard's. 128 MiB/s: the appends' p99 was 1.0 to 1.2 times as long (`thalweg bench tier`). Together
-    /// they may always have half as much again as is uploaded, and without commits there is no bound.
+    /// Rate limit for remote reads while commits are active, bytes/s for each core without a shard. Default:
+    /// 128 MiB/s. Readers always get the minimum that the log's [`IoPolicy`](thalweg::IoPolicy) guarantees.
     pub read_bytes_per_core_s: u64,
     /// Most bytes that may wait for upload. Backpressure starts at 95%. Default: 64 GiB, an hour at 18 MB/s.
     pub backlog_bytes_max: u64,

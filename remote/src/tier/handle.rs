@@ -13,7 +13,7 @@ use super::config::{TierConfig, TierConfigError};
 use super::error::TierError;
 use super::manifest::lease::{LeaseTerms, UploadLease};
 use super::manifest::log::{ManifestLog, SharedCatalog};
-use super::read::quota::ReadQuota;
+use super::read::limit::ReadLimit;
 use super::read::reader::Reader;
 use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
@@ -134,9 +134,9 @@ impl Tier {
         let catalog = manifest.catalog().clone();
         let shared = Arc::new(Shared::default());
         let read_bytes_per_s = config.read_bytes_per_core_s.saturating_mul(log.spare_cores() as u64);
-        let quota = ReadQuota::new(read_bytes_per_s, shared.clone());
+        let limit = ReadLimit::new(read_bytes_per_s);
         let reader =
-            Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes, quota);
+            Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes, limit);
         let (commands, taken) = mpsc::channel(COMMANDS_MAX);
         let mut worker =
             Worker::new(log.clone(), store.clone(), manifest, reader, config.clone(), shared.clone(), taken);

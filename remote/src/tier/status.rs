@@ -125,11 +125,6 @@ impl Shared {
         }
     }
 
-    /// Bytes of the objects that were uploaded since the log was opened.
-    pub(crate) fn uploaded_bytes(&self) -> u64 {
-        self.lock().status.uploaded_bytes
-    }
-
     pub(crate) fn uploaded(&self, uploaded: &[Uploaded]) {
         let Counters { status, has_warned, .. } = &mut *self.lock();
         if std::mem::take(has_warned) {

@@ -226,7 +226,7 @@ fn readers_beside_appends_share_the_quota_and_get_on_even_if_they_are_impatient(
     }
     let cores = world.log().spare_cores() as u64;
     world.config.read_bytes_per_core_s = (QUOTA_BYTES_PER_S / cores).max(1 << 20);
-    world.reopen(); // and has uploaded nothing, which would add to the quota
+    world.reopen();
     let new = world.log().create("new", PartitionConfig::default()).unwrap();
     // Each gives up long before it is its turn, as a consumer's fetch does, and asks again.
     let read = async |name: &String| {

@@ -36,6 +36,9 @@ impl Seen {
                 stats.segments_merged,
                 stats.segments_removed,
                 stats.background_errors,
+                stats.appends_throttled_ns,
+                stats.reads_throttled_ns,
+                stats.maintenance_throttled_ns,
             ]
         };
         for (before, now) in self.stats.iter().zip(&stats) {

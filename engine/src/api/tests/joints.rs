@@ -43,8 +43,8 @@ impl Threadless {
         let (mut shards, mut opened) = (Vec::new(), Vec::new());
         for (reactor, recovering) in recovering {
             let cut = cuts.get(&recovering.shard()).copied();
-            let pace = crate::scheduler::governor::Pace::new();
-            let opening = finish_open(&reactor, recovering, cut, pace, &config);
+            let device = crate::scheduler::Device::new();
+            let opening = finish_open(&reactor, recovering, cut, device, &config);
             let (shard, of_shard) = reactor.block_on(opening).unwrap();
             shards.push(shard);
             opened.push(of_shard);

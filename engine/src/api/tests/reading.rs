@@ -23,7 +23,7 @@ fn open(disk: &SimDisk) -> (Shard<SimBackend>, Log) {
     let superblock = reactor.block_on(crate::recovery::open::superblock(&reactor, &config)).unwrap();
     let place = ShardPlace::new(ShardId(0), superblock);
     let recovering = reactor.block_on(Recovering::read(&reactor, place, config.clone())).unwrap();
-    let opening = finish_open(&reactor, recovering, None, crate::scheduler::governor::Pace::new(), &config);
+    let opening = finish_open(&reactor, recovering, None, crate::scheduler::Device::new(), &config);
     let (shard, opened) = reactor.block_on(opening).unwrap();
     (shard, crate::api::engine::make_log(&config, &[opened], 1).unwrap())
 }

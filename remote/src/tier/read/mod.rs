@@ -1,6 +1,6 @@
 //! The read path: fetches for offsets that are only in the object store, and verified reads of objects.
 
 pub(crate) mod check;
-pub(crate) mod quota;
+pub(crate) mod limit;
 pub(crate) mod ranges;
 pub(crate) mod reader;

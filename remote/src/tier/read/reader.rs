@@ -14,7 +14,7 @@ use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run};
 use thalweg::{BatchView, FileNumber, Offset, PartitionId, RemoteFetch, RemoteFrom, RemoteLog};
 use tokio::runtime::Handle;
 
-use super::quota::ReadQuota;
+use super::limit::ReadLimit;
 use super::ranges;
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
@@ -76,7 +76,7 @@ struct Inner {
     store: Arc<dyn ObjectStore>,
     catalog: SharedCatalog,
     cache: Cache<Key, Cached, ByBytes>,
-    quota: ReadQuota,
+    limit: ReadLimit,
     /// Where fetches would go on, and the first piece of that run which was not asked for ahead.
     places: Mutex<BTreeMap<(PartitionId, Offset), usize>>,
     warnings: LogThrottle,
@@ -120,7 +120,7 @@ fn in_pieces(entries: Vec<IndexEntry>) -> Index {
 
 impl RemoteLog for Reader {
     fn fetch(&self, fetch: RemoteFetch) {
-        self.0.quota.set_beside_commits(fetch.is_beside_commits());
+        self.0.limit.set_guaranteed(fetch.bytes_per_s_min());
         let reader = self.clone();
         self.0.runtime.spawn(async move { reader.answer(fetch).await });
     }
@@ -132,7 +132,7 @@ impl Reader {
         store: Arc<dyn ObjectStore>,
         catalog: SharedCatalog,
         cache_bytes: u64,
-        quota: ReadQuota,
+        limit: ReadLimit,
     ) -> Reader {
         let items = (cache_bytes / (64 << 10)).max(64) as usize;
         let mut options = OptionsBuilder::new();
@@ -146,7 +146,7 @@ impl Reader {
         let cache =
             Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
         let (places, warnings) = Default::default();
-        Reader(Arc::new(Inner { runtime, store, catalog, cache, quota, places, warnings }))
+        Reader(Arc::new(Inner { runtime, store, catalog, cache, limit, places, warnings }))
     }
 
     async fn answer(&self, fetch: RemoteFetch) {
@@ -209,7 +209,7 @@ impl Reader {
         if let RemoteFrom::Offset(offset) = fetch.from()
             && let Some(before) = self.went_on(fetch.partition(), offset)
         {
-            asked_to = if self.0.quota.is_crowded() { before } else { self.reach(&index, piece + 1) };
+            asked_to = if self.0.limit.is_crowded() { before } else { self.reach(&index, piece + 1) };
             // Read each piece ahead only once: when readers evict each other's pieces, repeating makes it
             // worse.
             self.read_ahead(fetch.partition(), placed, &index, before.max(piece + 1)..asked_to);
@@ -299,7 +299,7 @@ impl Reader {
             // sequence. A read that has waited for the limit goes ahead even if its fetch was cancelled, so
             // that the retry finds it cached.
             if !fetch.is_some_and(|fetch| matches!(fetch.from(), RemoteFrom::Timestamp(_))) {
-                self.0.quota.take(bytes_of(&index[piece])).await;
+                self.0.limit.take(bytes_of(&index[piece])).await;
             }
             self.read_piece(placed, &index[piece]).await
         };

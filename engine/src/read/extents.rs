@@ -1,0 +1,98 @@
+//! Groups the pieces that a fetch wants into device requests: a pure function.
+
+use thalweg_io::BLOCK;
+
+use crate::ids::{FileNumber, Offset};
+use crate::record::cut::Expected;
+
+/// The widest gap between two pieces that is cheaper to read over than to skip.
+const GAP_BYTES_MAX: u64 = 64 << 10;
+/// The most requests for one fetch. They are all issued at once.
+pub(super) const EXTENTS_MAX: usize = 16;
+
+/// Where some batches lie: an entry of a segment's index, or one batch in the WAL.
+#[derive(Debug)]
+pub(super) struct Place {
+    pub file: FileNumber,
+    pub position: u64,
+    pub len: u32,
+    pub expected: Expected,
+    /// Where a reader continues after it: past its last batch if compaction removed what followed.
+    pub next: Offset,
+}
+
+/// Whole blocks of one file, and the places in them. Never empty.
+#[derive(Debug)]
+pub(super) struct Extent {
+    pub file: FileNumber,
+    pub start: u64,
+    pub end: u64,
+    pub places: Vec<Place>,
+}
+
+/// Takes places in order while their blocks come to at most `total_max` bytes, in extents of at most
+/// `extent_max` bytes. The first place of the fetch, and of each extent, is taken whatever its size.
+pub(super) fn extents(places: impl Iterator<Item = Place>, extent_max: u64, total_max: u64) -> Vec<Extent> {
+    let (mut extents, mut total) = (Vec::<Extent>::new(), 0);
+    for place in places {
+        let start = place.position / BLOCK as u64 * BLOCK as u64;
+        // Positions come from the disk: a wrong one fails when it is read.
+        let end = start
+            .saturating_add((place.position - start + u64::from(place.len)).next_multiple_of(BLOCK as u64));
+        let joins = |last: &&mut Extent| {
+            let is_near =
+                start >= last.start && end >= last.end && start.saturating_sub(last.end) <= GAP_BYTES_MAX;
+            last.file == place.file && is_near && end - last.start <= extent_max
+        };
+        if let Some(last) = extents.last_mut().filter(joins) {
+            total += end - last.end;
+            if total > total_max {
+                break;
+            }
+            last.end = end;
+            last.places.push(place);
+        } else {
+            total += end - start;
+            if !extents.is_empty() && (total > total_max || extents.len() == EXTENTS_MAX) {
+                break;
+            }
+            extents.push(Extent { file: place.file, start, end, places: vec![place] });
+        }
+    }
+    extents
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Places are file, position and length; `want` has the number of them in each extent.
+    #[track_caller]
+    fn check(places: &[(u64, u64, u32)], extent_max: u64, total_max: u64, want: &[usize]) {
+        let place = |&(file, position, len): &(u64, u64, u32)| {
+            let expected = Expected { base: Offset(0), end: Offset(1), batches: 1 };
+            Place { file: FileNumber(file), position, len, expected, next: Offset(1) }
+        };
+        let found = extents(places.iter().map(place), extent_max, total_max);
+        assert_eq!(found.iter().map(|extent| extent.places.len()).collect::<Vec<_>>(), want);
+    }
+
+    #[test]
+    fn neighbours_share_a_request() {
+        check(&[], MIB, MIB, &[]);
+        check(&[(1, 0, 100), (1, 69_632, 100), (1, 143_360, 100)], MIB, MIB, &[2, 1]);
+        check(&[(1, 8192, 100), (1, 0, 100)], MIB, MIB, &[1, 1]);
+        check(&[(1, 0, 100), (2, 100, 100)], MIB, MIB, &[1, 1]);
+        check(&[(1, 0, 4096), (1, 4096, 4096), (1, 8192, 1)], 8192, MIB, &[2, 1]);
+    }
+
+    #[test]
+    fn a_fetch_is_bounded_but_never_empty() {
+        check(&[(1, 100, 1 << 20), (1, 2 * MIB, 1)], 4096, 4096, &[1]);
+        check(&[(1, 4000, 200), (1, 8100, 100)], MIB, 8192, &[1]);
+        let scattered: Vec<_> = (0..100).map(|nth| (1, nth * MIB, 100)).collect();
+        check(&scattered, MIB, MIB, &[1; EXTENTS_MAX]);
+    }
+}

@@ -1,0 +1,207 @@
+//! Admits a shard's background requests.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use event_listener::Event;
+use thalweg_io::{BLOCK, Backend, Nanos, Reactor, priority};
+
+use super::backpressure::Backpressure;
+use super::device::Device;
+use super::policy::{Class, IoPolicy, PERCENT_MIN, REQUEST_BYTES_MAX, SharedPolicy};
+
+/// Requests of one class that a shard has in flight, with and without commits.
+const DEPTH_THROTTLED: u32 = 2;
+const DEPTH_UNTHROTTLED: u32 = 16;
+/// A request counts as taking no longer than this, ns: one that met a stall of the device did not cause it.
+const REQUEST_NS_MAX: u64 = 20_000_000;
+/// A throttled request checks this often whether it still is, µs.
+const RECHECK_US: u64 = 5000;
+
+/// The settings that adjust the policy's shares.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// `segment.background_bytes_per_s`.
+    pub bytes_per_s_max: u64,
+    /// `segment.upload_percent_min`.
+    pub upload_percent_min: u32,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { bytes_per_s_max: u64::MAX, upload_percent_min: PERCENT_MIN }
+    }
+}
+
+/// One shard's scheduler.
+pub(crate) struct Scheduler<B: Backend> {
+    reactor: Reactor<B>,
+    device: Arc<Device>,
+    policy: Arc<SharedPolicy>,
+    limits: Limits,
+    queues: [Queue; Class::ALL.len()],
+    /// The smoothed size of a commit's write, bytes.
+    commit_bytes: Cell<u64>,
+    pub backpressure: Backpressure,
+    /// Held while a file is renamed and its directory synced.
+    pub naming: async_lock::Mutex<()>,
+}
+
+/// A shard's requests of one class.
+#[derive(Default)]
+struct Queue {
+    /// Held by the request that is next, so that requests start in order.
+    head: async_lock::Mutex<()>,
+    in_flight: Cell<u32>,
+    finished: Event,
+    /// The smoothed duration of a request, ns.
+    request_ns: Cell<u64>,
+    bytes: Cell<u64>,
+    throttled_ns: Cell<u64>,
+}
+
+/// Permission for one request. Drop it when the request has completed.
+pub(crate) struct Permit<'a, B: Backend> {
+    scheduler: &'a Scheduler<B>,
+    class: Class,
+    bytes: usize,
+    start: Nanos,
+}
+
+impl<B: Backend> Permit<'_, B> {
+    /// The most bytes that the request may have.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl<B: Backend> Drop for Permit<'_, B> {
+    fn drop(&mut self) {
+        self.scheduler.finish(self.class, self.bytes as u64, self.start);
+    }
+}
+
+impl<B: Backend> Scheduler<B> {
+    pub(crate) fn new(
+        reactor: Reactor<B>,
+        device: Arc<Device>,
+        policy: Arc<SharedPolicy>,
+        limits: Limits,
+    ) -> Scheduler<B> {
+        Scheduler {
+            reactor,
+            device,
+            policy,
+            limits,
+            commit_bytes: Cell::new(0),
+            queues: Default::default(),
+            backpressure: Backpressure::default(),
+            naming: async_lock::Mutex::new(()),
+        }
+    }
+
+    /// For work on a log that is not open, and so has no commits.
+    pub(crate) fn offline(reactor: Reactor<B>) -> Scheduler<B> {
+        Scheduler::new(reactor, Device::new(), Arc::default(), Limits::default())
+    }
+
+    pub(crate) fn reactor(&self) -> &Reactor<B> {
+        &self.reactor
+    }
+
+    /// Records a commit that starts at `now`: `batch_bytes` of batches, in a write of `wal_bytes`.
+    pub(crate) fn commit_started(&self, now: Nanos, batch_bytes: u64, wal_bytes: u64) {
+        self.device.commit_started(now, batch_bytes, wal_bytes);
+        self.backpressure.commit_started(now, wal_bytes);
+        self.commit_bytes.update(|smoothed| smoothed - smoothed / 16 + wal_bytes / 16);
+        priority::ask_for_way();
+    }
+
+    /// The typical size of this shard's commits, bytes; 0 if the device has none.
+    pub(crate) fn commit_bytes(&self) -> u64 {
+        if self.device.has_commits(self.reactor.now()) { self.commit_bytes.get() } else { 0 }
+    }
+
+    fn is_throttled(&self, class: Class) -> bool {
+        let is_urgent = class == Class::Maintenance && self.backpressure.is_maintenance_urgent();
+        !is_urgent && self.device.has_commits(self.reactor.now())
+    }
+
+    /// The guaranteed rate of a class, bytes/s; none if it is not throttled.
+    fn rate_min(&self, class: Class) -> Option<u64> {
+        self.is_throttled(class).then(|| self.device.rate_min(class))
+    }
+
+    /// The rate that readers are guaranteed whatever other limits say, bytes/s; none without commits.
+    pub(crate) fn read_rate_min(&self) -> Option<u64> {
+        let is_unlimited = self.policy.get() == IoPolicy::Throughput;
+        self.rate_min(Class::Read).map(|rate| if is_unlimited { u64::MAX } else { rate })
+    }
+
+    /// The largest request that a class may make now, a multiple of [`BLOCK`].
+    pub(crate) fn request_bytes(&self, class: Class) -> usize {
+        let Some(rate_min) = self.rate_min(class) else { return REQUEST_BYTES_MAX };
+        // Large enough to reach the guaranteed rate with a request in flight half of the time.
+        let needed = 2.0 * rate_min as f64 * self.queues[class as usize].request_ns.get() as f64 / 1e9;
+        let usual = self.policy.get().share(class).request_bytes;
+        (needed as usize).clamp(usual, REQUEST_BYTES_MAX).next_multiple_of(BLOCK)
+    }
+
+    /// Waits until a class may make a request: of `want` bytes, or of a smaller multiple of [`BLOCK`].
+    pub(crate) async fn permit(&self, class: Class, want: usize) -> Permit<'_, B> {
+        // Commits go first, and so do the requests that were waiting for this one's predecessor.
+        self.reactor.yield_now().await;
+        let (queue, asked) = (&self.queues[class as usize], self.reactor.now());
+        let _head = queue.head.lock().await;
+        loop {
+            let throttled = self.is_throttled(class);
+            let pause_us = self.device.next_start(class).since(self.reactor.now()) / 1000;
+            if queue.in_flight.get() >= if throttled { DEPTH_THROTTLED } else { DEPTH_UNTHROTTLED } {
+                queue.finished.listen().await;
+            } else if throttled && pause_us > 0 {
+                self.reactor.sleep_us(pause_us.min(RECHECK_US)).await;
+            } else {
+                let (limit, start) = (self.request_bytes(class), self.reactor.now());
+                // A short remainder is not worth a request of its own.
+                let bytes = if want <= limit + limit / 4 { want } else { limit };
+                queue.in_flight.update(|count| count + 1);
+                queue.bytes.update(|total| total + bytes as u64);
+                queue.throttled_ns.update(|total| total + start.since(asked) * u64::from(throttled));
+                return Permit { scheduler: self, class, bytes, start };
+            }
+        }
+    }
+
+    fn finish(&self, class: Class, bytes: u64, start: Nanos) {
+        let queue = &self.queues[class as usize];
+        let took_ns = self.reactor.now().since(start).min(REQUEST_NS_MAX);
+        queue.request_ns.update(|smoothed| smoothed - smoothed / 8 + took_ns / 8);
+        self.backpressure.request_finished(bytes, took_ns);
+        if let Some(rate_min) = self.rate_min(class) {
+            let percent_min = if class == Class::Upload { self.limits.upload_percent_min } else { 0 };
+            let percent = self.policy.get().share(class).percent.max(percent_min);
+            let by_share = if percent < 100 { took_ns * 100 / u64::from(percent) } else { 0 };
+            let at_rate = |bytes_per_s: u64| bytes * 1_000_000_000 / bytes_per_s;
+            self.device.charge(
+                class,
+                start,
+                by_share.max(at_rate(self.limits.bytes_per_s_max)).min(at_rate(rate_min)),
+            );
+        }
+        queue.in_flight.update(|count| count - 1);
+        queue.finished.notify(1);
+    }
+
+    /// Bytes that all classes have read and written.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.queues.iter().map(|queue| queue.bytes.get()).sum()
+    }
+
+    /// The total time that requests of a class have waited because of commits, ns.
+    pub(crate) fn throttled_ns(&self, class: Class) -> u64 {
+        self.queues[class as usize].throttled_ns.get()
+    }
+}
+
+#[cfg(test)]
+mod tests;

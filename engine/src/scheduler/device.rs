@@ -1,0 +1,86 @@
+//! What all shards on one device share: the commit load, and when each class may start its next request.
+//!
+//! Nothing here is locked, so a value may be slightly stale.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use thalweg_io::Nanos;
+
+use super::policy::Class;
+
+/// Commits count as active for four times the gap before the last one, within these bounds, ns.
+const ACTIVE_NS: (u64, u64) = (50_000_000, 1_000_000_000);
+/// The ingest rate is averaged over about this long, ns.
+const INGEST_WINDOW_NS: u64 = 100_000_000;
+/// Unused time that a class may make up for, ns: timers fire late.
+const CATCH_UP_NS: u64 = 1_000_000;
+
+/// One device of the host.
+#[derive(Debug, Default)]
+pub(crate) struct Device {
+    /// When the last commit started, and until when commits count as active, ns.
+    last_commit: AtomicU64,
+    active_until: AtomicU64,
+    /// The guaranteed rate of each class, bytes/s.
+    rates_min: [AtomicU64; Class::ALL.len()],
+    /// When each class may start its next request, ns.
+    next_start: [AtomicU64; Class::ALL.len()],
+}
+
+impl Device {
+    /// A device that no other log uses.
+    pub(crate) fn new() -> Arc<Device> {
+        Arc::default()
+    }
+
+    /// The device with this number. All engines of the process share it.
+    pub(crate) fn of_host(number: u64) -> Arc<Device> {
+        static DEVICES: Mutex<BTreeMap<u64, Weak<Device>>> = Mutex::new(BTreeMap::new());
+        // Nothing panics while it holds the lock.
+        let mut devices = DEVICES.lock().unwrap_or_else(PoisonError::into_inner);
+        devices.retain(|_, device| device.strong_count() > 0);
+        if let Some(known) = devices.get(&number).and_then(Weak::upgrade) {
+            return known;
+        }
+        let device = Device::new();
+        devices.insert(number, Arc::downgrade(&device));
+        device
+    }
+
+    /// Records a commit that starts at `now`: `batch_bytes` of batches, in a write of `wal_bytes`.
+    pub(super) fn commit_started(&self, now: Nanos, batch_bytes: u64, wal_bytes: u64) {
+        let gap_ns = now.since(Nanos(self.last_commit.fetch_max(now.0, Relaxed)));
+        let active_ns = gap_ns.saturating_mul(4).clamp(ACTIVE_NS.0, ACTIVE_NS.1);
+        self.active_until.fetch_max(now.0 + active_ns, Relaxed);
+        for class in Class::ALL {
+            // Maintenance prepares the WAL's files, so the padding of small commits counts for it.
+            let bytes = if class == Class::Maintenance { wal_bytes } else { batch_bytes };
+            let (rate, window) = (&self.rates_min[class as usize], INGEST_WINDOW_NS as f64);
+            let earned = rate.load(Relaxed) as f64 * window + (bytes * class.ingest_multiple()) as f64 * 1e9;
+            rate.store((earned / (window + gap_ns as f64)) as u64, Relaxed);
+        }
+    }
+
+    pub(super) fn has_commits(&self, now: Nanos) -> bool {
+        now.0 < self.active_until.load(Relaxed)
+    }
+
+    /// The guaranteed rate of a class, bytes/s. Never 0.
+    pub(super) fn rate_min(&self, class: Class) -> u64 {
+        self.rates_min[class as usize].load(Relaxed).max(1)
+    }
+
+    pub(super) fn next_start(&self, class: Class) -> Nanos {
+        Nanos(self.next_start[class as usize].load(Relaxed))
+    }
+
+    /// Charges a class for a request that began at `start`.
+    pub(super) fn charge(&self, class: Class, start: Nanos, cost_ns: u64) {
+        let next = &self.next_start[class as usize];
+        next.fetch_max(start.0.saturating_sub(CATCH_UP_NS), Relaxed);
+        next.fetch_add(cost_ns, Relaxed);
+    }
+}

@@ -1,0 +1,92 @@
+//! The classes of background I/O, and what each gets beside commits.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use serde::{Deserialize, Serialize};
+
+/// The largest background request, bytes. Devices gain nothing from larger ones.
+pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// The smallest share of the device's time that any class gets, percent.
+pub(crate) const PERCENT_MIN: u32 = 2;
+
+/// What a background request is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    /// A reader waits for it.
+    Read,
+    /// Sealing, merging, compaction, and preparing or removing files.
+    Maintenance,
+    /// A read for an upload to tiered storage.
+    Upload,
+}
+
+impl Class {
+    pub(super) const ALL: [Class; 3] = [Class::Read, Class::Maintenance, Class::Upload];
+
+    /// The guaranteed rate, as a multiple of the ingest rate. Maintenance gets more because it writes each
+    /// byte and reads it back, and an upload because it does not read while it sends.
+    pub(super) fn ingest_multiple(self) -> u64 {
+        match self {
+            Class::Read => 3,
+            Class::Maintenance | Class::Upload => 4,
+        }
+    }
+}
+
+/// How a log trades commit latency against the speed of reads from disk, maintenance and uploads.
+///
+/// Under every policy these run faster than records arrive, as long as the device has room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum IoPolicy {
+    /// Background I/O gets little more than its guaranteed minimum.
+    Latency,
+    /// Readers get half of the device's time, uploads a fifth and maintenance a tenth.
+    #[default]
+    Balanced,
+    /// Background I/O never pauses, and uses the largest requests.
+    Throughput,
+}
+
+/// What a class gets while commits are active, before its guaranteed minimum.
+pub(super) struct Share {
+    /// Of the device's time.
+    pub percent: u32,
+    pub request_bytes: usize,
+}
+
+impl IoPolicy {
+    pub(super) fn share(self, class: Class) -> Share {
+        let (percent, request_kib) = match (self, class) {
+            (IoPolicy::Latency, _) => (PERCENT_MIN, 64),
+            (IoPolicy::Balanced, Class::Read) => (50, 256),
+            (IoPolicy::Balanced, Class::Upload) => (20, 256),
+            (IoPolicy::Balanced, Class::Maintenance) => (10, 64),
+            (IoPolicy::Throughput, _) => (100, REQUEST_BYTES_MAX >> 10),
+        };
+        Share { percent, request_bytes: request_kib << 10 }
+    }
+}
+
+/// The policy of one shard, which any thread may change.
+#[derive(Debug)]
+pub(crate) struct SharedPolicy(AtomicU8);
+
+impl Default for SharedPolicy {
+    fn default() -> SharedPolicy {
+        SharedPolicy(AtomicU8::new(IoPolicy::default() as u8))
+    }
+}
+
+impl SharedPolicy {
+    pub(crate) fn set(&self, policy: IoPolicy) {
+        self.0.store(policy as u8, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> IoPolicy {
+        let all = [IoPolicy::Latency, IoPolicy::Balanced, IoPolicy::Throughput];
+        all[usize::from(self.0.load(Ordering::Relaxed))]
+    }
+}
