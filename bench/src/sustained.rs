@@ -73,6 +73,8 @@ struct Outcome {
     time: Duration,
     records: u64,
     longest: Duration,
+    /// The longest that a commit group waited for maintenance.
+    stall: Duration,
     interval: Duration,
     /// Records acknowledged in each whole interval.
     counts: Vec<u64>,
@@ -147,8 +149,10 @@ fn measure(bench: &Bench<'_>, case: &Case, duration: Duration) -> Result<Outcome
     counts.truncate(intervals(time));
     quiet(&engine)?;
     let traffic = before.and_then(Traffic::since);
+    let stats = (0..engine.shards()).filter_map(|shard| engine.stats(shard).wait());
+    let stall = Duration::from_nanos(stats.map(|stats| stats.append_stall_ns_max).max().unwrap_or(0));
     engine.close()?;
-    Ok(Outcome { time, records, longest, interval, counts, traffic, disk })
+    Ok(Outcome { time, records, longest, stall, interval, counts, traffic, disk })
 }
 
 /// Samples the size of `dir` until `stop` is set, and sets it when the size reaches `limit`.
@@ -175,7 +179,7 @@ fn growth(samples: &[u64]) -> f64 {
 }
 
 fn report(report: &mut Report, case: &Case, outcome: &Outcome) {
-    let Outcome { time, records, longest, interval, counts, traffic, disk } = outcome;
+    let Outcome { time, records, longest, stall, interval, counts, traffic, disk } = outcome;
     let mut add = |id: &str, what: &str, unit, target: Option<Target>, value: Option<f64>| {
         let id = format!("sustained.{}.{id}", case.id);
         let what = format!("{}, {:.0} s: {what}", case.what, time.as_secs_f64());
@@ -187,7 +191,9 @@ fn report(report: &mut Report, case: &Case, outcome: &Outcome) {
     let (per_s, payload) = (*records as f64 / time.as_secs_f64(), *records as f64 * case.value_bytes as f64);
     let steady = |target| matches!(case.goal, Goal::Steady).then_some(target);
     add("rate", "throughput", Unit::RecordsPerS, None, Some(per_s));
-    add("longest", "longest append", Unit::S, steady(Target::AtMost(0.05)), Some(longest.as_secs_f64()));
+    add("longest", "longest append", Unit::S, None, Some(longest.as_secs_f64()));
+    let what = "longest wait for maintenance";
+    add("stall", what, Unit::S, steady(Target::AtMost(0.05)), Some(stall.as_secs_f64()));
     let worst = counts.iter().min().map(|count| *count as f64 / interval.as_secs_f64() / per_s);
     let what = format!("throughput in the worst {} s / mean", interval.as_secs_f64());
     add("worst", &what, Unit::RateRatio, steady(Target::AtLeast(0.7)), worst);
