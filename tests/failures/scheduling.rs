@@ -102,7 +102,9 @@ fn compaction_that_fails_does_not_slow_appends() {
         host.disk.plan(FaultRule::new(OpKind::Open, Effect::Error(5)).on(".log").always());
         flat_out(&mut host, &p, 30).await;
         let stats = host.stats().await;
-        assert!(stats.background_errors > 0 && stats.maintenance_backlog_bytes == 0, "{stats:?}");
+        assert!(stats.background_errors > 0 && stats.maintenance_backlog_bytes > 20 * MIB, "{stats:?}");
+        // At the 4 MB/s that such a backlog would allow, this is seconds.
+        assert!(stats.appends_throttled_ns < 100_000_000, "{stats:?}");
     });
 }
 
@@ -131,6 +133,26 @@ fn wal_files_are_zero_filled_only_for_small_commits() {
         host.open().await;
         let p = host.partition("p");
         assert_eq!(host.describe(&p).await.flushed, Offset(1200));
+    });
+}
+
+#[test]
+fn the_log_gets_a_spare_file_that_is_still_being_zero_filled() {
+    on_disks(async |mut host| {
+        host.config().segment.seal_age_max_ms = 600_000;
+        host.open().await;
+        host.log().set_io_policy(IoPolicy::Latency);
+        let p = host.create("p").await;
+        // Preparing a file takes about as long as using one up, so the log meets the zeros.
+        for delay_ms in 0..10 {
+            host.disk.clear_faults();
+            host.disk.plan(FaultRule::new(OpKind::Allocate, Effect::Delay(delay_ms * 1_000_000)).always());
+            for _ in 0..300 {
+                host.append(&p, Record::new(vec![b'v'; 3500])).await;
+            }
+        }
+        let stats = host.stats().await;
+        assert!(stats.files_promoted > 10 && stats.append_stall_ns_max < 20_000_000, "{stats:?}");
     });
 }
 

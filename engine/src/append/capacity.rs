@@ -69,6 +69,7 @@ impl<B: Backend> Committer<B> {
         let due = state.wal.active.as_ref().is_some_and(|active| active.batch_bytes > 0);
         // Without a spare that is ready it is asked for again: nobody is woken to ask at once.
         if due && state.wal.roll(salt, now_ms) {
+            self.core.scheduler.backpressure.set_lacks_spare(false);
             self.core.maintain.notify(usize::MAX);
         }
     }

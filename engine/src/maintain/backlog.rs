@@ -2,11 +2,12 @@
 
 use thalweg_io::Backend;
 
-use crate::maintain::choose::{due_compaction, is_sparse};
+use crate::maintain::choose::{NEW_BYTES_MAX, Scope, due_compaction, is_sparse};
 use crate::maintain::due::files_max;
+use crate::maintain::setbacks::Setbacks;
 use crate::maintain::walk::walk_partitions;
+use crate::state::Core;
 use crate::state::failures::Job;
-use crate::state::{Core, SegmentState};
 use crate::wal::ring::WalRing;
 
 /// Segment backlog that slows no producer, in WAL files: enough for several sealing steps.
@@ -24,30 +25,38 @@ pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, wal: &WalRing) {
 }
 
 /// Counts the bytes of segments that wait to be removed, rewritten or compacted. Work that maintenance can't
-/// do, because it fails or lacks space, does not count: slowing producers would not help it.
-pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>) {
-    let (mut backlog, mut tolerated) = (0, 0);
-    if core.state().is_merging && core.state().partitions.has_compacted() {
+/// do, because it fails or lacks space, is *blocked*: slowing producers would not help it.
+pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>, setbacks: &Setbacks) {
+    let scope = Scope::new(core, setbacks);
+    let (mut backlog, mut blocked, mut tolerated) = (0u64, 0u64, 0u64);
+    let mut count = |bytes: u64, is_possible: bool| {
+        let sum = if is_possible { &mut backlog } else { &mut blocked };
+        *sum = sum.saturating_add(bytes);
+    };
+    if core.state().partitions.has_compacted() {
         let now_ms = core.reactor.wall_ms();
         walk_partitions(core, |id, partition| {
-            if let Some((_, due)) = due_compaction(&core.state(), id, partition, now_ms) {
-                backlog += due.dirty_bytes;
-                // Compaction waits for this much on purpose, because it rewrites the clean part each time.
-                tolerated += 2 * due.clean_bytes;
-            }
+            let Some((runs, due)) = due_compaction(&core.state(), id, partition, now_ms) else { return };
+            let input = due.clean_bytes + due.dirty_bytes.min(NEW_BYTES_MAX);
+            count(
+                due.dirty_bytes,
+                scope.fits(input, input) && !runs.iter().any(|run| scope.has_failed(run.file)),
+            );
+            // Compaction waits for dirty bytes on purpose, because it rewrites the clean ones each time.
+            tolerated += 2 * due.clean_bytes;
         })
         .await;
     }
     let state = core.state();
-    let is_garbage = |segment: &&SegmentState| match segment.live_runs {
-        _ if segment.arriving => false,
-        0 => !state.failures.is_retrying(Job::Retain),
-        _ => state.is_merging && is_sparse(segment, &core.config.segment),
-    };
-    let garbage = state.segments.values().filter(is_garbage);
-    backlog +=
-        garbage.map(|segment| segment.meta.batch_bytes.saturating_sub(segment.live_bytes)).sum::<u64>();
-    let live_bytes: u64 = state.segments.values().map(|segment| segment.live_bytes).sum();
-    tolerated += TOLERATED_FILES * state.wal.file_bytes + live_bytes / TOLERATED_ONE_IN;
-    core.scheduler.backpressure.set_segment_backlog(backlog, tolerated);
+    for segment in state.segments.values().filter(|segment| !segment.arriving) {
+        let (live, all) = (segment.live_bytes, segment.meta.batch_bytes);
+        if segment.live_runs == 0 {
+            count(all, !state.failures.is_retrying(Job::Retain));
+        } else if is_sparse(segment, &core.config.segment) {
+            count(all - live, scope.fits(live, all) && !scope.has_failed(segment.meta.file));
+        }
+        tolerated += live / TOLERATED_ONE_IN;
+    }
+    tolerated += TOLERATED_FILES * state.wal.file_bytes;
+    core.scheduler.backpressure.set_segment_backlog(backlog, blocked, tolerated);
 }

@@ -16,10 +16,10 @@ use crate::state::{Core, SegmentState, State};
 
 /// Bytes of new runs that one compaction looks at, if no more are compacted already: what is behind the keys
 /// that it remembers is copied for nothing.
-const NEW_BYTES_MAX: u64 = 1 << 30;
+pub(super) const NEW_BYTES_MAX: u64 = 1 << 30;
 
 /// What may be rewritten at present.
-struct Scope<'a> {
+pub(super) struct Scope<'a> {
     setbacks: &'a Setbacks,
     now: Nanos,
     /// Bytes that are free on the disk.
@@ -28,9 +28,21 @@ struct Scope<'a> {
     reserve: u64,
 }
 
-impl Scope<'_> {
+impl<'a> Scope<'a> {
+    pub(super) fn new<B: Backend>(core: &Core<B>, setbacks: &'a Setbacks) -> Scope<'a> {
+        // The log goes first: it may need a file while this is written, and another soon after.
+        let reserve = 2 * core.state().wal.file_bytes;
+        let free_bytes = core.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
+        Scope { setbacks, now: core.reactor.now(), free_bytes, reserve }
+    }
+
+    /// Whether a rewrite of `file` failed recently.
+    pub(super) fn has_failed(&self, file: FileNumber) -> bool {
+        self.setbacks.rests(file, self.now)
+    }
+
     fn has(&self, segment: &SegmentState) -> bool {
-        segment.is_settled() && !self.setbacks.rests(segment.meta.file, self.now)
+        segment.is_settled() && !self.has_failed(segment.meta.file)
     }
 
     /// Whether all of `files` may be rewritten at once.
@@ -43,7 +55,7 @@ impl Scope<'_> {
     }
 
     /// Whether what is live of segments fits on the disk beside them.
-    fn fits(&self, live_bytes: u64, batch_bytes: u64) -> bool {
+    pub(super) fn fits(&self, live_bytes: u64, batch_bytes: u64) -> bool {
         // What frees more than it takes may take the last.
         let reserve = if live_bytes < batch_bytes / 2 { 0 } else { self.reserve };
         live_bytes <= self.free_bytes.saturating_sub(reserve)
@@ -165,10 +177,7 @@ fn to_compact(
 
 /// Which segments to rewrite next, if any; those of a partition whose keys were written over last.
 pub(super) async fn pick_merge<B: Backend>(core: &Core<B>, setbacks: &Setbacks) -> Option<Vec<FileNumber>> {
-    // The log goes first: it may need a file while this is written, and another soon after.
-    let reserve = 2 * core.state().wal.file_bytes;
-    let free_bytes = core.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
-    let scope = Scope { setbacks, now: core.reactor.now(), free_bytes, reserve };
+    let scope = Scope::new(core, setbacks);
     let picked = pick(&core.state(), &core.config.segment, &scope);
     if picked.is_some() || !core.state().partitions.has_compacted() {
         return picked;

@@ -94,9 +94,10 @@ pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
     core.maintenance_tasks.set(5);
     core.reactor.spawn(keep_spares(core.clone()));
     core.reactor.spawn(keep_sealed(core.clone()));
-    core.reactor.spawn(keep_retention(core.clone()));
+    let setbacks = Rc::<RefCell<Setbacks>>::default();
+    core.reactor.spawn(keep_retention(core.clone(), setbacks.clone()));
     core.reactor.spawn(keep_removed(core.clone()));
-    core.reactor.spawn(merge(core.clone()));
+    core.reactor.spawn(merge(core.clone(), setbacks));
     start_watching(core);
 }
 
@@ -206,10 +207,11 @@ async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// Enforces retention, and measures the backlog that this and the merge task leave.
-async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
+async fn keep_retention<B: Backend>(core: Rc<Core<B>>, setbacks: Rc<RefCell<Setbacks>>) {
     while !core.is_stopping() {
         enforce_retention(&core).await;
-        update_segment_backlog(&core).await;
+        let setbacks = setbacks.borrow().clone();
+        update_segment_backlog(&core, &setbacks).await;
         let interval_us = core.config.segment.check_interval_ms * 1000;
         let is_behind = core.scheduler.backpressure.slows_for_segments();
         wait_for_work(&core, if is_behind { interval_us.min(BEHIND_RECHECK_US) } else { interval_us }).await;
@@ -236,13 +238,11 @@ async fn keep_removed<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// Merges and compacts.
-async fn merge<B: Backend>(core: Rc<Core<B>>) {
-    let mut setbacks = Setbacks::default();
+async fn merge<B: Backend>(core: Rc<Core<B>>, shared: Rc<RefCell<Setbacks>>) {
     while !core.is_stopping() {
+        let setbacks = shared.borrow().clone();
         let retries_later = setbacks.any_rests(core.reactor.now());
-        let picked = pick_merge(&core, &setbacks).await;
-        core.state_mut().is_merging = picked.is_some();
-        let Some(inputs) = picked else {
+        let Some(inputs) = pick_merge(&core, &setbacks).await else {
             if !retries_later {
                 // The segments that failed are gone, or need no merge any more.
                 core.state_mut().failures.succeeded(Job::Merge);
@@ -256,8 +256,7 @@ async fn merge<B: Backend>(core: Rc<Core<B>>) {
                     MaintainError::Segment { file, .. } => std::slice::from_ref(file),
                     _ => &inputs,
                 };
-                core.state_mut().is_merging = false;
-                setbacks.note(at_fault, core.reactor.now());
+                shared.borrow_mut().note(at_fault, core.reactor.now());
                 if !record_failure(&core, Job::Merge, &error) {
                     break;
                 }

@@ -224,7 +224,7 @@ async fn write_zeros<B: Backend>(core: &Core<B>, spare: SpareFile) -> io::Result
     }
     core.reactor.run(Op::Sync { file }).await?;
     if let Some(spare) = core.state_mut().wal.spares.iter_mut().find(|spare| spare.number == number) {
-        spare.filled_to = at;
+        spare.filled_to = spare.filled_to.max(at);
     }
     if !set_writing(&core.state, number, false) {
         core.mailbox.wake();

@@ -11,13 +11,14 @@ const REST_US: u64 = 1_000_000;
 /// The longest rest, µs.
 const REST_US_MAX: u64 = 3600 * 1_000_000;
 
+#[derive(Clone)]
 struct Setback {
     rest_us: u64,
     until: Nanos,
 }
 
 /// The segments that rest, and for how long.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Setbacks(BTreeMap<FileNumber, Setback>);
 
 impl Setbacks {

@@ -76,7 +76,13 @@ pub(super) async fn read_runs<B: Backend>(
     let places = opened.iter().flat_map(|(run, index, _)| places_of(run, index, target));
     let next = opened.last().map_or(bounds.from, |(run, ..)| run.end_offset);
     let nothing = Read { pieces: Vec::new(), next, file: runs[0].file };
-    read_places(core, request, places, &files, bounds, nothing).await
+    match read_places(core, request, places, &files, bounds, nothing).await {
+        // The first run had nothing left to read. The next fetch starts in the one that failed.
+        Err((file, _)) if file != runs[0].file => {
+            Ok(Read { pieces: Vec::new(), next: runs[0].end_offset, file: runs[0].file })
+        }
+        read => read,
+    }
 }
 
 /// The entries of a run's index from `target` on.

@@ -154,7 +154,6 @@ impl Found<'_> {
             halted: None,
             out_of_space: false,
             failures: Failures::default(),
-            is_merging: false,
             roll_wanted: false,
             closing: false,
         }

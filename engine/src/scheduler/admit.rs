@@ -66,6 +66,8 @@ pub(crate) struct Permit<'a, B: Backend> {
     class: Class,
     bytes: usize,
     start: Nanos,
+    /// A request that started unthrottled is not charged: it overlapped many others.
+    throttled: bool,
 }
 
 impl<B: Backend> Permit<'_, B> {
@@ -77,7 +79,7 @@ impl<B: Backend> Permit<'_, B> {
 
 impl<B: Backend> Drop for Permit<'_, B> {
     fn drop(&mut self) {
-        self.scheduler.finish(self.class, self.bytes as u64, self.start);
+        self.scheduler.finish(self.class, self.bytes as u64, self.start, self.throttled);
     }
 }
 
@@ -155,7 +157,7 @@ impl<B: Backend> Scheduler<B> {
         let _head = queue.head.lock().await;
         loop {
             let throttled = self.is_throttled(class);
-            let pause_us = self.device.next_start(class).since(self.reactor.now()) / 1000;
+            let pause_us = self.device.pause_ns(class, self.reactor.now()) / 1000;
             if queue.in_flight.get() >= if throttled { DEPTH_THROTTLED } else { DEPTH_UNTHROTTLED } {
                 queue.finished.listen().await;
             } else if throttled && pause_us > 0 {
@@ -167,17 +169,17 @@ impl<B: Backend> Scheduler<B> {
                 queue.in_flight.update(|count| count + 1);
                 queue.bytes.update(|total| total + bytes as u64);
                 queue.throttled_ns.update(|total| total + start.since(asked) * u64::from(throttled));
-                return Permit { scheduler: self, class, bytes, start };
+                return Permit { scheduler: self, class, bytes, start, throttled };
             }
         }
     }
 
-    fn finish(&self, class: Class, bytes: u64, start: Nanos) {
+    fn finish(&self, class: Class, bytes: u64, start: Nanos, throttled: bool) {
         let queue = &self.queues[class as usize];
         let took_ns = self.reactor.now().since(start).min(REQUEST_NS_MAX);
         queue.request_ns.update(|smoothed| smoothed - smoothed / 8 + took_ns / 8);
         self.backpressure.request_finished(bytes, took_ns);
-        if let Some(rate_min) = self.rate_min(class) {
+        if let Some(rate_min) = self.rate_min(class).filter(|_| throttled) {
             let percent_min = if class == Class::Upload { self.limits.upload_percent_min } else { 0 };
             let percent = self.policy.get().share(class).percent.max(percent_min);
             let by_share = if percent < 100 { took_ns * 100 / u64::from(percent) } else { 0 };

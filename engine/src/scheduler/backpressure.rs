@@ -1,17 +1,17 @@
 //! Slows appends gradually when maintenance falls behind, instead of stopping them when the WAL is full.
 //!
-//! The *pressure* `p` runs from 0 to 1. After a commit group starts, the next waits for `p / (1 - p)` times
-//! the device time that its bytes are worth. The ingest rate so settles where maintenance keeps up, and a
-//! producer with a light load does not notice.
+//! The *pressure* is 0 up to the tolerated backlog, and 1 at twice that. After a commit group starts, the
+//! next waits for `64^pressure - 1` times the device time that its bytes are worth. The ingest rate so
+//! settles where maintenance keeps up, and a producer with a light load does not notice.
 
 use std::cell::Cell;
 
 use thalweg_io::Nanos;
 
-/// At full pressure, appends get this fraction of the device's speed.
-const SLOWDOWN_MAX: f64 = 64.0;
-/// The longest delay after one commit group, ns.
-const DELAY_NS_MAX: u64 = 100_000_000;
+/// Appends are slowed by this factor for each unit of pressure.
+const SLOWDOWN: f64 = 64.0;
+/// The longest delay per byte, ns: appends always get 4 MB/s.
+const DELAY_NS_PER_BYTE_MAX: f64 = 250.0;
 /// Smaller requests show the device's latency, not its speed.
 const SAMPLE_BYTES_MIN: u64 = 64 << 10;
 
@@ -26,6 +26,7 @@ pub(crate) struct Backpressure {
     resume_at: Cell<Nanos>,
     appended_bytes: Cell<u64>,
     debt: Cell<Debt>,
+    blocked_bytes: Cell<u64>,
 }
 
 impl Default for Backpressure {
@@ -39,13 +40,13 @@ impl Default for Backpressure {
             resume_at: Cell::new(Nanos(0)),
             appended_bytes: Cell::new(0),
             debt: Cell::default(),
+            blocked_bytes: Cell::new(0),
         }
     }
 }
 
-/// 0 up to `tolerated`, rising to 1 at twice that.
 fn pressure(backlog: u64, tolerated: u64) -> f64 {
-    (backlog as f64 / tolerated.max(1) as f64 - 1.0).clamp(0.0, 1.0)
+    (backlog as f64 / tolerated.max(1) as f64 - 1.0).max(0.0)
 }
 
 impl Backpressure {
@@ -59,15 +60,17 @@ impl Backpressure {
         self.lacks_spare.set(lacks_spare);
     }
 
-    /// `backlog` bytes of segments wait to be rewritten or removed.
-    pub(crate) fn set_segment_backlog(&self, backlog: u64, tolerated: u64) {
+    /// Bytes of segments wait to be rewritten or removed: `backlog` that maintenance can work on, and
+    /// `blocked` that it can't.
+    pub(crate) fn set_segment_backlog(&self, backlog: u64, blocked: u64, tolerated: u64) {
+        self.blocked_bytes.set(blocked);
         let debt = self.debt.get().updated(backlog, self.appended_bytes.take(), tolerated);
         self.debt.set(debt);
         self.segment_pressure.set(pressure(debt.owed, tolerated));
     }
 
     pub(crate) fn segment_backlog(&self) -> u64 {
-        self.debt.get().backlog
+        self.debt.get().backlog.saturating_add(self.blocked_bytes.get())
     }
 
     pub(crate) fn slows_for_segments(&self) -> bool {
@@ -92,8 +95,8 @@ impl Backpressure {
     pub(super) fn commit_started(&self, now: Nanos, bytes: u64) {
         self.appended_bytes.update(|total| total + bytes);
         let (pressure, (size, time)) = (self.pressure(), self.sample.get());
-        let slowdown = (pressure / (1.0 - pressure)).min(SLOWDOWN_MAX);
-        let delay_ns = ((bytes as f64 * time / size * slowdown) as u64).min(DELAY_NS_MAX);
+        let slowdown = if pressure > 0.0 { SLOWDOWN.powf(pressure) - 1.0 } else { 0.0 };
+        let delay_ns = (bytes as f64 * (time / size * slowdown).min(DELAY_NS_PER_BYTE_MAX)) as u64;
         self.resume_at.set(Nanos(if delay_ns > 0 { now.0 + delay_ns } else { 0 }));
     }
 
@@ -114,9 +117,10 @@ struct Debt {
 }
 
 impl Debt {
-    fn updated(self, backlog: u64, appended: u64, pending_max: u64) -> Debt {
-        let pending = (self.pending + appended).min(pending_max);
-        let caused = backlog.saturating_sub(self.backlog).min(pending);
+    fn updated(self, backlog: u64, appended: u64, step_max: u64) -> Debt {
+        let (pending, growth) =
+            ((self.pending + appended).min(step_max), backlog.saturating_sub(self.backlog));
+        let caused = if growth > step_max { 0 } else { growth.min(pending) };
         let owed = (self.owed + caused).saturating_sub(self.backlog.saturating_sub(backlog));
         Debt { backlog, owed, pending: pending - caused }
     }
@@ -136,13 +140,12 @@ mod tests {
     #[test]
     fn the_delay_grows_with_pressure_and_bytes_and_is_bounded() {
         let backpressure = Backpressure::default();
-        let delays = [0, 100, 150, 180, 200, 1000].map(|backlog| {
+        let delays = [0, 100, 117, 150, 200, 1_000_000].map(|backlog| {
             backpressure.set_wal_backlog(backlog, 100);
             (delay_ns(&backpressure, 1000) as f64 / 1000.0).round()
         });
-        assert_eq!(delays, [0.0, 0.0, 1.0, 4.0, SLOWDOWN_MAX, SLOWDOWN_MAX]);
-        assert_eq!(delay_ns(&backpressure, 10), 640);
-        assert_eq!(delay_ns(&backpressure, 1 << 30), DELAY_NS_MAX);
+        assert_eq!(delays, [0.0, 0.0, 1.0, 7.0, 63.0, DELAY_NS_PER_BYTE_MAX]);
+        assert_eq!(delay_ns(&backpressure, 10), 2500);
     }
 
     #[test]
@@ -153,7 +156,7 @@ mod tests {
             backpressure.request_finished(MIB, 10 * MIB);
             backpressure.request_finished(4096, 1_000_000);
         }
-        assert!(delay_ns(&backpressure, 1000).abs_diff(10_000) < 10);
+        assert!(delay_ns(&backpressure, 1000).abs_diff(70_000) < 70);
     }
 
     #[test]
@@ -161,10 +164,10 @@ mod tests {
         let backpressure = Backpressure::default();
         for step in 1..=15 {
             delay_ns(&backpressure, 10 * MIB);
-            backpressure.set_segment_backlog(step * 10 * MIB, 100 * MIB);
+            backpressure.set_segment_backlog(step * 10 * MIB, 0, 100 * MIB);
         }
         assert_eq!(backpressure.pressure(), 0.5);
-        backpressure.set_segment_backlog(90 * MIB, 100 * MIB);
+        backpressure.set_segment_backlog(90 * MIB, 0, 100 * MIB);
         assert_eq!(delay_ns(&backpressure, MIB), 0);
     }
 
@@ -172,9 +175,10 @@ mod tests {
     fn a_sudden_backlog_that_shrinks_does_not_slow_appends() {
         let backpressure = Backpressure::default();
         delay_ns(&backpressure, 1000 * MIB);
+        backpressure.set_segment_backlog(90 * MIB, 0, 100 * MIB);
         for step in 0..1000 {
             assert_eq!(delay_ns(&backpressure, 10 * MIB), 0, "step {step}");
-            backpressure.set_segment_backlog((100_000 - step * 20) * MIB, 100 * MIB);
+            backpressure.set_segment_backlog((100_000 - step * 20) * MIB, 0, 100 * MIB);
         }
     }
 }

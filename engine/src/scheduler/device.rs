@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use thalweg_io::Nanos;
 
-use super::policy::Class;
+use super::policy::{Class, REQUEST_BYTES_MAX};
 
 /// Commits count as active for four times the gap before the last one, within these bounds, ns.
 const ACTIVE_NS: (u64, u64) = (50_000_000, 1_000_000_000);
@@ -73,8 +73,12 @@ impl Device {
         self.rates_min[class as usize].load(Relaxed).max(1)
     }
 
-    pub(super) fn next_start(&self, class: Class) -> Nanos {
-        Nanos(self.next_start[class as usize].load(Relaxed))
+    /// How long a class must wait before its next request, ns.
+    pub(super) fn pause_ns(&self, class: Class, now: Nanos) -> u64 {
+        // The guaranteed rate may have risen since the class was charged.
+        let pause_max = 2 * REQUEST_BYTES_MAX as u64 * 1_000_000_000 / self.rate_min(class);
+        let next_start = self.next_start[class as usize].fetch_min(now.0 + pause_max, Relaxed);
+        Nanos(next_start).since(now).min(pause_max)
     }
 
     /// Charges a class for a request that began at `start`.

@@ -1,6 +1,6 @@
 //! The I/O scheduler: how commits share a device with reads, maintenance and uploads.
 //!
-//! Commits never wait for the scheduler. All other disk I/O asks it first. While commits are active:
+//! Commits go straight to the device. All other disk I/O asks the scheduler first. While commits are active:
 //!
 //! 1. Each [`Class`] gets a share of the device's time: after a request that took `t`, the class may start
 //!    its next one at `t / share`. The shares depend on the [`IoPolicy`].

@@ -46,7 +46,7 @@ pub enum IoPolicy {
     /// Readers get half of the device's time, uploads a fifth and maintenance a tenth.
     #[default]
     Balanced,
-    /// Background I/O never pauses, and uses the largest requests.
+    /// Background I/O may take all of the device's time, in the largest requests.
     Throughput,
 }
 

@@ -89,8 +89,6 @@ pub(crate) struct State {
     pub out_of_space: bool,
     /// Background jobs that are failing.
     pub failures: Failures,
-    /// The merge task has found work, and its last attempt did not fail.
-    pub is_merging: bool,
     /// The active WAL file has been open for long enough.
     pub roll_wanted: bool,
     /// The engine is closing: nothing new is started in the background.

@@ -96,16 +96,20 @@ impl WalRing {
         self.active.as_ref().is_some_and(room)
     }
 
-    /// Takes a spare file: one that is full of zeros, else the one that is being filled, as soon as
+    /// Takes a spare file: the one with the most zeros, else the one that is being filled, as soon as
     /// nothing is being written to it.
     fn take_spare(&mut self) -> Option<SpareFile> {
-        let Some(filling) = &mut self.filling else { return self.spares.pop_front() };
-        let filled = self.spares.iter().position(|spare| spare.number != filling.number);
-        if let Some(index) = filled {
+        let idle = self.spares.iter().enumerate().filter(|(_, spare)| !self.is_filling(spare.number));
+        if let Some((index, _)) =
+            idle.min_by_key(|(_, spare)| self.file_bytes.saturating_sub(spare.filled_to))
+        {
             return self.spares.remove(index);
         }
+        let filling = self.filling.as_mut()?;
         filling.wanted = true;
         if filling.writing {
+            // Otherwise the filling would start again before the log can take the file.
+            self.spares.iter_mut().for_each(|spare| spare.filled_to = self.file_bytes);
             return None;
         }
         self.filling = None;

@@ -100,6 +100,20 @@ fn maintenance_that_is_behind_is_not_throttled() {
 }
 
 #[test]
+fn requests_that_started_before_the_commits_are_not_charged() {
+    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+    let scheduler = Scheduler::offline(reactor.clone());
+    reactor.block_on(async {
+        let early = scheduler.permit(Class::Read, REQUEST_BYTES_MAX).await;
+        reactor.sleep_us(10_000).await;
+        scheduler.commit_started(reactor.now(), 100, 4096);
+        drop(early);
+        drop(scheduler.permit(Class::Read, REQUEST_BYTES_MAX).await);
+    });
+    assert_eq!(scheduler.throttled_ns(Class::Read), 0);
+}
+
+#[test]
 fn throttling_ends_a_second_after_the_last_commit() {
     let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
     let scheduler = Scheduler::offline(reactor.clone());
