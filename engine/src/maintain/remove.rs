@@ -11,9 +11,11 @@ use crate::scheduler::Class;
 use crate::state::failures::Job;
 use crate::state::{Core, State};
 
-/// A file is freed in steps of this many times the scheduler's request size. With the mount option `discard`,
-/// a commit waits behind a step: on a virtual disk 17 ms for 32 MiB, and 1 ms for 1 MiB.
-const STEP_REQUESTS: u64 = 16;
+/// A file is freed in steps of this size. With the mount option `discard`, a commit waits behind a step: on a
+/// virtual disk 1 ms for 1 MiB, and 17 ms for 32 MiB.
+const STEP_BYTES: u64 = 1 << 20;
+/// The same while maintenance is behind.
+const URGENT_STEP_BYTES: u64 = 16 << 20;
 /// A step counts as a request of this size.
 const STEP_COST_BYTES: usize = 16 << 10;
 
@@ -35,7 +37,8 @@ pub(super) async fn remove_segment<B: Backend>(core: &Core<B>, file: FileNumber,
 
 async fn shrink_file<B: Backend>(core: &Core<B>, file: FileId, mut len: u64) -> io::Result<()> {
     loop {
-        let step = STEP_REQUESTS * core.scheduler.request_bytes(Class::Maintenance) as u64;
+        let is_urgent = core.scheduler.backpressure.is_maintenance_urgent();
+        let step = if is_urgent { URGENT_STEP_BYTES } else { STEP_BYTES };
         if len <= step || core.is_stopping() {
             return Ok(());
         }
