@@ -179,7 +179,7 @@ fn a_device_that_does_not_answer_stops_the_shard_and_one_that_is_slow_does_not()
         for ticket in tickets {
             let error = host.drive(ticket).await.unwrap_err();
             assert!(matches!(error, AppendError::Halted { .. }), "{error}");
-            assert!(error.needs_reopen() && error.to_string().contains("for 30000 ms"), "{error}");
+            assert!(error.needs_reopen() && error.to_string().contains("after 30000 ms"), "{error}");
         }
         assert!(matches!(host.try_append(&p, "later").await, Err(AppendError::Halted { .. })));
         host.disk.clear_faults();

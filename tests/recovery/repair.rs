@@ -327,7 +327,7 @@ fn a_damaged_superblock_or_manifest_is_reported_and_needs_a_copy() {
         assert!(report.damage[0].copy_needed && report.damage[0].path == path, "{report:?}");
         assert_eq!(report.segments > 0, !path.ends_with("SUPERBLOCK"), "{report:?}");
         let error = simulated::repair(&disk, true).unwrap_err().to_string();
-        assert!(error.contains("copy"), "{error}");
+        assert!(error.contains("restore it from a backup"), "{error}");
     }
 }
 

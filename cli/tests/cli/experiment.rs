@@ -100,7 +100,8 @@ fn a_table_for_the_guide_comes_from_one_command() {
     let args = "doctor experiment pre-written huge-pages --root host --on disk --rounds 6 --seconds 0.001";
     let text = home.run(&format!("{args} --markdown"));
     assert!(
-        text.quiet().contains("| [`pre-written`](file-system.md) | never written instead of zero-filled |")
+        text.quiet()
+            .contains("| [`pre-written`](file-system.md) | never written instead of written before |")
     );
     assert!(text.text().starts_with("Measured by `thalweg doctor experiment --markdown`"), "{}", text.text());
     assert!(home.run(args).quiet().contains("\nhuge-pages "));

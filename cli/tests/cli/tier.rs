@@ -99,7 +99,7 @@ fn small_objects_become_one_and_what_nobody_needs_goes() {
     let from = url(&home);
     home.write(LEFT, "half of an object");
     assert!(home.run(&format!("tier gc {from} --dry-run")).quiet().starts_with("would delete 1 objects"));
-    home.run(&format!("tier gc {from}")).fails(1, &["Delete 1 objects", "add --yes"]);
+    home.run(&format!("tier gc {from}")).fails(1, &["Permanently delete 1 objects", "add --yes"]);
     assert!(home.path(LEFT).exists());
     assert!(home.run(&format!("tier gc {from} --yes")).quiet().starts_with("deleted 1 objects"));
     assert!(home.run(&format!("tier gc {from}")).quiet().starts_with("nothing to delete"));

@@ -406,7 +406,10 @@ mod tests {
         assert_eq!(left(&["ab", "a!b"], 0, i64::MIN), ["whole", "it has a mark"]);
         let rule = Rule { records_before_ms: 9, ..rule(KeyMap::default()) };
         let beyond = compact_batch(&letters(10, "abc", 2), &rule, Some(&Letters)).unwrap();
-        assert_eq!(beyond, Keep::Unread("it ends at offset 12, and has a record 12".to_owned()));
+        assert_eq!(
+            beyond,
+            Keep::Unread("the batch ends at offset 12, but has a record at offset 12".to_owned())
+        );
         assert_eq!(compact_batch(&letters(10, "abc", 3), &rule, None).unwrap(), Keep::Whole);
     }
 
