@@ -290,11 +290,6 @@ impl Mailbox {
         !self.arrivals.queue.is_empty()
     }
 
-    /// How many of those are queued.
-    pub(crate) fn arrival_count(&self) -> usize {
-        self.arrivals.queue.len()
-    }
-
     /// Whether nothing waits, in the queue or in line for it.
     pub(crate) fn is_empty(&self) -> bool {
         self.arrivals.is_empty() && self.reads.is_empty()

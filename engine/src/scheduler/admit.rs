@@ -10,9 +10,8 @@ use super::backpressure::Backpressure;
 use super::device::Device;
 use super::policy::{Class, IoPolicy, PERCENT_MIN, REQUEST_BYTES_MAX, SharedPolicy};
 
-/// Requests of one class that a shard has in flight, with and without commits.
-const DEPTH_THROTTLED: u32 = 2;
-const DEPTH_UNTHROTTLED: u32 = 16;
+/// The most requests of one class that a shard has in flight.
+const DEPTH_MAX: u32 = 16;
 /// A request counts as taking no longer than this, ns: one that met a stall of the device did not cause it.
 const REQUEST_NS_MAX: u64 = 20_000_000;
 /// A throttled request checks this often whether it still is, µs.
@@ -52,7 +51,9 @@ pub(crate) struct Scheduler<B: Backend> {
 struct Queue {
     /// Held by the request that is next, so that requests start in order.
     head: async_lock::Mutex<()>,
-    in_flight: Cell<u32>,
+    /// Requests, and their bytes.
+    in_flight: Cell<(u32, usize)>,
+    last_end: Cell<Nanos>,
     finished: Event,
     /// The smoothed duration of a request, ns.
     request_ns: Cell<u64>,
@@ -66,7 +67,7 @@ pub(crate) struct Permit<'a, B: Backend> {
     class: Class,
     bytes: usize,
     start: Nanos,
-    /// A request that started unthrottled is not charged: it overlapped many others.
+    /// A request that started unthrottled is not charged: it competed with no commit.
     throttled: bool,
 }
 
@@ -79,7 +80,7 @@ impl<B: Backend> Permit<'_, B> {
 
 impl<B: Backend> Drop for Permit<'_, B> {
     fn drop(&mut self) {
-        self.scheduler.finish(self.class, self.bytes as u64, self.start, self.throttled);
+        self.scheduler.finish(self.class, self.bytes, self.start, self.throttled);
     }
 }
 
@@ -156,41 +157,42 @@ impl<B: Backend> Scheduler<B> {
         let (queue, asked) = (&self.queues[class as usize], self.reactor.now());
         let _head = queue.head.lock().await;
         loop {
-            let throttled = self.is_throttled(class);
-            let pause_us = self.device.pause_ns(class, self.reactor.now()) / 1000;
-            if queue.in_flight.get() >= if throttled { DEPTH_THROTTLED } else { DEPTH_UNTHROTTLED } {
+            let (throttled, limit, now) =
+                (self.is_throttled(class), self.request_bytes(class), self.reactor.now());
+            // A short remainder is not worth a request of its own.
+            let bytes = if want <= limit + limit / 4 { want } else { limit };
+            let (count, bytes_in_flight) = queue.in_flight.get();
+            let is_full = throttled && bytes_in_flight + bytes > limit * self.policy.get().share(class).depth;
+            let pause_us = self.device.pause_ns(class, now) / 1000;
+            if count >= DEPTH_MAX || (count > 0 && is_full) {
                 queue.finished.listen().await;
             } else if throttled && pause_us > 0 {
                 self.reactor.sleep_us(pause_us.min(RECHECK_US)).await;
             } else {
-                let (limit, start) = (self.request_bytes(class), self.reactor.now());
-                // A short remainder is not worth a request of its own.
-                let bytes = if want <= limit + limit / 4 { want } else { limit };
-                queue.in_flight.update(|count| count + 1);
+                queue.in_flight.set((count + 1, bytes_in_flight + bytes));
                 queue.bytes.update(|total| total + bytes as u64);
-                queue.throttled_ns.update(|total| total + start.since(asked) * u64::from(throttled));
-                return Permit { scheduler: self, class, bytes, start, throttled };
+                queue.throttled_ns.update(|total| total + now.since(asked) * u64::from(throttled));
+                return Permit { scheduler: self, class, bytes, start: now, throttled };
             }
         }
     }
 
-    fn finish(&self, class: Class, bytes: u64, start: Nanos, throttled: bool) {
-        let queue = &self.queues[class as usize];
-        let took_ns = self.reactor.now().since(start).min(REQUEST_NS_MAX);
+    fn finish(&self, class: Class, bytes: usize, start: Nanos, throttled: bool) {
+        let (queue, now) = (&self.queues[class as usize], self.reactor.now());
+        let took_ns = now.since(start).min(REQUEST_NS_MAX);
+        // Time in which requests overlapped counts once.
+        let busy_ns = took_ns.min(now.since(queue.last_end.replace(now)));
         queue.request_ns.update(|smoothed| smoothed - smoothed / 8 + took_ns / 8);
-        self.backpressure.request_finished(bytes, took_ns);
+        self.backpressure.request_finished(bytes as u64, took_ns);
         if let Some(rate_min) = self.rate_min(class).filter(|_| throttled) {
             let percent_min = if class == Class::Upload { self.limits.upload_percent_min } else { 0 };
             let percent = self.policy.get().share(class).percent.max(percent_min);
-            let by_share = if percent < 100 { took_ns * 100 / u64::from(percent) } else { 0 };
-            let at_rate = |bytes_per_s: u64| bytes * 1_000_000_000 / bytes_per_s;
-            self.device.charge(
-                class,
-                start,
-                by_share.max(at_rate(self.limits.bytes_per_s_max)).min(at_rate(rate_min)),
-            );
+            let by_share = if percent < 100 { busy_ns * 100 / u64::from(percent) } else { 0 };
+            let at_rate = |bytes_per_s: u64| bytes as u64 * 1_000_000_000 / bytes_per_s;
+            let cost_ns = by_share.max(at_rate(self.limits.bytes_per_s_max)).min(at_rate(rate_min));
+            self.device.charge(class, start, cost_ns);
         }
-        queue.in_flight.update(|count| count - 1);
+        queue.in_flight.update(|(count, in_flight)| (count - 1, in_flight - bytes));
         queue.finished.notify(1);
     }
 

@@ -43,7 +43,7 @@ impl Class {
 pub enum IoPolicy {
     /// Background I/O gets little more than its guaranteed minimum.
     Latency,
-    /// Readers get half of the device's time, uploads a fifth and maintenance a tenth.
+    /// Readers may keep the device busy for 80 % of the time, uploads for 20 % and maintenance for 10 %.
     #[default]
     Balanced,
     /// Background I/O may take all of the device's time, in the largest requests.
@@ -55,18 +55,21 @@ pub(super) struct Share {
     /// Of the device's time.
     pub percent: u32,
     pub request_bytes: usize,
+    /// How many such requests' worth of bytes a shard may have in flight.
+    pub depth: usize,
 }
 
 impl IoPolicy {
     pub(super) fn share(self, class: Class) -> Share {
         let (percent, request_kib) = match (self, class) {
             (IoPolicy::Latency, _) => (PERCENT_MIN, 64),
-            (IoPolicy::Balanced, Class::Read) => (50, 256),
+            (IoPolicy::Balanced, Class::Read) => (80, 256),
             (IoPolicy::Balanced, Class::Upload) => (20, 256),
             (IoPolicy::Balanced, Class::Maintenance) => (10, 64),
             (IoPolicy::Throughput, _) => (100, REQUEST_BYTES_MAX >> 10),
         };
-        Share { percent, request_bytes: request_kib << 10 }
+        let depth = if self == IoPolicy::Throughput { 4 } else { 1 };
+        Share { percent, request_bytes: request_kib << 10, depth }
     }
 }
 

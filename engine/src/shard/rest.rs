@@ -6,11 +6,6 @@ use crate::append::committer::NextGroup;
 use crate::append::formed::Formed;
 use crate::shard::turn::Shard;
 
-/// A burst of appends has ended when none arrives for this long, ns.
-const BURST_GAP_NS: u64 = 1500;
-/// The longest wait for its end, ns: well below the time of a commit.
-const BURST_NS_MAX: u64 = 50_000;
-
 impl<B: Backend> Shard<B> {
     /// Whether the mailbox holds something that can be taken now.
     fn has_mail(&self) -> bool {
@@ -40,27 +35,6 @@ impl<B: Backend> Shard<B> {
         }
         polling.yielded(before, reactor.now());
         true
-    }
-
-    /// Lets a caller finish a burst of appends, so that the first does not get a commit to itself.
-    /// Only for a shard that has a thread of its own, and is allowed to poll.
-    pub(super) fn await_burst(&self) {
-        let (reactor, mailbox) = (&self.core.reactor, &self.core.mailbox);
-        if !self.committer.in_flight.is_empty()
-            || self.core.config.threads.poll_us == 0
-            || !mailbox.has_arrivals()
-        {
-            return;
-        }
-        let begin = reactor.now();
-        let (mut count, mut last_arrival, mut now) = (mailbox.arrival_count(), begin, begin);
-        while now.since(last_arrival) < BURST_GAP_NS && now.since(begin) < BURST_NS_MAX {
-            std::hint::spin_loop();
-            now = reactor.now();
-            if std::mem::replace(&mut count, mailbox.arrival_count()) != count {
-                last_arrival = now;
-            }
-        }
     }
 
     /// The time at which a parked shard has to look again, apart from its tasks' timers.

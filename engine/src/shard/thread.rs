@@ -170,7 +170,6 @@ fn live<B: Backend>(mut shard: Shard<B>) {
         if closing && shard.wind_down() {
             return;
         }
-        shard.await_burst();
         if !shard.turn() {
             // Closing rings once, and the shard may have been awake then.
             shard.park_unless(|| shard.mailbox().is_closing() != closing);

@@ -114,6 +114,23 @@ fn requests_that_started_before_the_commits_are_not_charged() {
 }
 
 #[test]
+fn small_requests_overlap_and_large_ones_take_turns() {
+    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+    let scheduler = Scheduler::offline(reactor.clone());
+    let overlap = |bytes| {
+        scheduler.commit_started(reactor.now(), 100, 4096);
+        let request = async || {
+            let _permit = scheduler.permit(Class::Read, bytes).await;
+            reactor.sleep_us(100).await;
+            scheduler.queues[Class::Read as usize].in_flight.get().0
+        };
+        let (first, second) = reactor.block_on(zip(request(), request()));
+        first.max(second)
+    };
+    assert_eq!((overlap(16 << 10), overlap(200 << 10)), (2, 1));
+}
+
+#[test]
 fn throttling_ends_a_second_after_the_last_commit() {
     let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
     let scheduler = Scheduler::offline(reactor.clone());
