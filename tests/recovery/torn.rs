@@ -257,7 +257,7 @@ fn a_recycled_file_never_shows_what_it_held_before() {
 fn a_cut_while_recovering_changes_nothing() {
     let mut nested = 0;
     for (index, options) in SURVIVALS.iter().enumerate() {
-        for first in (60..700).step_by(43) {
+        for first in crate::crash::cuts(15, index).map(|nth| 60 + 43 * nth) {
             let disk = SimDisk::with_options(7, options());
             let mut model = Model::new();
             disk.crash_after(first);
