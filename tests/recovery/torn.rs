@@ -71,8 +71,8 @@ fn what_opening_drops_is_what_verify_calls_unfinished() {
             disk.flip_bit(&path, (last.position + 100) * 8);
         }
         let report = simulated::verify(&disk).unwrap();
-        // A spare file may have been in the making.
-        let in_wal = report.unfinished.iter().filter(|it| it.path.extension() == path.extension());
+        // A spare file or a segment may have been in the making, under either of its names.
+        let in_wal = report.unfinished.iter().filter(|it| !it.reason.starts_with("not in the manifest"));
         let unfinished: Vec<_> = in_wal.map(|it| (&it.path, it.position)).collect();
         assert_eq!(unfinished, vec![(&path, last.position); usize::from(torn)], "{report:?}");
         assert!(report.is_clean(), "{report:?}");
