@@ -10,7 +10,7 @@ use crate::mailbox::append::AppendError;
 /// Whether the next group has a place in the WAL and in the tail cache.
 pub(crate) enum Capacity {
     Reserved,
-    /// A file is being prepared or sealed, or readers let go of a chunk soon.
+    /// A file is being prepared or sealed, or readers will soon release a cache chunk.
     Pending,
     /// No WAL file is free, and none will be for a while.
     Exhausted(AppendError),

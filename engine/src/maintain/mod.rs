@@ -144,7 +144,7 @@ pub(crate) fn record_prepare_failure(state: &RefCell<State>, error: &MaintainErr
     state.failures.failed(Job::Prepare, error.cause(), error);
 }
 
-/// Waits for a reason to look again, or `micros`.
+/// Waits until maintenance is notified, or for `micros`.
 async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
     if core.is_stopping() {
         return;

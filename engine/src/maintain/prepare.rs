@@ -186,7 +186,7 @@ pub(super) async fn fill_spare<B: Backend>(
 /// Takes a spare file out of the ring that could not be filled: a group would fail there too.
 async fn discard_spare<B: Backend>(core: &Rc<Core<B>>, spare: SpareFile) -> Result<(), MaintainError> {
     core.state_mut().wal.spares.retain(|each| each.number != spare.number);
-    // Whoever waits for a file looks again.
+    // Wake the shard: a commit group may be waiting for a file.
     core.mailbox.wake();
     let _ = core.reactor.run(Op::Close { file: spare.id }).await;
     core.commit_manifest(vec![Change::WalFileRemoved(spare.number)]).await?;

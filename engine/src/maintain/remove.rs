@@ -19,9 +19,9 @@ const URGENT_STEP_BYTES: u64 = 16 << 20;
 /// A step counts as a request of this size.
 const STEP_COST_BYTES: usize = 16 << 10;
 
-/// Removes a segment that is in no manifest and will not be again. If it is `unread` it goes a piece at a
-/// time: a reader that slips in finds it short, and looks again. Else whoever has it open reads on, and
-/// its blocks go with its last reader.
+/// Removes a segment that has left the manifest for good. An `unread` one is truncated in steps, and a late
+/// reader gets a short read and retries. Otherwise its readers continue, and the kernel frees its blocks when
+/// the last one closes it.
 pub(super) async fn remove_segment<B: Backend>(core: &Core<B>, file: FileNumber, unread: bool) {
     let steps = unread && core.reactor.truncates_aside();
     let open = async { core.reactor.open(core.path(file), OpenMode::ReadWrite).await.ok() };

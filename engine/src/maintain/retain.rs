@@ -169,7 +169,7 @@ pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) 
     committed.inspect_err(|_| core.state_mut().give_back_segment(number))?;
     core.state_mut().segments.remove(&number);
     if !unread {
-        // Whoever reads it reads on; its blocks go with its last reader.
+        // Its readers continue; the kernel frees its blocks when the last one closes it.
         core.metrics.borrow_mut().segments_removed += 1;
         remove_file(core, number).await;
         return Ok(());

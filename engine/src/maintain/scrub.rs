@@ -55,7 +55,7 @@ async fn scrub_segment<B: Backend>(core: &Core<B>, file: FileNumber) -> CheckedS
             Err(flaw) => found = Some(flaw),
         }
     }
-    // One that went meanwhile is not damaged, and whoever merges one reads it himself.
+    // A segment that was removed meanwhile is not corrupt, and a merge verifies its own inputs.
     match found.filter(|_| settled_segment(&core.state, file).is_some()) {
         Some(flaw) => Err(DamagedSegment { shard: core.shard, file, flaw }),
         None => Ok(file),

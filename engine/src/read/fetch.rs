@@ -85,7 +85,7 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
         }
         Located::Tail { index } => {
             let first = partition.tail[index];
-            // The cache still has what compaction has left out, and may let go of it in the middle of an
+            // The cache still has what compaction has left out, and may evict it in the middle of an
             // upload: that would have a value, and not its tombstone.
             let as_stored = request.for_history && partition.is_compacted() && partition.is_sealed(&first);
             let entries = partition.tail.range(index..).take_while(|entry| entry.base_offset < end);
@@ -100,7 +100,7 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
                     return Lookup::Disk(plan_runs(&core.config.read, request, runs, target), bounds);
                 }
             }
-            // Accepted, let go of by the cache, and not on the disk yet: wait until it is.
+            // Accepted, evicted from the cache, and not on the disk yet: wait until it is.
             let flushed = partition.flushed;
             if first.end_offset() > flushed {
                 return Lookup::Wait;
@@ -133,7 +133,7 @@ fn fetch_from_disk<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest, plan: 
                 request.slot.fill(Ok(Found { next: end, end, ..Found::default() }));
             }
             Err(error) => request.slot.fill(Err(error)),
-            // The records moved or went away: look again from the start.
+            // The records were moved or deleted: retry the fetch from the start.
             Ok(None) => task_core.state_mut().disk_queue.push_front(request),
         }
         task_core.state_mut().disk_fetches -= 1;

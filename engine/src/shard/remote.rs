@@ -23,7 +23,7 @@ pub(crate) fn set_remote_range<B: Backend>(
     state.remote_ranges.insert(id, kept);
     state.publish_first_offset(id);
     drop(state);
-    // Retention may let go of something now.
+    // Retention may be able to delete more now.
     core.maintain.notify(usize::MAX);
     Some(log_start)
 }

@@ -48,7 +48,7 @@ impl State {
         }
     }
 
-    /// Shows where a partition's history begins to whoever looks at its offsets.
+    /// Publishes a partition's first offset, including remote data, to its watermarks.
     pub(crate) fn publish_first_offset(&mut self, id: PartitionId) {
         let Some(partition) = self.partitions.get(id) else { return };
         partition.show_first(self.first_offset(id, partition));
