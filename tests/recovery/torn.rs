@@ -72,7 +72,10 @@ fn what_opening_drops_is_what_verify_calls_unfinished() {
         }
         let report = simulated::verify(&disk).unwrap();
         // A spare file or a segment may have been in the making, under either of its names.
-        let in_wal = report.unfinished.iter().filter(|it| !it.reason.starts_with("not in the manifest"));
+        let holds_groups = |file: &PathBuf| image.wal().iter().any(|(known, _)| known == file);
+        let in_wal = report.unfinished.iter();
+        let in_wal =
+            in_wal.filter(|it| holds_groups(&it.path) || !it.reason.starts_with("not in the manifest"));
         let unfinished: Vec<_> = in_wal.map(|it| (&it.path, it.position)).collect();
         assert_eq!(unfinished, vec![(&path, last.position); usize::from(torn)], "{report:?}");
         assert!(report.is_clean(), "{report:?}");
