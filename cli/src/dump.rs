@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use thalweg::inspect::{self, Dumped};
+use thalweg::inspect::{self, Dumped, DumpedPiece, DumpedReplica};
 use thalweg::superblock::SUPERBLOCK_NAME;
 
 use crate::Global;
@@ -44,7 +44,7 @@ pub(crate) fn run(global: &Global, args: &DumpArgs) -> anyhow::Result<ExitCode> 
     };
     let mut printer = Printer { out: Out::new()?, json: global.json, file: PathBuf::new(), pieces: 0 };
     let mut failed: io::Result<()> = Ok(());
-    let mut visit = |path: &Path, piece: &Dumped| {
+    let mut visit = |path: &Path, piece: &DumpedPiece| {
         if failed.is_ok() {
             failed = printer.print(path, piece);
             if failed.is_err() {
@@ -53,10 +53,11 @@ pub(crate) fn run(global: &Global, args: &DumpArgs) -> anyhow::Result<ExitCode> 
         }
     };
     match &what.files {
-        None => inspect::dump(&what.data_dir, args.records, &mut visit).map_err(explain)?,
+        None => inspect::dump_pieces(&what.data_dir, None, args.records, &mut visit).map_err(explain)?,
         Some(files) => {
             for file in files {
-                inspect::dump_file(&what.data_dir, file, args.records, &mut visit).map_err(explain)?;
+                inspect::dump_pieces(&what.data_dir, Some(file), args.records, &mut visit)
+                    .map_err(explain)?;
             }
         }
     }
@@ -109,7 +110,7 @@ fn find(path: &Path) -> anyhow::Result<What> {
 struct JsonPiece<'a> {
     file: std::borrow::Cow<'a, str>,
     #[serde(flatten)]
-    piece: &'a Dumped,
+    piece: &'a DumpedPiece,
 }
 
 struct Printer {
@@ -121,7 +122,7 @@ struct Printer {
 }
 
 impl Printer {
-    fn print(&mut self, file: &Path, piece: &Dumped) -> io::Result<()> {
+    fn print(&mut self, file: &Path, piece: &DumpedPiece) -> io::Result<()> {
         self.pieces += 1;
         if self.json {
             return self.out.json(&JsonPiece { file: file.to_string_lossy(), piece });
@@ -134,9 +135,15 @@ impl Printer {
     }
 }
 
-/// A piece as a line of text: its kind and its fields, as far in as it is deep in its file.
-fn text(piece: &Dumped) -> io::Result<String> {
-    let depth = match piece {
+/// How deep a piece lies in its file.
+fn depth(piece: &DumpedPiece) -> usize {
+    let piece = match piece {
+        DumpedPiece::Common(piece) => piece,
+        DumpedPiece::Replica(DumpedReplica::Epoch { .. }) => return 4,
+        DumpedPiece::Replica(DumpedReplica::Replicate { .. } | DumpedReplica::Truncate { .. }) => return 3,
+        _ => return 2,
+    };
+    match piece {
         Dumped::Group { .. } | Dumped::Run { .. } | Dumped::Damage { .. } => 2,
         Dumped::Batch { .. } | Dumped::Entry { .. } | Dumped::Control { .. } => 3,
         Dumped::Record { .. } => 4,
@@ -145,8 +152,12 @@ fn text(piece: &Dumped) -> io::Result<String> {
         | Dumped::WalFile { .. }
         | Dumped::Segment { .. }
         | Dumped::Edit { .. } => 1,
-    };
-    let indent = "  ".repeat(depth);
+    }
+}
+
+/// A piece as an indented line of text: its kind and its fields.
+fn text(piece: &DumpedPiece) -> io::Result<String> {
+    let indent = "  ".repeat(depth(piece));
     let mut line = indent.clone();
     let mut below = String::new();
     if let Value::Object(mut fields) = serde_json::to_value(piece)? {
@@ -196,15 +207,17 @@ mod tests {
         let piece = Dumped::Record { offset: 7, timestamp_ms: 0, key_bytes: None, value_bytes: Some(3) };
         let want =
             "        record offset=7 timestamp_ms=1970-01-01T00:00:00.000Z key_bytes=none value_bytes=3\n";
-        assert_eq!(text(&piece).unwrap(), want);
+        assert_eq!(text(&DumpedPiece::Common(piece)).unwrap(), want);
         let change = DumpedChange::Floor { sequence: 3, group: 4 };
         let piece = Dumped::Edit { position: 0, revision: 2, snapshot: false, changes: vec![change] };
         let want = "  edit position=0 revision=2 snapshot=false\n    floor sequence=3 group=4\n";
-        assert_eq!(text(&piece).unwrap(), want);
+        assert_eq!(text(&DumpedPiece::Common(piece)).unwrap(), want);
         let settings = DumpedSettings { compact: true, tombstone_age_ms: 5, ..DumpedSettings::default() };
         let change = DumpedControl::Configure { partition: 1, settings };
         let want = "      control position=8 configure partition=1 \
                     settings=(compact=true bytes_max=none age_max_ms=none tombstone_age_ms=5)\n";
-        assert_eq!(text(&Dumped::Control { position: 8, change }).unwrap(), want);
+        assert_eq!(text(&DumpedPiece::Common(Dumped::Control { position: 8, change })).unwrap(), want);
+        let piece = DumpedPiece::Replica(DumpedReplica::Truncate { position: 8, partition: 1, end: 5 });
+        assert_eq!(text(&piece).unwrap(), "      truncate position=8 partition=1 end=5\n");
     }
 }

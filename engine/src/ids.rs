@@ -19,7 +19,7 @@ macro_rules! number {
 }
 
 number!(
-    /// A record's place in its partition: dense from 0, never reused once acknowledged.
+    /// A record's place in its partition: dense from 0. Once acknowledged, only a truncation frees it.
     Offset(u64)
 );
 number!(
@@ -47,7 +47,7 @@ number!(
     WalPosition(u64)
 );
 number!(
-    /// The epoch of the leader that appended a batch; 0 until there is replication.
+    /// The epoch of the leader that appended a batch to a [`Replica`](crate::Replica); 0 in other partitions.
     LeaderEpoch(u32)
 );
 

@@ -86,21 +86,26 @@ pub mod wal;
 pub mod wire;
 
 pub use api::engine::Engine;
+pub use api::feed::Feed;
 pub use api::fetching::{FetchOptions, Fetched, Fetching};
 pub use api::log::{AtomicAppendResult, Creating, Log};
 pub use api::owned::OwnedShard;
 pub use api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
 pub use api::reader::{Reader, Records, Streaming};
+pub use api::replica::{OpeningReplica, Replica};
 pub use api::ticket::Ticket;
+pub use api::write::ReplicaWrite;
 pub use config::trigger::CompactionTrigger;
 pub use config::{Config, ConfigError, PartitionConfig, Retention};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 pub use mailbox::append::{Ack, AppendError, Appended};
+pub use mailbox::feed::FeedItem;
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 pub use mailbox::query::{CheckedSegment, DamagedSegment, PartitionInfo};
 pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
 pub use mailbox::request::ControlError;
 pub use mailbox::watermarks::Watermarks;
+pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 pub use metrics::{Latency, ShardStats};
 pub use record::{
     Batch, BatchView, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, Record, RecordView,

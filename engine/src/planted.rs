@@ -167,6 +167,38 @@ bugs! {
     JointDecidedByOne,
     /// Appends over several shards are numbered from one again.
     JointNumberReused,
+
+    // Replicas.
+    /// A truncation is applied in memory and not written to the WAL.
+    TruncationNotWritten,
+    /// A truncation does not wait for the partition's writes in flight.
+    TruncationOvertakesWrite,
+    /// A truncation may remove records below the high watermark.
+    TruncationBelowWatermark,
+    /// Shortened runs do not get into the manifest.
+    ClipNotInManifest,
+    /// Shortened runs get into the manifest before the truncation is durable.
+    ClipBeforeDurable,
+    /// A segment that was being sealed during a truncation is adopted whole.
+    SealedRunNotClipped,
+    /// Sealing does not wait for a truncation that is not durable yet.
+    SealIgnoresTruncation,
+    /// Segments with runs above a high watermark are merged.
+    MergePastWatermark,
+    /// Merging copies the truncated end of a run.
+    MergeIgnoresClip,
+    /// Retention removes records above the high watermark.
+    RetentionPastWatermark,
+    /// Ordinary readers see records above the high watermark.
+    ReadPastWatermark,
+    /// Readers see the truncated end of a run.
+    ReadIgnoresClip,
+    /// Recovery replays batches that a later truncation removed.
+    TruncatedBatchesReplayed,
+    /// A truncation leaves the epoch table as it is.
+    EpochsNotTruncated,
+    /// Epoch tables do not get into the manifest.
+    EpochsNotInManifest,
 }
 
 #[cfg(feature = "planted")]

@@ -12,9 +12,10 @@ use crate::append::group::{Assigned, GroupBuilder, GroupStart};
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::{Ack, Appended};
-use crate::mailbox::fetch::{ReadFrom, ReadLevel};
+use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::request::{AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
+use crate::mailbox::write::Framing;
 use crate::mailbox::{Mailbox, Refused, Request};
 use crate::read::locate::{Located, locate};
 use crate::record::{Batch, BatchHeader, BatchView};
@@ -43,7 +44,7 @@ impl GroupParts {
             let at = Appended { base_offset: ends[partition], count: batch.count() };
             ends[partition] = at.end_offset();
             let part = part(PartitionId(partition as u32), batch);
-            Assigned { part, at, arrival: arrival as u32 }
+            Assigned { part, at, framing: Framing::Shared, arrival: arrival as u32 }
         };
         let mut assigned: Vec<_> = batches.into_iter().enumerate().map(assign).collect();
         assigned.sort_unstable_by_key(|each| (each.part.partition, each.arrival));
@@ -198,7 +199,7 @@ impl Indexed {
     /// The index entry that holds `offset`; none if it is out of range.
     pub fn find(&self, offset: u64) -> Option<&IndexEntry> {
         let from = ReadFrom::Offset(Offset(offset));
-        let located = locate(PartitionId(0), &self.partition, from, ReadLevel::Flushed).ok()?;
+        let located = locate(PartitionId(0), &self.partition, from, self.partition.flushed).ok()?;
         let Located::Run { index, target } = located else { return None };
         let entries = self.entries.get(index)?;
         entries.get(target.first_of(entries))

@@ -6,17 +6,21 @@ use std::path::PathBuf;
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, Op, OpenMode, Reactor};
 
 use crate::files::reread::read_settled;
+use crate::ids::ShardId;
 use crate::wire::{Fields, Malformed, Writer, check_crc};
 
 /// Name of the superblock's file.
 pub const SUPERBLOCK_NAME: &str = "SUPERBLOCK";
 const MAGIC: [u8; 8] = *b"TLWDIR\x00\x01";
 
-/// The superblock: one block, written once.
+/// The format version of a directory that has, or once had, a [`Replica`](crate::Replica).
+const REPLICA_VERSION: u8 = 2;
+
+/// The superblock: one block. Only its version ever changes.
 ///
 /// | bytes  | field            | meaning (little-endian)                            |
 /// |--------|------------------|----------------------------------------------------|
-/// | 0..8   | magic            | `TLWDIR` 0 1 (the last byte is the version)        |
+/// | 0..8   | magic            | `TLWDIR` 0, then the version: 1 or 2               |
 /// | 8..12  | `crc32c`         | over bytes `12..64`                                |
 /// | 12..16 | `shards`         | shards of the directory, fixed                     |
 /// | 16..32 | `directory`      | random identity                                    |
@@ -41,7 +45,7 @@ pub struct Superblock {
 }
 
 impl Superblock {
-    /// Encodes it.
+    /// Encodes it as version 1.
     #[must_use]
     pub fn encode(&self) -> [u8; 64] {
         let mut out = [0; 64];
@@ -68,8 +72,9 @@ impl Superblock {
         if magic[..7] != MAGIC[..7] {
             return Err(Malformed::Impossible { field: "superblock magic", value: u64::from(magic[0]) });
         }
-        if magic[7] != MAGIC[7] {
-            return Err(Malformed::Version { what: "data directory", found: u16::from(magic[7]), known: 1 });
+        if !(MAGIC[7]..=REPLICA_VERSION).contains(&magic[7]) {
+            let (found, known) = (magic[7].into(), REPLICA_VERSION.into());
+            return Err(Malformed::Version { what: "data directory", found, known });
         }
         let crc = fields.u32("superblock crc32c")?;
         if bytes.len() < 64 {
@@ -112,16 +117,28 @@ pub async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<Superbl
 /// # Errors
 /// The host's.
 pub async fn write<B: Backend>(reactor: &Reactor<B>, superblock: &Superblock) -> io::Result<()> {
-    let temporary = PathBuf::from(format!("{SUPERBLOCK_NAME}.tmp"));
+    replace(reactor, format!("{SUPERBLOCK_NAME}.tmp").into(), &superblock.encode()).await
+}
+
+/// Raises the directory to format version 2, so that older programs refuse it. Shards may do this at the
+/// same time: each writes the same bytes through a file of its own.
+pub(crate) async fn upgrade<B: Backend>(reactor: &Reactor<B>, shard: ShardId) -> io::Result<()> {
+    let mut bytes = read(reactor).await?.ok_or(io::ErrorKind::NotFound)?.encode();
+    bytes[7] = REPLICA_VERSION;
+    replace(reactor, format!("{SUPERBLOCK_NAME}.{shard}.tmp").into(), &bytes).await
+}
+
+async fn replace<B: Backend>(reactor: &Reactor<B>, temporary: PathBuf, bytes: &[u8]) -> io::Result<()> {
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let (file, _) = reactor.open(&temporary, OpenMode::CreateNew).await?;
-    let buf = AlignedBuf::padded(&superblock.encode());
-    reactor.write(file, 0, buf, Durability::Volatile).await.1?;
-    reactor.run(Op::Sync { file }).await?;
-    reactor.run(Op::Close { file }).await?;
+    let written = async {
+        reactor.write(file, 0, AlignedBuf::padded(bytes), Durability::Volatile).await.1?;
+        reactor.run(Op::Sync { file }).await
+    };
+    written.await.and(reactor.run(Op::Close { file }).await)?;
     reactor.run(Op::Rename { from: temporary, to: SUPERBLOCK_NAME.into() }).await?;
     reactor.run(Op::SyncDir { path: PathBuf::new() }).await
 }

@@ -82,6 +82,24 @@ impl Bug {
             | ManifestUnchecked => &[Kind::Damage],
             IndexUnchecked => &[Kind::Damage, Kind::Rot, Kind::SmallWal, Kind::SmallCache],
             PlaceUnchecked => &[Kind::Damage, Kind::Slow, Kind::SmallWal, Kind::SmallCache],
+            TruncationNotWritten
+            | TruncationOvertakesWrite
+            | TruncationBelowWatermark
+            | ClipNotInManifest
+            | ClipBeforeDurable
+            | SealedRunNotClipped
+            | SealIgnoresTruncation
+            | ReadPastWatermark
+            | ReadIgnoresClip
+            | TruncatedBatchesReplayed
+            | EpochsNotTruncated
+            | EpochsNotInManifest => {
+                &[Kind::Replicas, Kind::Cuts, Kind::Lost, Kind::Reordered, Kind::SmallWal, Kind::SmallCache]
+            }
+            MergePastWatermark | MergeIgnoresClip => {
+                &[Kind::Replicas, Kind::Cuts, Kind::SmallWal, Kind::Merges]
+            }
+            RetentionPastWatermark => &[Kind::Replicas, Kind::Retention, Kind::SmallWal],
             _ => &[],
         }
     }

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::counted::Counted;
 use crate::events::Events;
+use crate::replicas;
 use crate::run::Watched;
 use crate::swarm::{Kind, Swarm};
 use crate::world::World;
@@ -53,7 +54,11 @@ pub(crate) fn keep_panics() {
 pub(crate) fn live(swarm: &Swarm) -> Result<Lived, Box<Failure>> {
     let _watched = Watched::begin(swarm);
     let mut events = Events::default();
-    match catch_unwind(AssertUnwindSafe(|| World::new(swarm, &mut events).live())) {
+    let lived = catch_unwind(AssertUnwindSafe(|| match swarm.has(Kind::Replicas) {
+        true => replicas::World::new(swarm, &mut events).live(),
+        false => World::new(swarm, &mut events).live(),
+    }));
+    match lived {
         Ok(counted) => Ok(Lived { counted, hash: events.hash() }),
         Err(_) => Err(Box::new(Failure {
             swarm: swarm.clone(),
@@ -74,7 +79,7 @@ pub(crate) fn two_worlds(swarm: &Swarm, first: &Lived, second: &Lived) -> Box<Fa
 pub(crate) fn shrink(mut failure: Box<Failure>) -> Box<Failure> {
     loop {
         let swarm = &failure.swarm;
-        let kinds = swarm.on.iter().map(|kind| swarm.without(*kind));
+        let kinds = swarm.on.iter().filter(|kind| **kind != Kind::Replicas).map(|kind| swarm.without(*kind));
         let shorter = [swarm.steps / 2, swarm.steps * 9 / 10].map(|steps| swarm.shorter(steps));
         let smaller: Vec<Swarm> =
             shorter.into_iter().filter(|less| less.steps < swarm.steps).chain(kinds).collect();
@@ -90,7 +95,8 @@ impl Failure {
     pub(crate) fn tell(&self, small: &Failure) -> String {
         let mut text = String::new();
         let seed = self.swarm.seed;
-        let command = "cargo test -p thalweg-tests --test sim -- every_promise --nocapture";
+        let test = if self.swarm.has(Kind::Replicas) { "replicas_keep" } else { "every_promise" };
+        let command = format!("cargo test -p thalweg-tests --test sim -- {test} --nocapture");
         let _ = writeln!(text, "seed {seed} failed at event {}: {}", self.event, self.why);
         let _ = writeln!(text, "again: THALWEG_SIM_SEED={seed} {command}");
         let without: Vec<_> =

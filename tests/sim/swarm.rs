@@ -70,13 +70,15 @@ pub(crate) enum Kind {
     Bursts,
     /// The log has two shards or three, over which joint appends go.
     Shards,
+    /// It is a world of replicas. No seed draws this.
+    Replicas,
 }
 
 /// How many worlds have several shards, whose lives take longer than those of one.
 const WITH_SHARDS: f64 = 0.15;
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 30] = [
+    pub(crate) const ALL: [Kind; 31] = [
         Kind::Lost,
         Kind::Torn,
         Kind::Reordered,
@@ -107,6 +109,7 @@ impl Kind {
         Kind::Linger,
         Kind::Bursts,
         Kind::Shards,
+        Kind::Replicas,
     ];
 
     /// The kind of this name.
@@ -131,8 +134,7 @@ impl Swarm {
         let mut random = SimRandom::new(seed, "swarm");
         let mut on = BTreeSet::new();
         let mut levels = [0.0; Kind::ALL.len()];
-        for (kind, level) in Kind::ALL.into_iter().zip(&mut levels).filter(|(kind, _)| *kind != Kind::Shards)
-        {
+        for (kind, level) in Kind::ALL.into_iter().zip(&mut levels).filter(|(kind, _)| *kind < Kind::Shards) {
             *level = random.unit();
             if random.chance(0.5) {
                 on.insert(kind);

@@ -256,6 +256,8 @@ fn open_shards(starting: &[Starting], opened: &mut Vec<Opened>) -> Result<Vec<At
 
 /// Appends that were answered leave so many slots to be used again.
 const SLOTS_KEPT_MAX: usize = 4096;
+/// The same for writes to replicas.
+const WRITE_SLOTS_KEPT_MAX: usize = 256;
 
 /// The log over shards that are open.
 pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64) -> Result<Log, OpenError> {
@@ -263,6 +265,7 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64)
     let links = opened.iter().map(|opened| ShardLink {
         mailbox: opened.mailbox.clone(),
         pool: Arc::new(SlotPool::new(SLOTS_KEPT_MAX, config.threads.poll_us)),
+        write_pool: Arc::new(SlotPool::new(WRITE_SLOTS_KEPT_MAX, config.threads.poll_us)),
         limits: limits.clone(),
         fetch_bytes_max: config.read.fetch_bytes_max,
         ahead: AheadBudget::new(

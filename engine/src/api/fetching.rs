@@ -55,6 +55,7 @@ pub struct Fetching {
     partition: PartitionId,
     link: ShardLink,
     options: FetchOptions,
+    past_watermark: bool,
     /// Records before it are not shown.
     start: Offset,
     /// Where the request under way begins: behind `start` once compaction has left nothing there.
@@ -68,9 +69,10 @@ impl Fetching {
         link: ShardLink,
         start: Offset,
         options: FetchOptions,
+        past_watermark: bool,
     ) -> Fetching {
-        let ticket = send(partition, &link, start, options, false);
-        Fetching { partition, link, options, start, from: start, ticket }
+        let ticket = send(partition, &link, start, options, past_watermark, false);
+        Fetching { partition, link, options, past_watermark, start, from: start, ticket }
     }
 
     /// Sleeps until the answer is there.
@@ -93,13 +95,15 @@ impl Fetching {
             self.ask(next, false);
             return None;
         }
+        // The last batch may straddle a high watermark.
+        let next = batches.last().map_or(next, |last| next.max(last.end_offset()));
         let batches = batches.into_iter().map(|batch| batch.starting_at(self.start)).collect();
         Some(Fetched { batches, next, log_start, end })
     }
 
     fn ask(&mut self, from: Offset, check: bool) {
         self.from = from;
-        self.ticket = send(self.partition, &self.link, from, self.options, check);
+        self.ticket = send(self.partition, &self.link, from, self.options, self.past_watermark, check);
     }
 }
 
@@ -108,6 +112,7 @@ fn send(
     link: &ShardLink,
     from: Offset,
     options: FetchOptions,
+    past_watermark: bool,
     check: bool,
 ) -> Ticket<Result<Found, FetchError>> {
     let FetchOptions { bytes_max, wait, level, for_history } = options;
@@ -118,6 +123,7 @@ fn send(
         from,
         bytes_max,
         level,
+        past_watermark,
         wait,
         check,
         past_history: false,

@@ -8,7 +8,9 @@ use std::thread::ThreadId;
 use smallvec::SmallVec;
 use thalweg_io::{pin, priority};
 
+use crate::api::feed::Feed;
 use crate::api::partition::{Partition, ShardLink};
+use crate::api::replica::OpeningReplica;
 use crate::api::ticket::Ticket;
 use crate::append::admit::check_batch_shape;
 use crate::config::{LimitsConfig, PartitionConfig};
@@ -22,6 +24,7 @@ use crate::mailbox::query::{CheckedSegment, QueryRequest};
 use crate::mailbox::remote::UploadBacklog;
 use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, Part};
 use crate::mailbox::slot::{Slot, this_thread};
+use crate::mailbox::write::ReplicaError;
 use crate::metrics::ShardStats;
 use crate::record::Batch;
 use crate::scheduler::IoPolicy;
@@ -185,7 +188,47 @@ impl Log {
 
     /// Starts to make a partition: many can be under way at once.
     pub fn start_create(&self, name: &str, config: PartitionConfig) -> Creating {
-        let serves = |shard: usize| self.inner.links[shard].mailbox.refusal().is_none();
+        self.start_create_on(name, config, |shard| self.inner.links[shard].mailbox.refusal().is_none())
+    }
+
+    /// Creates a partition on `shard`, or else on the one with the fewest, and turns it into a
+    /// [`Replica`](crate::Replica). A crash in between leaves an empty partition, which
+    /// [`Partition::to_replica`] completes.
+    pub fn create_replica(
+        &self,
+        name: &str,
+        config: PartitionConfig,
+        shard: Option<usize>,
+    ) -> OpeningReplica {
+        let creating = match shard {
+            None => Ok(self.start_create(name, config)),
+            Some(wanted) if wanted < self.shards() => {
+                Ok(self.start_create_on(name, config, |shard| shard == wanted))
+            }
+            Some(wanted) => Err(format!("there is no shard {wanted}; the log has {}", self.shards())),
+        };
+        OpeningReplica::new(async { Ok(creating.map_err(ReplicaError::Invalid)?.await?) })
+    }
+
+    /// Follows the writes to a shard's replicas, with a queue of at most `bytes_max`. None if there is no
+    /// such shard.
+    #[must_use]
+    pub fn feed(&self, shard: usize, bytes_max: u64) -> Option<Feed> {
+        self.inner.links.get(shard).map(|link| Feed::new(link, bytes_max))
+    }
+
+    /// The log's limits on batches, names and queues.
+    #[must_use]
+    pub fn limits(&self) -> &LimitsConfig {
+        &self.inner.limits
+    }
+
+    fn start_create_on(
+        &self,
+        name: &str,
+        config: PartitionConfig,
+        serves: impl Fn(usize) -> bool,
+    ) -> Creating {
         let reserved = check_name(name, self.inner.limits.name_bytes_max)
             .and_then(|()| self.inner.directory.reserve(name, serves));
         let started = reserved.map(|(naming, shard)| {

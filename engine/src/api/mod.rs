@@ -1,12 +1,15 @@
 //! The handles that programs hold. They send requests to a shard's mailbox and wait for the responses.
 
 pub(crate) mod engine;
+pub(crate) mod feed;
 pub(crate) mod fetching;
 pub(crate) mod log;
 pub(crate) mod owned;
 pub(crate) mod partition;
 pub(crate) mod reader;
+pub(crate) mod replica;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;
 mod together;
+pub(crate) mod write;

@@ -24,6 +24,7 @@ use crate::mailbox::request::{
 };
 use crate::mailbox::slot::{Slot, SlotPool};
 use crate::mailbox::watermarks::Watermarks;
+use crate::mailbox::write::WriteResult;
 use crate::mailbox::{Mailbox, Refused, Request};
 use crate::record::Batch;
 use crate::wal::control::Control;
@@ -39,6 +40,7 @@ pub(crate) type AppendPool = Arc<SlotPool<AppendResult>>;
 pub(crate) struct ShardLink {
     pub mailbox: Arc<Mailbox>,
     pub pool: AppendPool,
+    pub write_pool: Arc<SlotPool<WriteResult>>,
     pub limits: Arc<LimitsConfig>,
     pub fetch_bytes_max: u32,
     pub ahead: Arc<AheadBudget>,
@@ -83,6 +85,12 @@ impl Partition {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The shard that holds the partition.
+    #[must_use]
+    pub fn shard(&self) -> usize {
+        self.link.mailbox.shard().0.into()
     }
 
     /// Appends a record or a batch. The ticket resolves when it is on the disk.
@@ -178,7 +186,7 @@ impl Partition {
     /// # Errors
     /// The future's: see [`FetchError`](crate::FetchError).
     pub fn fetch(&self, from: Offset, options: FetchOptions) -> Fetching {
-        Fetching::new(self.id, self.link.clone(), from, options)
+        Fetching::new(self.id, self.link.clone(), from, options, false)
     }
 
     /// Moves the log start offset forward: records below it go, for good.

@@ -58,7 +58,7 @@ pub struct Reader {
 }
 
 // As `docs/memory.md` says.
-const _: () = assert!(size_of::<Reader>() <= 216);
+const _: () = assert!(size_of::<Reader>() <= 224);
 
 /// A fetch under way.
 struct Sent {
@@ -161,6 +161,7 @@ impl Reader {
             from,
             bytes_max,
             level: self.level,
+            past_watermark: false,
             wait: !self.to_end,
             check: self.careful || self.seeking.is_some() || !matches!(from, ReadFrom::Offset(_)),
             past_history: false,
@@ -195,7 +196,9 @@ impl Reader {
                 if batch.end_offset() <= self.start {
                     continue;
                 }
-                return Poll::Ready(Some(Ok(batch.starting_at(self.start))));
+                // A batch that straddles a high watermark is fetched again when that rises.
+                let start = std::mem::replace(&mut self.start, batch.end_offset());
+                return Poll::Ready(Some(Ok(batch.starting_at(start))));
             }
             if let Some(unchecked) = self.unchecked.pop_front() {
                 self.check(&unchecked);

@@ -51,7 +51,7 @@ pub(crate) fn admit(
     Ok(())
 }
 
-fn all_keyed(part: &Part, keyed_opaque: bool) -> bool {
+pub(super) fn all_keyed(part: &Part, keyed_opaque: bool) -> bool {
     match &part.batch {
         Batch::Opaque { .. } => keyed_opaque,
         batch => batch.records().iter().all(|record| record.key.is_some()),

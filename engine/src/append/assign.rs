@@ -5,6 +5,7 @@ use crate::append::group::Assigned;
 use crate::ids::Offset;
 use crate::mailbox::append::{Ack, Appended};
 use crate::mailbox::request::{AppendReply, AppendRequest, Part};
+use crate::mailbox::write::Framing;
 use crate::planted::{Planted, planted};
 use crate::state::partitions::Partitions;
 use crate::wal::control::Control;
@@ -19,14 +20,14 @@ pub(crate) fn take_append(
     let AppendRequest { parts, ack, reply, budget, .. } = request;
     let mut places = AppendedParts::new();
     for part in parts {
-        let Some(at) = assign(partitions, &part) else {
+        let Some((at, framing)) = assign(partitions, &part) else {
             // Deleted meanwhile: its part of a joint append went with it.
             places.push(Appended { base_offset: Offset(0), count: 0 });
             continue;
         };
         formed.records += u64::from(at.count);
         places.push(at);
-        assigned.push(Assigned { part, at, arrival: assigned.len() as u32 });
+        assigned.push(Assigned { part, at, framing, arrival: assigned.len() as u32 });
     }
     formed.budget += budget;
     match reply {
@@ -49,11 +50,14 @@ pub(crate) fn take_append(
 }
 
 /// Gives `part` the next offsets of its partition, which exists: `admit` looked.
-fn assign(partitions: &mut Partitions, part: &Part) -> Option<Appended> {
+fn assign(partitions: &mut Partitions, part: &Part) -> Option<(Appended, Framing)> {
     let partition = partitions.get_mut(part.partition).filter(|partition| !partition.deleting)?;
     let count = part.batch.count();
     let base_offset: Offset = partition.log_end;
     partition.log_end = base_offset.plus(u64::from(count));
     partition.show();
-    Some(Appended { base_offset, count })
+    // A replica can be truncated between any two appends.
+    let framing =
+        partition.replica.as_ref().map_or(Framing::Shared, |replica| Framing::Own(replica.epochs.last()));
+    Some((Appended { base_offset, count }, framing))
 }

@@ -7,6 +7,7 @@ use thalweg_io::{Backend, Nanos};
 
 use crate::append::formed::{Formed, InFlight};
 use crate::append::group::Assigned;
+use crate::append::precheck::Precheck;
 use crate::append::watchdog::Watchdog;
 use crate::mailbox::append::AppendError;
 use crate::state::Core;
@@ -61,6 +62,9 @@ pub(crate) struct Committer<B: Backend> {
     pub(super) stalled_since: Option<Nanos>,
     pub(crate) admission: Admission,
     pub(crate) watchdog: Watchdog,
+    pub(super) precheck: Option<Precheck>,
+    /// Whether this shard has made format version 2 durable since it was opened.
+    pub(super) is_upgraded: bool,
     /// Allocations that the next group reuses.
     pub(super) assigned: Vec<Assigned>,
     pub(super) formed_pool: Vec<Formed>,
@@ -78,6 +82,8 @@ impl<B: Backend> Committer<B> {
             stalled_since: None,
             admission: Admission::Accepting,
             watchdog: Watchdog::new(core.config.commit.stuck_ms),
+            precheck: None,
+            is_upgraded: false,
             assigned: Vec::new(),
             formed_pool: Vec::new(),
             core,

@@ -55,8 +55,8 @@ pub(crate) fn take_control<B: Backend>(core: &Core<B>, request: ControlRequest, 
                     reply.answer(Ok(*partition));
                 }
                 return;
-            } else if *log_start > known.flushed {
-                let (partition, wanted, end) = (*partition, *log_start, known.flushed);
+            } else if *log_start > known.high_watermark() && !planted(Planted::RetentionPastWatermark) {
+                let (partition, wanted, end) = (*partition, *log_start, known.high_watermark());
                 return refuse(reply, ControlError::BeyondEnd { partition, wanted, end });
             }
             if planted(Planted::TrimNotDurable)

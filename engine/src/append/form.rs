@@ -6,12 +6,24 @@ use crate::append::assign::take_append;
 use crate::append::capacity::Capacity;
 use crate::append::committer::{Admission, Committer, NextGroup};
 use crate::append::control::take_control;
+use crate::append::formed::Formed;
+use crate::append::group::Assigned;
+use crate::append::replica::{admit_write, take_write};
 use crate::mailbox::request::Arrival;
 use crate::planted::{Planted, planted};
 use crate::read::wait::resolve_latest;
 
 /// Bytes waiting that are worth a second group in flight.
 const PIPELINE_BYTES_MIN: u64 = 64 << 10;
+
+/// What became of a queued request.
+enum Taken {
+    Stored,
+    /// It takes no room in the group, and gives its share of the mailbox back.
+    Answered {
+        budget: u64,
+    },
+}
 
 impl<B: Backend> Committer<B> {
     /// Forms and sends the next group, if it is time.
@@ -54,6 +66,16 @@ impl<B: Backend> Committer<B> {
             self.next_group = NextGroup::Ready;
             return false;
         }
+        if let Some(busy) = self.precheck() {
+            self.next_group = NextGroup::Blocked;
+            return busy;
+        }
+        self.reserve_and_form(waiting, now)
+    }
+
+    /// Forms and sends the next group if the WAL and the tail cache have room for it.
+    fn reserve_and_form(&mut self, waiting: u64, now: Nanos) -> bool {
+        let core = self.core.clone();
         let (first, has_reserve, is_atomic) = {
             let state = core.state();
             let front = state.arrivals.front().map(|queued| &queued.arrival);
@@ -120,7 +142,11 @@ impl<B: Backend> Committer<B> {
             let room = if queued.arrival.has_reserve() { reserved_room } else { room };
             let fenced =
                 taken > 0 && queued.arrival.is_atomic() && self.loss_before(&queued.arrival).is_some();
-            if second || fenced || (taken > 0 && formed.bytes_max + bytes > room) {
+            if second
+                || fenced
+                || (taken > 0 && formed.bytes_max + bytes > room)
+                || self.need(&state).is_some()
+            {
                 break;
             }
             let Some(queued) = state.arrivals.pop_front() else { break };
@@ -128,22 +154,9 @@ impl<B: Backend> Committer<B> {
             drop(state);
             taken += 1;
             formed.oldest.get_or_insert(queued.since);
-            match queued.arrival {
-                Arrival::Control(request) => {
-                    formed.bytes_max += bytes;
-                    take_control(&core, request, &mut formed);
-                }
-                Arrival::Append(request) => match self.admit(&request) {
-                    Ok(()) => {
-                        formed.bytes_max += bytes;
-                        take_append(&mut core.state_mut().partitions, request, &mut assigned, &mut formed);
-                    }
-                    Err(refusal) => {
-                        refused_budget += request.budget;
-                        request.refuse_with(refusal);
-                    }
-                },
-                Arrival::Latest(request) => resolve_latest(&core.state, &request),
+            match self.take_arrival(queued.arrival, &mut assigned, &mut formed) {
+                Taken::Stored => formed.bytes_max += bytes,
+                Taken::Answered { budget } => refused_budget += budget,
             }
         }
         if refused_budget > 0 {
@@ -157,5 +170,33 @@ impl<B: Backend> Committer<B> {
         assigned.clear();
         self.assigned = assigned;
         taken > 0
+    }
+
+    fn take_arrival(&self, arrival: Arrival, assigned: &mut Vec<Assigned>, formed: &mut Formed) -> Taken {
+        let core = &self.core;
+        match arrival {
+            Arrival::Control(request) => take_control(core, request, formed),
+            Arrival::Append(request) => {
+                if let Err(refusal) = self.admit(&request) {
+                    let budget = request.budget;
+                    request.refuse_with(refusal);
+                    return Taken::Answered { budget };
+                }
+                take_append(&mut core.state_mut().partitions, request, assigned, formed);
+            }
+            Arrival::Write(request) => {
+                let admitted = admit_write(&core.state().partitions, &request, core.config.opaque.is_some());
+                if let Err(error) = admitted {
+                    request.slot.fill(Err(error));
+                    return Taken::Answered { budget: request.budget };
+                }
+                take_write(&mut core.state_mut(), request, assigned, formed);
+            }
+            Arrival::Latest(request) => {
+                resolve_latest(&core.state, &request);
+                return Taken::Answered { budget: 0 };
+            }
+        }
+        Taken::Stored
     }
 }

@@ -1,13 +1,18 @@
 //! A commit group, from when it is formed until it is published.
 
+use std::ops::Range;
+
 use thalweg_io::{Backend, Nanos, Pending};
 
-use crate::ids::GroupNumber;
+use crate::ids::{GroupNumber, Offset, PartitionId};
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::atomic::AtomicPart;
 use crate::mailbox::request::{AppendSlot, ControlReply};
+use crate::mailbox::write::WriteSlot;
+use crate::manifest::ReplicaChange;
 use crate::wal::control::Control;
 use crate::wal::group::Placed;
+use crate::wal::replica::ReplicaControl;
 
 /// The offsets of one request's parts.
 pub(crate) type AppendedParts = smallvec::SmallVec<[Appended; 1]>;
@@ -22,6 +27,12 @@ pub(crate) struct Formed {
     pub controls: Vec<(Control, Option<ControlReply>)>,
     pub acks: Vec<(AppendSlot, Appended)>,
     pub atomics: Vec<(AtomicPart, AppendedParts)>,
+    pub writes: Vec<(WriteSlot, Vec<Range<Offset>>)>,
+    pub replica_controls: Vec<ReplicaControl>,
+    /// For the manifest, once the group is durable.
+    pub replica_changes: Vec<ReplicaChange>,
+    /// Replicas whose high watermark a write has raised.
+    pub committed: Vec<PartitionId>,
     /// Whether the other shards know that its part of a joint append will stay.
     pub announced: bool,
     /// Bytes of mailbox budget to give back.
@@ -40,7 +51,8 @@ pub(crate) struct Formed {
 
 impl Formed {
     pub(crate) fn is_empty(&self) -> bool {
-        self.acks.is_empty() && self.controls.is_empty() && self.atomics.is_empty() && self.records == 0
+        let has_replies = !self.acks.is_empty() || !self.atomics.is_empty() || !self.writes.is_empty();
+        !has_replies && self.controls.is_empty() && self.records == 0
     }
 
     /// Whether it has a part of an append over several shards.
@@ -61,6 +73,7 @@ impl Formed {
     pub(crate) fn fail(self, error: &AppendError) {
         self.acks.into_iter().for_each(|(slot, _)| slot.fill(Err(error.clone())));
         self.atomics.into_iter().for_each(|(part, _)| part.fail(error.clone()));
+        self.writes.into_iter().for_each(|(slot, _)| slot.fill(Err(error.clone().into())));
         for reply in self.controls.into_iter().filter_map(|(_, reply)| reply) {
             reply.respond_unknown(error.clone());
         }
@@ -72,11 +85,13 @@ impl Formed {
         self.controls.clear();
         self.acks.clear();
         self.atomics.clear();
+        self.writes.clear();
         Formed {
             placed: self.placed,
             controls: self.controls,
             acks: self.acks,
             atomics: self.atomics,
+            writes: self.writes,
             ..Formed::default()
         }
     }

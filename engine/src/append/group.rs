@@ -2,11 +2,12 @@
 //!
 //! Each record is copied once, from the caller's memory into the chunk the kernel will write from.
 //! Appends to one partition that share a group become one batch, so a stream of small records
-//! costs one header a group, not one each.
+//! costs one header a group, not one each. Appends to a replica keep their own batches.
 
-use crate::ids::{GroupNumber, LeaderEpoch, ShardId, WalPosition, WalSequence};
+use crate::ids::{GroupNumber, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::Appended;
 use crate::mailbox::request::Part;
+use crate::mailbox::write::Framing;
 use crate::record::{BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, write_record};
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
 
@@ -14,8 +15,15 @@ use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
 pub(crate) struct Assigned {
     pub part: Part,
     pub at: Appended,
+    pub framing: Framing,
     /// Order of arrival, which decides among parts of one partition.
     pub arrival: u32,
+}
+
+impl Assigned {
+    fn can_share(&self) -> bool {
+        matches!(self.framing, Framing::Shared) && !matches!(self.part.batch, Batch::Opaque { .. })
+    }
 }
 
 /// What the group's header says beside its batches.
@@ -65,9 +73,7 @@ impl<'a> GroupBuilder<'a> {
         let mut from = 0;
         while from < parts.len() {
             let opaque = matches!(parts[from].part.batch, Batch::Opaque { .. });
-            let records =
-                parts[from..].iter().take_while(|part| !matches!(part.part.batch, Batch::Opaque { .. }));
-            let count = if opaque { 1 } else { records.count() };
+            let count = parts[from..].iter().take_while(|part| part.can_share()).count().max(1);
             let run = &parts[from..from + count];
             placed.push(if opaque { self.add_opaque(&run[0]) } else { self.add_records(run) });
             from += count;
@@ -80,11 +86,14 @@ impl<'a> GroupBuilder<'a> {
         };
         let body = self.at + BATCH_HEADER_BYTES;
         self.out[body..body + bytes.len()].copy_from_slice(bytes);
+        if let Framing::Copied(header) = &part.framing {
+            return self.seal_batch(&BatchHeader { partition: part.part.partition, ..**header });
+        }
         let header = BatchHeader {
             crc: 0,
             len: (BATCH_HEADER_BYTES + bytes.len()) as u32,
             partition: part.part.partition,
-            leader_epoch: LeaderEpoch(0),
+            leader_epoch: part.framing.epoch(),
             base_offset: part.at.base_offset,
             offset_span: *count,
             record_count: *count,
@@ -113,7 +122,7 @@ impl<'a> GroupBuilder<'a> {
             crc: 0,
             len: (at - self.at) as u32,
             partition: parts[0].part.partition,
-            leader_epoch: LeaderEpoch(0),
+            leader_epoch: parts[0].framing.epoch(),
             base_offset: parts[0].at.base_offset,
             offset_span: delta,
             record_count: delta,
@@ -132,6 +141,7 @@ impl<'a> GroupBuilder<'a> {
             partition: header.partition,
             base_offset: header.base_offset,
             span: header.offset_span,
+            epoch: header.leader_epoch,
             position: WalPosition(self.start.position.0 + self.at as u64),
             len: header.len,
             max_timestamp_ms: header.max_timestamp_ms,

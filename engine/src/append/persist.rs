@@ -3,14 +3,25 @@
 use thalweg_io::{BLOCK, Backend, Buffer, Op};
 
 use crate::append::committer::{Committer, Proof};
+use crate::append::feed::send_to_feeds;
 use crate::append::formed::{Formed, InFlight};
 use crate::append::group::{Assigned, GroupBuilder, GroupStart};
-use crate::append::planted::{group_durability, proven};
+use crate::append::planted::{group_durability, is_written, proven};
 use crate::ids::WalPosition;
 use crate::maintain::backlog::update_wal_backlog;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::serve_fetch;
 use crate::wal::file_header::FILE_HEADER_BYTES;
+
+/// Adds the controls, then the batches of each partition.
+fn add_batches(builder: &mut GroupBuilder<'_>, assigned: &[Assigned], formed: &mut Formed) {
+    formed.controls.iter().for_each(|(control, _)| builder.add_encoded(&control.encode()));
+    let replica_controls = formed.replica_controls.iter().filter(|control| is_written(control));
+    replica_controls.for_each(|control| builder.add_encoded(&control.encode()));
+    for parts in assigned.chunk_by(|a, b| a.part.partition == b.part.partition) {
+        builder.add_partition(parts, &mut formed.placed);
+    }
+}
 
 impl<B: Backend> Committer<B> {
     /// Steps 3 and 4: lays the group out in the tail cache and sends it to the disk.
@@ -48,10 +59,7 @@ impl<B: Backend> Committer<B> {
             revision: core.revision.get(),
         };
         let mut builder = GroupBuilder::new(&mut out[lead..], start);
-        formed.controls.iter().for_each(|(control, _)| builder.add_encoded(&control.encode()));
-        for parts in assigned.chunk_by(|a, b| a.part.partition == b.part.partition) {
-            builder.add_partition(parts, &mut formed.placed);
-        }
+        add_batches(&mut builder, assigned, &mut formed);
         let (padded, crc) = builder.finish(BLOCK);
         let total = lead + padded;
         if formed.opens_file {
@@ -68,6 +76,7 @@ impl<B: Backend> Committer<B> {
         let file = active.id;
         state.record_placed(&formed.placed, now_ms);
         let Some(view) = state.cache.publish(total) else { unreachable!("reserved above") };
+        send_to_feeds(state, &formed);
         let early = state.take_early_readers(&formed.placed);
         update_wal_backlog(&core, &state.wal);
         self.record_submission(&mut formed, total as u64);

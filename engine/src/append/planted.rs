@@ -9,11 +9,17 @@ use crate::config::GROUP_OVERHEAD;
 use crate::ids::{GroupNumber, WalPosition};
 use crate::mailbox::append::AppendError;
 use crate::planted::{Planted, planted};
+use crate::wal::replica::ReplicaControl;
 
 /// What the write of a group is to be when it completes.
 pub(crate) fn group_durability() -> Durability {
     let synced = !planted(Planted::NoSync) && !planted(Planted::SyncBeforeWriteEnds);
     if synced { Durability::Durable } else { Durability::Volatile }
+}
+
+/// Whether a control goes into the WAL.
+pub(crate) fn is_written(control: &ReplicaControl) -> bool {
+    !(planted(Planted::TruncationNotWritten) && matches!(control, ReplicaControl::Truncate { .. }))
 }
 
 /// The group that the next one, `number`, says is durable.

@@ -12,6 +12,7 @@ use crate::metrics::GroupTimes;
 use crate::planted::{Planted, planted};
 use crate::read::wait::wake_readers;
 use crate::wal::control::Control;
+use crate::wal::replica::ReplicaControl;
 
 impl<B: Backend> Committer<B> {
     /// Publishes durable groups, in order, up to the first with an undecided joint append.
@@ -49,6 +50,7 @@ impl<B: Backend> Committer<B> {
                 partition.show();
             }
         }
+        self.publish_replica_changes(&mut formed);
         for index in 0..formed.controls.len() {
             self.publish_control(index, &mut formed);
         }
@@ -67,6 +69,9 @@ impl<B: Backend> Committer<B> {
             }
             slot.fill(Ok(at));
         }
+        for (slot, offsets) in formed.writes.drain(..) {
+            slot.fill(Ok(offsets));
+        }
         for (part, _) in formed.atomics.drain(..) {
             part.published();
         }
@@ -83,6 +88,20 @@ impl<B: Backend> Committer<B> {
             false => core.metrics.borrow_mut().group_published(formed.bytes, formed.records, &times),
         }
         self.formed_pool.push(formed.recycle());
+    }
+
+    /// Queues what the group changed in replicas for the manifest, and wakes their readers.
+    fn publish_replica_changes(&self, formed: &mut Formed) {
+        self.core.state_mut().replica_changes.append(&mut formed.replica_changes);
+        for control in &formed.replica_controls {
+            if let ReplicaControl::Truncate { partition, .. } = *control {
+                self.core.state_mut().finish_truncation(partition);
+                wake_readers(&self.core, partition);
+                // Sealing may have waited for it, and segments may have died.
+                self.core.maintain.notify(usize::MAX);
+            }
+        }
+        formed.committed.iter().for_each(|partition| wake_readers(&self.core, *partition));
     }
 
     /// A change of the catalog is durable: carry out what waited for that.

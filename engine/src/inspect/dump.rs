@@ -6,15 +6,16 @@ use serde::Serialize;
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor};
 
 use crate::inspect::changes::{DumpedChange, DumpedControl, segment_kind};
+use crate::inspect::piece::{DumpedPiece, DumpedReplica};
 use crate::inspect::{Access, InspectError, open};
-use crate::manifest::decode_edit;
+use crate::manifest::decode_any_edit;
 use crate::probe::{DEVICE_NAME, DeviceProfile, Profiled};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
 use crate::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
-use crate::wal::control::Control;
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::{GROUP_HEADER_BYTES, GroupHeader, check_batches};
+use crate::wal::replica::AnyControl;
 use crate::wire::Malformed;
 
 /// One piece of a file.
@@ -112,7 +113,8 @@ impl From<&Profiled> for DumpedCommit {
 }
 
 /// Dumps every file of the data directory at `data_dir`, in name order. `visit` gets each piece
-/// with the file it is in; `records` asks for single records too.
+/// with the file it is in; `records` asks for single records too. [`dump_pieces`] also shows what is stored
+/// about replicas.
 ///
 /// # Errors
 /// [`InspectError`] if the directory can't be looked at; damage is a piece like any other.
@@ -121,8 +123,33 @@ pub fn dump(
     records: bool,
     visit: &mut dyn FnMut(&Path, &Dumped),
 ) -> Result<(), InspectError> {
+    dump_pieces(data_dir, None, records, &mut common_only(visit))
+}
+
+/// [`Dumped`] can't hold what format version 2 adds.
+fn common_only(visit: &mut dyn FnMut(&Path, &Dumped)) -> impl FnMut(&Path, &DumpedPiece) {
+    move |path, piece| {
+        if let DumpedPiece::Common(piece) = piece {
+            visit(path, piece);
+        }
+    }
+}
+
+/// As [`dump`], or as [`dump_file`] if `file` is given, and also with the pieces of format version 2.
+///
+/// # Errors
+/// As [`dump`].
+pub fn dump_pieces(
+    data_dir: &Path,
+    file: Option<&Path>,
+    records: bool,
+    visit: &mut dyn FnMut(&Path, &DumpedPiece),
+) -> Result<(), InspectError> {
     let (_lock, reactor) = open(data_dir, Access::Look)?;
     reactor.block_on(async {
+        if let Some(path) = file {
+            return dump_path(&reactor, path, records, visit).await;
+        }
         let mut paths = vec![PathBuf::from(SUPERBLOCK_NAME)];
         let names = list(&reactor, Path::new("")).await?;
         if names.iter().any(|entry| entry.name == DEVICE_NAME) {
@@ -150,8 +177,7 @@ pub fn dump_file(
     records: bool,
     visit: &mut dyn FnMut(&Path, &Dumped),
 ) -> Result<(), InspectError> {
-    let (_lock, reactor) = open(data_dir, Access::Look)?;
-    reactor.block_on(dump_path(&reactor, path, records, visit))
+    dump_pieces(data_dir, Some(path), records, &mut common_only(visit))
 }
 
 async fn list<B: Backend>(reactor: &Reactor<B>, dir: &Path) -> Result<Vec<thalweg_io::Entry>, InspectError> {
@@ -162,7 +188,7 @@ async fn dump_path<B: Backend>(
     reactor: &Reactor<B>,
     path: &Path,
     records: bool,
-    visit: &mut dyn FnMut(&Path, &Dumped),
+    visit: &mut dyn FnMut(&Path, &DumpedPiece),
 ) -> Result<(), InspectError> {
     let io = |source| InspectError::Io { path: path.to_owned(), source };
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
@@ -202,13 +228,17 @@ async fn read_file<B: Backend>(reactor: &Reactor<B>, path: &Path) -> std::io::Re
 
 struct Pieces<'a> {
     path: &'a Path,
-    visit: &'a mut dyn FnMut(&Path, &Dumped),
+    visit: &'a mut dyn FnMut(&Path, &DumpedPiece),
     records: bool,
 }
 
 impl Pieces<'_> {
     fn piece(&mut self, piece: Dumped) {
-        (self.visit)(self.path, &piece);
+        (self.visit)(self.path, &DumpedPiece::Common(piece));
+    }
+
+    fn replica_piece(&mut self, piece: DumpedReplica) {
+        (self.visit)(self.path, &DumpedPiece::Replica(piece));
     }
 
     fn damage(&mut self, position: usize, error: &Malformed) {
@@ -224,7 +254,10 @@ impl Pieces<'_> {
                 replay_speed: found.replay_speed,
                 created_ms: found.created_ms,
             }),
-            Err(error) => self.damage(0, &error),
+            Err(error) => return self.damage(0, &error),
+        }
+        if let Some(&version) = bytes.get(7).filter(|version| **version > 1) {
+            self.replica_piece(DumpedReplica::Format { version });
         }
     }
 
@@ -252,11 +285,12 @@ impl Pieces<'_> {
     fn manifest(&mut self, bytes: &[u8]) {
         let mut at = 0;
         while at < bytes.len() && bytes[at..].iter().any(|byte| *byte != 0) {
-            match decode_edit(&bytes[at..]) {
-                Ok((frame, edit)) => {
+            match decode_any_edit(&bytes[at..]) {
+                Ok((frame, edit, replicas)) => {
                     let changes = edit.changes.iter().map(DumpedChange::from).collect();
                     let (revision, snapshot) = (edit.revision, edit.snapshot);
                     self.piece(Dumped::Edit { position: at as u64, revision, snapshot, changes });
+                    replicas.iter().for_each(|change| self.replica_piece(DumpedReplica::of_change(change)));
                     at += (frame.len as usize).next_multiple_of(BLOCK);
                 }
                 Err(error) => return self.damage(at, &error),
@@ -368,8 +402,11 @@ impl Pieces<'_> {
     fn batch(&mut self, position: usize, header: &BatchHeader, bytes: &[u8]) {
         let position_u64 = position as u64;
         if header.kind == BatchKind::Control {
-            match Control::decode(header, bytes) {
-                Ok(control) => {
+            match AnyControl::decode(header, bytes) {
+                Ok(AnyControl::Replica(control)) => {
+                    self.replica_piece(DumpedReplica::of_control(position_u64, control))
+                }
+                Ok(AnyControl::Catalog(control)) => {
                     self.piece(Dumped::Control {
                         position: position_u64,
                         change: DumpedControl::from(&control),
@@ -389,6 +426,9 @@ impl Pieces<'_> {
             max_timestamp_ms: header.max_timestamp_ms,
             opaque: header.kind == BatchKind::Opaque,
         });
+        if header.leader_epoch.0 > 0 {
+            self.replica_piece(DumpedReplica::Epoch { leader_epoch: header.leader_epoch.0 });
+        }
         if !self.records || header.kind != BatchKind::Records {
             return;
         }

@@ -7,6 +7,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::inspect::remains::{Group, Part, Piece, Remains};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
 use crate::wal::control::Control;
+use crate::wal::replica::{AnyControl, ReplicaControl};
 
 /// The smallest record in a batch: a length, two deltas, no key, no value, no headers.
 const RECORD_BYTES_MIN: u64 = 6;
@@ -75,9 +76,16 @@ impl Ledger {
     fn part(&mut self, group: &Group, part: &Part) {
         match part {
             Part::Whole(at, header) if header.kind == BatchKind::Control => {
-                match group.control(*at, header) {
-                    Some(Control::Create { partition, .. }) => self.pin(partition, Offset(0)),
-                    Some(Control::Trim { partition, log_start }) => self.reaches(partition, log_start),
+                match group.any_control(*at, header) {
+                    Some(AnyControl::Catalog(Control::Create { partition, .. })) => {
+                        self.pin(partition, Offset(0))
+                    }
+                    Some(AnyControl::Catalog(Control::Trim { partition, log_start })) => {
+                        self.reaches(partition, log_start)
+                    }
+                    Some(AnyControl::Replica(ReplicaControl::Truncate { partition, end })) => {
+                        self.ends.insert(partition, End { offset: end, seen: self.missing, own: 0 });
+                    }
                     _ => {}
                 }
             }

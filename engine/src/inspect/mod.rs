@@ -10,8 +10,10 @@ mod changes;
 mod dump;
 mod ledger;
 mod patch;
+mod piece;
 mod remains;
 mod repair;
+mod replicas;
 mod salvage;
 mod segments;
 mod verify;
@@ -33,7 +35,8 @@ use crate::wal::life::WalIdentity;
 use crate::wal::scan::{Scan, scan};
 
 pub use changes::{DumpedChange, DumpedControl, DumpedSettings};
-pub use dump::{Dumped, DumpedCommit, dump, dump_file};
+pub use dump::{Dumped, DumpedCommit, dump, dump_file, dump_pieces};
+pub use piece::{DumpedPiece, DumpedReplica};
 pub use repair::{Lost, RepairReport, Repaired, repair, repair_on};
 pub use verify::{Damage, VerifyReport, verify, verify_on};
 

@@ -11,7 +11,7 @@ use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::inspect::InspectError;
 use crate::inspect::repair::Work;
 use crate::inspect::salvage::Saved;
-use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta};
+use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta, StoredManifest};
 use crate::recovery::quarantine::Quarantine;
 use crate::scheduler::Scheduler;
 use crate::segment::{SegmentIdentity, SegmentWriter};
@@ -33,7 +33,9 @@ impl<B: Backend> Work<'_, B> {
         let directory = self.place.superblock.directory;
         let (reactor, dir, shard) = (self.reactor, &self.place.dir, self.place.shard);
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
-        let resumed = ManifestFile::resume(reactor, dir, shard, directory, &self.loaded, proven).await;
+        let StoredManifest { loaded, replicas } = &self.loaded;
+        let resumed =
+            ManifestFile::resume_with(reactor, dir, shard, directory, loaded, replicas, proven).await;
         let mut file = resumed.map_err(fail)?;
         // A manifest that lost an edit may not know of a file that is there.
         let first = self.loaded.manifest.next_file.max(self.next_file);
@@ -66,7 +68,9 @@ impl<B: Backend> Work<'_, B> {
         let quarantine = Quarantine::new(self.reactor, &self.place.dir);
         quarantine.make().await.map_err(io)?;
         self.keep_wal(&quarantine).await.map_err(io)?;
-        file.commit(&mut self.loaded.manifest, changes).await.map_err(fail)?;
+        file.commit_with(&mut self.loaded.loaded.manifest, changes, &self.replica_changes)
+            .await
+            .map_err(fail)?;
         for number in &self.damaged_segments {
             match quarantine.take(&file_name(*number)).await {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),

@@ -11,6 +11,7 @@ use crate::wal::control::Control;
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader};
 use crate::wal::life::{FoundFile, Life, WalIdentity, read_file};
+use crate::wal::replica::AnyControl;
 use crate::wal::scan::Scan;
 
 /// What is left, in order of group numbers.
@@ -132,8 +133,16 @@ impl Group {
 
     /// The change that a whole batch is, if it is one.
     pub(super) fn control(&self, at: usize, header: &BatchHeader) -> Option<Control> {
+        match self.any_control(at, header)? {
+            AnyControl::Catalog(control) => Some(control),
+            AnyControl::Replica(_) => None,
+        }
+    }
+
+    /// The same, of either format version.
+    pub(super) fn any_control(&self, at: usize, header: &BatchHeader) -> Option<AnyControl> {
         let bytes = self.bytes.get(at..at + header.len as usize)?;
-        (header.kind == BatchKind::Control).then(|| Control::decode(header, bytes).ok()).flatten()
+        (header.kind == BatchKind::Control).then(|| AnyControl::decode(header, bytes).ok()).flatten()
     }
 
     fn read(file: FileNumber, header: GroupHeader, bytes: &Rc<[u8]>) -> Group {

@@ -16,10 +16,11 @@ use crate::inspect::catalog::{atomics, plan_catalog};
 use crate::inspect::ledger::Ledger;
 use crate::inspect::patch::Patch;
 use crate::inspect::remains::Remains;
+use crate::inspect::replicas::RepairedReplicas;
 use crate::inspect::salvage::{Pool, Saved};
 use crate::inspect::segments::{Range, examine, salvage};
 use crate::inspect::{Access, InspectError, open, read_superblock, read_wal, wal_identity};
-use crate::manifest::{Change, Edit, Loaded, SegmentKind, load};
+use crate::manifest::{Change, Edit, ReplicaChange, SegmentKind, StoredManifest, load_stored};
 use crate::recovery::recover::ShardPlace;
 use crate::recovery::replay::check_revision;
 use crate::segment::Run;
@@ -98,7 +99,7 @@ pub async fn repair_on<B: Backend>(reactor: &Reactor<B>, apply: bool) -> Result<
     for shard in 0..superblock.shards {
         let place = ShardPlace::new(ShardId(shard), superblock);
         let mode = if apply { OpenMode::ReadWrite } else { OpenMode::Read };
-        let loaded = load(reactor, &place.dir, place.shard, superblock.directory, mode).await;
+        let loaded = load_stored(reactor, &place.dir, place.shard, superblock.directory, mode).await;
         let loaded = loaded.map_err(InspectError::Manifest)?;
         works.push(Work::find(reactor, place, loaded).await?);
     }
@@ -118,7 +119,7 @@ pub async fn repair_on<B: Backend>(reactor: &Reactor<B>, apply: bool) -> Result<
 pub(super) struct Work<'a, B: Backend> {
     pub reactor: &'a Reactor<B>,
     pub place: ShardPlace,
-    pub loaded: Loaded,
+    pub loaded: StoredManifest,
     pub scan: Scan,
     pub wal_damaged: bool,
     pub damaged_segments: Vec<FileNumber>,
@@ -141,13 +142,24 @@ pub(super) struct Work<'a, B: Backend> {
     repairs: Vec<Repaired>,
     pub patches: Vec<Patch>,
     pub catalog: Vec<Change>,
+    pub replica_changes: Vec<ReplicaChange>,
+    /// Read from the segments, before the WAL has told of truncations.
+    sealed: Vec<Sealed>,
+}
+
+/// What was found in one segment.
+struct Sealed {
+    file: FileNumber,
+    runs: Vec<Run>,
+    /// For a segment that is replaced: its readable batches, and the offsets that are no loss.
+    salvaged: Option<(Pool, Vec<Range>)>,
 }
 
 impl<'a, B: Backend> Work<'a, B> {
     async fn find(
         reactor: &'a Reactor<B>,
         place: ShardPlace,
-        loaded: Loaded,
+        loaded: StoredManifest,
     ) -> Result<Work<'a, B>, InspectError> {
         let io = |source| InspectError::Io { path: place.dir.clone(), source };
         let manifest = &loaded.manifest;
@@ -175,13 +187,48 @@ impl<'a, B: Backend> Work<'a, B> {
             repairs: Vec::new(),
             patches: Vec::new(),
             catalog: Vec::new(),
+            replica_changes: Vec::new(),
+            sealed: Vec::new(),
         };
         work.find_segments().await;
         work.find_wal(&gone, &identity).await;
         if work.wal_damaged {
             work.find_strays(&strays).await;
         }
+        work.gather();
         Ok(work)
+    }
+
+    /// Adds up what the segments and the WAL hold, without what was truncated.
+    fn gather(&mut self) {
+        let stored = &self.loaded.replicas;
+        let replicas = RepairedReplicas::new(stored, &self.remains);
+        // Everything whole in the WAL goes to a segment, before and behind the damage.
+        self.pool.add_wal(&self.remains, &replicas);
+        for Sealed { file, runs, salvaged } in std::mem::take(&mut self.sealed) {
+            let clip = |partition| replicas.clip(stored, file, partition);
+            let live = runs.iter().filter_map(|run| replicas.live_part(stored, file, run));
+            let Some((mut pool, accounted)) = salvaged else {
+                live.for_each(|run| self.runs.entry(run.partition).or_default().push(run));
+                self.replica_changes.extend(runs.iter().filter_map(
+                    |&Run { partition, end_offset, .. }| {
+                        let end = clip(partition).filter(|end| *end < end_offset)?;
+                        Some(ReplicaChange::Clipped { file, partition, end })
+                    },
+                ));
+                continue;
+            };
+            self.covered.extend(live);
+            for partition in pool.partitions() {
+                pool.truncate(partition, clip(partition).unwrap_or(Offset(u64::MAX)));
+            }
+            self.pool.absorb(pool);
+            self.accounted.extend(accounted.into_iter().filter_map(|(partition, from, end)| {
+                let end = clip(partition).map_or(end, |clip| clip.min(end));
+                (from < end).then_some((partition, from, end))
+            }));
+        }
+        self.replica_changes.extend(replicas.changes());
     }
 
     async fn find_segments(&mut self) {
@@ -198,10 +245,11 @@ impl<'a, B: Backend> Work<'a, B> {
                     if flaws.is_empty()
                         && let Some(footer) = footer
                     {
-                        footer
-                            .runs
-                            .iter()
-                            .for_each(|run| self.runs.entry(run.partition).or_default().push(*run));
+                        self.sealed.push(Sealed {
+                            file: meta.file,
+                            runs: footer.runs.clone(),
+                            salvaged: None,
+                        });
                         let _ = self.reactor.run(Op::Close { file }).await;
                         continue;
                     }
@@ -209,13 +257,16 @@ impl<'a, B: Backend> Work<'a, B> {
                     let _ = self.reactor.run(Op::Close { file }).await;
                     let mut found = Pool::default();
                     let salvaged = salvage(&mut found, bytes, &examined, &meta);
-                    self.accounted.extend(salvaged.accounted);
                     // As many partitions as there were runs: then it is these.
                     let owners = found.partitions();
                     let all = owners.len() == meta.runs as usize && meta.kind != SegmentKind::Promoted;
                     self.missing.push((salvaged.missing, all.then_some(owners)));
-                    self.pool.absorb(found);
-                    self.covered.extend(examined.footer.iter().flat_map(|footer| &footer.runs));
+                    let runs = footer.iter().flat_map(|footer| &footer.runs).copied().collect();
+                    self.sealed.push(Sealed {
+                        file: meta.file,
+                        runs,
+                        salvaged: Some((found, salvaged.accounted)),
+                    });
                     examined.flaws.first().map_or_else(String::new, ToString::to_string)
                 }
             };
@@ -253,8 +304,6 @@ impl<'a, B: Backend> Work<'a, B> {
             let what = format!("byte {}: {}", flaw.position, flaw.reason);
             self.repairs.push(Repaired { path, what });
         }
-        // Everything whole in the WAL goes to a segment, before and behind the damage.
-        self.pool.add_wal(&self.remains);
         let scanned = self.scan.groups.iter().flat_map(|group| &group.controls);
         self.joint = atomics(scanned).max(atomics(&self.remains.controls()));
         self.last_group = self.remains.groups().map(|group| group.header.number).max().unwrap_or_default();
@@ -271,8 +320,13 @@ impl<'a, B: Backend> Work<'a, B> {
             let examined = examine(self.reactor, &self.place, None, file, len).await;
             if let Some(footer) = &examined.footer {
                 let (bytes, _) = read_file(self.reactor, file, len).await;
-                self.accounted.extend(self.pool.search_entries(bytes, footer));
-                self.covered.extend(&footer.runs);
+                let mut found = Pool::default();
+                let accounted = found.search_entries(bytes, footer);
+                self.sealed.push(Sealed {
+                    file: *number,
+                    runs: footer.runs.clone(),
+                    salvaged: Some((found, accounted)),
+                });
             }
             let _ = self.reactor.run(Op::Close { file }).await;
         }

@@ -7,10 +7,12 @@ use thalweg_io::BLOCK;
 
 use crate::ids::{Offset, PartitionId};
 use crate::inspect::remains::Remains;
+use crate::inspect::replicas::RepairedReplicas;
 use crate::inspect::segments::{Range, entries, walk_entry};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 use crate::segment::Footer;
 use crate::wal::group::{GroupHeader, check_batches};
+use crate::wal::replica::{AnyControl, ReplicaControl};
 
 /// Batches found whole, by partition and offset.
 #[derive(Default)]
@@ -91,9 +93,26 @@ impl Pool {
         self.batches.keys().copied().collect()
     }
 
-    /// Everything whole in a WAL.
-    pub(super) fn add_wal(&mut self, remains: &Remains) {
+    /// Drops a partition's batches that end after `end`.
+    pub(super) fn truncate(&mut self, partition: PartitionId, end: Offset) {
+        let Some(batches) = self.batches.get_mut(&partition) else { return };
+        while let Some(last) = batches.last_entry().filter(|last| last.get().header.end_offset() > end) {
+            last.remove();
+        }
+    }
+
+    /// Everything whole in a WAL that no truncation has removed.
+    pub(super) fn add_wal(&mut self, remains: &Remains, replicas: &RepairedReplicas) {
         for (group, at, header) in remains.groups().flat_map(|group| group.whole()) {
+            match group.any_control(at, header) {
+                Some(AnyControl::Replica(ReplicaControl::Truncate { partition, end })) => {
+                    self.truncate(partition, end)
+                }
+                None if header.kind != BatchKind::Control && replicas.has(header.partition) => {
+                    self.truncate(header.partition, header.base_offset);
+                }
+                _ => {}
+            }
             self.add(*header, &group.bytes, at);
         }
     }

@@ -13,7 +13,7 @@ use crate::inspect::catalog::plan_catalog;
 use crate::inspect::remains::Remains;
 use crate::inspect::segments::examine;
 use crate::inspect::{Access, InspectError, Progress, open, read_superblock, read_wal, wal_identity};
-use crate::manifest::{Change, Loaded, Manifest, ManifestError, SegmentMeta, load, manifest_name};
+use crate::manifest::{Change, Loaded, Manifest, ManifestError, SegmentMeta, load_stored, manifest_name};
 use crate::record::BatchKind;
 use crate::recovery::open::{AtomicsOfShard, decide_atomics};
 use crate::recovery::recover::{RecoverError, ShardPlace, atomics, dropped_from};
@@ -141,7 +141,8 @@ impl<B: Backend> Verifier<'_, B> {
 
     async fn shard(&mut self, superblock: &Superblock, place: ShardPlace) {
         let before = self.report.damage.len();
-        let loaded = load(self.reactor, &place.dir, place.shard, superblock.directory, OpenMode::Read).await;
+        let loaded =
+            load_stored(self.reactor, &place.dir, place.shard, superblock.directory, OpenMode::Read).await;
         let loaded = match loaded {
             Ok(loaded) => loaded,
             Err(error) => return self.without_manifest(&place, error).await,

@@ -26,7 +26,8 @@ pub enum ReadFrom {
     Timestamp(i64),
 }
 
-/// Which records a reader sees.
+/// Which records a reader sees. Of a [`Replica`](crate::Replica), ordinary readers see those below its high
+/// watermark at either level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadLevel {
     /// Records that survive a power cut.
@@ -163,6 +164,8 @@ pub(crate) struct FetchRequest {
     pub from: ReadFrom,
     pub bytes_max: u32,
     pub level: ReadLevel,
+    /// Whether it sees records above a replica's high watermark.
+    pub past_watermark: bool,
     /// Whether to wait at the end, rather than answer with nothing.
     pub wait: bool,
     /// Whether the shard checks what it reads from disk. It costs commits less if the reader does; if

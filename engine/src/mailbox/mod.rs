@@ -5,6 +5,7 @@ pub(crate) mod ahead;
 pub(crate) mod append;
 pub(crate) mod atomic;
 pub(crate) mod directory;
+pub(crate) mod feed;
 pub(crate) mod fetch;
 pub(crate) mod loss;
 pub(crate) mod query;
@@ -13,5 +14,6 @@ pub(crate) mod remote;
 pub(crate) mod request;
 pub(crate) mod slot;
 pub(crate) mod watermarks;
+pub(crate) mod write;
 
 pub(crate) use queue::{Mailbox, Refused, Request, Waiting};

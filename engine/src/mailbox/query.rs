@@ -7,9 +7,11 @@ use serde::Serialize;
 use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
+use crate::mailbox::feed::FeedSender;
 use crate::mailbox::remote::{RemoteRange, UploadBacklog};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::watermarks::Watermarks;
+use crate::mailbox::write::ReplicaInfo;
 use crate::metrics::ShardStats;
 use crate::segment::ReadError;
 
@@ -24,6 +26,11 @@ pub(crate) enum QueryRequest {
     UploadBacklog(Arc<Slot<Option<Vec<UploadBacklog>>>>),
     /// Whether the first segment from a file on is whole.
     Check(FileNumber, Arc<Slot<Option<CheckedSegment>>>),
+    /// The response is none for a partition that is not a replica.
+    DescribeReplica(PartitionId, Arc<Slot<Option<ReplicaInfo>>>),
+    /// Raises a replica's high watermark. The response is where it is now.
+    HighWatermark(PartitionId, Offset, Arc<Slot<Option<Offset>>>),
+    Feed(FeedSender, Arc<Slot<Option<()>>>),
 }
 
 /// Answers with nothing if finding the answer is cut short, as it is when the engine closes.
@@ -47,6 +54,9 @@ impl QueryRequest {
             QueryRequest::Trigger(_, _, slot) => slot.fill(None),
             QueryRequest::UploadBacklog(slot) => slot.fill(None),
             QueryRequest::Check(_, slot) => slot.fill(None),
+            QueryRequest::DescribeReplica(_, slot) => slot.fill(None),
+            QueryRequest::HighWatermark(_, _, slot) => slot.fill(None),
+            QueryRequest::Feed(_, slot) => slot.fill(None),
         }
     }
 }

@@ -13,12 +13,14 @@ use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::loss::Losses;
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{AppendRequest, Arrival, ControlRequest};
+use crate::mailbox::write::WriteRequest;
 use crate::scheduler::SharedPolicy;
 
 /// What callers ask of a shard.
 pub(crate) enum Request {
     Append(AppendRequest),
     Control(ControlRequest),
+    Write(WriteRequest),
     Fetch(FetchRequest),
     Query(QueryRequest),
 }
@@ -29,6 +31,7 @@ impl Request {
         match self {
             Request::Append(request) => drop(Arrival::Append(request).refuse(error)),
             Request::Control(request) => drop(Arrival::Control(request).refuse(error)),
+            Request::Write(request) => drop(Arrival::Write(request).refuse(error)),
             Request::Fetch(request) => request.refuse(&error),
             Request::Query(request) => request.refuse(),
         }
@@ -62,12 +65,15 @@ impl Waiting {
     pub(crate) fn abandon(&self) {
         let mut request = lock(&self.request);
         match &*request {
-            Some(Request::Append(append)) => {
-                let bytes = append.budget + WAITING_BYTES;
+            Some(
+                Request::Append(AppendRequest { budget, .. }) | Request::Write(WriteRequest { budget, .. }),
+            ) => {
+                let bytes = budget + WAITING_BYTES;
                 self.charged.fetch_add(bytes, Ordering::Relaxed);
                 self.abandoned_bytes.fetch_add(bytes, Ordering::Relaxed);
             }
-            None | Some(Request::Control(_) | Request::Query(QueryRequest::RemoteRange(..))) => {}
+            None | Some(Request::Control(_)) => {}
+            Some(Request::Query(QueryRequest::RemoteRange(..) | QueryRequest::HighWatermark(..))) => {}
             Some(Request::Fetch(_) | Request::Query(_)) => *request = None,
         }
     }
@@ -219,7 +225,7 @@ impl Mailbox {
 
     fn lane(&self, request: &Request) -> &Lane {
         match request {
-            Request::Append(_) | Request::Control(_) => &self.arrivals,
+            Request::Append(_) | Request::Control(_) | Request::Write(_) => &self.arrivals,
             // Its place among the appends is where the reader starts.
             Request::Fetch(fetch) if fetch.from == ReadFrom::Latest => &self.arrivals,
             Request::Fetch(_) | Request::Query(_) => &self.reads,
@@ -228,7 +234,11 @@ impl Mailbox {
 
     /// Queues a request within the bounds.
     fn push(&self, lane: &Lane, request: Request) -> Result<(), Request> {
-        let budget = if let Request::Append(append) = &request { append.budget } else { 0 };
+        let budget = match &request {
+            Request::Append(append) => append.budget,
+            Request::Write(write) => write.budget,
+            _ => 0,
+        };
         if budget > 0 {
             // One append always fits, whatever its size, or it could never be sent.
             let fits = |before: u64| before == 0 || before + budget <= self.bytes_max;

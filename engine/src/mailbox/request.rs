@@ -12,6 +12,7 @@ use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::loss::{Losses, Refusal, RefusedBy};
 use crate::mailbox::slot::Slot;
+use crate::mailbox::write::WriteRequest;
 use crate::record::Batch;
 use crate::wal::control::Control;
 
@@ -149,7 +150,7 @@ pub enum ControlError {
         /// The last offset that a log may begin at.
         limit: Offset,
     },
-    /// A trim beyond the end of the log.
+    /// A trim beyond the end of the log, or beyond a replica's high watermark.
     #[error("partition {partition}: can't trim to {wanted}, the log ends at {end}")]
     BeyondEnd {
         /// The partition.
@@ -195,6 +196,7 @@ pub enum ControlError {
 pub(crate) enum Arrival {
     Append(AppendRequest),
     Control(ControlRequest),
+    Write(WriteRequest),
     /// A reader from [`ReadFrom::Latest`](crate::ReadFrom::Latest) that asks where it starts. It keeps its
     /// place among the appends, and writes nothing.
     Latest(FetchRequest),
@@ -218,6 +220,7 @@ impl Arrival {
                 request.parts.iter().map(|part| part.bytes_max).sum::<u64>() + u64::from(joint) * 4096
             }
             Arrival::Control(request) => request.control.encoded_len_max() as u64,
+            Arrival::Write(request) => request.budget,
             Arrival::Latest(_) => LATEST_BYTES,
         }
     }
@@ -235,6 +238,10 @@ impl Arrival {
                     reply.answer(Err(error.into()));
                 }
                 0
+            }
+            Arrival::Write(request) => {
+                request.slot.fill(Err(error.into()));
+                request.budget
             }
             Arrival::Latest(request) => {
                 request.refuse(&error);

@@ -5,19 +5,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::ids::Offset;
 
-/// Where a partition's log starts and ends, kept up to date by its shard: each look costs one load. 48 B
+/// Where a partition's log starts and ends, kept up to date by its shard: each look costs one load. 56 B
 /// for each partition that anybody asked for. Stays as it was when the partition is deleted or the engine
 /// closed.
 ///
 /// All of them only ever move forward, but that [`log_start`](Watermarks::log_start) goes back once when the
 /// engine is told after opening what is kept elsewhere. Look for the lower one first, and what you have is in
-/// order.
+/// order. A truncation moves [`flushed`](Watermarks::flushed) and [`log_end`](Watermarks::log_end) of a
+/// [`Replica`](crate::Replica) back.
 #[derive(Clone, Debug)]
 pub struct Watermarks(Arc<Ends>);
 
 #[derive(Debug)]
 struct Ends {
     log_start: AtomicU64,
+    high_watermark: AtomicU64,
     flushed: AtomicU64,
     log_end: AtomicU64,
     /// The first offset kept anywhere, if there is more than on disk.
@@ -25,9 +27,11 @@ struct Ends {
 }
 
 impl Watermarks {
-    pub(crate) fn new(log_start: Offset, flushed: Offset, log_end: Offset) -> Watermarks {
-        let [log_start, flushed, log_end] = [log_start, flushed, log_end].map(|at| AtomicU64::new(at.0));
-        Watermarks(Arc::new(Ends { log_start, flushed, log_end, first: AtomicU64::new(u64::MAX) }))
+    /// `offsets` as for [`show`](Self::show).
+    pub(crate) fn new(offsets: [Offset; 4]) -> Watermarks {
+        let [log_start, high_watermark, flushed, log_end] = offsets.map(|at| AtomicU64::new(at.0));
+        let first = AtomicU64::new(u64::MAX);
+        Watermarks(Arc::new(Ends { log_start, high_watermark, flushed, log_end, first }))
     }
 
     /// First offset kept.
@@ -40,6 +44,13 @@ impl Watermarks {
     #[must_use]
     pub fn local_start(&self) -> Offset {
         Offset(self.0.log_start.load(Ordering::Acquire))
+    }
+
+    /// The end of what readers see: [`flushed`](Self::flushed), unless the partition is a
+    /// [`Replica`](crate::Replica).
+    #[must_use]
+    pub fn high_watermark(&self) -> Offset {
+        Offset(self.0.high_watermark.load(Ordering::Acquire))
     }
 
     /// Offset after the last record that survives a power cut.
@@ -60,9 +71,10 @@ impl Watermarks {
     }
 
     /// Shows where they are now. The upper ones first: whoever sees the lower one sees them too.
-    pub(crate) fn show(&self, log_start: Offset, flushed: Offset, log_end: Offset) {
+    pub(crate) fn show(&self, [log_start, high_watermark, flushed, log_end]: [Offset; 4]) {
         self.0.log_end.store(log_end.0, Ordering::Release);
         self.0.flushed.store(flushed.0, Ordering::Release);
+        self.0.high_watermark.store(high_watermark.0, Ordering::Release);
         self.0.log_start.store(log_start.0, Ordering::Release);
     }
 }

@@ -8,6 +8,7 @@ use thalweg_io::{Backend, Reactor};
 
 use crate::ids::{FileNumber, PartitionId, WalPosition};
 use crate::maintain::walk::STEP_PARTITIONS;
+use crate::planted::{Planted, planted};
 use crate::segment::{Built, Run};
 use crate::state::partitions::RunRef;
 use crate::state::{SegmentState, State};
@@ -109,5 +110,13 @@ fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &BTreeSe
             }
             _ => state.release_run(*file, run.bytes),
         }
+    }
+    // A truncation may have overtaken sealing. Merging takes no run that can be truncated.
+    let replica = state.partitions.get(first.partition).and_then(|partition| partition.replica.as_ref());
+    if let Some(end) = replica.and_then(|replica| replica.truncated_to)
+        && replaced.is_empty()
+        && !planted(Planted::SealedRunNotClipped)
+    {
+        state.clip_runs(first.partition, end);
     }
 }

@@ -201,8 +201,11 @@ async fn for_each_batch<B: Backend>(
         reader.entries_near(&mut windows.0, WINDOW_BYTES, open.trailer(), run.first_entry, run.entry_count);
     let entries = entries.await.map_err(blame)?;
     let from = from.max(stretch.log_start);
-    let bounds = Bounds { partition: stretch.partition, from, end: Offset(u64::MAX) };
-    for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.end_offset > from) {
+    let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
+    let bounds = Bounds { partition: stretch.partition, from, end };
+    for (at, entry) in
+        entries.iter().enumerate().filter(|(_, entry)| entry.end_offset > from && entry.base_offset < end)
+    {
         let bytes = reader.entry_bytes(&mut windows.1, entry, &entries[at + 1..]).await;
         let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
         let mut batches = Vec::new();

@@ -34,7 +34,7 @@ pub(super) struct Stretch {
     pub compacted_to: Offset,
     /// Old tombstones before it may go.
     pub tombstones_to: Offset,
-    /// Where the partition ends.
+    /// Where the partition ends for its readers.
     pub log_end: Offset,
 }
 
@@ -85,7 +85,7 @@ fn add_stretches(
             compact: ripe.starts_with(runs),
             compacted_to: partition.compacted_to,
             tombstones_to: tombstones_to(state, id, partition),
-            log_end: partition.log_end,
+            log_end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },
         });
     }
 }

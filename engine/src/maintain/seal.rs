@@ -96,7 +96,9 @@ pub(super) async fn seal_due<B: Backend>(
     let Some(job) = plan_seal(core, alone).await else { return Ok(false) };
     let promoted = job.files.len() == 1
         && is_promotable(&core.config, &core.state, job.partitions.len(), job.batch_bytes())
-        && !job.is_cut();
+        && !job.is_cut()
+        // Without the index, a repair could not tell truncated batches from live ones.
+        && core.state().wal.full.front().is_some_and(|file| !file.has_truncated);
     let built = if promoted {
         vec![promote_file(core, &job, memory).await?]
     } else {
@@ -209,7 +211,7 @@ async fn plan_files<B: Backend>(core: &Core<B>, count: usize) -> Option<Job> {
 }
 
 /// Adds what a partition has in the files. None if some of it is not published yet: a group whose
-/// joint append is undecided.
+/// joint append is undecided, or a truncation, whose batches recovery needs until it is durable.
 fn take_entries(
     config: &Config,
     state: &RefCell<State>,
@@ -217,8 +219,14 @@ fn take_entries(
     id: PartitionId,
     positions: &Range<WalPosition>,
 ) -> Option<()> {
-    let state = state.borrow();
-    let Some(partition) = state.partitions.get(id) else { return Some(()) };
+    let mut state = state.borrow_mut();
+    let Some(partition) = state.partitions.get_mut(id) else { return Some(()) };
+    if partition.is_truncating() && !planted(Planted::SealIgnoresTruncation) {
+        return None;
+    }
+    if let Some(replica) = &mut partition.replica {
+        replica.truncated_to = None;
+    }
     let from = partition.tail.partition_point(|entry| entry.position < positions.start);
     let to = partition.tail.partition_point(|entry| entry.position < positions.end);
     let entries = partition.tail.range(from..to).filter(|entry| !partition.is_sealed(entry));

@@ -2,7 +2,7 @@
 //!
 //! | bytes  | field      | meaning (little-endian)                                       |
 //! |--------|------------|---------------------------------------------------------------|
-//! | 0..8   | magic      | `TLWMAN` 0 1 (the last byte is the version)                   |
+//! | 0..8   | magic      | `TLWMAN` 0, then the version: 2 with replica changes, else 1  |
 //! | 8..12  | `crc32c`   | over bytes `12..len`                                          |
 //! | 12..16 | `len`      | header and changes; the next edit starts at the next multiple of 4,096 |
 //! | 16..24 | `revision` | the revision the edit leads to, dense                         |
@@ -19,6 +19,7 @@
 use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
+use crate::manifest::replicas::ReplicaChange;
 use crate::planted::{Planted, planted};
 use crate::wire::{Fields, Malformed, check_crc, push_prefixed};
 
@@ -112,8 +113,8 @@ fn read_segment(fields: &mut Fields<'_>) -> Result<SegmentMeta, Malformed> {
     })
 }
 
-fn read_change(fields: &mut Fields<'_>) -> Result<Change, Malformed> {
-    Ok(match fields.u8("manifest change")? {
+fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
+    Ok(match tag {
         1 => Change::WalFileAdded(FileNumber(fields.u64("WAL file")?)),
         2 => Change::WalFileRemoved(FileNumber(fields.u64("WAL file")?)),
         3 => Change::Floor {
@@ -145,16 +146,29 @@ fn read_change(fields: &mut Fields<'_>) -> Result<Change, Malformed> {
 /// Encodes an edit; returns its bytes, unpadded, and its checksum.
 #[must_use]
 pub fn encode_edit(edit: &Edit, shard: ShardId, directory: u128, previous: u32) -> (Vec<u8>, u32) {
+    encode_any_edit(edit, &[], shard, directory, previous)
+}
+
+/// As [`encode_edit`]; of version 2 if there are replica changes.
+pub(super) fn encode_any_edit(
+    edit: &Edit,
+    replicas: &[ReplicaChange],
+    shard: ShardId,
+    directory: u128,
+    previous: u32,
+) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 32 * edit.changes.len());
-    out.extend_from_slice(&EDIT_MAGIC);
+    out.extend_from_slice(&EDIT_MAGIC[..7]);
+    out.push(if replicas.is_empty() { 1 } else { 2 });
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&edit.revision.to_le_bytes());
     out.extend_from_slice(&previous.to_le_bytes());
     out.extend_from_slice(&shard.0.to_le_bytes());
     out.extend_from_slice(&[u8::from(edit.snapshot), 0]);
     out.extend_from_slice(&directory.to_le_bytes());
-    out.extend_from_slice(&(edit.changes.len() as u32).to_le_bytes());
+    out.extend_from_slice(&((edit.changes.len() + replicas.len()) as u32).to_le_bytes());
     edit.changes.iter().for_each(|change| push_change(&mut out, change));
+    replicas.iter().for_each(|change| change.push(&mut out));
     let len = u32::try_from(out.len()).expect("a manifest is smaller than 4 GiB");
     out[12..16].copy_from_slice(&len.to_le_bytes());
     let crc = crc32c::crc32c(&out[12..]);
@@ -165,15 +179,28 @@ pub fn encode_edit(edit: &Edit, shard: ShardId, directory: u128, previous: u32) 
 /// Reads the edit at the front of `bytes`.
 ///
 /// # Errors
-/// [`Malformed`] if it is not a whole, undamaged edit of a version this build knows.
+/// [`Malformed`] if it is not a whole, undamaged edit of version 1. [`Edit`] can't hold one of version 2.
 pub fn decode_edit(bytes: &[u8]) -> Result<(EditFrame, Edit), Malformed> {
+    decode_up_to(bytes, 1).map(|(frame, edit, _)| (frame, edit))
+}
+
+/// An edit with its replica changes.
+pub(crate) type AnyEdit = (EditFrame, Edit, Vec<ReplicaChange>);
+
+/// As [`decode_edit`], of either version.
+pub(crate) fn decode_any_edit(bytes: &[u8]) -> Result<AnyEdit, Malformed> {
+    decode_up_to(bytes, 2)
+}
+
+fn decode_up_to(bytes: &[u8], known: u16) -> Result<AnyEdit, Malformed> {
     let mut fields = Fields::new(bytes);
     let magic = fields.take(8, "manifest magic")?;
     if magic[..7] != EDIT_MAGIC[..7] {
         return Err(Malformed::Impossible { field: "manifest magic", value: u64::from(magic[0]) });
     }
-    if magic[7] != EDIT_MAGIC[7] {
-        return Err(Malformed::Version { what: "manifest", found: u16::from(magic[7]), known: 1 });
+    let version = u16::from(magic[7]);
+    if !(1..=known).contains(&version) {
+        return Err(Malformed::Version { what: "manifest", found: version, known });
     }
     let crc = fields.u32("manifest crc32c")?;
     let len = fields.u32("manifest len")?;
@@ -200,12 +227,20 @@ pub fn decode_edit(bytes: &[u8]) -> Result<(EditFrame, Edit), Malformed> {
     if count as usize > fields.remaining() / 9 {
         return Err(Malformed::Impossible { field: "manifest count", value: u64::from(count) });
     }
-    let changes = (0..count).map(|_| read_change(&mut fields)).collect::<Result<_, _>>()?;
+    let (mut changes, mut replicas) = (Vec::new(), Vec::new());
+    for _ in 0..count {
+        match fields.u8("manifest change")? {
+            tag if version > 1 && ReplicaChange::has_tag(tag) => {
+                replicas.push(ReplicaChange::read(tag, read_partition(&mut fields)?, &mut fields)?);
+            }
+            tag => changes.push(read_change(tag, &mut fields)?),
+        }
+    }
     if fields.remaining() > 0 {
         let value = fields.remaining() as u64;
         return Err(Malformed::Impossible { field: "bytes after the last change", value });
     }
-    Ok((EditFrame { crc, len, previous, shard, directory }, Edit { revision, snapshot, changes }))
+    Ok((EditFrame { crc, len, previous, shard, directory }, Edit { revision, snapshot, changes }, replicas))
 }
 
 #[cfg(test)]
@@ -252,6 +287,21 @@ mod tests {
         assert_eq!(edit, sample());
         let len = bytes.len() as u32;
         assert_eq!(frame, EditFrame { crc, len, previous: 5, shard: ShardId(2), directory: 99 });
+    }
+
+    #[test]
+    fn replica_changes_need_version_2() {
+        let epochs = crate::manifest::EpochTable::new(vec![(crate::LeaderEpoch(3), Offset(7))]).unwrap();
+        let replicas = vec![
+            ReplicaChange::Replica { partition: PartitionId(6), epochs },
+            ReplicaChange::Clipped { file: FileNumber(9), partition: PartitionId(6), end: Offset(8) },
+        ];
+        let (mut bytes, _) = encode_any_edit(&sample(), &replicas, ShardId(2), 99, 5);
+        let (_, edit, decoded) = decode_any_edit(&bytes).unwrap();
+        assert_eq!((edit, decoded), (sample(), replicas));
+        assert_eq!(decode_edit(&bytes), Err(Malformed::Version { what: "manifest", found: 2, known: 1 }));
+        bytes[7] = 1;
+        assert!(decode_any_edit(&bytes).is_err());
     }
 
     #[test]

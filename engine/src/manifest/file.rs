@@ -8,13 +8,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, Backend, FileId, Op, OpenMode, Reactor};
 
-use crate::files::reread::{READS_MAX, read, read_settled, settle};
+use crate::files::reread::read_settled;
 use crate::ids::ShardId;
-use crate::manifest::codec::{decode_edit, encode_edit};
+use crate::manifest::codec::encode_any_edit;
 use crate::manifest::edit::{Change, Edit};
+use crate::manifest::load::{Loaded, parse};
 use crate::manifest::predicate::Conflict;
+use crate::manifest::replicas::{ReplicaChange, Replicas};
 use crate::manifest::snapshot::{Named, write, write_snapshot};
 use crate::manifest::state::Manifest;
 use crate::planted::{Planted, planted};
@@ -75,140 +77,6 @@ const REWRITE_BYTES_MIN: u64 = 1 << 20;
 const RESERVE_BYTES: u64 = 64 << 10;
 /// Room kept behind the last edit.
 const EDIT_ROOM_BYTES: u64 = 16 << 10;
-/// A manifest larger than this is none of ours.
-const MANIFEST_BYTES_MAX: u64 = 4 << 30;
-
-/// What loading found.
-pub struct Loaded {
-    /// The state after the last whole edit.
-    pub manifest: Manifest,
-    /// Generation of the file.
-    pub generation: u64,
-    /// Bytes of whole edits.
-    pub end: u64,
-    /// Bytes of the snapshot at the front.
-    pub snapshot_bytes: u64,
-    /// Where the last whole edit begins.
-    pub last_edit: u64,
-    /// Checksum of the last whole edit.
-    pub last_crc: u32,
-    /// What was dropped behind the last whole edit, if anything: its position and why.
-    pub torn: Option<(u64, String)>,
-}
-
-/// Reads the newest generation in `dir`. Opened for writing, it is synced before it is read.
-///
-/// # Errors
-/// [`ManifestError::Io`] of kind `NotFound` if there is none; [`ManifestError::Damaged`] if it
-/// can't be trusted.
-pub async fn load<B: Backend>(
-    reactor: &Reactor<B>,
-    dir: &Path,
-    shard: ShardId,
-    directory: u128,
-    mode: OpenMode,
-) -> Result<Loaded, ManifestError> {
-    let io = |source| ManifestError::Io { path: dir.to_owned(), source };
-    let names = reactor.list(dir).await.map_err(io)?;
-    let newest = names.iter().filter_map(|entry| generation_of(&entry.name)).max();
-    let generation =
-        newest.ok_or_else(|| io(io::Error::new(io::ErrorKind::NotFound, "there is no MANIFEST-* file")))?;
-    let path = dir.join(manifest_name(generation));
-    let io = |source| ManifestError::Io { path: path.clone(), source };
-    let (file, len) = reactor.open(&path, mode).await.map_err(io)?;
-    let loaded = async {
-        let mut bytes = read_whole(reactor, file, len, mode).await.map_err(io)?;
-        let mut parsed = parse(&bytes, &path, generation, shard, directory);
-        for _ in 0..READS_MAX {
-            // What ends the manifest, or damages it, is read twice.
-            let doubtful = match &parsed {
-                Ok(loaded) => loaded.end,
-                Err(ManifestError::Damaged { position, .. }) => *position,
-                Err(_) => break,
-            };
-            let from = (doubtful as usize).min(bytes.len());
-            let settled = settle(reactor, file, from as u64, &bytes[from..]).await.map_err(io)?;
-            let Some(others) = settled else { break };
-            bytes[from..].copy_from_slice(&others);
-            parsed = parse(&bytes, &path, generation, shard, directory);
-        }
-        parsed
-    };
-    let loaded = loaded.await;
-    reactor.run(Op::Close { file }).await.map_err(io)?;
-    loaded
-}
-
-async fn read_whole<B: Backend>(
-    reactor: &Reactor<B>,
-    file: FileId,
-    len: u64,
-    mode: OpenMode,
-) -> io::Result<Vec<u8>> {
-    if len > MANIFEST_BYTES_MAX {
-        return Err(io::Error::other(format!("{len} B is too long for a manifest")));
-    }
-    if mode == OpenMode::ReadWrite {
-        // After a failed sync the page cache may hold what the disk does not.
-        reactor.run(Op::Sync { file }).await?;
-    }
-    read(reactor, file, 0, len as usize).await
-}
-
-/// Folds the edits in a manifest file's bytes.
-///
-/// # Errors
-/// [`ManifestError::Damaged`] for anything but a torn last edit.
-fn parse(
-    bytes: &[u8],
-    path: &Path,
-    generation: u64,
-    shard: ShardId,
-    directory: u128,
-) -> Result<Loaded, ManifestError> {
-    let damaged = |position: usize, reason: String| ManifestError::Damaged {
-        path: path.to_owned(),
-        position: position as u64,
-        reason,
-    };
-    let mut manifest = Manifest::default();
-    let (mut at, mut last_edit, mut last_crc, mut snapshot_bytes, mut torn) = (0, 0, 0, 0, None);
-    while at < bytes.len() {
-        let (frame, edit) = match decode_edit(&bytes[at..]) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                if at == 0 || whole_edit_behind(&bytes[at..]) {
-                    return Err(damaged(at, error.to_string()));
-                }
-                if bytes[at..].chunks(BLOCK).any(|block| *block != [0; BLOCK][..block.len()]) {
-                    torn = Some((at as u64, error.to_string()));
-                }
-                break;
-            }
-        };
-        if (frame.shard, frame.directory) != (shard, directory) {
-            return Err(damaged(at, "belongs to another data directory or shard".into()));
-        }
-        if edit.snapshot != (at == 0) || (at > 0 && frame.previous != last_crc) {
-            return Err(damaged(at, "does not follow the edit before it".into()));
-        }
-        manifest.apply(&edit).map_err(|conflict| damaged(at, conflict.to_string()))?;
-        (last_edit, last_crc) = (at as u64, frame.crc);
-        at += (frame.len as usize).next_multiple_of(BLOCK);
-        if edit.snapshot {
-            snapshot_bytes = at as u64;
-        }
-    }
-    if manifest.revision == 0 {
-        return Err(damaged(0, "holds no edit".into()));
-    }
-    Ok(Loaded { manifest, generation, end: at as u64, snapshot_bytes, last_edit, last_crc, torn })
-}
-
-/// Whether a whole edit starts at a later block: the damage before it is then no torn write.
-fn whole_edit_behind(bytes: &[u8]) -> bool {
-    (BLOCK..bytes.len()).step_by(BLOCK).any(|at| decode_edit(&bytes[at..]).is_ok())
-}
 
 /// The open manifest file of a shard.
 pub struct ManifestFile<B: Backend> {
@@ -225,6 +93,7 @@ pub struct ManifestFile<B: Backend> {
     snapshot_bytes: u64,
     last_crc: u32,
     poisoned: Option<String>,
+    replicas: Replicas,
 }
 
 impl<B: Backend> ManifestFile<B> {
@@ -240,9 +109,22 @@ impl<B: Backend> ManifestFile<B> {
         manifest: &Manifest,
         generation: u64,
     ) -> Result<Self, ManifestError> {
+        Self::create_with(reactor, dir, shard, directory, manifest, &Replicas::default(), generation).await
+    }
+
+    async fn create_with(
+        reactor: &Reactor<B>,
+        dir: &Path,
+        shard: ShardId,
+        directory: u128,
+        manifest: &Manifest,
+        replicas: &Replicas,
+        generation: u64,
+    ) -> Result<Self, ManifestError> {
         let name = manifest_name(generation);
         let path = dir.join(&name);
-        let written = write_snapshot(reactor, None, dir, &name, shard, directory, manifest).await;
+        let snapshot = encode_any_edit(&manifest.snapshot(), &replicas.snapshot(), shard, directory, 0);
+        let written = write_snapshot(reactor, None, dir, &name, snapshot).await;
         let (file, end, last_crc) = written.map_err(|(named, source)| match named {
             Named::No => ManifestError::Io { path, source },
             Named::Perhaps => ManifestError::Uncertain { path, source },
@@ -260,6 +142,7 @@ impl<B: Backend> ManifestFile<B> {
             snapshot_bytes: end,
             last_crc,
             poisoned: None,
+            replicas: replicas.clone(),
         })
     }
 
@@ -282,11 +165,26 @@ impl<B: Backend> ManifestFile<B> {
         loaded: &Loaded,
         proven: u64,
     ) -> Result<Self, ManifestError> {
+        Self::resume_with(reactor, dir, shard, directory, loaded, &Replicas::default(), proven).await
+    }
+
+    /// As [`resume`](Self::resume), for either format version.
+    pub(crate) async fn resume_with(
+        reactor: &Reactor<B>,
+        dir: &Path,
+        shard: ShardId,
+        directory: u128,
+        loaded: &Loaded,
+        replicas: &Replicas,
+        proven: u64,
+    ) -> Result<Self, ManifestError> {
         let generation = loaded.generation + 1;
-        let created = Self::create(reactor, dir, shard, directory, &loaded.manifest, generation).await;
+        let created =
+            Self::create_with(reactor, dir, shard, directory, &loaded.manifest, replicas, generation).await;
         let mut next = match created {
             Err(ManifestError::Io { source, .. }) if is_full(&source) => {
-                return Self::reopen(reactor, dir, shard, directory, loaded, proven).await;
+                let reopened = Self::reopen(reactor, dir, shard, directory, loaded, proven).await?;
+                return Ok(ManifestFile { replicas: replicas.clone(), ..reopened });
             }
             created => created?,
         };
@@ -355,6 +253,7 @@ impl<B: Backend> ManifestFile<B> {
             snapshot_bytes: loaded.snapshot_bytes,
             last_crc: loaded.last_crc,
             poisoned: None,
+            replicas: Replicas::default(),
         })
     }
 
@@ -368,16 +267,27 @@ impl<B: Backend> ManifestFile<B> {
         manifest: &mut Manifest,
         changes: Vec<Change>,
     ) -> Result<(), ManifestError> {
+        self.commit_with(manifest, changes, &[]).await
+    }
+
+    /// As [`commit`](Self::commit), with replica changes.
+    pub(crate) async fn commit_with(
+        &mut self,
+        manifest: &mut Manifest,
+        changes: Vec<Change>,
+        replicas: &[ReplicaChange],
+    ) -> Result<(), ManifestError> {
         if let Some(reason) = &self.poisoned {
             return Err(ManifestError::Poisoned(reason.clone()));
         }
         let edit = Edit { revision: manifest.revision + 1, snapshot: false, changes };
-        let (bytes, crc) = encode_edit(&edit, self.shard, self.directory, self.last_crc);
+        let (bytes, crc) = encode_any_edit(&edit, replicas, self.shard, self.directory, self.last_crc);
         let buf = AlignedBuf::padded(&bytes);
         let len = buf.len() as u64;
         // A full disk shows here, before anything depends on the edit.
         self.reserve(self.end + len).await?;
         manifest.apply(&edit)?;
+        self.replicas.apply(manifest, &edit.changes, replicas);
         if let Err(source) = self.append(buf).await {
             self.poisoned = Some(source.to_string());
             return Err(ManifestError::Uncertain { path: self.path(), source });
@@ -426,9 +336,9 @@ impl<B: Backend> ManifestFile<B> {
         let generation = self.generation + 1;
         let name = manifest_name(generation);
         let scheduler = self.scheduler.as_deref();
-        let written =
-            write_snapshot(&self.reactor, scheduler, &self.dir, &name, self.shard, self.directory, manifest)
-                .await;
+        let replicas = self.replicas.snapshot();
+        let snapshot = encode_any_edit(&manifest.snapshot(), &replicas, self.shard, self.directory, 0);
+        let written = write_snapshot(&self.reactor, scheduler, &self.dir, &name, snapshot).await;
         let (file, end, last_crc) = match written {
             Ok(written) => written,
             // The new name is not there, so the old generation is in force; a later edit tries again.

@@ -5,14 +5,22 @@
 
 mod codec;
 mod edit;
+mod epochs;
 mod file;
+mod load;
 mod predicate;
+mod replicas;
 mod snapshot;
 mod state;
 
+pub(crate) use codec::decode_any_edit;
 pub use codec::{EDIT_HEADER_BYTES, decode_edit, encode_edit};
 pub use edit::{Change, Edit, SegmentKind, SegmentMeta};
-pub use file::{Loaded, ManifestError, ManifestFile, load, manifest_name};
+pub(crate) use epochs::EpochTable;
+pub use file::{ManifestError, ManifestFile, manifest_name};
 pub(crate) use file::{generation_of, is_full};
+pub use load::{Loaded, load};
+pub(crate) use load::{StoredManifest, load_stored};
 pub use predicate::Conflict;
+pub(crate) use replicas::{ReplicaChange, Replicas};
 pub use state::{Manifest, PartitionMeta};

@@ -5,9 +5,6 @@ use std::path::Path;
 
 use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reactor};
 
-use crate::ids::ShardId;
-use crate::manifest::codec::encode_edit;
-use crate::manifest::state::Manifest;
 use crate::planted::{Planted, planted};
 use crate::scheduler::Scheduler;
 use crate::scheduler::names;
@@ -43,16 +40,13 @@ pub(super) async fn write_snapshot<B: Backend>(
     scheduler: Option<&Scheduler<B>>,
     dir: &Path,
     name: &str,
-    shard: ShardId,
-    directory: u128,
-    manifest: &Manifest,
+    (bytes, crc): (Vec<u8>, u32),
 ) -> Result<(FileId, u64, u32), (Named, io::Error)> {
     let temporary = dir.join(format!("{name}.tmp"));
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err((Named::No, error)),
         _ => {}
     }
-    let (bytes, crc) = encode_edit(&manifest.snapshot(), shard, directory, 0);
     let opened = reactor.open(&temporary, OpenMode::CreateNew).await;
     let (file, _) = opened.map_err(|error| (Named::No, error))?;
     let buf = AlignedBuf::padded(&bytes);

@@ -5,6 +5,7 @@ use thalweg_io::{Backend, Reactor};
 
 use crate::ids::{FileNumber, Offset};
 use crate::mailbox::fetch::{FetchRequest, Unchecked};
+use crate::planted::{Planted, planted};
 use crate::read::extents::{Extent, Place, extents};
 use crate::read::locate::{Target, may_reach};
 use crate::record::BatchView;
@@ -93,6 +94,8 @@ fn places_of(run: &RunRef, index: &[IndexEntry], target: Target) -> impl Iterato
         Target::Timestamp(_, from) if has_untimed => Target::Offset(from),
         target => target,
     };
+    // A truncation may have shortened the run.
+    let index = &index[..index.partition_point(|entry| entry.base_offset < run.end_offset)];
     (target.first_of(index)..index.len()).map(move |at| {
         let IndexEntry { base_offset: base, end_offset: end, position, bytes, batches, .. } = index[at];
         let expected = Expected { base, end, batches: batches as usize };
@@ -127,7 +130,8 @@ async fn read_places<B: Backend>(
         for Place { position, len, expected, next, .. } in extent.places {
             let at = (position - extent.start) as usize;
             let piece = Piece { bytes: view.slice(at..at + len as usize), position };
-            read.pieces.push(Unchecked { piece, expected, bounds: *bounds });
+            let end = if planted(Planted::ReadIgnoresClip) { bounds.end } else { bounds.end.min(next) };
+            read.pieces.push(Unchecked { piece, expected, bounds: Bounds { end, ..*bounds } });
             read.next = next;
         }
     }

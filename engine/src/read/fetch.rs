@@ -63,25 +63,26 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
     let Some(partition) = state.partitions.get(id) else {
         return Lookup::Done(Err(FetchError::NoSuchPartition(id)));
     };
-    let located = match locate(id, partition, request.from, request.level) {
+    let end = visible_end(partition, request);
+    let located = match locate(id, partition, request.from, end) {
         Ok(located) => located,
         Err(error) => return Lookup::Done(Err(error)),
     };
-    let end = visible_end(partition, request.level);
     let from = match request.from {
         ReadFrom::Offset(offset) => offset,
         ReadFrom::Earliest | ReadFrom::Timestamp(_) => partition.log_start,
         ReadFrom::Latest => end,
     };
     let bounds = Bounds { partition: id, from, end };
+    let visible_runs = &partition.runs[..partition.runs.partition_point(|run| run.base_offset < end)];
     match located {
-        Located::End if request.wait => Lookup::Wait,
-        Located::End => {
-            let log_start = partition.log_start;
-            Lookup::Done(Ok(Found { next: end, log_start, end, ..Found::default() }))
+        Located::Run { index, target } if index < visible_runs.len() => {
+            Lookup::Disk(plan_runs(&core.config.read, request, &visible_runs[index..], target), bounds)
         }
-        Located::Run { index, target } => {
-            Lookup::Disk(plan_runs(&core.config.read, request, &partition.runs[index..], target), bounds)
+        Located::End | Located::Run { .. } if request.wait => Lookup::Wait,
+        Located::End | Located::Run { .. } => {
+            let log_start = partition.log_start;
+            Lookup::Done(Ok(Found { next: end.max(from), log_start, end, ..Found::default() }))
         }
         Located::Tail { index } => {
             let first = partition.tail[index];
@@ -213,7 +214,7 @@ fn build_response(
     let state = state.borrow();
     let partition = state.partitions.get(request.partition)?;
     let next = next.min(bounds.end);
-    let end = visible_end(partition, request.level);
+    let end = visible_end(partition, request);
     Some(Found { batches, lent: Vec::new(), unchecked, next, log_start: partition.log_start, end })
 }
 

@@ -1,7 +1,7 @@
 //! Step 1: where is it?
 
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
+use crate::mailbox::fetch::{FetchError, FetchRequest, ReadFrom, ReadLevel};
 use crate::planted::{Planted, planted};
 use crate::segment::IndexEntry;
 use crate::state::partitions::Partition;
@@ -38,30 +38,36 @@ impl Target {
     }
 }
 
-/// The end of what `level` shows.
-pub(crate) fn visible_end(partition: &Partition, level: ReadLevel) -> Offset {
-    match level {
+/// The end of what `request` sees.
+pub(crate) fn visible_end(partition: &Partition, request: &FetchRequest) -> Offset {
+    if partition.replica.is_some() && !request.past_watermark && !planted(Planted::ReadPastWatermark) {
+        return partition.high_watermark();
+    }
+    match request.level {
         ReadLevel::Flushed if planted(Planted::ReadPastFlushed) => partition.log_end,
         ReadLevel::Flushed => partition.flushed,
         ReadLevel::Accepted => partition.log_end,
     }
 }
 
-/// Finds where `from` is in a partition.
+/// Finds where `from` is in a partition whose visible records end at `end`.
 pub(crate) fn locate(
     id: PartitionId,
     partition: &Partition,
     from: ReadFrom,
-    level: ReadLevel,
+    end: Offset,
 ) -> Result<Located, FetchError> {
-    let end = visible_end(partition, level);
+    // After a restart the high watermark is below what its readers have seen. They wait for it.
+    let last = if partition.replica.is_some() { end.max(partition.flushed) } else { end };
     match from {
         ReadFrom::Earliest => Ok(locate_offset(partition, partition.log_start, end)),
         ReadFrom::Latest => Ok(Located::End),
         ReadFrom::Offset(wanted) if wanted < partition.log_start => {
             Err(FetchError::BelowLogStart { partition: id, wanted, log_start: partition.log_start })
         }
-        ReadFrom::Offset(wanted) if wanted > end => Err(FetchError::BeyondEnd { partition: id, wanted, end }),
+        ReadFrom::Offset(wanted) if wanted > last => {
+            Err(FetchError::BeyondEnd { partition: id, wanted, end })
+        }
         ReadFrom::Offset(wanted) => Ok(locate_offset(partition, wanted, end)),
         ReadFrom::Timestamp(wanted) => Ok(locate_timestamp(partition, wanted, end)),
     }
@@ -94,6 +100,9 @@ fn locate_timestamp(partition: &Partition, wanted: i64, end: Offset) -> Located 
     let start = partition.log_start;
     let run = partition.runs.iter().position(|run| run.max_timestamp_ms >= wanted && run.end_offset > start);
     if let Some(index) = run {
+        if partition.runs[index].base_offset.max(start) >= end {
+            return Located::End;
+        }
         return Located::Run { index, target: Target::Timestamp(wanted, start) };
     }
     let tail = partition.tail.iter().position(|entry| {
@@ -138,7 +147,8 @@ mod tests {
 
     #[track_caller]
     fn check(from: ReadFrom, level: ReadLevel, want: Result<Located, &str>) {
-        let got = locate(PartitionId(1), &partition(), from, level);
+        let end = Offset(if level == ReadLevel::Flushed { 35 } else { 40 });
+        let got = locate(PartitionId(1), &partition(), from, end);
         let got = got.map_err(|error| match error {
             FetchError::BelowLogStart { .. } => "below",
             _ => "beyond",

@@ -22,7 +22,7 @@ pub(crate) fn fetch_remote<B: Backend>(core: &Core<B>, request: FetchRequest) ->
         request.slot.fill(Err(error));
         return None;
     }
-    let end = visible_end(partition, request.level);
+    let end = visible_end(partition, &request);
     match kept.take(request, &core.mailbox, log_start, end, core.scheduler.read_rate_min()) {
         Ok(fetch) => {
             let by = kept.by.clone();

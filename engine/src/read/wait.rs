@@ -18,9 +18,10 @@ pub(crate) fn resolve_latest(state: &RefCell<State>, request: &FetchRequest) {
     let state = state.borrow();
     let found = state.partitions.get(request.partition).map(|partition| Found {
         // Earlier appends may not be visible yet, and a fetch beyond the visible end is refused.
-        next: visible_end(partition, request.level),
+        next: visible_end(partition, request),
         log_start: partition.log_start,
-        end: partition.log_end,
+        // What lies above a replica's high watermark may be replaced.
+        end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },
         ..Found::default()
     });
     drop(state);

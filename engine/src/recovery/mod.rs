@@ -7,3 +7,4 @@ pub(crate) mod quarantine;
 pub(crate) mod recover;
 mod refill;
 pub(crate) mod replay;
+mod truncations;

@@ -15,7 +15,7 @@ use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
 use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
-use crate::manifest::{Loaded, Manifest, ManifestError, ManifestFile, is_full, load};
+use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
 use crate::metrics::Metrics;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::quarantine::Quarantine;
@@ -156,7 +156,7 @@ pub(crate) struct Recovering<B: Backend> {
     pub(super) place: ShardPlace,
     pub(super) reactor: Reactor<B>,
     config: Arc<Config>,
-    pub(super) loaded: Loaded,
+    pub(super) loaded: StoredManifest,
     pub(super) scan: Scan,
     /// [`OpenMode::Read`] for a log that is opened read-only.
     mode: OpenMode,
@@ -182,7 +182,7 @@ impl<B: Backend> Recovering<B> {
         mode: OpenMode,
     ) -> Result<Self, RecoverError> {
         let directory = place.superblock.directory;
-        let loaded = load(reactor, &place.dir, place.shard, directory, mode).await?;
+        let loaded = load_stored(reactor, &place.dir, place.shard, directory, mode).await?;
         let footers = read_footers(reactor, &place, &loaded.manifest).await?;
         let identity = WalIdentity {
             shard: place.shard,
@@ -259,8 +259,17 @@ impl<B: Backend> Recovering<B> {
         let manifest_file = {
             let (directory, shard) = (self.place.superblock.directory, self.place.shard);
             let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
-            ManifestFile::resume(&self.reactor, &self.place.dir, shard, directory, &self.loaded, proven)
-                .await?
+            let StoredManifest { loaded, replicas } = &self.loaded;
+            ManifestFile::resume_with(
+                &self.reactor,
+                &self.place.dir,
+                shard,
+                directory,
+                loaded,
+                replicas,
+                proven,
+            )
+            .await?
         };
         // Now what was read of the manifest is stored: an edit whose sync had failed may have been in the
         // page cache alone, and without it the log needs the files that it had replaced.
@@ -375,7 +384,7 @@ impl<B: Backend> Recovering<B> {
             dir: place.dir,
             mailbox,
             state: state.into(),
-            manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.manifest, file }),
+            manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.loaded.manifest, file }),
             scheduler,
             leases: Leases::default(),
             files: SegmentFiles::new(reactor.clone(), files_max),

@@ -8,16 +8,19 @@ use thalweg_io::{BLOCK, Region};
 
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
-use crate::manifest::{Change, Loaded, manifest_name};
+use crate::manifest::{Change, Loaded, ReplicaChange, StoredManifest, manifest_name};
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::{RecoverError, ShardPlace};
+use crate::recovery::truncations::Truncations;
 use crate::segment::Run;
 use crate::state::cache::TailCache;
 use crate::state::failures::Failures;
 use crate::state::partitions::{Partitions, RunRef, TailEntry};
+use crate::state::replica::ReplicaState;
 use crate::state::{SegmentState, State};
 use crate::wal::control::Control;
 use crate::wal::life::Life;
+use crate::wal::replica::ReplicaControl;
 use crate::wal::ring::{SpareFile, WalFile, WalRing};
 use crate::wal::scan::{FoundGroup, Scan, Witnessed};
 
@@ -32,7 +35,7 @@ pub(crate) struct FoundSegment {
 /// What a shard's files say, all of it read.
 pub(crate) struct Found<'a> {
     pub place: &'a ShardPlace,
-    pub loaded: &'a Loaded,
+    pub loaded: &'a StoredManifest,
     pub scan: &'a Scan,
     pub footers: &'a [FoundSegment],
     /// Whether what follows goes into a fresh file.
@@ -45,7 +48,7 @@ pub(crate) struct Found<'a> {
 /// [`RecoverError::Damaged`].
 pub(crate) fn check_files(
     place: &ShardPlace,
-    loaded: &Loaded,
+    loaded: &StoredManifest,
     scan: &Scan,
     footers: &[FoundSegment],
 ) -> Result<u64, RecoverError> {
@@ -88,18 +91,20 @@ impl Found<'_> {
         for (id, meta) in &self.loaded.manifest.partitions {
             state.partitions.insert(*id, meta.name.clone(), *meta.config, meta.log_start);
         }
+        self.add_replicas(&mut state);
         self.add_segments(&mut state);
-        for partition in state.partitions.iter_mut() {
+        for (_, partition) in state.partitions.iter_mut() {
             let end = partition.sealed_end();
             (partition.flushed, partition.log_end) = (end, end);
         }
         self.add_wal_files(&mut state);
-        let mut last = None;
+        let (mut last, truncations) = (None, Truncations::collect(&self.scan.groups));
         let forgotten = usize::from(planted(Planted::LastGroupForgotten));
         for group in self.scan.groups.iter().take(self.scan.groups.len().saturating_sub(forgotten)) {
-            self.replay_group(&mut state, group)?;
+            self.replay_group(&mut state, group, &truncations)?;
             last = Some(group);
         }
+        self.finish_replicas(&mut state);
         if let Some(group) = last {
             state.wal.previous = group.header.crc;
             let number = group.header.number;
@@ -111,7 +116,7 @@ impl Found<'_> {
             state.wal.previous = next.last().map_or(0, |(_, _, header)| header.previous);
         }
         if planted(Planted::OffsetsReused) {
-            state.partitions.iter_mut().for_each(|partition| partition.log_end = partition.sealed_end());
+            state.partitions.iter_mut().for_each(|(_, partition)| partition.log_end = partition.sealed_end());
         }
         Ok((state, self.scan.groups.len() as u64))
     }
@@ -147,6 +152,9 @@ impl Found<'_> {
             compaction: FxHashMap::default(),
             triggers: FxHashMap::default(),
             catalog: Vec::new(),
+            replica_changes: Vec::new(),
+            has_replicas: false,
+            feeds: Vec::new(),
             next_partition: manifest.next_partition,
             next_file: manifest.next_file,
             lingering: Vec::new(),
@@ -156,6 +164,27 @@ impl Found<'_> {
             failures: Failures::default(),
             roll_wanted: false,
             closing: false,
+        }
+    }
+
+    fn add_replicas(&self, state: &mut State) {
+        for (id, epochs) in &self.loaded.replicas.epochs {
+            if let Some(partition) = state.partitions.get_mut(*id) {
+                partition.replica = Some(ReplicaState::new(Offset(0), epochs.clone()));
+                state.has_replicas = true;
+            }
+        }
+    }
+
+    /// Gives each replica its lowest safe high watermark, and queues epoch tables that the manifest lacks.
+    fn finish_replicas(&self, state: &mut State) {
+        for (id, partition) in state.partitions.iter_mut() {
+            let Some(replica) = partition.replica.take() else { continue };
+            if self.loaded.replicas.epochs.get(&id) != Some(&replica.epochs) {
+                let epochs = replica.epochs.clone();
+                state.replica_changes.push(ReplicaChange::Replica { partition: id, epochs });
+            }
+            partition.replica = Some(ReplicaState::new(partition.compacted_to, replica.epochs));
         }
     }
 
@@ -172,12 +201,14 @@ impl Found<'_> {
             };
             for run in runs {
                 let Some(partition) = state.partitions.get_mut(run.partition) else { continue };
-                if run.end_offset <= partition.log_start {
+                let clip = self.loaded.replicas.clip(*file, run.partition);
+                let end_offset = clip.map_or(run.end_offset, |clip| clip.min(run.end_offset));
+                if end_offset <= partition.log_start || clip.is_some_and(|clip| clip <= run.base_offset) {
                     continue;
                 }
-                partition.add_run(RunRef::new(*file, run, *created_ms));
+                partition.add_run(RunRef { end_offset, ..RunRef::new(*file, run, *created_ms) });
                 if run.compacted {
-                    partition.compacted_to = partition.compacted_to.max(run.end_offset);
+                    partition.compacted_to = partition.compacted_to.max(end_offset);
                 }
                 segment.live_bytes += run.bytes;
                 segment.live_runs += 1;
@@ -227,6 +258,7 @@ impl Found<'_> {
                 seal_at_ms: i64::MAX,
                 batch_bytes: 0,
                 shortened: found.len < state.wal.file_bytes,
+                has_truncated: false,
             };
             if let Some(before) = state.wal.active.replace(file) {
                 state.wal.full.push_back(before);
@@ -244,7 +276,12 @@ impl Found<'_> {
         }
     }
 
-    fn replay_group(&self, state: &mut State, group: &FoundGroup) -> Result<(), RecoverError> {
+    fn replay_group(
+        &self,
+        state: &mut State,
+        group: &FoundGroup,
+        truncations: &Truncations,
+    ) -> Result<(), RecoverError> {
         let damaged = |reason: String| RecoverError::Damaged {
             path: file_path(&self.place.dir, self.scan.files[group.file].number),
             position: group.header.position,
@@ -258,6 +295,7 @@ impl Found<'_> {
             }
             replay_control(state, control, self.place.superblock.shards, group.header.written_ms);
         }
+        group.replica_controls.iter().for_each(|control| replay_replica_control(state, *control));
         let files = state.wal.full.iter_mut().chain(&mut state.wal.active);
         let Some(file) = files.into_iter().find(|file| file.sequence == sequence) else {
             return Err(damaged("the group's file is not in the ring".into()));
@@ -274,6 +312,13 @@ impl Found<'_> {
                     placed.partition
                 )));
             };
+            if truncations.remove(group.header.number, placed) {
+                file.has_truncated = true;
+                continue;
+            }
+            if let Some(replica) = &mut partition.replica {
+                replica.epochs.record(placed.epoch, placed.base_offset);
+            }
             let end = placed.base_offset.plus(u64::from(placed.span));
             if end <= partition.sealed_end() {
                 continue; // sealed before the crash; the floor had not moved yet
@@ -332,6 +377,17 @@ impl Found<'_> {
 
 fn last_before(floor: WalSequence) -> WalSequence {
     WalSequence(floor.0.saturating_sub(1))
+}
+
+/// Every segment holds only batches from before the WAL, so a truncation applies to all runs.
+fn replay_replica_control(state: &mut State, control: ReplicaControl) {
+    match control {
+        ReplicaControl::Replicate { partition } => state.replicate(partition),
+        ReplicaControl::Truncate { partition, end } => {
+            state.start_truncation(partition, end);
+            state.finish_truncation(partition);
+        }
+    }
 }
 
 fn replay_control(state: &mut State, control: &Control, shards: u16, written_ms: i64) {

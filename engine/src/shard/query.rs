@@ -6,12 +6,13 @@ use std::rc::Rc;
 use thalweg_io::Backend;
 
 use crate::config::trigger::CompactionTrigger;
-use crate::ids::{FileNumber, PartitionId};
+use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::manifest::SegmentKind;
 use crate::metrics::ShardStats;
+use crate::read::wait::wake_readers;
 use crate::scheduler::Class;
 use crate::shard::remote::{list_upload_backlog, set_remote_range};
 use crate::state::partitions::Partition;
@@ -27,7 +28,25 @@ pub(crate) fn serve_query<B: Backend>(core: &Rc<Core<B>>, request: QueryRequest)
         QueryRequest::Trigger(id, trigger, slot) => slot.fill(set_trigger(&core.state, id, trigger)),
         QueryRequest::UploadBacklog(slot) => list_upload_backlog(core, slot),
         QueryRequest::Check(from, slot) => scrub_next(core, from, slot),
+        QueryRequest::DescribeReplica(id, slot) => {
+            slot.fill(core.state().partitions.get(id).and_then(Partition::replica_info));
+        }
+        QueryRequest::HighWatermark(id, offset, slot) => slot.fill(raise_high_watermark(core, id, offset)),
+        QueryRequest::Feed(feed, slot) => {
+            core.state_mut().feeds.push(feed);
+            slot.fill(Some(()));
+        }
     }
+}
+
+fn raise_high_watermark<B: Backend>(core: &Rc<Core<B>>, id: PartitionId, offset: Offset) -> Option<Offset> {
+    let mut state = core.state_mut();
+    let partition = state.partitions.get_mut(id)?;
+    partition.commit(offset);
+    let high_watermark = partition.high_watermark();
+    drop(state);
+    wake_readers(core, id);
+    Some(high_watermark)
 }
 
 fn set_trigger(state: &RefCell<State>, id: PartitionId, trigger: CompactionTrigger) -> Option<()> {

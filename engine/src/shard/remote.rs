@@ -10,19 +10,24 @@ use crate::mailbox::query::ReplyGuard;
 use crate::mailbox::remote::{RemoteRange, UploadBacklog};
 use crate::mailbox::slot::Slot;
 use crate::maintain::walk::walk_partitions;
+use crate::read::wait::wake_readers;
 use crate::state::Core;
 
 /// Takes note of what is kept elsewhere. Returns the first offset on disk; none if the partition is gone.
 pub(crate) fn set_remote_range<B: Backend>(
-    core: &Core<B>,
+    core: &Rc<Core<B>>,
     id: PartitionId,
     kept: RemoteRange,
 ) -> Option<Offset> {
     let mut state = core.state_mut();
-    let log_start = state.partitions.get(id)?.log_start;
+    let partition = state.partitions.get_mut(id)?;
+    // What was uploaded was below the high watermark before the log was opened.
+    partition.commit(kept.range.end.min(partition.flushed));
+    let log_start = partition.log_start;
     state.remote_ranges.insert(id, kept);
     state.publish_first_offset(id);
     drop(state);
+    wake_readers(core, id);
     // Retention may be able to delete more now.
     core.maintain.notify(usize::MAX);
     Some(log_start)

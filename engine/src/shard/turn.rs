@@ -96,6 +96,7 @@ impl<B: Backend> Shard<B> {
         match request {
             Request::Append(request) => self.arrive(Arrival::Append(request), now),
             Request::Control(request) => self.arrive(Arrival::Control(request), now),
+            Request::Write(request) => self.arrive(Arrival::Write(request), now),
             Request::Fetch(request) if request.from == ReadFrom::Latest => {
                 let is_next = self.core.state().arrivals.is_empty();
                 match is_next {
@@ -197,8 +198,11 @@ impl<B: Backend> Drop for Shard<B> {
         let arrivals = std::mem::take(&mut state.arrivals);
         let waiting = std::mem::take(&mut state.waiting);
         let queued = std::mem::take(&mut state.disk_queue);
+        state.feeds.clear();
         drop(state);
-        if arrivals.iter().any(|queued| matches!(queued.arrival, Arrival::Append(_))) || unqueued {
+        if arrivals.iter().any(|queued| matches!(queued.arrival, Arrival::Append(_) | Arrival::Write(_)))
+            || unqueued
+        {
             tracing::warn!(
                 shard = self.core.shard.0,
                 "dropped without `close`: queued requests are not stored"

@@ -77,22 +77,23 @@ impl<B: Backend> Core<B> {
     /// As [`ManifestFile::commit`]. The catalog's changes are kept for the next edit.
     pub(crate) async fn commit_manifest(self: &Rc<Self>, changes: Vec<Change>) -> Result<(), ManifestError> {
         let mut pair = self.manifest.lock().await;
-        let (catalog, next_file) = {
+        let (catalog, replicas, next_file) = {
             let mut state = self.state_mut();
-            (std::mem::take(&mut state.catalog), state.next_file)
+            (std::mem::take(&mut state.catalog), std::mem::take(&mut state.replica_changes), state.next_file)
         };
         let mut all = vec![Change::NextFile(next_file)];
         all.extend(catalog.iter().cloned());
         all.extend(changes);
         let pair = &mut *pair;
         let Some(file) = &mut pair.file else { unreachable!("a read-only shard runs no maintenance") };
-        let committed = file.commit(&mut pair.manifest, all).await;
+        let committed = file.commit_with(&mut pair.manifest, all, &replicas).await;
         if committed.is_ok() {
             self.revision.set(pair.manifest.revision);
         } else {
             let mut state = self.state_mut();
             let newer = std::mem::replace(&mut state.catalog, catalog);
             state.catalog.extend(newer);
+            state.replica_changes.splice(..0, replicas);
         }
         committed
     }
@@ -140,6 +141,7 @@ impl<B: Backend> Core<B> {
         state.arrival_bytes = 0;
         let waiting = std::mem::take(&mut state.waiting);
         state.waiting_count = 0;
+        state.feeds.clear();
         drop(state);
         let budget = arrivals.into_iter().map(|queued| queued.arrival.refuse(error.clone())).sum();
         waiting.into_values().flatten().for_each(|fetch| fetch.refuse(&error));

@@ -7,6 +7,7 @@ pub(crate) mod grace;
 pub(crate) mod partitions;
 pub(crate) mod polling;
 mod remote;
+pub(crate) mod replica;
 mod shard;
 mod waiting;
 

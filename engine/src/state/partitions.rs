@@ -11,6 +11,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset, PartitionId, WalPosition, WalSequence};
 use crate::mailbox::watermarks::Watermarks;
+use crate::state::replica::ReplicaState;
 use crate::wal::group::Placed;
 
 /// A batch that is still in the WAL.
@@ -72,6 +73,7 @@ pub(crate) struct Partition {
     shown: Option<Watermarks>,
     /// Its deletion is on the way to the disk: it takes nothing new, and is kept until then.
     pub deleting: bool,
+    pub replica: Option<Box<ReplicaState>>,
 }
 
 impl Partition {
@@ -88,6 +90,7 @@ impl Partition {
             compacted_to: Offset(0),
             shown: None,
             deleting: false,
+            replica: None,
         }
     }
 
@@ -118,14 +121,18 @@ impl Partition {
 
     /// Its offsets, for somebody who looks at them without asking.
     pub(crate) fn extent(&mut self) -> Watermarks {
-        let (log_start, flushed, log_end) = (self.log_start, self.flushed, self.log_end);
-        self.shown.get_or_insert_with(|| Watermarks::new(log_start, flushed, log_end)).clone()
+        let offsets = self.offsets();
+        self.shown.get_or_insert_with(|| Watermarks::new(offsets)).clone()
+    }
+
+    fn offsets(&self) -> [Offset; 4] {
+        [self.log_start, self.high_watermark(), self.flushed, self.log_end]
     }
 
     /// Shows its offsets to whoever looks at them: called after every change of one.
     pub(crate) fn show(&self) {
         if let Some(shown) = &self.shown {
-            shown.show(self.log_start, self.flushed, self.log_end);
+            shown.show(self.offsets());
         }
     }
 
@@ -205,8 +212,8 @@ impl Partitions {
     }
 
     /// All of them, in no order.
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
-        self.by_id.values_mut()
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (PartitionId, &mut Partition)> {
+        self.by_id.iter_mut().map(|(id, partition)| (*id, partition))
     }
 
     /// Whether any may be compacted by key.

@@ -3,16 +3,19 @@
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::remote::UploadBacklog;
 use crate::manifest::SegmentKind;
+use crate::planted::{Planted, planted};
 use crate::state::State;
 use crate::state::partitions::{Partition, RunRef};
 
 impl State {
-    /// The offset up to which retention may drop records of a partition.
+    /// The offset up to which retention and compaction may drop records of a partition.
     pub(crate) fn retention_limit(&self, id: PartitionId, partition: &Partition) -> Offset {
+        let is_bounded = partition.replica.is_some() && !planted(Planted::RetentionPastWatermark);
+        let committed = if is_bounded { partition.high_watermark() } else { Offset(u64::MAX) };
         if !partition.config.tiered {
-            return Offset(u64::MAX);
+            return committed;
         }
-        self.remote_ranges.get(&id).map_or(Offset(0), |kept| kept.range.end)
+        self.remote_ranges.get(&id).map_or(Offset(0), |kept| kept.range.end.min(committed))
     }
 
     /// The first offset that readers get.
@@ -56,7 +59,7 @@ impl State {
 
     pub(crate) fn untiered(&self, id: PartitionId, partition: &Partition) -> Option<UploadBacklog> {
         let kept_to = self.remote_ranges.get(&id).map_or(Offset(0), |kept| kept.range.end);
-        let (from, to) = (kept_to.max(partition.log_start), partition.flushed);
+        let (from, to) = (kept_to.max(partition.log_start), partition.high_watermark());
         let (name, bytes) = (&partition.name, || partition.bytes_from(from));
         (from < to).then(|| UploadBacklog { partition: id, name: name.clone(), from, to, bytes: bytes() })
     }

@@ -9,10 +9,11 @@ use crate::config::trigger::CompactionTrigger;
 use crate::config::{CONTROL_RESERVE, PartitionConfig};
 use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
+use crate::mailbox::feed::FeedSender;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::remote::RemoteRange;
 use crate::mailbox::request::Queued;
-use crate::manifest::{Change, SegmentKind, SegmentMeta};
+use crate::manifest::{Change, ReplicaChange, SegmentKind, SegmentMeta};
 use crate::state::cache::TailCache;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
@@ -77,6 +78,11 @@ pub(crate) struct State {
     pub triggers: FxHashMap<PartitionId, CompactionTrigger>,
     /// Durable changes of the catalog that the manifest does not have yet.
     pub catalog: Vec<Change>,
+    /// The same for replicas.
+    pub replica_changes: Vec<ReplicaChange>,
+    /// Whether any partition has been a replica since the log was opened.
+    pub has_replicas: bool,
+    pub feeds: Vec<FeedSender>,
     pub next_partition: PartitionId,
     pub next_file: FileNumber,
     /// Partitions whose tails hold entries that are sealed and were still cached when looked at.

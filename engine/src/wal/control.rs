@@ -65,6 +65,26 @@ const VARINT_BYTES_MAX: usize = 10;
 /// Most shards a joint append may name; bounds what a decoder allocates.
 const SHARDS_MAX: u64 = 1 << 16;
 
+/// A control batch around `body`.
+pub(super) fn control_batch(partition: PartitionId, body: &[u8]) -> Vec<u8> {
+    let mut batch = vec![0; BATCH_HEADER_BYTES];
+    batch.extend_from_slice(body);
+    let header = BatchHeader {
+        crc: 0,
+        len: batch.len() as u32,
+        partition,
+        leader_epoch: LeaderEpoch(0),
+        base_offset: Offset(0),
+        offset_span: 0,
+        record_count: 0,
+        base_timestamp_ms: 0,
+        max_timestamp_ms: 0,
+        kind: BatchKind::Control,
+    };
+    header.seal(&mut batch);
+    batch
+}
+
 impl Control {
     fn partition(&self) -> PartitionId {
         match self {
@@ -117,22 +137,7 @@ impl Control {
     /// The change as a whole batch.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut batch = vec![0; BATCH_HEADER_BYTES];
-        batch.extend_from_slice(&self.body());
-        let header = BatchHeader {
-            crc: 0,
-            len: batch.len() as u32,
-            partition: self.partition(),
-            leader_epoch: LeaderEpoch(0),
-            base_offset: Offset(0),
-            offset_span: 0,
-            record_count: 0,
-            base_timestamp_ms: 0,
-            max_timestamp_ms: 0,
-            kind: BatchKind::Control,
-        };
-        header.seal(&mut batch);
-        batch
+        control_batch(self.partition(), &self.body())
     }
 
     /// Reads the change from a checked control batch.

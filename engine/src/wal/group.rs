@@ -5,7 +5,7 @@
 //! ```
 //! A group without batches is an idle marker: it only says that the groups before it were durable.
 
-use crate::ids::{GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
+use crate::ids::{GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::record::{BatchHeader, check_batch};
 use crate::wire::{Fields, Malformed, Writer, check_crc};
 
@@ -21,6 +21,7 @@ pub(crate) struct Placed {
     pub partition: PartitionId,
     pub base_offset: Offset,
     pub span: u32,
+    pub epoch: LeaderEpoch,
     pub position: WalPosition,
     pub len: u32,
     pub max_timestamp_ms: i64,

@@ -7,6 +7,7 @@ pub mod file_header;
 pub mod group;
 pub(crate) mod lease;
 pub mod life;
+pub(crate) mod replica;
 pub mod ring;
 pub mod scan;
 mod sweep;

@@ -55,6 +55,8 @@ pub(crate) struct WalFile {
     pub batch_bytes: u64,
     /// Whether its end was cut off to promote it.
     pub shortened: bool,
+    /// Whether it holds batches that a truncation removed.
+    pub has_truncated: bool,
 }
 
 impl WalFile {
@@ -141,6 +143,7 @@ impl WalRing {
             seal_at_ms: i64::MAX,
             batch_bytes: 0,
             shortened: false,
+            has_truncated: false,
         });
         self.next_sequence = WalSequence(self.next_sequence.0 + 1);
         true

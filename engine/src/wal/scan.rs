@@ -15,6 +15,7 @@ use crate::wal::decide::{Proof, Tail, TailState};
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::{GroupHeader, Placed, check_batches};
 use crate::wal::life::{FoundFile, Life, WalIdentity, read_footer_position, read_life};
+use crate::wal::replica::{AnyControl, ReplicaControl};
 use crate::wal::sweep::FileBytes;
 
 /// A whole group.
@@ -30,6 +31,7 @@ pub struct FoundGroup {
     pub(crate) placed: Vec<Placed>,
     /// Its changes of the catalog.
     pub controls: Vec<Control>,
+    pub(crate) replica_controls: Vec<ReplicaControl>,
 }
 
 /// What reading the WAL back found.
@@ -293,13 +295,14 @@ impl Walk<'_> {
             )));
         }
         let mut placed = Vec::new();
-        let mut controls = Vec::new();
+        let (mut controls, mut replica_controls) = (Vec::new(), Vec::new());
         let mut flaw = None;
         let start = WalPosition::new(file.sequence, at as u64, self.identity.file_bytes);
         let checked = check_batches(&header, rest, |position, batch| {
             if batch.kind == BatchKind::Control {
-                match Control::decode(batch, &rest[position..position + batch.len as usize]) {
-                    Ok(control) => controls.push(control),
+                match AnyControl::decode(batch, &rest[position..position + batch.len as usize]) {
+                    Ok(AnyControl::Catalog(control)) => controls.push(control),
+                    Ok(AnyControl::Replica(control)) => replica_controls.push(control),
                     Err(error) => flaw = Some(error),
                 }
                 return;
@@ -308,6 +311,7 @@ impl Walk<'_> {
                 partition: batch.partition,
                 base_offset: batch.base_offset,
                 span: batch.offset_span,
+                epoch: batch.leader_epoch,
                 position: WalPosition(start.0 + position as u64),
                 len: batch.len,
                 max_timestamp_ms: batch.max_timestamp_ms,
@@ -317,7 +321,7 @@ impl Walk<'_> {
             return Err(TailState::Broken(error.to_string()));
         }
         let end = at + (header.len as usize).next_multiple_of(BLOCK);
-        Ok(FoundGroup { header, file: index, end: end as u64, placed, controls })
+        Ok(FoundGroup { header, file: index, end: end as u64, placed, controls, replica_controls })
     }
 
     /// Looks at every block behind a missing group for headers of this life: each says how far the

@@ -1,0 +1,163 @@
+//! What must happen before a write to replicas can join a commit group. Later requests wait behind it, so
+//! that they keep their order. All three cases are rare and short.
+
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use thalweg_io::Backend;
+
+use crate::append::committer::Committer;
+use crate::append::replica::admit_write;
+use crate::ids::{Offset, PartitionId};
+use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
+use crate::mailbox::request::{Arrival, Queued};
+use crate::mailbox::slot::Slot;
+use crate::mailbox::write::{Removal, ReplicaError};
+use crate::planted::{Planted, planted};
+use crate::read::fetch::serve_fetch;
+use crate::state::State;
+use crate::state::partitions::Partition;
+use crate::superblock;
+
+/// What the first queued request waits for.
+pub(super) enum Need {
+    /// The superblock must say version 2 before the WAL holds anything of that version.
+    Upgrade,
+    /// A group stores controls before batches, so a truncation waits for its partition's earlier writes.
+    Flush,
+    /// Only the segment knows whether a batch starts at this offset.
+    Boundary(PartitionId, Offset),
+}
+
+/// The I/O that is under way for the first queued request.
+pub(super) enum Precheck {
+    Upgrade(Arc<Slot<io::Result<()>>>),
+    Boundary(PartitionId, Offset, Arc<Slot<Result<Found, FetchError>>>),
+}
+
+/// Whether no batch can straddle `offset`, as far as memory tells.
+fn is_known_boundary(partition: &Partition, offset: Offset) -> bool {
+    offset <= partition.log_start
+        || partition.tail.binary_search_by_key(&offset, |entry| entry.base_offset).is_ok()
+        || partition.runs.binary_search_by_key(&offset, |run| run.base_offset).is_ok()
+}
+
+impl<B: Backend> Committer<B> {
+    /// What the first queued request waits for, if anything. One that will be refused needs nothing.
+    pub(super) fn need(&self, state: &State) -> Option<Need> {
+        let Arrival::Write(request) = &state.arrivals.front()?.arrival else { return None };
+        if request.replicate.is_none() && request.replicas.iter().all(|ops| ops.removal.is_none()) {
+            return None;
+        }
+        admit_write(&state.partitions, request, self.core.config.opaque.is_some()).ok()?;
+        if request.replicate.is_some() && !self.is_upgraded {
+            return Some(Need::Upgrade);
+        }
+        request.replicas.iter().find_map(|ops| {
+            let partition = state.partitions.get(ops.partition)?;
+            let removal = ops.removal.filter(|removal| removal.offset() < partition.log_end)?;
+            let is_writing =
+                partition.flushed < partition.log_end && !planted(Planted::TruncationOvertakesWrite);
+            if is_writing || partition.is_truncating() {
+                return Some(Need::Flush);
+            }
+            let Removal::Truncate(end) = removal else { return None };
+            (!is_known_boundary(partition, end)).then_some(Need::Boundary(ops.partition, end))
+        })
+    }
+
+    /// Moves the first queued request towards being ready. Returns none if it is ready, and otherwise whether
+    /// anything happened.
+    pub(super) fn precheck(&mut self) -> Option<bool> {
+        if let Some(precheck) = self.precheck.take() {
+            return Some(self.finish_precheck(precheck));
+        }
+        let need = self.need(&self.core.state())?;
+        self.precheck = match need {
+            Need::Flush => return Some(false),
+            Need::Upgrade => Some(self.start_upgrade()),
+            Need::Boundary(partition, offset) => Some(self.start_boundary_check(partition, offset)),
+        };
+        Some(true)
+    }
+
+    fn start_upgrade(&self) -> Precheck {
+        let slot = Arc::new(Slot::new());
+        let (core, reply) = (self.core.clone(), slot.clone());
+        self.core.reactor.spawn(async move {
+            reply.fill(superblock::upgrade(&core.reactor, core.shard).await);
+        });
+        Precheck::Upgrade(slot)
+    }
+
+    fn start_boundary_check(&self, partition: PartitionId, offset: Offset) -> Precheck {
+        let slot = Arc::new(Slot::new());
+        let request = FetchRequest {
+            partition,
+            from: ReadFrom::Offset(offset),
+            bytes_max: 1,
+            level: ReadLevel::Flushed,
+            past_watermark: true,
+            wait: false,
+            check: true,
+            past_history: true,
+            for_history: false,
+            promise: None,
+            slot: slot.clone(),
+        };
+        serve_fetch(&self.core, request);
+        Precheck::Boundary(partition, offset, slot)
+    }
+
+    /// Returns whether it has ended.
+    fn finish_precheck(&mut self, precheck: Precheck) -> bool {
+        let context = &mut Context::from_waker(Waker::noop());
+        let result = match &precheck {
+            Precheck::Upgrade(slot) => slot.poll(context).map(|upgraded| {
+                self.is_upgraded = upgraded.is_ok();
+                upgraded.map_err(|error| ReplicaError::Upgrade(error.to_string()))
+            }),
+            Precheck::Boundary(partition, offset, slot) => {
+                slot.poll(context).map(|found| self.accept_boundary(*partition, *offset, &found?))
+            }
+        };
+        match result {
+            Poll::Pending => self.precheck = Some(precheck),
+            Poll::Ready(Ok(())) => {}
+            Poll::Ready(Err(error)) => self.refuse_first(error),
+        }
+        self.precheck.is_none()
+    }
+
+    fn accept_boundary(
+        &self,
+        partition: PartitionId,
+        wanted: Offset,
+        found: &Found,
+    ) -> Result<(), ReplicaError> {
+        if let Some(batch) =
+            found.batches.first().map(|batch| batch.base_offset()).filter(|base| *base < wanted)
+        {
+            return Err(ReplicaError::InsideBatch { partition, wanted, batch });
+        }
+        if let Some(Queued { arrival: Arrival::Write(request), .. }) =
+            self.core.state_mut().arrivals.front_mut()
+        {
+            let checked = request.replicas.iter_mut().filter(|ops| ops.partition == partition);
+            checked.for_each(|ops| ops.removal = Some(Removal::TruncateChecked(wanted)));
+        }
+        Ok(())
+    }
+
+    fn refuse_first(&self, error: ReplicaError) {
+        let mut state = self.core.state_mut();
+        let Some(Queued { arrival: Arrival::Write(request), .. }) = state.arrivals.pop_front() else {
+            unreachable!("nothing leaves the queue during a precheck")
+        };
+        state.arrival_bytes -= request.budget;
+        drop(state);
+        request.slot.fill(Err(error));
+        self.core.mailbox.release(request.budget);
+    }
+}

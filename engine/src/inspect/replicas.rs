@@ -1,0 +1,70 @@
+//! What a repair must know about replicas, so that it restores no truncated batch and loses no epoch.
+
+use std::collections::BTreeMap;
+
+use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::inspect::remains::Remains;
+use crate::manifest::{EpochTable, ReplicaChange, Replicas};
+use crate::record::BatchKind;
+use crate::segment::Run;
+use crate::wal::replica::{AnyControl, ReplicaControl};
+
+/// The manifest's replicas, with what the readable part of the WAL adds.
+#[derive(Default)]
+pub(super) struct RepairedReplicas {
+    epochs: BTreeMap<PartitionId, EpochTable>,
+    /// Where each replica's sealed records end at the latest.
+    sealed_ends: BTreeMap<PartitionId, Offset>,
+}
+
+impl RepairedReplicas {
+    pub(super) fn new(stored: &Replicas, remains: &Remains) -> RepairedReplicas {
+        let mut replicas = RepairedReplicas { epochs: stored.epochs.clone(), sealed_ends: BTreeMap::new() };
+        for (group, at, header) in remains.groups().flat_map(|group| group.whole()) {
+            match group.any_control(at, header) {
+                Some(AnyControl::Replica(ReplicaControl::Replicate { partition })) => {
+                    replicas.epochs.entry(partition).or_default();
+                }
+                Some(AnyControl::Replica(ReplicaControl::Truncate { partition, end })) => {
+                    replicas.continue_at(partition, end).truncate(end);
+                }
+                // A batch below the end shows a truncation too, in case its control can't be read.
+                _ if header.kind != BatchKind::Control
+                    && (header.leader_epoch.0 > 0 || replicas.has(header.partition)) =>
+                {
+                    let base = header.base_offset;
+                    replicas.continue_at(header.partition, base).record(header.leader_epoch, base);
+                }
+                _ => {}
+            }
+        }
+        replicas
+    }
+
+    fn continue_at(&mut self, partition: PartitionId, offset: Offset) -> &mut EpochTable {
+        let end = self.sealed_ends.entry(partition).or_insert(offset);
+        *end = (*end).min(offset);
+        self.epochs.entry(partition).or_default()
+    }
+
+    pub(super) fn has(&self, partition: PartitionId) -> bool {
+        self.epochs.contains_key(&partition)
+    }
+
+    /// The offset from which the partition's batches in `file` were truncated, if they were.
+    pub(super) fn clip(&self, stored: &Replicas, file: FileNumber, partition: PartitionId) -> Option<Offset> {
+        stored.clip(file, partition).into_iter().chain(self.sealed_ends.get(&partition).copied()).min()
+    }
+
+    /// What truncations have left of a run in `file`.
+    pub(super) fn live_part(&self, stored: &Replicas, file: FileNumber, run: &Run) -> Option<Run> {
+        let Some(end) = self.clip(stored, file, run.partition) else { return Some(*run) };
+        (end > run.base_offset).then(|| Run { end_offset: run.end_offset.min(end), ..*run })
+    }
+
+    /// The epoch tables, for the manifest: a repair starts the WAL anew.
+    pub(super) fn changes(&self) -> impl Iterator<Item = ReplicaChange> {
+        let tables = self.epochs.iter();
+        tables.map(|(id, epochs)| ReplicaChange::Replica { partition: *id, epochs: epochs.clone() })
+    }
+}

@@ -1,0 +1,182 @@
+//! Reads the newest generation of a manifest, and adds its edits up.
+
+use std::io;
+use std::ops::Deref;
+use std::path::Path;
+
+use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
+
+use crate::files::reread::{READS_MAX, read, settle};
+use crate::ids::ShardId;
+use crate::manifest::codec::decode_any_edit;
+use crate::manifest::file::{ManifestError, generation_of, manifest_name};
+use crate::manifest::replicas::Replicas;
+use crate::manifest::state::Manifest;
+
+/// A manifest larger than this is none of ours.
+const MANIFEST_BYTES_MAX: u64 = 4 << 30;
+
+/// What loading found.
+pub struct Loaded {
+    /// The state after the last whole edit.
+    pub manifest: Manifest,
+    /// Generation of the file.
+    pub generation: u64,
+    /// Bytes of whole edits.
+    pub end: u64,
+    /// Bytes of the snapshot at the front.
+    pub snapshot_bytes: u64,
+    /// Where the last whole edit begins.
+    pub last_edit: u64,
+    /// Checksum of the last whole edit.
+    pub last_crc: u32,
+    /// What was dropped behind the last whole edit, if anything: its position and why.
+    pub torn: Option<(u64, String)>,
+}
+
+/// A manifest of either format version.
+pub(crate) struct StoredManifest {
+    pub loaded: Loaded,
+    pub replicas: Replicas,
+}
+
+impl Deref for StoredManifest {
+    type Target = Loaded;
+
+    fn deref(&self) -> &Loaded {
+        &self.loaded
+    }
+}
+
+/// Reads the newest generation in `dir`. Opened for writing, it is synced before it is read.
+///
+/// # Errors
+/// [`ManifestError::Io`] of kind `NotFound` if there is none; [`ManifestError::Damaged`] if it
+/// can't be trusted; `Io` of kind `Unsupported` if the shard has replicas, which [`Loaded`] can't hold.
+pub async fn load<B: Backend>(
+    reactor: &Reactor<B>,
+    dir: &Path,
+    shard: ShardId,
+    directory: u128,
+    mode: OpenMode,
+) -> Result<Loaded, ManifestError> {
+    let StoredManifest { loaded, replicas } = load_stored(reactor, dir, shard, directory, mode).await?;
+    if replicas != Replicas::default() {
+        let reason = "the shard has replicas (format version 2); open it with Engine, or use `inspect`";
+        let source = io::Error::new(io::ErrorKind::Unsupported, reason);
+        return Err(ManifestError::Io { path: dir.join(manifest_name(loaded.generation)), source });
+    }
+    Ok(loaded)
+}
+
+/// As [`load`], of either format version.
+pub(crate) async fn load_stored<B: Backend>(
+    reactor: &Reactor<B>,
+    dir: &Path,
+    shard: ShardId,
+    directory: u128,
+    mode: OpenMode,
+) -> Result<StoredManifest, ManifestError> {
+    let io = |source| ManifestError::Io { path: dir.to_owned(), source };
+    let names = reactor.list(dir).await.map_err(io)?;
+    let newest = names.iter().filter_map(|entry| generation_of(&entry.name)).max();
+    let generation =
+        newest.ok_or_else(|| io(io::Error::new(io::ErrorKind::NotFound, "there is no MANIFEST-* file")))?;
+    let path = dir.join(manifest_name(generation));
+    let io = |source| ManifestError::Io { path: path.clone(), source };
+    let (file, len) = reactor.open(&path, mode).await.map_err(io)?;
+    let loaded = async {
+        let mut bytes = read_whole(reactor, file, len, mode).await.map_err(io)?;
+        let mut parsed = parse(&bytes, &path, generation, shard, directory);
+        for _ in 0..READS_MAX {
+            // What ends the manifest, or damages it, is read twice.
+            let doubtful = match &parsed {
+                Ok(loaded) => loaded.end,
+                Err(ManifestError::Damaged { position, .. }) => *position,
+                Err(_) => break,
+            };
+            let from = (doubtful as usize).min(bytes.len());
+            let settled = settle(reactor, file, from as u64, &bytes[from..]).await.map_err(io)?;
+            let Some(others) = settled else { break };
+            bytes[from..].copy_from_slice(&others);
+            parsed = parse(&bytes, &path, generation, shard, directory);
+        }
+        parsed
+    };
+    let loaded = loaded.await;
+    reactor.run(Op::Close { file }).await.map_err(io)?;
+    loaded
+}
+
+async fn read_whole<B: Backend>(
+    reactor: &Reactor<B>,
+    file: FileId,
+    len: u64,
+    mode: OpenMode,
+) -> io::Result<Vec<u8>> {
+    if len > MANIFEST_BYTES_MAX {
+        return Err(io::Error::other(format!("{len} B is too long for a manifest")));
+    }
+    if mode == OpenMode::ReadWrite {
+        // After a failed sync the page cache may hold what the disk does not.
+        reactor.run(Op::Sync { file }).await?;
+    }
+    read(reactor, file, 0, len as usize).await
+}
+
+/// Folds the edits in a manifest file's bytes.
+///
+/// # Errors
+/// [`ManifestError::Damaged`] for anything but a torn last edit.
+pub(super) fn parse(
+    bytes: &[u8],
+    path: &Path,
+    generation: u64,
+    shard: ShardId,
+    directory: u128,
+) -> Result<StoredManifest, ManifestError> {
+    let damaged = |position: usize, reason: String| ManifestError::Damaged {
+        path: path.to_owned(),
+        position: position as u64,
+        reason,
+    };
+    let (mut manifest, mut replicas) = (Manifest::default(), Replicas::default());
+    let (mut at, mut last_edit, mut last_crc, mut snapshot_bytes, mut torn) = (0, 0, 0, 0, None);
+    while at < bytes.len() {
+        let (frame, edit, added) = match decode_any_edit(&bytes[at..]) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                if at == 0 || whole_edit_behind(&bytes[at..]) {
+                    return Err(damaged(at, error.to_string()));
+                }
+                if bytes[at..].chunks(BLOCK).any(|block| *block != [0; BLOCK][..block.len()]) {
+                    torn = Some((at as u64, error.to_string()));
+                }
+                break;
+            }
+        };
+        if (frame.shard, frame.directory) != (shard, directory) {
+            return Err(damaged(at, "belongs to another data directory or shard".into()));
+        }
+        if edit.snapshot != (at == 0) || (at > 0 && frame.previous != last_crc) {
+            return Err(damaged(at, "does not follow the edit before it".into()));
+        }
+        manifest.apply(&edit).map_err(|conflict| damaged(at, conflict.to_string()))?;
+        replicas.apply(&manifest, &edit.changes, &added);
+        (last_edit, last_crc) = (at as u64, frame.crc);
+        at += (frame.len as usize).next_multiple_of(BLOCK);
+        if edit.snapshot {
+            snapshot_bytes = at as u64;
+        }
+    }
+    if manifest.revision == 0 {
+        return Err(damaged(0, "holds no edit".into()));
+    }
+    let loaded = Loaded { manifest, generation, end: at as u64, snapshot_bytes, last_edit, last_crc, torn };
+    Ok(StoredManifest { loaded, replicas })
+}
+
+/// Whether a whole edit starts at a later block: the damage before it is then no torn write.
+fn whole_edit_behind(bytes: &[u8]) -> bool {
+    (BLOCK..bytes.len()).step_by(BLOCK).any(|at| decode_any_edit(&bytes[at..]).is_ok())
+}

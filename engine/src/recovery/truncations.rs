@@ -1,0 +1,38 @@
+//! The truncations in a WAL, collected before its batches are replayed.
+//!
+//! The manifest may already have the runs that a truncation shortened. The batches that it removed would then
+//! not follow those runs, and the WAL would look corrupt. So recovery skips them.
+
+use rustc_hash::FxHashMap;
+
+use crate::ids::{GroupNumber, Offset, PartitionId};
+use crate::planted::{Planted, planted};
+use crate::wal::group::Placed;
+use crate::wal::replica::ReplicaControl;
+use crate::wal::scan::FoundGroup;
+
+/// For each partition, the truncations that no later one goes below: groups and ends both ascend.
+pub(super) struct Truncations(FxHashMap<PartitionId, Vec<(GroupNumber, Offset)>>);
+
+impl Truncations {
+    pub(super) fn collect(groups: &[FoundGroup]) -> Truncations {
+        let mut all = FxHashMap::<_, Vec<(GroupNumber, Offset)>>::default();
+        for group in groups {
+            for control in &group.replica_controls {
+                let ReplicaControl::Truncate { partition, end } = *control else { continue };
+                let earlier = all.entry(partition).or_default();
+                earlier.truncate(earlier.partition_point(|(_, known)| *known < end));
+                earlier.push((group.header.number, end));
+            }
+        }
+        Truncations(all)
+    }
+
+    /// Whether a later group removes this batch of `group`.
+    pub(super) fn remove(&self, group: GroupNumber, placed: &Placed) -> bool {
+        let Some(all) = self.0.get(&placed.partition) else { return false };
+        let lowest_later = all.get(all.partition_point(|(number, _)| *number <= group));
+        lowest_later.is_some_and(|(_, end)| *end < placed.base_offset.plus(placed.span.into()))
+            && !planted(Planted::TruncatedBatchesReplayed)
+    }
+}

@@ -1,0 +1,153 @@
+//! What a shard keeps for a replica, and how a truncation changes the shard's state.
+
+use crate::ids::{FileNumber, LeaderEpoch, Offset, PartitionId};
+use crate::mailbox::write::ReplicaInfo;
+use crate::manifest::{EpochTable, ReplicaChange};
+use crate::planted::{Planted, planted};
+use crate::state::State;
+use crate::state::partitions::Partition;
+
+/// A run that a truncation shortened or removed. It keeps its segment live until the truncation is durable.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clip {
+    pub file: FileNumber,
+    pub end: Offset,
+    /// The live bytes that the segment loses.
+    pub bytes: u64,
+}
+
+/// The part of a partition's state that only a replica has.
+#[derive(Debug)]
+pub(crate) struct ReplicaState {
+    /// The high watermark follows the flushed end up to here.
+    pub committed: Offset,
+    /// Writes from earlier epochs are refused.
+    pub fence: LeaderEpoch,
+    pub version: u64,
+    pub epochs: EpochTable,
+    /// The clips of the truncation that is in flight. There is at most one.
+    pub truncating: Option<Vec<Clip>>,
+    /// The lowest truncation since sealing last listed the partition's batches.
+    pub truncated_to: Option<Offset>,
+}
+
+impl ReplicaState {
+    pub(crate) fn new(committed: Offset, epochs: EpochTable) -> Box<ReplicaState> {
+        let fence = epochs.last();
+        Box::new(ReplicaState { committed, fence, version: 0, epochs, truncating: None, truncated_to: None })
+    }
+}
+
+impl Partition {
+    /// The end of what can't be truncated any more.
+    pub(crate) fn high_watermark(&self) -> Offset {
+        match &self.replica {
+            Some(replica) => replica.committed.min(self.flushed).max(self.log_start),
+            None => self.flushed,
+        }
+    }
+
+    /// Lets a replica's high watermark rise to `offset`.
+    pub(crate) fn commit(&mut self, offset: Offset) {
+        if let Some(replica) = &mut self.replica {
+            replica.committed = replica.committed.max(offset);
+            self.show();
+        }
+    }
+
+    /// Whether a truncation is not durable yet.
+    pub(crate) fn is_truncating(&self) -> bool {
+        self.replica.as_ref().is_some_and(|replica| replica.truncating.is_some())
+    }
+
+    /// The segments that must not be rewritten, because a truncation changes or may change their runs.
+    pub(crate) fn truncatable_files(&self) -> impl Iterator<Item = FileNumber> {
+        let high_watermark = self.high_watermark();
+        let runs = self.runs.iter().rev().take_while(move |run| run.end_offset > high_watermark);
+        let clips = self.replica.iter().flat_map(|replica| replica.truncating.iter().flatten());
+        runs.map(|run| run.file).chain(clips.map(|clip| clip.file))
+    }
+
+    pub(crate) fn replica_info(&self) -> Option<ReplicaInfo> {
+        let replica = self.replica.as_ref()?;
+        Some(ReplicaInfo {
+            log_start: self.log_start,
+            high_watermark: self.high_watermark(),
+            flushed: self.flushed,
+            log_end: self.log_end,
+            epoch: replica.fence,
+            version: replica.version,
+            epochs: replica.epochs.entries().to_vec(),
+        })
+    }
+}
+
+impl State {
+    /// Turns a partition into a replica, unless it is one. What readers could see so far stays visible.
+    pub(crate) fn replicate(&mut self, id: PartitionId) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let flushed = partition.flushed;
+        partition.replica.get_or_insert_with(|| ReplicaState::new(flushed, EpochTable::default()));
+        self.has_replicas = true;
+    }
+
+    /// Removes a replica's batches that end after `end`. Nothing of this reaches the manifest, and no segment
+    /// dies of it, before [`finish_truncation`](Self::finish_truncation).
+    pub(crate) fn start_truncation(&mut self, id: PartitionId, end: Offset) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let Some(replica) = &mut partition.replica else { return };
+        assert!(replica.truncating.replace(Vec::new()).is_none(), "one truncation is in flight at a time");
+        replica.truncated_to = Some(replica.truncated_to.map_or(end, |before| before.min(end)));
+        replica.committed = replica.committed.min(end);
+        if !planted(Planted::EpochsNotTruncated) {
+            replica.epochs.truncate(end);
+        }
+        let kept = partition.tail.partition_point(|entry| entry.end_offset() <= end);
+        if let Some(first) = partition.tail.get(kept) {
+            let (sequence, _) = first.position.split(self.wal.file_bytes);
+            let files = self.wal.full.iter_mut().chain(&mut self.wal.active);
+            files.filter(|file| file.sequence >= sequence).for_each(|file| file.has_truncated = true);
+        }
+        partition.tail.truncate(kept);
+        // During recovery the log start may come from a manifest that is newer than the truncation.
+        partition.log_end = partition.log_end.min(end).max(partition.log_start);
+        partition.flushed = partition.flushed.min(partition.log_end);
+        partition.show();
+        self.clip_runs(id, end);
+    }
+
+    /// The truncation in flight is durable.
+    pub(crate) fn finish_truncation(&mut self, id: PartitionId) {
+        let replica = self.partitions.get_mut(id).and_then(|partition| partition.replica.as_mut());
+        let clips = replica.and_then(|replica| replica.truncating.take());
+        clips.into_iter().flatten().for_each(|clip| self.record_clip(id, clip));
+    }
+
+    /// Shortens a replica's runs to `end`, and drops those that have nothing left.
+    pub(crate) fn clip_runs(&mut self, id: PartitionId, end: Offset) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let mut clips = Vec::new();
+        while let Some(run) = partition.runs.last_mut().filter(|run| run.end_offset > end) {
+            if run.base_offset.max(partition.log_start) >= end {
+                clips.push(Clip { file: run.file, end, bytes: run.bytes });
+                partition.runs.pop();
+                continue;
+            }
+            run.end_offset = end;
+            // A trim in flight may release the shortened run, so the clip counts as a run too.
+            clips.push(Clip { file: run.file, end, bytes: 0 });
+            self.segments.entry(run.file).and_modify(|segment| segment.live_runs += 1);
+        }
+        match partition.replica.as_mut().and_then(|replica| replica.truncating.as_mut()) {
+            Some(waiting) if !planted(Planted::ClipBeforeDurable) => waiting.extend(clips),
+            _ => clips.into_iter().for_each(|clip| self.record_clip(id, clip)),
+        }
+    }
+
+    fn record_clip(&mut self, partition: PartitionId, Clip { file, end, bytes }: Clip) {
+        if !planted(Planted::ClipNotInManifest) {
+            self.replica_changes.push(ReplicaChange::Clipped { file, partition, end });
+        }
+        self.release_run(file, bytes);
+    }
+}
