@@ -16,6 +16,7 @@ mod keeping;
 mod latest;
 mod limits;
 mod reading;
+mod replicas;
 mod sealing;
 mod storing;
 mod untimed;
@@ -130,6 +131,11 @@ macro_rules! contract {
                 latest::latest_keeps_its_place_among_queued_appends
                 limits::a_batch_at_the_limit_is_taken
                 limits::there_are_only_so_many_partitions
+                replicas::a_truncation_reaches_into_segments_and_survives_a_crash
+                replicas::readers_and_trims_stop_at_the_high_watermark
+                replicas::a_follower_copies_batches_gaps_and_epochs
+                replicas::a_write_to_several_replicas_is_refused_whole
+                replicas::a_feed_follows_the_writes_and_says_what_it_missed
             );
         }
     };

@@ -89,10 +89,10 @@ class Fields:
     def reserved(self, length):
         check(not any(self.take(length)), "reserved bytes are not zero")
 
-    def magic(self, name):
+    def magic(self, name, newest=1):
         found = self.take(8)
         check(found[:7] == name + b"\0", f"magic {found!r}")
-        check(found[7] == 1, f"version {found[7]}")
+        check(1 <= found[7] <= newest, f"version {found[7]}")
 
     def end(self):
         check(self.at == len(self.data), "bytes left over")

@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod replicas;
 mod show;
 
 use std::path::{Path, PathBuf};

@@ -11,6 +11,7 @@ mod points;
 mod real;
 mod removed;
 mod repair;
+mod replicas;
 mod seeds;
 mod torn;
 mod world;
