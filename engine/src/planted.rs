@@ -183,8 +183,10 @@ bugs! {
     SealedRunNotClipped,
     /// Sealing does not wait for a truncation that is not durable yet.
     SealIgnoresTruncation,
-    /// Segments with runs above a high watermark are merged.
-    MergePastWatermark,
+    /// A merge is used although a truncation has changed its inputs.
+    MergeIgnoresTruncation,
+    /// A truncation does not wait for a merge that is replacing its segments.
+    TruncationOvertakesMerge,
     /// Merging copies the truncated end of a run.
     MergeIgnoresClip,
     /// Retention removes records above the high watermark.

@@ -143,3 +143,27 @@ pub(crate) async fn a_feed_follows_the_writes_and_says_what_it_missed(mut host: 
     host.close().await;
     assert!(feed.wait().is_none());
 }
+
+pub(crate) async fn a_reset_forgets_what_was_not_committed(mut host: impl Host) {
+    host.open().await;
+    let replica = create(&mut host, "r").await;
+    host.drive(replica.write(SECOND).append("divergent").submit()).await.unwrap();
+    let mut reader = replica.partition().read(ReadFrom::Earliest);
+    let reset = replica.write(SECOND).reset(Offset(1)).set_high_watermark(Offset(1)).submit();
+    let pipelined = replica.truncate(SECOND, Offset(0));
+    host.drive(reset).await.unwrap();
+    assert!(matches!(host.drive(pipelined).await, Err(ReplicaError::BelowHighWatermark { .. })));
+    let older = replica.write(SECOND).append_at(Offset(1), FIRST, "older").set_high_watermark(Offset(2));
+    host.drive(older.submit()).await.unwrap();
+    assert_eq!(host.next(&mut reader).await.unwrap().unwrap().base_offset(), Offset(1));
+}
+
+pub(crate) async fn a_tiered_replica_is_not_truncated_before_its_uploads_are_known(mut host: impl Host) {
+    host.open().await;
+    let creating =
+        host.log().create_replica("r", PartitionConfig { tiered: true, ..Default::default() }, None);
+    let replica = host.drive(creating).await.unwrap();
+    host.drive(replica.write(FIRST).append("perhaps uploaded").submit()).await.unwrap();
+    let refused = host.drive(replica.truncate(FIRST, Offset(0))).await;
+    assert_eq!(refused, Err(ReplicaError::UploadsUnknown(replica.partition().id())));
+}

@@ -96,7 +96,7 @@ impl Bug {
             | EpochsNotInManifest => {
                 &[Kind::Replicas, Kind::Cuts, Kind::Lost, Kind::Reordered, Kind::SmallWal, Kind::SmallCache]
             }
-            MergePastWatermark | MergeIgnoresClip => {
+            MergeIgnoresTruncation | TruncationOvertakesMerge | MergeIgnoresClip => {
                 &[Kind::Replicas, Kind::Cuts, Kind::SmallWal, Kind::Merges]
             }
             RetentionPastWatermark => &[Kind::Replicas, Kind::Retention, Kind::SmallWal],

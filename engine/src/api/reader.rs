@@ -249,13 +249,11 @@ impl Reader {
                 (self.start, self.seeking) = (offset, None);
             }
         }
-        // A time that is still ahead is looked for anew when there is more.
-        if !(self.at_end && matches!(self.from, ReadFrom::Timestamp(_))) {
-            if let ReadFrom::Offset(from) = self.from {
-                self.checked_to = from;
-            }
-            self.from = ReadFrom::Offset(fetched.next);
+        if let ReadFrom::Offset(from) = self.from {
+            self.checked_to = from;
         }
+        // `seeking` goes on looking for a time that is still ahead.
+        self.from = ReadFrom::Offset(fetched.next);
         // What was promised was a guess.
         if self.pending.front().is_some_and(|next| next.from != self.from) {
             self.pending.clear();

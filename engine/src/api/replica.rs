@@ -17,9 +17,10 @@ use crate::mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 /// A partition whose end can be truncated: the log under a replication protocol, or of any program that has
 /// to take appends back. Cheap to clone.
 ///
-/// Its owner moves a **high watermark**. Ordinary readers, retention, merging, compaction and uploads stop
-/// there, and a truncation can't go below it, so nothing that a reader saw is taken back. The high watermark
-/// is not stored: after opening, it is at the highest trimmed, compacted or uploaded offset.
+/// Its owner moves a **high watermark**. Ordinary readers, retention, compaction and uploads stop there, and
+/// a truncation can't go below it, so nothing that a reader saw is taken back. The high watermark is not
+/// stored: after opening, it falls back as far as the log start, until the owner raises it again.
+/// [`Partition::set_remote_range`] raises it to what is uploaded.
 ///
 /// Each write names a **leader epoch**, and fences writes from earlier ones. A program without leaders uses
 /// epoch 0 throughout.
@@ -65,7 +66,7 @@ impl Replica {
     }
 
     /// Raises the high watermark to `offset`, or lets it follow the flushed end until it gets there. It never
-    /// moves back. A batch that straddles it counts as below it.
+    /// moves back. Set it between batches: readers see all of a batch that straddles it.
     ///
     /// This may overtake writes that are still queued; [`ReplicaWrite::set_high_watermark`] does not. The
     /// ticket resolves to the high watermark, or to none if the partition was deleted or the log is closed.
@@ -91,7 +92,7 @@ impl Replica {
 
 impl Partition {
     /// The partition as a [`Replica`]. If it is not one yet, it becomes one for good, with its high watermark
-    /// at its flushed end, and the data directory is raised to format version 2, which release 0.1.0 refuses.
+    /// at its flushed end, and the data directory is raised to format version 2, which older builds refuse.
     pub fn to_replica(&self) -> OpeningReplica {
         let partition = self.clone();
         OpeningReplica::new(async { Ok(partition) })

@@ -185,7 +185,7 @@ impl<B: Backend> Committer<B> {
                 take_append(&mut core.state_mut().partitions, request, assigned, formed);
             }
             Arrival::Write(request) => {
-                let admitted = admit_write(&core.state().partitions, &request, core.config.opaque.is_some());
+                let admitted = admit_write(&core.state(), &request, core.config.opaque.is_some());
                 if let Err(error) = admitted {
                     request.slot.fill(Err(error));
                     return Taken::Answered { budget: request.budget };

@@ -24,7 +24,8 @@ use crate::superblock;
 pub(super) enum Need {
     /// The superblock must say version 2 before the WAL holds anything of that version.
     Upgrade,
-    /// A group stores controls before batches, so a truncation waits for its partition's earlier writes.
+    /// A group stores controls before batches, so a truncation waits for its partition's earlier writes. It
+    /// also waits for a merge that is replacing its segments.
     Flush,
     /// Only the segment knows whether a batch starts at this offset.
     Boundary(PartitionId, Offset),
@@ -50,16 +51,18 @@ impl<B: Backend> Committer<B> {
         if request.replicate.is_none() && request.replicas.iter().all(|ops| ops.removal.is_none()) {
             return None;
         }
-        admit_write(&state.partitions, request, self.core.config.opaque.is_some()).ok()?;
+        admit_write(state, request, self.core.config.opaque.is_some()).ok()?;
         if request.replicate.is_some() && !self.is_upgraded {
             return Some(Need::Upgrade);
         }
         request.replicas.iter().find_map(|ops| {
             let partition = state.partitions.get(ops.partition)?;
-            let removal = ops.removal.filter(|removal| removal.offset() < partition.log_end)?;
+            let removal =
+                ops.removal.filter(|removal| removal.end(partition.high_watermark()) < partition.log_end)?;
             let is_writing =
                 partition.flushed < partition.log_end && !planted(Planted::TruncationOvertakesWrite);
-            if is_writing || partition.is_truncating() {
+            let is_merging = state.is_replacing(partition, removal.end(partition.high_watermark()));
+            if is_writing || is_merging || partition.is_truncating() {
                 return Some(Need::Flush);
             }
             let Removal::Truncate(end) = removal else { return None };

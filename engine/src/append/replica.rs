@@ -11,19 +11,28 @@ use crate::mailbox::write::{Framing, Removal, ReplicaError, ReplicaOps, WriteReq
 use crate::manifest::ReplicaChange;
 use crate::planted::{Planted, planted};
 use crate::state::State;
-use crate::state::partitions::{Partition, Partitions};
+use crate::state::partitions::Partition;
 use crate::wal::control::Control;
 use crate::wal::replica::ReplicaControl;
 
 /// Refuses a write that can't be carried out whole. `keyed_opaque` as for an append.
 pub(super) fn admit_write(
-    partitions: &Partitions,
+    state: &State,
     request: &WriteRequest,
     keyed_opaque: bool,
 ) -> Result<(), ReplicaError> {
-    let find = |id: PartitionId| partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id));
+    let find = |id: PartitionId| state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id));
     request.replicate.map(find).transpose()?;
-    request.replicas.iter().try_for_each(|ops| admit_ops(find(ops.partition)?, ops, keyed_opaque))
+    request.replicas.iter().try_for_each(|ops| {
+        let known = find(ops.partition)?;
+        admit_ops(known, ops, keyed_opaque)?;
+        let truncates =
+            ops.removal.is_some_and(|removal| removal.end(known.high_watermark()) < known.log_end);
+        if truncates && known.config.tiered && !state.remote_ranges.contains_key(&ops.partition) {
+            return Err(ReplicaError::UploadsUnknown(ops.partition));
+        }
+        Ok(())
+    })
 }
 
 fn admit_ops(known: &Partition, ops: &ReplicaOps, keyed_opaque: bool) -> Result<(), ReplicaError> {
@@ -44,7 +53,7 @@ fn admit_ops(known: &Partition, ops: &ReplicaOps, keyed_opaque: bool) -> Result<
         }
         actual = if matches!(removal, Removal::Reset(_)) { wanted } else { wanted.min(actual) };
         let mut epochs = replica.epochs.clone();
-        epochs.truncate(wanted);
+        epochs.truncate(removal.end(high_watermark));
         lowest = epochs.last();
     }
     for (part, framing) in &ops.batches {
@@ -121,9 +130,16 @@ fn take_ops(
 
 /// Returns whether it truncated anything.
 fn take_removal(state: &mut State, partition: PartitionId, removal: Removal, formed: &mut Formed) -> bool {
-    let end = removal.offset();
-    let truncates = state.partitions.get(partition).is_some_and(|known| end < known.log_end);
+    let Some(known) = state.partitions.get_mut(partition) else { unreachable!("the write was admitted") };
+    let end = removal.end(known.high_watermark());
+    let truncates = end < known.log_end;
     if truncates {
+        // Sealing must look at the partition before it drops this file: see `take_entries`.
+        if let Some(active) = state.wal.active.as_mut().filter(|active| known.touched != active.sequence) {
+            known.touched = active.sequence;
+            active.touched.push(partition);
+            active.seal_within(known.config.segment_age_max_ms, active.since_ms);
+        }
         state.start_truncation(partition, end);
         formed.replica_controls.push(ReplicaControl::Truncate { partition, end });
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Offset, PartitionId};
 use crate::inspect::remains::{Group, Part, Piece, Remains};
+use crate::inspect::replicas::RepairedReplicas;
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
 use crate::wal::control::Control;
 use crate::wal::replica::{AnyControl, ReplicaControl};
@@ -64,16 +65,16 @@ impl Ledger {
     }
 
     /// Everything in the WAL, in order.
-    pub(super) fn walk(&mut self, remains: &Remains) {
+    pub(super) fn walk(&mut self, remains: &Remains, replicas: &RepairedReplicas) {
         for piece in &remains.pieces {
             match piece {
                 Piece::Hole(hole) => self.miss(hole.bytes, None),
-                Piece::Group(group) => group.parts.iter().for_each(|part| self.part(group, part)),
+                Piece::Group(group) => group.parts.iter().for_each(|part| self.part(group, part, replicas)),
             }
         }
     }
 
-    fn part(&mut self, group: &Group, part: &Part) {
+    fn part(&mut self, group: &Group, part: &Part, replicas: &RepairedReplicas) {
         match part {
             Part::Whole(at, header) if header.kind == BatchKind::Control => {
                 match group.any_control(*at, header) {
@@ -94,6 +95,10 @@ impl Ledger {
                 let owner = claims.and_then(|claims| self.owner(group, *at, &claims));
                 match (owner, claims) {
                     (Some(owner), Some(claims)) => self.pin(owner, claims.end_offset()),
+                    // It may have been a truncation, so the replica's end is not known.
+                    (None, Some(claims)) if is_control(claims) && replicas.has(claims.partition) => {
+                        self.miss(*bytes, Some(&BTreeSet::from([claims.partition])));
+                    }
                     (None, Some(claims)) if is_control(claims) => {}
                     _ => self.miss(*bytes, None),
                 }

@@ -16,7 +16,7 @@ use crate::inspect::catalog::{atomics, plan_catalog};
 use crate::inspect::ledger::Ledger;
 use crate::inspect::patch::Patch;
 use crate::inspect::remains::Remains;
-use crate::inspect::replicas::RepairedReplicas;
+use crate::inspect::replicas::{RepairedReplicas, live_part};
 use crate::inspect::salvage::{Pool, Saved};
 use crate::inspect::segments::{Range, examine, salvage};
 use crate::inspect::{Access, InspectError, open, read_superblock, read_wal, wal_identity};
@@ -122,6 +122,8 @@ pub(super) struct Work<'a, B: Backend> {
     pub loaded: StoredManifest,
     pub scan: Scan,
     pub wal_damaged: bool,
+    has_lost_an_edit: bool,
+    replicas: RepairedReplicas,
     pub damaged_segments: Vec<FileNumber>,
     /// Above every file that is there.
     pub next_file: FileNumber,
@@ -174,6 +176,8 @@ impl<'a, B: Backend> Work<'a, B> {
             loaded,
             scan,
             wal_damaged: false,
+            has_lost_an_edit: false,
+            replicas: RepairedReplicas::default(),
             damaged_segments: Vec::new(),
             next_file,
             last_group: GroupNumber(0),
@@ -206,8 +210,13 @@ impl<'a, B: Backend> Work<'a, B> {
         // Everything whole in the WAL goes to a segment, before and behind the damage.
         self.pool.add_wal(&self.remains, &replicas);
         for Sealed { file, runs, salvaged } in std::mem::take(&mut self.sealed) {
-            let clip = |partition| replicas.clip(stored, file, partition);
-            let live = runs.iter().filter_map(|run| replicas.live_part(stored, file, run));
+            // A segment that the manifest has dropped has lost its clips too.
+            let is_dropped = !self.loaded.manifest.segments.contains_key(&file) && !self.has_lost_an_edit;
+            let clip = |partition| match is_dropped && replicas.has(partition) {
+                true => Some(Offset(0)),
+                false => replicas.clip(stored, file, partition),
+            };
+            let live = runs.iter().filter_map(|run| live_part(run, clip(run.partition)));
             let Some((mut pool, accounted)) = salvaged else {
                 live.for_each(|run| self.runs.entry(run.partition).or_default().push(run));
                 self.replica_changes.extend(runs.iter().filter_map(
@@ -229,6 +238,7 @@ impl<'a, B: Backend> Work<'a, B> {
             }));
         }
         self.replica_changes.extend(replicas.changes());
+        self.replicas = replicas;
     }
 
     async fn find_segments(&mut self) {
@@ -287,6 +297,7 @@ impl<'a, B: Backend> Work<'a, B> {
         };
         let behind = check_revision(&self.place, &self.loaded, &self.scan).err();
         let behind = behind.map(|error| error.to_string());
+        self.has_lost_an_edit = behind.is_some();
         let torn = refused.is_some() || !gone.is_empty();
         self.wal_damaged = torn || behind.is_some() || !self.damaged_segments.is_empty();
         if let Some(reason) = refused.or(behind) {
@@ -403,7 +414,7 @@ impl<'a, B: Backend> Work<'a, B> {
             ledger.reaches(run.partition, run.end_offset);
         }
         self.missing.iter().for_each(|(bytes, owners)| ledger.miss(*bytes, owners.as_ref()));
-        ledger.walk(&self.remains);
+        ledger.walk(&self.remains, &self.replicas);
         for (id, end) in self.pool.ends() {
             ledger.reaches(id, end);
         }

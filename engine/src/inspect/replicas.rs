@@ -56,15 +56,15 @@ impl RepairedReplicas {
         stored.clip(file, partition).into_iter().chain(self.sealed_ends.get(&partition).copied()).min()
     }
 
-    /// What truncations have left of a run in `file`.
-    pub(super) fn live_part(&self, stored: &Replicas, file: FileNumber, run: &Run) -> Option<Run> {
-        let Some(end) = self.clip(stored, file, run.partition) else { return Some(*run) };
-        (end > run.base_offset).then(|| Run { end_offset: run.end_offset.min(end), ..*run })
-    }
-
     /// The epoch tables, for the manifest: a repair starts the WAL anew.
     pub(super) fn changes(&self) -> impl Iterator<Item = ReplicaChange> {
         let tables = self.epochs.iter();
         tables.map(|(id, epochs)| ReplicaChange::Replica { partition: *id, epochs: epochs.clone() })
     }
+}
+
+/// What a truncation to `clip` has left of a run.
+pub(super) fn live_part(run: &Run, clip: Option<Offset>) -> Option<Run> {
+    let Some(end) = clip else { return Some(*run) };
+    (end > run.base_offset).then(|| Run { end_offset: run.end_offset.min(end), ..*run })
 }

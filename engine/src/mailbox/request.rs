@@ -260,10 +260,14 @@ impl Arrival {
 }
 
 impl Arrival {
-    /// Whether it may use what appends leave at the end of a WAL file: a change of the catalog can make
-    /// room, and a part of a joint append may be stored on another shard already.
+    /// Whether it may use what appends leave at the end of a WAL file: a change of the catalog or a
+    /// truncation can make room, and a part of a joint append may be stored on another shard already.
     pub(crate) fn has_reserve(&self) -> bool {
-        matches!(self, Arrival::Control(_)) || self.is_atomic()
+        match self {
+            Arrival::Control(_) => true,
+            Arrival::Write(request) => request.replicas.iter().all(|ops| ops.batches.is_empty()),
+            _ => self.is_atomic(),
+        }
     }
 
     /// Whether it is a part of an append over several shards.

@@ -52,6 +52,9 @@ pub enum ReplicaError {
         /// The lowest possible end.
         high_watermark: Offset,
     },
+    /// The replica is tiered, and nobody has said since opening which of its records are uploaded.
+    #[error("partition {0} is tiered: call Partition::set_remote_range before truncating it")]
+    UploadsUnknown(PartitionId),
     /// A truncation would split a batch.
     #[error("partition {partition}: can't truncate to {wanted}, inside the batch that starts at {batch}")]
     InsideBatch {
@@ -153,6 +156,12 @@ pub(crate) enum Removal {
 }
 
 impl Removal {
+    /// Where it truncates. A reset first drops all that is not committed, so that no reader sees it and its
+    /// epochs are forgotten.
+    pub(crate) fn end(self, high_watermark: Offset) -> Offset {
+        if matches!(self, Removal::Reset(_)) { high_watermark } else { self.offset() }
+    }
+
     pub(crate) fn offset(self) -> Offset {
         let (Removal::Truncate(offset) | Removal::TruncateChecked(offset) | Removal::Reset(offset)) = self;
         offset

@@ -76,12 +76,10 @@ fn expect_segments(state: &mut State, built: &[Built]) {
     for Built { meta, created_ms, runs } in built {
         let live_bytes = runs.iter().map(|run| run.bytes).sum();
         let segment = SegmentState {
-            meta: meta.clone(),
-            created_ms: *created_ms,
             live_bytes,
             live_runs: runs.len() as u32,
             arriving: true,
-            taken: false,
+            ..SegmentState::new(meta.clone(), *created_ms)
         };
         state.segments.insert(meta.file, segment);
     }
@@ -111,7 +109,7 @@ fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &BTreeSe
             _ => state.release_run(*file, run.bytes),
         }
     }
-    // A truncation may have overtaken sealing. Merging takes no run that can be truncated.
+    // A truncation may have overtaken sealing. A merge that it overtakes starts over.
     let replica = state.partitions.get(first.partition).and_then(|partition| partition.replica.as_ref());
     if let Some(end) = replica.and_then(|replica| replica.truncated_to)
         && replaced.is_empty()

@@ -25,10 +25,9 @@ pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, wal: &WalRing) {
 }
 
 /// Counts the bytes of segments that wait to be removed, rewritten or compacted. Work that maintenance can't
-/// do, because it fails, lacks space or waits for a high watermark,
-/// is *blocked*: slowing producers would not help it.
+/// do, because it fails or lacks space, is *blocked*: slowing producers would not help it.
 pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>, setbacks: &Setbacks) {
-    let scope = Scope::new(core, setbacks).await;
+    let scope = Scope::new(core, setbacks);
     let (mut backlog, mut blocked, mut tolerated) = (0u64, 0u64, 0u64);
     let mut count = |bytes: u64, is_possible: bool| {
         let sum = if is_possible { &mut backlog } else { &mut blocked };
@@ -41,7 +40,7 @@ pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>, setbacks:
             let input = due.clean_bytes + due.dirty_bytes.min(NEW_BYTES_MAX);
             count(
                 due.dirty_bytes,
-                scope.fits(input, input) && !runs.iter().any(|run| scope.is_blocked(run.file)),
+                scope.fits(input, input) && !runs.iter().any(|run| scope.has_failed(run.file)),
             );
             // Compaction waits for dirty bytes on purpose, because it rewrites the clean ones each time.
             tolerated += 2 * due.clean_bytes;
@@ -54,7 +53,7 @@ pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>, setbacks:
         if segment.live_runs == 0 {
             count(all, !state.failures.is_retrying(Job::Retain));
         } else if is_sparse(segment, &core.config.segment) {
-            count(all - live, scope.fits(live, all) && !scope.is_blocked(segment.meta.file));
+            count(all - live, scope.fits(live, all) && !scope.has_failed(segment.meta.file));
         }
         tolerated += live / TOLERATED_ONE_IN;
     }

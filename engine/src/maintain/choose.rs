@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use rustc_hash::FxHashSet;
 use thalweg_io::{Backend, Nanos};
 
 use crate::config::trigger::Backlog;
@@ -12,7 +11,6 @@ use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::setbacks::Setbacks;
 use crate::maintain::walk::walk_partitions;
 use crate::manifest::{SegmentKind, SegmentMeta};
-use crate::planted::{Planted, planted};
 use crate::state::partitions::{Partition, RunRef};
 use crate::state::{Core, SegmentState, State};
 
@@ -28,27 +26,23 @@ pub(super) struct Scope<'a> {
     free_bytes: u64,
     /// Those of them that the log may soon need for itself.
     reserve: u64,
-    /// The segments that no truncation can change; none if that is all of them.
-    stable: Option<FxHashSet<FileNumber>>,
 }
 
 impl<'a> Scope<'a> {
-    pub(super) async fn new<B: Backend>(core: &Core<B>, setbacks: &'a Setbacks) -> Scope<'a> {
-        let stable = stable_segments(core).await;
+    pub(super) fn new<B: Backend>(core: &Core<B>, setbacks: &'a Setbacks) -> Scope<'a> {
         // The log goes first: it may need a file while this is written, and another soon after.
         let reserve = 2 * core.state().wal.file_bytes;
         let free_bytes = core.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
-        Scope { setbacks, now: core.reactor.now(), free_bytes, reserve, stable }
+        Scope { setbacks, now: core.reactor.now(), free_bytes, reserve }
     }
 
-    /// Whether a rewrite of `file` failed recently, or has to wait for a high watermark.
-    pub(super) fn is_blocked(&self, file: FileNumber) -> bool {
+    /// Whether a rewrite of `file` failed recently.
+    pub(super) fn has_failed(&self, file: FileNumber) -> bool {
         self.setbacks.rests(file, self.now)
-            || self.stable.as_ref().is_some_and(|files| !files.contains(&file))
     }
 
     fn has(&self, segment: &SegmentState) -> bool {
-        segment.is_settled() && !self.is_blocked(segment.meta.file)
+        segment.is_settled() && !self.has_failed(segment.meta.file)
     }
 
     /// Whether all of `files` may be rewritten at once.
@@ -66,21 +60,6 @@ impl<'a> Scope<'a> {
         let reserve = if live_bytes < batch_bytes / 2 { 0 } else { self.reserve };
         live_bytes <= self.free_bytes.saturating_sub(reserve)
     }
-}
-
-/// The segments whose runs all lie below their high watermarks, which only rise. None without replicas.
-async fn stable_segments<B: Backend>(core: &Core<B>) -> Option<FxHashSet<FileNumber>> {
-    if !core.state().has_replicas || planted(Planted::MergePastWatermark) {
-        return None;
-    }
-    // The walk may miss the runs of a segment that arrives meanwhile.
-    let arrived = |segment: &SegmentState| (!segment.arriving).then_some(segment.meta.file);
-    let mut stable: FxHashSet<_> = core.state().segments.values().filter_map(arrived).collect();
-    walk_partitions(core, |_, partition| {
-        partition.truncatable_files().for_each(|file| _ = stable.remove(&file))
-    })
-    .await;
-    Some(stable)
 }
 
 /// Which segments to rewrite next, if any: too many shared ones with short runs, or one with little
@@ -198,7 +177,7 @@ fn to_compact(
 
 /// Which segments to rewrite next, if any; those of a partition whose keys were written over last.
 pub(super) async fn pick_merge<B: Backend>(core: &Core<B>, setbacks: &Setbacks) -> Option<Vec<FileNumber>> {
-    let scope = Scope::new(core, setbacks).await;
+    let scope = Scope::new(core, setbacks);
     let picked = pick(&core.state(), &core.config.segment, &scope);
     if picked.is_some() || !core.state().partitions.has_compacted() {
         return picked;

@@ -148,7 +148,8 @@ async fn merge_taken<B: Backend>(core: &Rc<Core<B>>, inputs: &[FileNumber]) -> R
     let mut merged = Merged { created_ms, ..Merged::default() };
     let written = write_merged(core, &stretches, &mut merged).await;
     let Merged { built, compacted, .. } = merged;
-    if let Err(error) = written.and_then(|()| covers(&stretches, &built)) {
+    let replace = |()| core.state_mut().start_replacing(inputs).then_some(()).ok_or(MaintainError::Truncated);
+    if let Err(error) = written.and_then(|()| covers(&stretches, &built)).and_then(replace) {
         remove_built(core, &built).await;
         return Err(error);
     }

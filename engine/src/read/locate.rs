@@ -57,8 +57,8 @@ pub(crate) fn locate(
     from: ReadFrom,
     end: Offset,
 ) -> Result<Located, FetchError> {
-    // After a restart the high watermark is below what its readers have seen. They wait for it.
-    let last = if partition.replica.is_some() { end.max(partition.flushed) } else { end };
+    // After a restart, or during a reset, a replica's readers may be ahead of its high watermark. They wait.
+    let last = if partition.replica.is_some() { partition.log_end } else { end };
     match from {
         ReadFrom::Earliest => Ok(locate_offset(partition, partition.log_start, end)),
         ReadFrom::Latest => Ok(Located::End),

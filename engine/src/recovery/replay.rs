@@ -191,14 +191,7 @@ impl Found<'_> {
     fn add_segments(&self, state: &mut State) {
         for FoundSegment { file, created_ms, runs } in self.footers {
             let meta = self.loaded.manifest.segments[file].clone();
-            let mut segment = SegmentState {
-                meta,
-                created_ms: *created_ms,
-                live_bytes: 0,
-                live_runs: 0,
-                arriving: false,
-                taken: false,
-            };
+            let mut segment = SegmentState::new(meta, *created_ms);
             for run in runs {
                 let Some(partition) = state.partitions.get_mut(run.partition) else { continue };
                 let clip = self.loaded.replicas.clip(*file, run.partition);

@@ -13,4 +13,4 @@ mod waiting;
 
 pub(crate) use core::Core;
 
-pub(crate) use shard::{SegmentState, State};
+pub(crate) use shard::{Rewrite, SegmentState, State};

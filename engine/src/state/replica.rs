@@ -4,17 +4,11 @@ use crate::ids::{FileNumber, LeaderEpoch, Offset, PartitionId};
 use crate::mailbox::write::ReplicaInfo;
 use crate::manifest::{EpochTable, ReplicaChange};
 use crate::planted::{Planted, planted};
-use crate::state::State;
 use crate::state::partitions::Partition;
+use crate::state::{Rewrite, State};
 
-/// A run that a truncation shortened or removed. It keeps its segment live until the truncation is durable.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clip {
-    pub file: FileNumber,
-    pub end: Offset,
-    /// The live bytes that the segment loses.
-    pub bytes: u64,
-}
+/// The segment of a run that a truncation shortened or removed, and the run's new end.
+type Clip = (FileNumber, Offset);
 
 /// The part of a partition's state that only a replica has.
 #[derive(Debug)]
@@ -58,14 +52,6 @@ impl Partition {
     /// Whether a truncation is not durable yet.
     pub(crate) fn is_truncating(&self) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.truncating.is_some())
-    }
-
-    /// The segments that must not be rewritten, because a truncation changes or may change their runs.
-    pub(crate) fn truncatable_files(&self) -> impl Iterator<Item = FileNumber> {
-        let high_watermark = self.high_watermark();
-        let runs = self.runs.iter().rev().take_while(move |run| run.end_offset > high_watermark);
-        let clips = self.replica.iter().flat_map(|replica| replica.truncating.iter().flatten());
-        runs.map(|run| run.file).chain(clips.map(|clip| clip.file))
     }
 
     pub(crate) fn replica_info(&self) -> Option<ReplicaInfo> {
@@ -126,28 +112,49 @@ impl State {
     /// Shortens a replica's runs to `end`, and drops those that have nothing left.
     pub(crate) fn clip_runs(&mut self, id: PartitionId, end: Offset) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
-        let mut clips = Vec::new();
+        let (mut clips, mut released) = (Vec::new(), Vec::new());
         while let Some(run) = partition.runs.last_mut().filter(|run| run.end_offset > end) {
-            if run.base_offset.max(partition.log_start) >= end {
-                clips.push(Clip { file: run.file, end, bytes: run.bytes });
-                partition.runs.pop();
-                continue;
+            clips.push((run.file, end));
+            if let Some(segment) = self.segments.get_mut(&run.file) {
+                segment.clips_in_flight += 1;
+                segment.rewrite = Rewrite::Outdated;
             }
             run.end_offset = end;
-            // A trim in flight may release the shortened run, so the clip counts as a run too.
-            clips.push(Clip { file: run.file, end, bytes: 0 });
-            self.segments.entry(run.file).and_modify(|segment| segment.live_runs += 1);
+            if run.base_offset.max(partition.log_start) >= end {
+                released.extend(partition.runs.pop());
+            }
         }
         match partition.replica.as_mut().and_then(|replica| replica.truncating.as_mut()) {
             Some(waiting) if !planted(Planted::ClipBeforeDurable) => waiting.extend(clips),
             _ => clips.into_iter().for_each(|clip| self.record_clip(id, clip)),
         }
+        released.into_iter().for_each(|run| self.release_run(run.file, run.bytes));
     }
 
-    fn record_clip(&mut self, partition: PartitionId, Clip { file, end, bytes }: Clip) {
+    fn record_clip(&mut self, partition: PartitionId, (file, end): Clip) {
         if !planted(Planted::ClipNotInManifest) {
             self.replica_changes.push(ReplicaChange::Clipped { file, partition, end });
         }
-        self.release_run(file, bytes);
+        self.segments.entry(file).and_modify(|segment| segment.clips_in_flight -= 1);
+    }
+
+    /// Whether a merge is replacing a segment that a truncation to `end` would change.
+    pub(crate) fn is_replacing(&self, partition: &Partition, end: Offset) -> bool {
+        let runs = partition.runs.iter().rev().take_while(|run| run.end_offset > end);
+        runs.filter_map(|run| self.segments.get(&run.file))
+            .any(|segment| segment.rewrite == Rewrite::Committing)
+            && !planted(Planted::TruncationOvertakesMerge)
+    }
+
+    /// Holds off truncations of a merge's inputs. Returns false if one has changed them already.
+    pub(crate) fn start_replacing(&mut self, inputs: &[FileNumber]) -> bool {
+        let is_outdated = |file| self.segments.get(file).is_some_and(|it| it.rewrite == Rewrite::Outdated);
+        if inputs.iter().any(is_outdated) && !planted(Planted::MergeIgnoresTruncation) {
+            return false;
+        }
+        for file in inputs {
+            self.segments.entry(*file).and_modify(|segment| segment.rewrite = Rewrite::Committing);
+        }
+        true
     }
 }

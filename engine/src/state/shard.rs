@@ -21,6 +21,17 @@ use crate::state::partitions::{Partitions, RunRef, TailEntry};
 use crate::wal::group::Placed;
 use crate::wal::ring::WalRing;
 
+/// How a merge that has taken a segment stands to truncations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Rewrite {
+    #[default]
+    Current,
+    /// A truncation has changed one of its runs, so the merge must start over.
+    Outdated,
+    /// The merge is replacing it, so truncations of its runs wait.
+    Committing,
+}
+
 /// A segment and how much of it is still wanted.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentState {
@@ -35,17 +46,35 @@ pub(crate) struct SegmentState {
     pub arriving: bool,
     /// A background task is rewriting, recycling or removing it: no other may.
     pub taken: bool,
+    /// Its runs that were clipped by truncations that are not durable yet. Recovery still needs them whole.
+    pub clips_in_flight: u32,
+    pub rewrite: Rewrite,
 }
 
 impl SegmentState {
+    /// A segment that no partition refers to yet.
+    pub(crate) fn new(meta: SegmentMeta, created_ms: i64) -> SegmentState {
+        let (arriving, taken, rewrite) = (false, false, Rewrite::Current);
+        SegmentState {
+            meta,
+            created_ms,
+            live_bytes: 0,
+            live_runs: 0,
+            arriving,
+            taken,
+            clips_in_flight: 0,
+            rewrite,
+        }
+    }
+
     /// Whether it is in use, and every partition that will refer to it does.
     pub(crate) fn is_settled(&self) -> bool {
-        !self.taken && self.is_live()
+        !self.taken && self.clips_in_flight == 0 && self.is_live()
     }
 
     /// Whether nobody needs it any more, and nobody is at it.
     pub(crate) fn is_dead(&self) -> bool {
-        self.live_runs == 0 && !self.arriving && !self.taken
+        self.live_runs == 0 && !self.arriving && !self.taken && self.clips_in_flight == 0
     }
 
     fn is_live(&self) -> bool {
@@ -150,7 +179,7 @@ impl State {
         let Some(segment) = self.segments.get_mut(&file).filter(|segment| !segment.taken) else {
             return false;
         };
-        segment.taken = true;
+        (segment.taken, segment.rewrite) = (true, Rewrite::Current);
         true
     }
 
@@ -163,7 +192,7 @@ impl State {
     /// Lets go of a segment that was taken and is still there.
     pub(crate) fn give_back_segment(&mut self, file: FileNumber) {
         if let Some(segment) = self.segments.get_mut(&file) {
-            segment.taken = false;
+            (segment.taken, segment.rewrite) = (false, Rewrite::Current);
         }
     }
 

@@ -45,8 +45,6 @@ impl Written {
 pub(super) struct Model {
     pub start: u64,
     pub end: u64,
-    /// The epoch of the last batch that a reset cut in two: later batches must not be older.
-    pub epoch_min: u32,
     /// By first offset. Trimmed ones stay, for readers that are behind.
     pub batches: BTreeMap<u64, Written>,
 }
@@ -58,7 +56,7 @@ impl Model {
     }
 
     pub(super) fn last_epoch(&self) -> u32 {
-        self.batches.last_key_value().map_or(0, |(_, batch)| batch.epoch).max(self.epoch_min)
+        self.batches.last_key_value().map_or(0, |(_, batch)| batch.epoch)
     }
 
     /// Checks a batch that was read. Returns the offsets of its records.

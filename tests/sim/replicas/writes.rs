@@ -62,8 +62,7 @@ impl World<'_> {
             model.batches.insert(written.base, written);
             model.end = written.end();
         }
-        // A high watermark that is set before a crash must not be taken for one over other records after it.
-        if self.random.chance(0.15) && self.in_flight.is_empty() && !removes {
+        if self.random.chance(0.08) {
             write = write.set_high_watermark(Offset(self.commit(index, model)));
         }
         self.events.note(format!("r{index}: wrote up to {} in epoch {epoch}", model.end));
@@ -72,16 +71,15 @@ impl World<'_> {
 
     fn remove(&mut self, index: usize, model: &mut Model, write: ReplicaWrite) -> ReplicaWrite {
         let boundary = self.pick_boundary(index, model);
-        if !(self.swarm.has(Kind::Trims) && self.random.chance(0.1)) {
+        if !(self.swarm.has(Kind::Trims) && self.random.chance(0.15)) {
             self.events.note(format!("r{index}: truncate {} to {boundary}", model.end));
             model.truncate(boundary);
             return write.truncate(Offset(boundary));
         }
         let start = boundary + self.random.below(2) * self.random.below(5);
         self.events.note(format!("r{index}: reset {} to {start}", model.end));
-        model.epoch_min =
-            model.batches.range(..start).next_back().map_or(0, |(_, it)| it.epoch).max(model.epoch_min);
-        model.truncate(start);
+        let committed = self.owned[index].committed.max(model.start);
+        model.batches.retain(|base, _| *base < committed);
         (model.start, model.end) = (start, start);
         write.reset(Offset(start))
     }
