@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
 use thalweg::superblock::SUPERBLOCK_NAME;
-use thalweg::{Config, ControlError, Engine, OpenError, Partition, PartitionInfo};
+use thalweg::{Config, ControlError, Engine, Offset, OpenError, Partition, PartitionInfo};
 
 use crate::Global;
 pub(crate) use crate::config::engine::for_data_dir as config;
@@ -116,6 +116,17 @@ pub(crate) fn partition(engine: &Engine, name: &str) -> anyhow::Result<Partition
         }
         other => anyhow!(other),
     })
+}
+
+/// A partition of a read-only engine, with all its stored records visible: a replica's high watermark is not
+/// stored, and its owner is not here to raise it.
+pub(crate) fn partition_to_read(engine: &Engine, name: &str) -> anyhow::Result<Partition> {
+    let partition = partition(engine, name)?;
+    // A read-only engine refuses to turn a plain partition into a replica.
+    if let Ok(replica) = partition.to_replica().wait() {
+        replica.set_high_watermark(Offset(u64::MAX)).wait();
+    }
+    Ok(partition)
 }
 
 /// The partition of that name, made now if it does not exist. That is said, as it may be a typo.

@@ -80,7 +80,7 @@ struct Summary<'a> {
 /// Writes the values of a partition to a file.
 pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let engine = open::open_read_only(open::config(global)?)?;
-    let partition = open::partition(&engine, &args.name)?;
+    let partition = open::partition_to_read(&engine, &args.name)?;
     let info = open::describe(&engine, &partition)?;
     let (from, to) = (args.from.resolve(&info)?, args.to.resolve(&info)?);
     ensure!(from <= to, "--from {from} is after --to {to}");

@@ -36,7 +36,7 @@ pub(crate) struct ReadArgs {
 /// Prints records up to the end of the log.
 pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> {
     let engine = open::open_read_only(open::config(global)?)?;
-    let partition = open::partition(&engine, &args.name)?;
+    let partition = open::partition_to_read(&engine, &args.name)?;
     let start = match args.from_timestamp {
         Some(timestamp_ms) => Start::Timestamp(timestamp_ms),
         None => Start::Offset(args.from.resolve(&open::describe(&engine, &partition)?)?),

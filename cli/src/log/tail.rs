@@ -33,7 +33,7 @@ pub(crate) struct TailArgs {
 /// Prints the last records.
 pub(crate) fn run(global: &Global, args: &TailArgs) -> anyhow::Result<ExitCode> {
     let engine = open::open_read_only(open::config(global)?)?;
-    let partition = open::partition(&engine, &args.name)?;
+    let partition = open::partition_to_read(&engine, &args.name)?;
     let info = open::describe(&engine, &partition)?;
     let start = Start::Offset(start_of_last(&partition, &info, args.lines)?);
     let format = RecordFormat::chosen(args.format, global.json);

@@ -77,6 +77,20 @@ fn reading_commands_change_nothing_and_work_on_a_read_only_copy_of_a_killed_log(
 }
 
 #[test]
+fn reading_commands_show_a_replica_up_to_its_end() {
+    let home = Home::new();
+    home.feed("log append p --create", b"one\ntwo\n").succeeds();
+    let mut config = thalweg::Config::new(home.path("data"));
+    (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
+    let engine = thalweg::Engine::open(config).unwrap();
+    engine.partition("p").unwrap().to_replica().wait().unwrap();
+    engine.close().unwrap();
+    for args in ["log read p", "log tail p", "log export p -"] {
+        assert_eq!(home.run(args).succeeds(), "one\ntwo\n", "{args}");
+    }
+}
+
+#[test]
 fn what_root_writes_belongs_to_the_owner_of_the_directory() {
     if !is_root() {
         return eprintln!("!! NOT RUN: root in another user's data directory (needs root)");
