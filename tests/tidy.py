@@ -20,11 +20,12 @@ from posixpath import dirname, join, normpath
 SELF = "tests/tidy.py"  # names what it looks for
 NAMES = {"utils", "common", "helpers", "impls", "misc", "v2"}
 TOP = set("""Cargo.toml Cargo.lock README.md ARCHITECTURE.md LICENSE rust-toolchain.toml rustfmt.toml
-    clippy.toml deny.toml io engine remote cluster broker cli tuning bench tests docs""".split())
+    clippy.toml deny.toml io engine raft remote cluster broker cli tuning bench tests docs""".split())
 MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend on
-    "io": set(), "engine": {"io"}, "remote": {"engine", "io"}, "cluster": {"remote", "engine", "io"},
+    "io": set(), "engine": {"io"}, "raft": {"engine", "io"}, "remote": {"engine", "io"},
+    "cluster": {"raft", "remote", "engine", "io"},
     "broker": {"cluster", "remote", "engine", "io"},
-    "tuning": {"engine", "io"}, "bench": {"broker", "cluster", "remote", "engine", "io"},
+    "tuning": {"engine", "io"}, "bench": {"broker", "cluster", "raft", "remote", "engine", "io"},
     "cli": {"bench", "broker", "cluster", "remote", "engine", "io", "tuning"}, "tests": TOP,
 }
 ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import only those before it
@@ -146,7 +147,7 @@ def planted(tree):
         enabled = [name for name, on in package["features"].items() if name != "planted"
                    and any(re.fullmatch(r"(?:.*/)?planted", each) for each in on)]
         enabled += [needed["name"] for needed in package["dependencies"] if "planted" in needed["features"]]
-        if "planted" in package["features"] and not manifest.startswith(("io/", "engine/")):
+        if "planted" in package["features"] and not manifest.startswith(("io/", "engine/", "raft/")):
             enabled.append("planted")
         for name in enabled:
             line = next((line for _, line, *_ in find(tree.of(manifest), rf"\b{re.escape(name)}\b.*planted|^planted")), 1)

@@ -1,0 +1,217 @@
+//! The logs of all Raft groups in one engine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use thalweg::{AppendError, Log, OpeningReplica, PartitionConfig};
+
+use crate::encoding::{FRAME_BYTES_MAX, decode};
+use crate::log::disk::{Disk, WRITE_OVERHEAD_BYTES};
+use crate::log::group::GroupLog;
+use crate::log::records::{Kind, Pointer};
+use crate::log::saving::Saving;
+use crate::log::slots::Slots;
+use crate::log::state_log::StateLog;
+use crate::wait::{block_on, lock, wait};
+use crate::{Entry, Error, HardState, Result};
+
+/// The settings of a [`RaftStore`]. Batching is the engine's: a commit group starts when the disk is free,
+/// and with `group.linger_us` it first waits that long for more saves, or until `group.bytes_max` have
+/// arrived.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct StoreConfig {
+    /// The first part of its partitions' names, so that stores can share an engine. Default: `raft`.
+    pub name: String,
+    /// Memory for recent entries, divided among the open groups, bytes. Default: 32 MiB.
+    pub cache_bytes: u64,
+}
+
+impl Default for StoreConfig {
+    fn default() -> StoreConfig {
+        StoreConfig { name: "raft".to_owned(), cache_bytes: 32 << 20 }
+    }
+}
+
+/// What a store's groups share.
+pub(super) struct Shared {
+    /// One for each shard.
+    pub state_logs: Vec<Mutex<StateLog>>,
+    pub slots: Arc<Slots>,
+    pub entry_bytes_max: u64,
+    cache_bytes: u64,
+    open_groups: AtomicU64,
+}
+
+impl Shared {
+    /// It changes only when the number of groups doubles, so that opening a group seldom visits the others.
+    pub(super) fn cache_bytes_per_group(&self) -> u64 {
+        self.cache_bytes / self.open_groups.load(Ordering::Relaxed).next_power_of_two()
+    }
+}
+
+/// The logs of any number of Raft groups. Cheap to clone; threads share it freely.
+///
+/// The engine may hold other partitions too. Open one store of a name at a time: the groups of an earlier one
+/// can't save a hard state any more, nor anything once the new one has saved to them.
+#[derive(Clone)]
+pub struct RaftStore {
+    log: Log,
+    /// Of the names of the groups' partitions.
+    prefix: Arc<str>,
+    shared: Arc<Shared>,
+    groups: Arc<Mutex<BTreeMap<u64, GroupLog>>>,
+}
+
+fn open_or_create(log: &Log, name: &str, shard: usize) -> OpeningReplica {
+    let create = |_| log.create_replica(name, PartitionConfig::default(), Some(shard));
+    log.partition(name).map_or_else(create, |partition| partition.to_replica())
+}
+
+impl RaftStore {
+    /// Opens the store in `log`, or creates it. This raises the directory to format version 2.
+    ///
+    /// # Errors
+    /// [`Error::Engine`], [`Error::ChecksumMismatch`], [`Error::CorruptRecord`].
+    pub fn open(log: &Log) -> Result<RaftStore> {
+        RaftStore::open_with(log, StoreConfig::default())
+    }
+
+    /// As [`open`](Self::open), with settings.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_with(log: &Log, config: StoreConfig) -> Result<RaftStore> {
+        let StoreConfig { name, cache_bytes } = config;
+        let (prefix, limit) = (format!("{name}/group/"), u64::from(log.limits().batch_bytes_max));
+        if limit < 2 * WRITE_OVERHEAD_BYTES {
+            let least = 2 * WRITE_OVERHEAD_BYTES;
+            return Err(Error::Refused(format!("limits.batch_bytes_max must be at least {least} for Raft")));
+        }
+        let groups = log.partitions().into_iter().filter(|partition| partition.name().starts_with(&prefix));
+        let groups: BTreeSet<_> = groups.map(|partition| partition.id()).collect();
+        let (mut state_logs, mut in_use) = (Vec::new(), BTreeSet::new());
+        for shard in 0..log.shards() {
+            let replica = block_on(open_or_create(log, &format!("{name}/state/{shard}"), shard))?;
+            let state_log = StateLog::open(replica, &groups, limit)?;
+            for pointer in state_log.all(Kind::Snapshot) {
+                in_use.insert(decode::<Pointer>("a snapshot pointer", pointer)?.slot);
+            }
+            state_logs.push(Mutex::new(state_log));
+        }
+        let slots = Slots::open(log, format!("{name}/snapshot/"), |slot| in_use.contains(&slot))?;
+        let entry_bytes_max = (limit - WRITE_OVERHEAD_BYTES).min(FRAME_BYTES_MAX / 2);
+        let shared =
+            Shared { state_logs, slots, entry_bytes_max, cache_bytes, open_groups: AtomicU64::new(0) };
+        Ok(RaftStore {
+            log: log.clone(),
+            prefix: prefix.into(),
+            shared: Arc::new(shared),
+            groups: Arc::default(),
+        })
+    }
+
+    /// The ids of all groups, ascending.
+    #[must_use]
+    pub fn group_ids(&self) -> Vec<u64> {
+        let id = |partition: thalweg::Partition| partition.name().strip_prefix(&*self.prefix)?.parse().ok();
+        BTreeSet::from_iter(self.log.partitions().into_iter().filter_map(id)).into_iter().collect()
+    }
+
+    /// The log of a group, which is created if it does not exist. It lives on shard `id % shards`.
+    ///
+    /// # Errors
+    /// [`Error::Engine`], [`Error::CorruptRecord`].
+    pub fn group(&self, id: u64) -> Result<GroupLog> {
+        Ok(self.groups([id])?.remove(0))
+    }
+
+    /// As [`group`](Self::group) for many, with shared syncs.
+    ///
+    /// # Errors
+    /// As [`group`](Self::group).
+    pub fn groups(&self, ids: impl IntoIterator<Item = u64>) -> Result<Vec<GroupLog>> {
+        let (ids, mut open) = (Vec::from_iter(ids), lock(&self.groups));
+        let missing: BTreeSet<u64> = ids.iter().copied().filter(|id| !open.contains_key(id)).collect();
+        let start = |id: &u64| {
+            let shard = (id % self.log.shards() as u64) as usize;
+            open_or_create(&self.log, &format!("{}{id}", self.prefix), shard)
+        };
+        let replicas = block_on(futures_util::future::join_all(missing.iter().map(start)));
+        let replicas = replicas.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let infos: Vec<_> = replicas.iter().map(thalweg::Replica::describe).collect();
+        for ((id, replica), info) in missing.into_iter().zip(replicas).zip(infos) {
+            let info = wait(info).ok_or(AppendError::Closed)?;
+            let (shared, durable) = (self.shared.clone(), Arc::new(info.version.into()));
+            let epoch = lock(&shared.state_logs[replica.partition().shard()]).epoch;
+            let disk = Disk { replica, shared, epoch, durable };
+            open.insert(id, GroupLog::new(disk.load(&info)?, Some(disk)));
+            let before = self.shared.open_groups.fetch_add(1, Ordering::Relaxed);
+            if before.is_power_of_two() {
+                let share = self.shared.cache_bytes_per_group();
+                open.values().for_each(|group| group.view().cache.evict(0, share));
+            }
+        }
+        Ok(ids.iter().map(|id| open[id].clone()).collect())
+    }
+
+    /// Deletes a group with its entries and its snapshot, if it exists. Its handles fail from then on.
+    ///
+    /// # Errors
+    /// [`Error::Engine`].
+    pub fn remove_group(&self, id: u64) -> Result<()> {
+        let mut open = lock(&self.groups);
+        let Ok(partition) = self.log.partition(&format!("{}{id}", self.prefix)) else { return Ok(()) };
+        // Its saves wait: one that the engine refused would also stop the other groups of the shard.
+        let group = open.get(&id).cloned();
+        let mut view = group.as_ref().map(GroupLog::view);
+        wait(self.log.start_delete(partition.name())?)?;
+        view.iter_mut().for_each(|view| view.is_removed = true);
+        self.shared.open_groups.fetch_sub(open.remove(&id).is_some().into(), Ordering::Relaxed);
+        let mut state_log = lock(&self.shared.state_logs[partition.shard()]);
+        let pointer = state_log.get(partition.id(), Kind::Snapshot).cloned();
+        state_log.forget(partition.id());
+        match (view.as_mut().and_then(|view| view.snapshot.take()), pointer) {
+            (Some(snapshot), _) => snapshot.set_stored(false),
+            (None, Some(pointer)) => {
+                let lease = self.shared.slots.stored(decode::<Pointer>("a snapshot pointer", &pointer)?.slot);
+                lease.into_iter().for_each(|lease| lease.is_stored.store(false, Ordering::Release));
+            }
+            (None, None) => {}
+        }
+        Ok(())
+    }
+
+    /// [Saves](GroupLog::save) to several groups of this store, each at most once. The groups of one shard
+    /// share one sync, as far as they fit in the engine's `limits.batch_bytes_max`.
+    ///
+    /// # Errors
+    /// As [`GroupLog::save`]. If one save breaks a rule, none is made.
+    pub fn write<'a>(
+        &self,
+        saves: impl IntoIterator<Item = (&'a GroupLog, Option<HardState>, &'a [Entry])>,
+    ) -> Result<Saving> {
+        // Ordered by partition, so that concurrent writes take the groups' locks in one order.
+        let mut ordered = BTreeMap::new();
+        for (group, state, entries) in saves {
+            let disk = group.disk().filter(|disk| Arc::ptr_eq(&disk.shared, &self.shared));
+            let disk = disk.ok_or_else(|| Error::Refused(format!("{group:?} is not of this store")))?;
+            if ordered.insert((disk.shard(), disk.partition()), (group, disk, state, entries)).is_some() {
+                return Err(Error::Refused(format!("{group:?} is in one write twice")));
+            }
+        }
+        let mut views: Vec<_> = ordered.values().map(|(group, ..)| group.view()).collect();
+        for ((group, _, state, entries), view) in ordered.values().zip(&views) {
+            group.check_save(view, *state, entries, 1)?;
+        }
+        let (mut saving, mut by_shard) = (Saving::default(), BTreeMap::new());
+        for ((group, disk, state, entries), view) in ordered.values().zip(&mut views) {
+            let removal = view.save(*state, entries);
+            let parts = group.stage(view, removal, entries, &mut saving);
+            by_shard.entry(disk.shard()).or_insert((disk, Vec::new())).1.extend(parts);
+        }
+        by_shard.into_values().for_each(|(disk, parts)| disk.submit(parts, &mut saving));
+        Ok(saving)
+    }
+}

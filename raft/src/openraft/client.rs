@@ -1,0 +1,213 @@
+//! The sending side of the TCP transport.
+
+use std::io::Read;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::BasicNode;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::v2::RaftNetworkV2;
+use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
+use crate::encoding::{decode, encode};
+use crate::entries::Entries;
+use crate::openraft::blocking;
+use crate::openraft::types::{TypeConfig, to_stored};
+use crate::openraft::wire::{
+    Append, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, within,
+};
+use crate::{Error, Result, Snapshot};
+
+const CHUNK_BYTES: u64 = 256 << 10;
+/// The slowest restore that a sender waits for, bytes per second.
+const RESTORE_RATE_MIN: u64 = 1 << 20;
+
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+
+/// Connects openraft to the nodes' addresses. The traffic is neither encrypted nor authenticated.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Network {}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Connection {
+        Connection { target: Some(target), ..Connection::new(&node.addr) }
+    }
+}
+
+/// A connection to one node. It connects when it is used, and again after a failure.
+pub struct Connection {
+    address: String,
+    target: Option<u64>,
+    /// Taken during a request, so that one that fails or is cancelled leaves no half-read frame behind.
+    idle: Option<Framed>,
+}
+
+impl Connection {
+    /// A connection to whichever node listens at `address`.
+    pub fn new(address: impl Into<String>) -> Connection {
+        Connection { address: address.into(), target: None, idle: None }
+    }
+
+    /// Sends a request of the program's own to the handler that the node [serves](super::serve) with.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Timeout`], or the node's error as [`Error::Refused`].
+    pub async fn call(&mut self, request: Bytes, timeout: Duration) -> Result<Bytes> {
+        match self.exchange(Request::Call(request), timeout).await? {
+            Response::Call(response) => Ok(response),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn send(&mut self, request: Request) -> Result<Framed> {
+        let mut framed = if let Some(framed) = self.idle.take() {
+            framed
+        } else {
+            let connecting = async { Ok(TcpStream::connect(&self.address).await?) };
+            let mut framed = Framed::new(within(FRAME_TIMEOUT, connecting).await?)?;
+            framed.0.write_all(&GREETING).await?;
+            framed
+        };
+        framed.send(&encode(&(self.target, request))).await?;
+        Ok(framed)
+    }
+
+    async fn receive(&mut self, mut framed: Framed, patience: Duration) -> Result<Response> {
+        match decode("a response", &framed.receive(patience).await?)? {
+            Response::Failed(reason) => {
+                Err(Error::Refused(format!("{}: {}", self.address, reason.escape_debug())))
+            }
+            response => {
+                self.idle = Some(framed);
+                Ok(response)
+            }
+        }
+    }
+
+    async fn exchange(&mut self, request: Request, timeout: Duration) -> Result<Response> {
+        within(timeout, async {
+            let framed = self.send(request).await?;
+            self.receive(framed, timeout).await
+        })
+        .await
+    }
+
+    async fn request_vote(
+        &mut self,
+        request: Request,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        match self.exchange(request, option.hard_ttl()).await.map_err(rpc_error)? {
+            Response::Vote(response) => Ok(response),
+            _ => Err(rpc_error(unexpected())),
+        }
+    }
+
+    async fn stream_snapshot(&mut self, vote: VoteOf<TypeConfig>, snapshot: Snapshot) -> Result<Response> {
+        let (applied, bytes, crc) = (snapshot.applied().clone(), snapshot.size(), snapshot.checksum());
+        let mut framed = self.send(Request::Snapshot(SnapshotHeader { vote, applied, bytes, crc })).await?;
+        let mut reader = snapshot.reader();
+        for _ in 0..bytes.div_ceil(CHUNK_BYTES) {
+            let read = move || {
+                let mut chunk = Vec::new();
+                (&mut reader).take(CHUNK_BYTES).read_to_end(&mut chunk)?;
+                Ok((reader, chunk))
+            };
+            let chunk;
+            (reader, chunk) = blocking(read).await?;
+            framed.send(&chunk).await?;
+        }
+        self.receive(framed, FRAME_TIMEOUT + Duration::from_secs(bytes / RESTORE_RATE_MIN)).await
+    }
+}
+
+fn unexpected() -> Error {
+    Error::CorruptRecord("the response is not of the request's kind".to_owned())
+}
+
+/// openraft retries a network error at once, and an unreachable node after a backoff.
+fn rpc_error(error: Error) -> RPCError<TypeConfig> {
+    match error {
+        Error::Timeout => NetworkError::new(&error).into(),
+        error => Unreachable::new(&error).into(),
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for Connection {
+    type SnapshotData = Snapshot;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+        let entries = Entries(request.entries.into_iter().map(to_stored).collect());
+        // openraft allows one heartbeat interval, in which a slow link could never deliver a large request.
+        let timeout = if entries.0.is_empty() { option.hard_ttl() } else { FRAME_TIMEOUT };
+        let append = Append {
+            vote: request.vote,
+            previous: request.prev_log_id,
+            commit: request.leader_commit,
+            entries,
+        };
+        match self.exchange(Request::Append(append), timeout).await.map_err(rpc_error)? {
+            Response::Append(response) => Ok(response),
+            _ => Err(rpc_error(unexpected())),
+        }
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.request_vote(Request::Vote(request), option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.request_vote(Request::PreVote(request), option).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
+        match self.exchange(Request::TransferLeader(request), option.hard_ttl()).await.map_err(rpc_error)? {
+            Response::TransferLeader(response) => Ok(response),
+            _ => Err(rpc_error(unexpected())),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<TypeConfig>,
+        snapshot: SnapshotOf<TypeConfig, Snapshot>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        // Each frame has a timeout, so the whole may take as long as its size needs.
+        let response = tokio::select! {
+            closed = cancel => return Err(closed.into()),
+            response = self.stream_snapshot(vote, snapshot.snapshot) => response,
+        };
+        match response {
+            Ok(Response::Snapshot(response)) => Ok(response),
+            other => Err(Unreachable::new(&other.err().unwrap_or_else(unexpected)).into()),
+        }
+    }
+}

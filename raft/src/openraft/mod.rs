@@ -1,0 +1,52 @@
+//! The adapter for [openraft]: log storage, a state machine and a TCP transport. It runs on tokio.
+//!
+//! [`start`] puts them together, and [`serve`] answers the other nodes. The example `kv` is a whole program.
+//! Commands and responses are bytes, nodes are numbers with a TCP address, and a term has one leader.
+
+mod client;
+mod log_store;
+mod server;
+mod state_machine;
+mod types;
+mod wire;
+
+use std::sync::Arc;
+
+/// The version of openraft that this adapter is built for.
+pub use ::openraft as upstream;
+pub use client::{Connection, Network};
+pub use log_store::LogStore;
+pub use server::serve;
+pub use state_machine::{SnapshotBuilder, StateMachine};
+pub use types::{Command, TypeConfig};
+
+use crate::entries::ENTRIES_MAX;
+use crate::{Application, Error, Result, Storage};
+
+/// A running openraft node.
+pub type Raft = upstream::Raft<TypeConfig, StateMachine>;
+
+/// Starts a node on `storage`, which reaches its peers over TCP.
+///
+/// openraft stops for good if its log refuses an entry, so make commands with [`Command::new`].
+///
+/// # Errors
+/// [`Error::Refused`] for invalid settings, or a storage that openraft can't start from.
+pub async fn start(
+    id: u64,
+    mut config: upstream::Config,
+    storage: Storage<impl Application>,
+) -> Result<Raft> {
+    // A restarted leader could reuse the indexes of entries that it had sent but not stored.
+    config.enable_leader_restore = Some(false);
+    config.max_payload_entries = config.max_payload_entries.min(ENTRIES_MAX as u64);
+    let config = config.validate().map_err(|error| Error::Refused(error.to_string()))?;
+    let (log, machine) = (LogStore::new(storage.log().clone()), StateMachine::new(storage));
+    let started = Raft::new(id, Arc::new(config), Network::default(), log, machine).await;
+    started.map_err(|error| Error::Refused(error.to_string()))
+}
+
+/// Runs blocking work off the runtime's threads.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
+}

@@ -1,0 +1,18 @@
+//! The adapter for [raft-rs](raft).
+//!
+//! A [`Node`] has no thread, clock or socket: its owner calls [`tick`](Node::tick), [`step`](Node::step) and
+//! [`ready`](Node::ready). A [`RunningNode`] does that on a thread of its own. Messages leave through a
+//! [`Transport`] of yours, as [`Envelope`]s that can be written to any stream.
+
+mod envelope;
+mod members;
+mod node;
+mod running;
+mod store;
+
+/// The version of raft-rs that this adapter is built for.
+pub use ::raft as upstream;
+pub use envelope::{Envelope, Transport};
+pub use members::bootstrap;
+pub use node::{Event, Node, NodeConfig, RequestId, Status};
+pub use running::RunningNode;

@@ -1,0 +1,98 @@
+//! The example program, as processes on loopback.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+fn kv() -> Command {
+    let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples").join("kv");
+    assert!(path.exists(), "{} is missing: run `cargo build -p thalweg-raft --example kv`", path.display());
+    Command::new(path)
+}
+
+/// Runs a client's command; returns its output or its error.
+fn ask(address: &str, words: &str) -> Result<String, String> {
+    let output = kv().arg(address).args(words.split(' ')).output().unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+fn status(address: &str, field: &str) -> u64 {
+    let status = ask(address, "status").unwrap();
+    status.split(' ').find_map(|pair| pair.strip_prefix(field)?.strip_prefix('=')?.parse().ok()).unwrap()
+}
+
+fn until(what: &str, holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// A process, and the pid and address of each node that it has announced.
+struct Started(Child, Vec<(String, String)>);
+
+impl Started {
+    fn new(command: &mut Command, lines: usize) -> Started {
+        let command = command.env("KV_WATCH_PARENT", "1").stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let lines = BufReader::new(child.stdout.as_mut().unwrap()).lines().take(lines).map(Result::unwrap);
+        let node = |line: String| {
+            let (pid, address) = line.split_once(", process ")?.1.split_once(", listens on ")?;
+            Some((pid.to_owned(), address.to_owned()))
+        };
+        let nodes = lines.filter_map(node).collect();
+        Started(child, nodes)
+    }
+
+    fn node(dir: &Path, id: u64, address: &str) -> Started {
+        Started::new(kv().arg("node").arg(dir.join(format!("node-{id}"))).args([&id.to_string(), address]), 1)
+    }
+}
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn three_processes_survive_a_kill_and_change_their_members() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Started::new(kv().arg("cluster").arg(dir.path()).arg("0"), 4);
+    let address = |id: u64| &cluster.1[id as usize - 1].1;
+    ask(address(2), "put colour blue").unwrap();
+    assert_eq!(ask(address(3), "get colour").unwrap(), "blue");
+
+    let killed = status(address(3), "leader");
+    let survivor = address(killed % 3 + 1);
+    let kill = format!("kill -9 {}", cluster.1[killed as usize - 1].0);
+    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+    assert_eq!(ask(survivor, "get colour").unwrap(), "blue");
+    ask(survivor, "delete colour").and_then(|_| ask(survivor, "fill 130")).unwrap();
+    let others = (1..=3).filter(|id| *id != killed);
+    until("the others have compacted", || others.clone().all(|id| status(address(id), "first") > 50));
+
+    // It is too far behind for the log, and so is a new node.
+    let _restarted = Started::node(dir.path(), killed, address(killed));
+    let fourth = Started::node(dir.path(), 4, "127.0.0.1:0");
+    let new = &fourth.1[0].1;
+    // A node that does not answer gets no vote, and can be removed.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let refused = ask(survivor, &format!("add 4 {}", silent.local_addr().unwrap())).unwrap_err();
+    assert!(refused.contains("has not caught up"), "{refused}");
+    ask(survivor, "remove 4").and_then(|_| ask(survivor, &format!("add 4 {new}"))).unwrap();
+    for node in [address(killed), new] {
+        until("a node has caught up", || status(node, "applied") > 130 && status(node, "snapshot") > 50);
+    }
+
+    let removed = status(new, "leader");
+    ask(new, &format!("remove {removed}")).unwrap();
+    let member = if removed == 4 { survivor } else { new };
+    assert_eq!(ask(member, "get key-7").unwrap(), "value-7");
+    assert_eq!(ask(member, "get colour").unwrap_err(), "the key is absent");
+    let voters: std::collections::BTreeSet<_> = (1..=4).filter(|id| *id != removed).collect();
+    until("the change is known", || ask(member, "status").unwrap().ends_with(&format!("voters={voters:?}")));
+}

@@ -1,0 +1,21 @@
+//! The tests of Raft storage. Each layer's tests use no layer above it.
+//!
+//! | variable | what | default |
+//! |---|---|---|
+//! | `THALWEG_RAFT_SEEDS` | seeded cluster runs; `from..to` for others than the first | 200 |
+
+#![forbid(unsafe_code)]
+
+#[cfg(feature = "raft-rs")]
+mod cluster;
+mod example;
+mod hosts;
+mod log;
+mod manual;
+#[cfg(feature = "raft-rs")]
+mod node;
+mod openraft;
+mod recovery;
+#[cfg(feature = "raft-rs")]
+mod seeded;
+mod storage;

@@ -1,0 +1,153 @@
+//! The raft-rs node, on logs in memory.
+
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use thalweg_raft::kv::{MemoryMachine, Outcome, Query, Transaction};
+use thalweg_raft::raft_rs::upstream::eraftpb::{ConfChange, ConfChangeType, MessageType};
+use thalweg_raft::raft_rs::{Envelope, Event, Node, NodeConfig, RunningNode, bootstrap};
+use thalweg_raft::{Error, GroupLog, Storage};
+
+use crate::hosts::{frame, hostile};
+
+fn new_node(id: u64, voters: &[u64]) -> Node<MemoryMachine> {
+    let mut storage = Storage::open(GroupLog::in_memory(), MemoryMachine::default()).unwrap();
+    if voters.contains(&id) {
+        bootstrap(&mut storage, voters).unwrap();
+    }
+    Node::new(NodeConfig::new(id), storage).unwrap()
+}
+
+fn change(change_type: ConfChangeType, node_id: u64) -> ConfChange {
+    ConfChange { change_type, node_id, ..ConfChange::default() }
+}
+
+/// Ticks the first node, and passes messages on. Returns the events, and the messages' bytes.
+fn run(nodes: &mut [Node<MemoryMachine>], ticks: u32) -> (Vec<Event>, Vec<Vec<u8>>) {
+    let (mut events, mut seen) = (Vec::new(), Vec::new());
+    for _ in 0..ticks {
+        nodes[0].tick();
+        let mut sent = Vec::new();
+        for node in nodes.iter_mut() {
+            let log = node.storage().log().clone();
+            let mut send = |envelope: Envelope| {
+                // Nothing is sent before what it relies on is saved.
+                let message = envelope.message();
+                match message.msg_type {
+                    MessageType::MsgRequestVoteResponse => assert_eq!(log.hard_state().vote, message.to),
+                    MessageType::MsgAppendResponse if !message.reject => {
+                        assert!(log.last_index() >= message.index)
+                    }
+                    _ => {}
+                }
+                sent.push(envelope);
+            };
+            events.extend(node.ready(&mut send).unwrap());
+        }
+        for envelope in sent {
+            let (node, mut bytes) = (&mut nodes[envelope.to() as usize - 1], Vec::new());
+            envelope.write_to(&mut bytes).unwrap();
+            let read = Envelope::read_from(&mut &bytes[..], node.storage().log()).unwrap();
+            let _ = node.step(read);
+            seen.push(bytes);
+        }
+    }
+    (events, seen)
+}
+
+#[test]
+fn a_node_proposes_reads_changes_its_members_and_restarts() {
+    let mut nodes = [new_node(1, &[1, 2]), new_node(2, &[1, 2]), new_node(3, &[1, 2])];
+    assert!(matches!(nodes[0].propose("early"), Err(Error::Refused(_))));
+    run(&mut nodes, 30);
+    assert_eq!(nodes.each_ref().map(Node::leader), [Some(1), Some(1), None]);
+    let forwarded = nodes[1].propose(Transaction::new().put("k", "v").encode()).unwrap();
+    let [Event::Applied(id, response)] = &run(&mut nodes, 9).0[..] else { panic!() };
+    assert_eq!((*id, Outcome::decode(response).unwrap()), (forwarded, Outcome::Applied));
+    let added = nodes[0].propose_conf_change(change(ConfChangeType::AddLearnerNode, 3)).unwrap();
+    assert_eq!(run(&mut nodes, 20).0, [Event::Applied(added, "".into())]);
+    let read = nodes[2].read().unwrap();
+    assert_eq!(run(&mut nodes, 9).0, [Event::Readable(read)]);
+    nodes[0].propose_conf_change(change(ConfChangeType::RemoveNode, 1)).unwrap();
+    run(&mut nodes, 9);
+    assert_eq!(nodes[0].leader(), None, "a leader that is removed steps down");
+
+    let [.., joined] = nodes;
+    let (before, (log, _)) = (joined.status(), joined.stop().unwrap().into_parts());
+    assert_eq!((&before.voters[..], &before.learners[..]), (&[2][..], &[3][..]));
+    let machine = MemoryMachine::default();
+    let mut restarted = Node::new(NodeConfig::new(3), Storage::open(log, machine.clone()).unwrap()).unwrap();
+    restarted.ready(&mut |_| ()).unwrap();
+    assert_eq!((restarted.status().voters, restarted.status().applied), (before.voters, before.applied));
+    assert_eq!(machine.get(b"k").unwrap().unwrap(), "v");
+}
+
+#[test]
+fn hostile_messages_give_an_error_or_are_taken_without_a_panic() {
+    let mut nodes = [new_node(1, &[1, 2]), new_node(2, &[1, 2]), new_node(3, &[1, 2])];
+    let mut seen = run(&mut nodes, 30).1;
+    nodes[1].propose_conf_change(change(ConfChangeType::AddNode, 3)).unwrap();
+    seen.extend(run(&mut nodes, 20).1);
+    seen.sort_unstable_by_key(|bytes| (bytes[8], usize::MAX - bytes.len()));
+    seen.dedup_by_key(|bytes| bytes[8]);
+    assert!(seen.len() >= 9, "{} kinds of messages", seen.len());
+    for valid in &seen {
+        let log = GroupLog::in_memory();
+        hostile(valid)
+            .for_each(|bytes| assert!(Envelope::read_from(&mut &bytes[..], &log).is_err(), "{bytes:?}"));
+        // With a right checksum, some are messages that a node could have sent.
+        let (payload, rest) = valid[8..].split_at(usize::from(valid[0]));
+        let zeroed = (0..payload.len()).map(|at| [&payload[..at], &[0], &payload[at + 1..]].concat());
+        for bytes in hostile(payload).chain(zeroed).map(|payload| [&frame(&payload), rest].concat()) {
+            let Ok(envelope) = Envelope::read_from(&mut &bytes[..], &log) else { continue };
+            let mut node = new_node(envelope.to().clamp(1, 3), &[1, 2]);
+            let _ = node.step(envelope);
+            node.ready(&mut |_| ()).unwrap();
+        }
+    }
+}
+
+/// How often the threads of this name have gone to sleep.
+fn sleeps(name: &str) -> u64 {
+    let statuses = std::fs::read_dir("/proc/self/task").unwrap();
+    let statuses = statuses.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("status")).ok());
+    let count = |status: String| {
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok())
+    };
+    statuses.filter(|status| status.starts_with(&format!("Name:\t{name}\n"))).filter_map(count).sum()
+}
+
+#[test]
+fn running_nodes_serve_requests_and_sleep_between_ticks() {
+    let (tick, ids) = (Duration::from_millis(50), [11, 12, 13]);
+    let (wire, messages) = channel::<Option<Envelope>>();
+    let nodes = ids.map(|id| {
+        let wire = wire.clone();
+        let transport = move |envelope| _ = wire.send(Some(envelope));
+        RunningNode::start(new_node(id, &ids), transport, tick, Duration::from_secs(2)).unwrap()
+    });
+    std::thread::scope(|scope| {
+        let nodes = &nodes;
+        scope.spawn(move || {
+            while let Ok(Some(envelope)) = messages.recv_timeout(Duration::from_secs(20)) {
+                let _ = nodes[envelope.to() as usize - 11].step(envelope);
+            }
+        });
+        let put = || nodes[0].propose(Transaction::new().put("k", "v").encode());
+        assert!((0..200).any(|_| put().inspect_err(|_| std::thread::sleep(tick)).is_ok()));
+        let read = || nodes[2].read(|machine| machine.get(b"k").unwrap());
+        assert_eq!(
+            (0..200).find_map(|_| read().inspect_err(|_| std::thread::sleep(tick)).ok()),
+            Some(Some("v".into()))
+        );
+        let (before, start) = (sleeps("raft-12"), std::time::Instant::now());
+        std::thread::sleep(10 * tick);
+        let (woken, ticks) = (sleeps("raft-12") - before, start.elapsed().div_duration_f64(tick) as u64);
+        assert!((1..=10 * ticks).contains(&woken), "an idle node woke {woken} times in {ticks} ticks");
+        wire.send(None).unwrap();
+    });
+    let [first, ..] = nodes;
+    assert_eq!(first.stop().unwrap().application().get(b"k").unwrap().unwrap(), "v");
+}

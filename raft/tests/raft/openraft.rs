@@ -1,0 +1,95 @@
+//! The openraft adapter: openraft's own storage suite, and the transport under hostile bytes.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::time::Duration;
+
+use thalweg_raft::kv::{MemoryMachine, Query, RedbMachine, Transaction};
+use thalweg_raft::openraft::upstream::testing::log::{StoreBuilder, Suite};
+use thalweg_raft::openraft::upstream::{BasicNode, Config, StorageError};
+use thalweg_raft::openraft::{Command, Connection, LogStore, StateMachine, TypeConfig, serve, start};
+use thalweg_raft::{Error, GroupLog, Storage};
+
+use crate::hosts::{Real, frame, hostile, uncached};
+
+struct Builder {
+    is_on_disk: bool,
+}
+
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, Option<Real>> for Builder {
+    async fn build(&self) -> Result<(Option<Real>, LogStore, StateMachine), StorageError<TypeConfig>> {
+        let real = self.is_on_disk.then(|| Real::new(uncached));
+        let log = real.as_ref().map_or_else(GroupLog::in_memory, |real| real.log.clone());
+        let machine = match &real {
+            Some(real) => {
+                let machine = RedbMachine::open(real.dir.path().join("state.redb")).unwrap();
+                StateMachine::new(Storage::open(log.clone(), machine).unwrap())
+            }
+            None => StateMachine::new(Storage::open(log.clone(), MemoryMachine::default()).unwrap()),
+        };
+        Ok((real, LogStore::new(log), machine))
+    }
+}
+
+#[tokio::test]
+async fn the_storage_suite_of_openraft_passes_on_disk() {
+    Suite::test_all(Builder { is_on_disk: true }).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_storage_suite_of_openraft_passes_in_memory() {
+    Suite::test_all(Builder { is_on_disk: false }).await.unwrap();
+}
+
+/// Sends bytes, and returns all that comes back until the node closes the connection.
+fn exchange(address: &str, bytes: &[u8]) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.write_all(bytes).unwrap();
+    let _ = stream.shutdown(Shutdown::Write);
+    let mut response = Vec::new();
+    // A node that has not read everything resets the connection.
+    let _ = stream
+        .read_to_end(&mut response)
+        .inspect_err(|error| assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset));
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hostile_bytes_on_the_transport_get_an_error_and_the_node_goes_on() {
+    let (log, machine) = (GroupLog::in_memory(), MemoryMachine::default());
+    let raft =
+        start(1, Config::default(), Storage::open(log.clone(), machine.clone()).unwrap()).await.unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    raft.initialize(BTreeMap::from([(1, BasicNode::new(&address))])).await.unwrap();
+    raft.wait(Some(Duration::from_secs(20))).current_leader(1, "an election").await.unwrap();
+    tokio::spawn(serve(listener, raft.clone(), log.clone(), |request| async { request }));
+
+    let greeted = |payload: &[u8]| [&b"TLWRFT\0\x01"[..], &frame(payload)].concat();
+    let said = |payload: &[u8]| exchange(&address, &greeted(payload));
+    // For node 1, entries from node 2 as the leader of term 0; and a snapshot of three bytes.
+    let append = [1, 1, 0, 0, 1, 2, 1, 0, 0, 1, 0, 0, 0, 1, b'x', 0];
+    let snapshot = [1, 1, 4, 0, 1, 2, 1, 9, 0, 0, 3, 0];
+    assert!(!said(&append).contains(": "), "{}", said(&append));
+    assert!(said(&[&[1, 2], &append[2..]].concat()).contains("this is node 1, not node 2"));
+    assert!(said(&[&append[..11], &[5], &append[12..]].concat()).contains("invalid index 5"));
+    assert!(said(&[&append[..9], &[0xff; 8], &[0x7f]].concat()).contains("corrupt record"));
+    assert!(exchange(&address, &[greeted(&snapshot), frame(b"abc")].concat()).contains("checksum mismatch"));
+    assert!(exchange(&address, b"TLWRFT\0\x01\xff\xff\xff\xff\0\0\0\0").contains("over the limit"));
+    hostile(&greeted(&append)).for_each(|bytes| _ = exchange(&address, &bytes));
+    hostile(&snapshot).for_each(|payload| _ = said(&payload));
+
+    let echoed = Connection::new(&address).call("hello".into(), Duration::from_secs(20)).await;
+    assert_eq!(echoed.unwrap(), "hello");
+    raft.client_write(Command::new(Transaction::new().put("k", "v").encode(), &log).unwrap()).await.unwrap();
+    assert_eq!(machine.get(b"k").unwrap().unwrap(), "v");
+}
+
+#[tokio::test]
+async fn a_call_to_a_silent_peer_times_out() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut connection = Connection::new(silent.local_addr().unwrap().to_string());
+    assert!(matches!(connection.call("hello".into(), Duration::from_millis(50)).await, Err(Error::Timeout)));
+}
