@@ -151,10 +151,12 @@ pub enum Task {
     Sustained,
     /// Callers that wait for each append.
     Waiting,
+    /// Raft storage.
+    Raft,
 }
 
 impl Task {
-    const OWN: [Task; 3] = [Task::CatchUp, Task::Sustained, Task::Waiting];
+    const OWN: [Task; 4] = [Task::CatchUp, Task::Sustained, Task::Waiting, Task::Raft];
 
     /// The tasks of a full run, in order.
     pub fn all() -> impl Iterator<Item = Task> {
@@ -190,6 +192,7 @@ impl Task {
             Task::Waiting => {
                 ("waiting", "Callers that wait for each append, compared with write and fdatasync")
             }
+            Task::Raft => ("raft", "Raft storage: synced saves to 1, 100 and 10,000 groups, and reopening"),
         }
     }
 
@@ -199,6 +202,7 @@ impl Task {
             Task::CatchUp => catch_up::run(bench, duration),
             Task::Sustained => sustained::run(bench, duration),
             Task::Waiting => peers::waiting::run(bench),
+            Task::Raft => peers::raft::run(bench),
         }
     }
 }

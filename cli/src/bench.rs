@@ -10,7 +10,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
 use thalweg_bench::result::Effort;
 use thalweg_bench::suite::{self, Benchmark, Folder, Ran, Task};
-use thalweg_bench::{recover, report};
+use thalweg_bench::{peers, recover, report};
 
 use crate::Global;
 use crate::config;
@@ -73,6 +73,9 @@ enum BenchCommand {
     /// Internal: fill a WAL as specified on stdin and wait to be killed, for the `recover` benchmark
     #[command(hide = true)]
     FillWal { dir: PathBuf },
+    /// Internal: open Raft logs as specified on stdin and print the cost, for the `raft` benchmark
+    #[command(hide = true)]
+    ReopenRaft { dir: PathBuf },
 }
 
 pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode> {
@@ -80,6 +83,10 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         Some(BenchCommand::Compare { before, after }) => return compare(global, before, after),
         Some(BenchCommand::FillWal { dir }) => {
             recover::load(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Some(BenchCommand::ReopenRaft { dir }) => {
+            peers::reopen_raft(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
         }
         None => {}
@@ -90,8 +97,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
     let interrupt = Interrupt::install_without(folder.path().to_owned())?;
     #[cfg(feature = "peers")]
     if benchmarks.contains(&Task::Benchmark(Benchmark::Peers))
-        && let Some(status) =
-            thalweg_bench::peers::run_again(folder.path()).map_err(|error| anyhow!(error))?
+        && let Some(status) = peers::run_again(folder.path()).map_err(|error| anyhow!(error))?
     {
         interrupt.end_if_set();
         let code = status.code().and_then(|code| u8::try_from(code).ok());

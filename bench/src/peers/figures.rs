@@ -101,7 +101,7 @@ fn best_floor(rows: &[Row], time_us: impl Fn(&Measured) -> f64) -> Vec<f64> {
 }
 
 /// `None` where the device does not count.
-fn device_total(row: &Row, figure: impl Fn((u64, u64)) -> u64) -> Option<f64> {
+pub(super) fn device_total(row: &Row, figure: impl Fn((u64, u64)) -> u64) -> Option<f64> {
     let all: Option<Vec<u64>> = row.rounds.iter().map(|of| of.device.map(&figure)).collect();
     all.map(|all| all.iter().sum::<u64>() as f64)
 }

@@ -17,6 +17,7 @@ mod fjall;
 mod load;
 #[cfg(feature = "peers")]
 mod okaywal;
+pub(crate) mod raft;
 #[cfg(feature = "peers")]
 mod raft_engine;
 #[cfg(feature = "peers")]
@@ -36,6 +37,7 @@ use crate::load::Loaded;
 
 use load::{Load, Workload};
 
+pub use raft::reopen_raft;
 pub use run::run;
 #[cfg(feature = "peers")]
 pub use walrus::run_again;

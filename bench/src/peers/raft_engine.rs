@@ -5,16 +5,17 @@ use std::sync::Mutex;
 
 use protobuf::descriptor::UninterpretedOption;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
+use serde::{Deserialize, Serialize};
 
 use super::load::{Load, WRITERS};
 use super::{About, Peer, Result};
 
 /// Length of a file when they are prefilled, and how much is: more than a run appends.
-const FILE_BYTES: u64 = 32 << 20;
-const PREFILLED_BYTES: u64 = 1 << 30;
+pub(super) const FILE_BYTES: u64 = 32 << 20;
+pub(super) const PREFILLED_BYTES: u64 = 1 << 30;
 
 /// What the log is written into.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Files {
     /// As by default: `fallocate`d 2 MiB ahead, so some syncs write extents too.
     Growing,
@@ -23,9 +24,30 @@ pub(super) enum Files {
     Prefilled,
 }
 
+impl Files {
+    pub(super) fn about(self) -> About {
+        let name = match self {
+            Files::Growing => "raft-engine",
+            Files::Prefilled => "raft-engine prefilled",
+        };
+        About { name, package: Some("raft-engine") }
+    }
+
+    /// The settings of an engine in `dir`. `prefilled_bytes` applies only to [`Files::Prefilled`].
+    pub(super) fn config(self, dir: &Path, prefilled_bytes: u64) -> Config {
+        let mut config = Config { dir: dir.display().to_string(), ..Config::default() };
+        if self == Files::Prefilled {
+            config.prefill_for_recycle = true;
+            config.target_file_size = ReadableSize(FILE_BYTES);
+            config.prefill_limit = Some(ReadableSize(prefilled_bytes));
+        }
+        config
+    }
+}
+
 /// An entry of a log as the engine wants it: any protobuf message with an index. This one has a
 /// number and bytes, as raft's own has, and comes with the protobuf crate.
-struct Entries;
+pub(super) struct Entries;
 
 impl MessageExt for Entries {
     type Entry = UninterpretedOption;
@@ -33,6 +55,13 @@ impl MessageExt for Entries {
     fn index(entry: &UninterpretedOption) -> u64 {
         entry.get_positive_int_value()
     }
+}
+
+pub(super) fn entry(index: u64, record: &[u8]) -> UninterpretedOption {
+    let mut entry = UninterpretedOption::new();
+    entry.set_positive_int_value(index);
+    entry.set_string_value(record.to_vec());
+    entry
 }
 
 /// `write(batch, sync = true)`: page cache, then one `fdatasync` for all callers that came together. As by
@@ -47,12 +76,7 @@ pub(super) struct RaftEngine {
 impl RaftEngine {
     pub(super) fn open(dir: &Path, files: Files) -> Result<RaftEngine> {
         let name = if files == Files::Growing { "raft-engine" } else { "raft-engine-prefilled" };
-        let mut config = Config { dir: dir.join(name).display().to_string(), ..Config::default() };
-        if files == Files::Prefilled {
-            config.prefill_for_recycle = true;
-            config.target_file_size = ReadableSize(FILE_BYTES);
-            config.prefill_limit = Some(ReadableSize(PREFILLED_BYTES));
-        }
+        let config = files.config(&dir.join(name), PREFILLED_BYTES);
         let next = (0..WRITERS).map(|_| Mutex::new(1)).collect();
         let peer = RaftEngine { files, engine: Engine::open(config)?, next };
         if files == Files::Prefilled {
@@ -74,16 +98,8 @@ impl RaftEngine {
 
     fn write(&self, writer: usize, records: &[&[u8]], sync: bool) -> Result<u64> {
         let mut next = self.next[writer].lock().map_err(|_| "a writer panicked")?;
-        let entries: Vec<_> = records
-            .iter()
-            .zip(*next..)
-            .map(|(record, index)| {
-                let mut entry = UninterpretedOption::new();
-                entry.set_positive_int_value(index);
-                entry.set_string_value(record.to_vec());
-                entry
-            })
-            .collect();
+        let entries: Vec<_> =
+            records.iter().zip(*next..).map(|(record, index)| entry(index, record)).collect();
         *next += entries.len() as u64;
         let mut batch = LogBatch::with_capacity(1);
         batch.add_entries::<Entries>(writer as u64 + 1, &entries)?;
@@ -93,11 +109,7 @@ impl RaftEngine {
 
 impl Peer for RaftEngine {
     fn about(&self) -> About {
-        let name = match self.files {
-            Files::Growing => "raft-engine",
-            Files::Prefilled => "raft-engine prefilled",
-        };
-        About { name, package: Some("raft-engine") }
+        self.files.about()
     }
 
     fn append(&self, writer: usize, record: &[u8]) -> Result<()> {

@@ -66,7 +66,7 @@ fn names(workload: Workload, row: &Row) -> (String, String) {
     (id, format!("{load}, {subject}"))
 }
 
-fn rate(of: &Measured) -> f64 {
+pub(super) fn rate(of: &Measured) -> f64 {
     of.records_per_s
 }
 
@@ -86,12 +86,20 @@ fn figures(report: &mut Report, workload: Workload, row: &Row) {
     report.figure(&format!("{id}.cpu"), &format!("{what}: CPU per record"), Unit::Ns, &[cpu_ns(row)]);
 }
 
-/// Compares Thalweg with the plain loop, and with the peer whose median throughput is highest.
-fn compare(report: &mut Report, workload: Workload, rows: &[Row]) {
-    let is_own = |row: &&Row| row.about.package == thalweg::WAIT.package;
+fn is_own(row: &Row) -> bool {
+    row.about.package == thalweg::WAIT.package
+}
+
+/// The peer whose median throughput is highest.
+pub(super) fn best_peer(rows: &[Row]) -> Option<&Row> {
     let peers = rows.iter().filter(|row| !is_own(row) && !row.about.is_floor());
-    let best = peers.max_by(|a, b| median(&a.each(rate)).total_cmp(&median(&b.each(rate))));
-    for own in rows.iter().filter(is_own) {
+    peers.max_by(|a, b| median(&a.each(rate)).total_cmp(&median(&b.each(rate))))
+}
+
+/// Compares Thalweg with the plain loop, and with the best peer.
+fn compare(report: &mut Report, workload: Workload, rows: &[Row]) {
+    let best = best_peer(rows);
+    for own in rows.iter().filter(|row| is_own(row)) {
         let (id, what) = names(workload, own);
         if let Some(plain) = rows.iter().find(|row| row.about.is_floor()) {
             let (id, what) =

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::columns::{self, Align};
 use crate::machine::Machine;
+use crate::meter::resident_bytes;
 use crate::result::median;
 
 /// The process and the log, over one part of a run.
@@ -47,13 +48,6 @@ impl Sample {
             p999_us: us(0.999),
         }
     }
-}
-
-/// From `/proc/self/status`; 0 where there is none.
-fn resident_bytes() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|line| line.trim().trim_end_matches("kB").trim().parse::<u64>().ok()).unwrap_or(0) << 10
 }
 
 /// A figure in the first and in the last quarter of a run.

@@ -71,3 +71,14 @@ fn who_fills_a_wal_to_be_killed_ends_with_the_one_who_would() {
     home.run("verify --data-dir wal").quiet();
     home.feed("bench fill-wal wal", b"").fails(2, &["expected a line of JSON"]);
 }
+
+#[test]
+fn the_child_of_the_raft_benchmark_reports_what_opening_cost() {
+    let home = Home::new();
+    let config = serde_json::json!({"wal": {"file_bytes": 4 << 20}});
+    let setup = serde_json::json!({"kind": "Thalweg", "groups": 3, "is_quick": true, "config": config});
+    let found = home.feed("bench reopen-raft logs", setup.to_string().as_bytes()).json().remove(0);
+    assert_eq!(found["entries"], 0, "{found}");
+    assert!(found["seconds"].as_f64() > Some(0.0) && found["resident_bytes"].as_u64() > Some(0), "{found}");
+    home.feed("bench reopen-raft logs", b"").fails(2, &["expected JSON"]);
+}
