@@ -49,6 +49,12 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
         println!("{offset}: {:?}", record.value);
     }
 
+    let drafts = open("drafts")?.to_replica().wait()?;
+    drafts.partition().append("kept").wait()?;
+    let end = drafts.partition().append("taken back").wait()?.base_offset;
+    drafts.truncate(thalweg::LeaderEpoch(0), end).wait()?;
+    assert_eq!(drafts.set_high_watermark(end).wait(), Some(end)); // readers now see "kept"
+
     engine.close()?;
     Ok(())
 }
