@@ -25,8 +25,11 @@ pub(super) fn batch(records: u32) -> Result<Bytes> {
     batch_of(vec![Bytes::from(vec![b'x'; RECORD_BYTES]); records as usize])
 }
 
-/// The same with these values.
-pub(super) fn batch_of(values: Vec<Bytes>) -> Result<Bytes> {
+/// An uncompressed record batch with these values and the present time, without idempotence.
+///
+/// # Errors
+/// If it is too large for Kafka's format.
+pub fn batch_of(values: Vec<Bytes>) -> Result<Bytes> {
     let timestamp = now_ms();
     let record = |(offset, value): (u32, Bytes)| Record {
         transactional: false,

@@ -14,4 +14,5 @@ mod served;
 mod validation;
 
 pub(crate) use catch_up::catch_up;
+pub use frames::batch_of;
 pub use run::run;

@@ -108,6 +108,15 @@ impl Connection {
         self.decode::<R>(&mut answer, version)
     }
 
+    /// Sends a request that gets no response: Produce with `acks=0`.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn send<R: Request>(&mut self, request: &R) -> Result<(), ClientError> {
+        self.stream = Some(self.write(request, self.version::<R>()?).await?);
+        Ok(())
+    }
+
     /// Asks which requests the broker knows. One that does not know the version of this very question
     /// answers in version 0 (KIP-511).
     async fn agree(&mut self) -> Result<(), ClientError> {
@@ -137,38 +146,43 @@ impl Connection {
         ClientError::Malformed { address, api, reason: reason.to_string() }
     }
 
-    /// Sends a request and takes the body of its answer.
-    async fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<Bytes, ClientError> {
-        let (address, api) = (self.address.clone(), versions::name::<R>());
-        self.sent = self.sent.wrapping_add(1);
-        let frame = encode(request, version, self.sent).map_err(|error| ClientError::Request {
-            api: api.clone(),
-            version,
-            reason: error.to_string(),
-        })?;
-        let gone = || {
-            io::Error::new(
-                io::ErrorKind::NotConnected,
-                "an earlier request on this connection got no response",
-            )
-        };
-        let closed = |source| ClientError::Closed { address: address.clone(), api: api.clone(), source };
-        // Taken out: whoever drops this future half way leaves no answer behind for the next request.
-        let mut stream = self.stream.take().ok_or_else(gone).map_err(closed)?;
-        let answered = timeout(self.timeout, async {
-            stream.write_all(&frame).await?;
-            stream.flush().await?;
-            receive(&mut stream).await
-        });
-        let Ok(answer) = answered.await else {
-            return Err(ClientError::Late { address, api, after: self.timeout });
-        };
-        let mut answer = answer.map_err(|error| match error.kind() {
+    /// Runs I/O on the stream within the timeout.
+    async fn io<R: Request, T>(&mut self, io: impl Future<Output = io::Result<T>>) -> Result<T, ClientError> {
+        let done = timeout(self.timeout, io).await;
+        let (address, api) = (|| self.address.clone(), versions::name::<R>);
+        let late = |_| ClientError::Late { address: address(), api: api(), after: self.timeout };
+        let closed = |source| ClientError::Closed { address: address(), api: api(), source };
+        done.map_err(late)?.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => self.malformed::<R>(error),
             // TLS has a long text for it.
             io::ErrorKind::UnexpectedEof => closed(io::ErrorKind::UnexpectedEof.into()),
             _ => closed(error),
+        })
+    }
+
+    /// Writes a request, and takes the stream out of the connection: a caller that is cancelled before the
+    /// response then leaves none behind for the next request.
+    async fn write<R: Request>(&mut self, request: &R, version: i16) -> Result<Box<dyn Stream>, ClientError> {
+        self.sent = self.sent.wrapping_add(1);
+        let frame = encode(request, version, self.sent).map_err(|error| ClientError::Request {
+            api: versions::name::<R>(),
+            version,
+            reason: error.to_string(),
         })?;
+        let gone = "an earlier request on this connection got no response";
+        let stream = self.stream.take().ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, gone));
+        self.io::<R, _>(async {
+            let mut stream = stream?;
+            stream.write_all(&frame).await?;
+            stream.flush().await.map(|()| stream)
+        })
+        .await
+    }
+
+    /// Sends a request, and returns the body of its response.
+    async fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<Bytes, ClientError> {
+        let mut stream = self.write(request, version).await?;
+        let mut answer = self.io::<R, _>(receive(&mut stream)).await?;
         let header = <R::Response as HeaderVersion>::header_version(version);
         let header =
             ResponseHeader::decode(&mut answer, header).map_err(|error| self.malformed::<R>(error))?;

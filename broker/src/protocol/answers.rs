@@ -28,6 +28,7 @@ pub(super) fn fields(key: ApiKey) -> Option<&'static [Field]> {
         ApiKey::SaslHandshake => SASL_HANDSHAKE,
         ApiKey::SaslAuthenticate => SASL_AUTHENTICATE,
         ApiKey::Metadata => METADATA,
+        ApiKey::Produce => PRODUCE,
         ApiKey::DescribeLogDirs => DESCRIBE_LOG_DIRS,
         ApiKey::ListOffsets => LIST_OFFSETS,
         ApiKey::CreateTopics => CREATE_TOPICS,
@@ -103,6 +104,25 @@ const METADATA: &[Field] = &[
     ),
     OPERATIONS.since(8).until(10),
     ERROR.since(13),
+];
+const PRODUCED_PARTITION: &[Field] = &[
+    PARTITION,
+    ERROR,
+    fixed("base_offset", 8),
+    fixed("log_append_time_ms", 8),
+    fixed("log_start_offset", 8).since(5),
+    list("record_errors", &[fixed("batch_index", 4), MESSAGE]).since(8),
+    MESSAGE.since(8),
+    field("current_leader", Kind::Struct(&[fixed("leader_id", 4), fixed("leader_epoch", 4)]))
+        .since(10)
+        .tag(0),
+];
+const PRODUCE: &[Field] = &[
+    list("responses", &[text("name").until(12), TOPIC_ID.since(13), list("partitions", PRODUCED_PARTITION)]),
+    THROTTLE,
+    list("node_endpoints", &[fixed("node_id", 4), text("host"), fixed("port", 4), text("rack")])
+        .since(10)
+        .tag(0),
 ];
 const DESCRIBE_LOG_DIRS: &[Field] = &[
     THROTTLE,

@@ -33,17 +33,29 @@ struct Brokers(Vec<HostPort>);
 
 impl Brokers {
     /// Connects to the first broker that can be reached.
-    async fn connect(&self, settings: Settings) -> Result<Cluster, ClientError> {
+    async fn connect(&self, settings: Settings, warn: fn(&ClientError)) -> Result<Cluster, ClientError> {
         let (last, others) = self.0.split_last().expect("the parser returns at least one");
         for address in others {
             match Cluster::connect(&address.to_string(), settings.clone()).await {
-                Err(error @ (ClientError::Connect { .. } | ClientError::Late { .. })) => {
-                    remark(format_args!("warning: {error}; trying the next broker"));
-                }
+                Err(error @ (ClientError::Connect { .. } | ClientError::Late { .. })) => warn(&error),
                 done => return done,
             }
         }
         Cluster::connect(&last.to_string(), settings).await
+    }
+}
+
+/// Opens further connections with a command's addresses and credentials.
+#[derive(Clone, Debug)]
+pub(crate) struct Connector(Brokers, Settings);
+
+impl Connector {
+    pub(crate) async fn connect(&self) -> Result<Cluster, ClientError> {
+        self.0.connect(self.1.clone(), |_| ()).await
+    }
+
+    pub(crate) fn timeout(&self) -> std::time::Duration {
+        self.1.timeout
     }
 }
 
@@ -56,6 +68,8 @@ pub(crate) struct BrokerArgs {
         long,
         global = true,
         value_name = "HOST:PORT",
+        visible_alias = "bootstrap-servers",
+        alias = "bootstrap-server",
         env = "THALWEG_BROKER",
         default_value = "127.0.0.1:9092",
         value_parser = |text: &str| address::brokers(text).map(Brokers)
@@ -90,11 +104,20 @@ impl BrokerArgs {
         &self,
         work: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
+        self.run_with_connector(async |cluster, _| work(cluster).await)
+    }
+
+    /// As [`run`](Self::run), for work that needs more connections.
+    pub(crate) fn run_with_connector<T>(
+        &self,
+        work: impl AsyncFnOnce(&mut Cluster, Connector) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let settings = self.settings()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let done = runtime.block_on(async {
-            let mut cluster = self.broker.connect(settings).await?;
-            work(&mut cluster).await
+            let warn = |error: &ClientError| remark(format_args!("warning: {error}; trying the next broker"));
+            let mut cluster = self.broker.connect(settings.clone(), warn).await?;
+            work(&mut cluster, Connector(self.broker.clone(), settings)).await
         });
         done.map_err(explain)
     }

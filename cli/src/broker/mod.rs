@@ -6,7 +6,7 @@ mod offsets;
 mod password;
 mod topics;
 
-pub(crate) use args::BrokerArgs;
+pub(crate) use args::{BrokerArgs, Connector};
 pub(crate) use hints::Checked;
 pub(crate) use offsets::{At, Place, offsets};
 pub(crate) use password::Asked;

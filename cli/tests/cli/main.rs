@@ -17,6 +17,7 @@ mod files;
 mod home;
 mod meta;
 mod probe;
+mod produce;
 mod read_only;
 mod records;
 mod served;

@@ -39,6 +39,13 @@ impl Served {
         Ran::from(command.output().unwrap())
     }
 
+    /// Kills the broker, and starts it again on the same address.
+    pub(crate) fn restart(&mut self) {
+        self.process.kill().and_then(|()| self.process.wait()).unwrap();
+        self.process = self.home.spawn(&format!("serve --json --listen {}", self.address), Stdio::null());
+        BufReader::new(self.process.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+    }
+
     pub(crate) fn run(&self, args: &str) -> Ran {
         self.run_with(args, &[])
     }

@@ -1,5 +1,8 @@
 //! `thalweg bench`: what an append, a read and a restart cost here, against the device in one run.
 
+mod produce;
+mod producer;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -70,6 +73,8 @@ enum BenchCommand {
         /// The later report.json, or its directory
         after: PathBuf,
     },
+    /// Measure the throughput and latency of producing to running brokers
+    Produce(Box<produce::ProduceArgs>),
     /// Internal: fill a WAL as specified on stdin and wait to be killed, for the `recover` benchmark
     #[command(hide = true)]
     FillWal { dir: PathBuf },
@@ -81,6 +86,7 @@ enum BenchCommand {
 pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode> {
     match &args.command {
         Some(BenchCommand::Compare { before, after }) => return compare(global, before, after),
+        Some(BenchCommand::Produce(args)) => return produce::run(global, args),
         Some(BenchCommand::FillWal { dir }) => {
             recover::load(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
