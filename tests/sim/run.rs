@@ -25,6 +25,9 @@ pub(crate) fn seeds(variable: &str, count: u64) -> Range<u64> {
     number(from)..number(to)
 }
 
+/// What the worlds of replicas count.
+const REPLICA_COUNTS: [&str; 6] = ["seeds", "lives", "crash_points", "acked", "refused", "read"];
+
 /// Lives every seed's world; panics with what failed, made small.
 pub(crate) fn worlds(
     method: &str,
@@ -53,7 +56,9 @@ pub(crate) fn worlds(
     let (total, failures) = (total.into_inner().expect("counted"), failures.into_inner().expect("counted"));
     let rate = total.seeds as f64 / started.elapsed().as_secs_f64();
     println!("{method}: {total:?}, {rate:.1} seeds/s");
-    scoreboard::count(method, &total.named());
+    let mut counts = total.named();
+    counts.retain(|(name, _)| method != "replicas" || REPLICA_COUNTS.contains(name));
+    scoreboard::count(method, &counts);
     assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
 }
 

@@ -6,7 +6,7 @@ use thalweg::Config;
 #[cfg(feature = "peers")]
 use super::regions::{self, Regions};
 use super::store::Store;
-use super::writers::Writers;
+use super::writers::{Logs, Writers};
 use crate::Result;
 use crate::bench::Bench;
 #[cfg(feature = "peers")]
@@ -80,7 +80,12 @@ impl Setup {
     pub(super) fn writers(&self) -> Result<Box<dyn Subject>> {
         let (about, groups) = (self.kind.about(), self.groups);
         match self.kind {
-            Kind::Thalweg => Ok(Box::new(Writers::new(about, Store::open(&self.config, groups)?, groups))),
+            Kind::Thalweg => {
+                let store = Store::open(&self.config, groups)?;
+                // It prepares its spare WAL file before the load, as raft-engine prefills its files.
+                store.settle()?;
+                Ok(Box::new(Writers::new(about, store, groups)))
+            }
             #[cfg(feature = "peers")]
             Kind::RaftEngine(files) => {
                 let engine = regions::open(&self.config.data_dir, files, self.is_quick)?;
