@@ -8,7 +8,7 @@
 //! | variable | what | default |
 //! |---|---|---|
 //! | `THALWEG_SIM_SEEDS` | worlds; `from..to` for others than the first | 1,000 |
-//! | `THALWEG_REPLICA_SEEDS` | the same for worlds of replicas (`replicas/`) | 1,000 |
+//! | `THALWEG_SIM_TRUNCATING` | the same for worlds of replicas (`replicas/`) | 1,000 |
 //! | `THALWEG_SIM_SAME` | worlds that are lived twice, and compared | 200 |
 //! | `THALWEG_SIM_THREADS` | threads | 2 |
 //! | `THALWEG_SIM_SECONDS` | the longest a world may take; more where others have the processor | 120 |
@@ -60,7 +60,7 @@ fn every_promise_is_kept_in_every_world() {
 fn replicas_keep_their_promises_in_every_world() {
     let asked = shrink::asked_for();
     let seeds =
-        asked.as_ref().map_or_else(|| run::seeds("THALWEG_REPLICA_SEEDS", 1000), |it| it.seed..it.seed + 1);
+        asked.as_ref().map_or_else(|| run::seeds("THALWEG_SIM_TRUNCATING", 1000), |it| it.seed..it.seed + 1);
     run::worlds("replicas", &seeds, |seed| {
         let swarm = asked.clone().unwrap_or_else(|| Swarm::draw(seed));
         shrink::live(&swarm.with(Kind::Replicas)).map(|lived| lived.counted)
