@@ -147,7 +147,7 @@ class Api:
 
     def name(self, key: Key) -> str:
         paths = self.paths.get(key)
-        if not paths:
+        if not paths or key not in self.items:
             return foreign_name(key)
         return min(paths, key=lambda path: (path not in self.released, path.count("::"), path))
 

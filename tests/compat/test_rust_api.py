@@ -64,6 +64,11 @@ class Changes(unittest.TestCase):
             with self.subTest(new):
                 self.assertEqual(self.breaks(old, new), [])
 
+    def test_re_exporting_a_foreign_type_does_not_rename_it(self):
+        source = "pub fn timeout() -> std::time::Duration { todo!() }"
+        listed = set(rust_api.Api(document(source), set()).facts())
+        self.assertEqual(rust_api.compare(listed, document(f"{source} pub use std::time::Duration;"), set()), [])
+
     def test_breaks_are_reported(self):
         for old, new, reported in [
             ("pub size: u32", "pub size: u32, pub more: u8", "lib::Config: changed or removed: exhaustive"),
