@@ -1,8 +1,19 @@
-//! The object stores, tiered storage and leases of [`thalweg_remote`], under their former paths and names.
+//! Replication of partitions between nodes, as state machines without clocks or sockets: a [`controller`]
+//! decides changes of the metadata [`image`], and each node's [`replication`] follows them. The broker does
+//! not use them yet.
 //!
-//! New programs should depend on `thalweg-remote` directly.
+//! The other modules are those of [`thalweg_remote`], under their former paths and names. New programs should
+//! depend on `thalweg-remote` directly.
 
 #![forbid(unsafe_code)]
+
+pub mod controller;
+pub mod image;
+#[cfg(feature = "planted")]
+pub mod planted;
+#[cfg(not(feature = "planted"))]
+mod planted;
+pub mod replication;
 
 // Renamed enums are re-exports rather than type aliases: variants cannot be imported through an alias.
 

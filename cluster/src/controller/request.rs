@@ -1,0 +1,85 @@
+//! What nodes and operators ask of the controller, and why it refuses.
+
+use crate::image::{NodeId, PartitionKey, Registration};
+
+/// A request for a change of the metadata. Those of nodes may be lost, late or repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Request {
+    /// A node has started.
+    Register {
+        /// The node.
+        node: NodeId,
+        /// This start.
+        registration: Registration,
+        /// The incarnation that it replaces, so that a late request of an earlier start has no effect.
+        replaces: Option<u64>,
+    },
+    /// A leader proposes a new ISR.
+    AlterIsr {
+        /// The partition.
+        key: PartitionKey,
+        /// The version of the assignment that the proposal is based on.
+        version: u64,
+        /// The members, each with the incarnation whose progress the leader knows.
+        isr: Vec<(NodeId, u64)>,
+    },
+    /// A node is silent or shutting down: other nodes take over its partitions.
+    Fence(NodeId),
+    /// A fenced node responds again.
+    Unfence(NodeId),
+    /// Places the partitions of a new topic on the live nodes.
+    CreateTopic {
+        /// Its id.
+        topic: u128,
+        /// Its number of partitions.
+        partitions: u32,
+        /// The replicas of each.
+        replication_factor: usize,
+        /// Its `min.insync.replicas`.
+        min_isr: usize,
+    },
+    /// Deletes a topic's partitions.
+    DeleteTopic(u128),
+    /// Moves a partition to these nodes. Its present replicas stay until all of those are in sync.
+    Reassign(PartitionKey, Vec<NodeId>),
+    /// Makes a partition's first replica its leader.
+    ElectPreferred(PartitionKey),
+    /// Gives a partition without a leader any live replica. Committed records may be lost.
+    ElectUnclean(PartitionKey),
+}
+
+/// Why the controller changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The metadata has changed since the sender read it.
+    #[error("the request is based on outdated metadata")]
+    Outdated,
+    /// The node has never registered.
+    #[error("node {0} is not in the cluster")]
+    UnknownNode(NodeId),
+    /// The partition does not exist.
+    #[error("partition {0} does not exist")]
+    UnknownPartition(PartitionKey),
+    /// The topic's id is in use.
+    #[error("topic {0:032x} already exists")]
+    TopicExists(u128),
+    /// There are too few live nodes.
+    #[error("the replication factor must be from 1 to {alive}, the number of live nodes, and is {wanted}")]
+    ReplicationFactor {
+        /// The requested factor.
+        wanted: usize,
+        /// The live nodes.
+        alive: usize,
+    },
+    /// The list of replicas is empty or has duplicates.
+    #[error("the replicas must be one or more different nodes, and are {0:?}")]
+    InvalidReplicas(Vec<NodeId>),
+    /// The partition has the leader that the election would give it.
+    #[error("partition {0} needs no election")]
+    ElectionNotNeeded(PartitionKey),
+    /// No replica qualifies for this kind of election.
+    #[error("partition {0} has no replica that can be elected")]
+    NoCandidate(PartitionKey),
+}

@@ -1,0 +1,138 @@
+//! The cluster's metadata in memory: its nodes, and who stores and leads each partition.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use thalweg::LeaderEpoch;
+
+use crate::planted::{Planted, planted};
+
+/// A broker's id, as Kafka's clients see it.
+pub type NodeId = i32;
+
+/// A partition of the cluster. A topic's id is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct PartitionKey {
+    /// The topic's id.
+    pub topic: u128,
+    /// The partition's index in its topic.
+    pub index: u32,
+}
+
+impl PartitionKey {
+    /// Partition `index` of `topic`.
+    #[must_use]
+    pub fn new(topic: u128, index: u32) -> PartitionKey {
+        PartitionKey { topic, index }
+    }
+}
+
+impl fmt::Display for PartitionKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}-{}", self.topic, self.index)
+    }
+}
+
+/// One run of a node's process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Registration {
+    /// The identity of its data directory. A wiped or repaired directory must get a new one.
+    pub directory: u128,
+    /// A random number that is new at each start.
+    pub incarnation: u64,
+    /// Replicas of a partition are spread over racks.
+    pub rack: Option<String>,
+}
+
+impl Registration {
+    /// A registration with these fields.
+    #[must_use]
+    pub fn new(directory: u128, incarnation: u64, rack: Option<String>) -> Registration {
+        Registration { directory, incarnation, rack }
+    }
+}
+
+/// A node, as the controller knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Node {
+    /// Its latest start.
+    pub registration: Registration,
+    /// Whether it is silent or shutting down. A fenced node leads nothing and joins no ISR.
+    pub is_fenced: bool,
+}
+
+/// Who stores and leads a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Assignment {
+    /// The nodes that store it. The first is the preferred leader.
+    pub replicas: Vec<NodeId>,
+    /// The in-sync replicas (ISR): those that have every committed record, and can therefore be elected.
+    pub isr: Vec<NodeId>,
+    /// The topic's `min.insync.replicas`.
+    pub min_isr: usize,
+    /// None while no member of the ISR is alive.
+    pub leader: Option<NodeId>,
+    /// Grows when the leader changes or restarts, and when a replica is removed.
+    pub epoch: LeaderEpoch,
+    /// Grows with every change. A leader names it to change the ISR by compare-and-set.
+    pub version: u64,
+    /// During a reassignment, the replicas that will remain.
+    pub target: Option<Vec<NodeId>>,
+}
+
+impl Assignment {
+    /// The ISR does not shrink below this, except when a member loses its disk.
+    #[must_use]
+    pub fn isr_len_min(&self) -> usize {
+        if planted(Planted::IsrBelowMinimum) { 1 } else { self.min_isr.clamp(1, self.replicas.len().max(1)) }
+    }
+}
+
+/// One change of the metadata. The changes of one decision are committed and applied together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// A node's new state.
+    Node(NodeId, Node),
+    /// A partition's new state; none if it is deleted.
+    Partition(PartitionKey, Option<Assignment>),
+}
+
+/// The result of all changes up to some point.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Image {
+    /// Every node that has registered.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// Every partition.
+    pub partitions: BTreeMap<PartitionKey, Assignment>,
+}
+
+impl Image {
+    /// Applies the next change.
+    pub fn apply(&mut self, change: &Change) {
+        match change {
+            Change::Node(id, node) => drop(self.nodes.insert(*id, node.clone())),
+            Change::Partition(key, Some(assignment)) => {
+                drop(self.partitions.insert(*key, assignment.clone()))
+            }
+            Change::Partition(key, None) => drop(self.partitions.remove(key)),
+        }
+    }
+
+    /// Whether a node is registered and not fenced.
+    #[must_use]
+    pub fn is_alive(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| !node.is_fenced)
+    }
+
+    /// The incarnation of a node's latest start.
+    #[must_use]
+    pub fn incarnation(&self, id: NodeId) -> Option<u64> {
+        self.nodes.get(&id).map(|node| node.registration.incarnation)
+    }
+}

@@ -1,0 +1,55 @@
+//! Bugs that the tests plant, one for each safety rule, to show that the simulator finds them. Without the
+//! feature `planted`, nothing of them is left in the program.
+
+#![cfg_attr(not(feature = "planted"), allow(unreachable_pub))]
+
+/// A bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Planted {
+    /// The controller changes an ISR whatever version the request was based on.
+    IsrWithoutCompare,
+    /// A joiner counts only once the controller has committed it.
+    JoinerCountsLate,
+    /// A leaver stops counting when the leader proposes its removal.
+    LeaverLeavesEarly,
+    /// A follower joins the ISR although it is behind the high watermark.
+    JoinerBehindWatermark,
+    /// A follower joins the ISR although it is behind the start of the leader's epoch.
+    JoinerBehindEpoch,
+    /// The controller lets an ISR shrink below its minimum.
+    IsrBelowMinimum,
+    /// A leader keeps its epoch when it restarts.
+    RestartKeepsEpoch,
+    /// A node with a new directory stays in its ISRs.
+    NewDirectoryStaysInSync,
+    /// A restarted node acts on old metadata, before it has seen its own registration.
+    ActsBeforeRegistration,
+    /// A follower acknowledges a batch before it is flushed.
+    AckBeforeFlush,
+    /// The high watermark passes what the leader has flushed.
+    LeaderFlushIgnored,
+    /// A follower keeps records that its new leader does not have.
+    DivergenceKept,
+}
+
+#[cfg(feature = "planted")]
+thread_local! {
+    static CHOSEN: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };
+}
+
+/// Plants a bug for what runs on this thread, or takes it out.
+#[cfg(feature = "planted")]
+pub fn plant(bug: Option<Planted>) {
+    CHOSEN.set(bug);
+}
+
+#[cfg(feature = "planted")]
+pub(crate) fn planted(bug: Planted) -> bool {
+    CHOSEN.get() == Some(bug)
+}
+
+#[cfg(not(feature = "planted"))]
+pub(crate) const fn planted(_bug: Planted) -> bool {
+    false
+}

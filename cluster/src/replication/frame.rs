@@ -1,0 +1,105 @@
+//! The messages between leaders and followers.
+
+use std::collections::BTreeMap;
+
+use thalweg::{BatchView, LeaderEpoch, Offset};
+
+use crate::image::{NodeId, PartitionKey};
+
+/// All that one node has to tell another at one moment, about any number of partitions. Frames may be lost,
+/// late or repeated; the protocol is fastest if they arrive in order.
+#[derive(Clone, Debug)]
+pub struct Frame {
+    pub(super) from: Address,
+    pub(super) to: Address,
+    pub(super) messages: Vec<Message>,
+}
+
+impl Frame {
+    /// The node that it is for.
+    #[must_use]
+    pub fn to(&self) -> NodeId {
+        self.to.node
+    }
+}
+
+/// One run of a node. A frame from or to an earlier run is dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Address {
+    pub node: NodeId,
+    pub incarnation: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    pub key: PartitionKey,
+    pub epoch: LeaderEpoch,
+    pub body: Body,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Body {
+    /// The leader starts or restarts its stream.
+    Handshake(Handshake),
+    Batch(BatchView),
+    /// Compaction has removed these offsets from the leader.
+    Gap {
+        start: Offset,
+        end: Offset,
+        epoch: LeaderEpoch,
+    },
+    /// The leader has nothing before this offset.
+    Reset(Offset),
+    /// The high watermark.
+    Commit(Offset),
+    /// The follower's log equals the leader's up to `flushed`. `handshake` is the last one that it received.
+    Ack {
+        handshake: u64,
+        flushed: Offset,
+    },
+}
+
+/// The shape of a leader's log, from which a follower finds where its own diverges.
+#[derive(Clone, Debug)]
+pub(super) struct Handshake {
+    /// Grows with each handshake to one follower in one epoch.
+    pub number: u64,
+    pub log_start: Offset,
+    pub log_end: Offset,
+    /// Each epoch with its first offset, ascending. The last is the leader's own.
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
+}
+
+/// Messages that wait for the next frame to each peer.
+#[derive(Default)]
+pub(super) struct Outbox {
+    messages: BTreeMap<Address, Vec<Message>>,
+    /// High watermarks are not worth a frame of their own at once, and only the latest counts.
+    commits: BTreeMap<Address, BTreeMap<PartitionKey, Message>>,
+}
+
+impl Outbox {
+    pub(super) fn push(&mut self, to: Address, message: Message) {
+        match message.body {
+            Body::Commit(_) => drop(self.commits.entry(to).or_default().insert(message.key, message)),
+            _ => self.messages.entry(to).or_default().push(message),
+        }
+    }
+
+    pub(super) fn has_commits(&self) -> bool {
+        !self.commits.is_empty()
+    }
+
+    /// One frame for each peer with messages, and if `with_all_commits` for each with a high watermark.
+    pub(super) fn take(
+        &mut self,
+        from: Address,
+        with_all_commits: bool,
+    ) -> impl Iterator<Item = Frame> + use<> {
+        let mut frames = std::mem::take(&mut self.messages);
+        let due: Vec<_> =
+            self.commits.extract_if(.., |to, _| with_all_commits || frames.contains_key(to)).collect();
+        due.into_iter().for_each(|(to, commits)| frames.entry(to).or_default().extend(commits.into_values()));
+        frames.into_iter().map(move |(to, messages)| Frame { from, to, messages })
+    }
+}

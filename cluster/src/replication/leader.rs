@@ -1,0 +1,243 @@
+//! The leader of one partition: it streams to its followers, moves the high watermark and proposes ISRs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use thalweg::{BatchView, FetchError, FetchOptions, Fetched, LeaderEpoch, Offset, Replica, ReplicaInfo};
+use tokio::sync::watch;
+
+use crate::controller::Request;
+use crate::image::{Assignment, NodeId, PartitionKey};
+use crate::planted::{Planted, planted};
+use crate::replication::context::{Completion, Context};
+use crate::replication::frame::Address;
+use crate::replication::leadership::{Leadership, Status};
+use crate::replication::stream::{Source, Stream};
+
+/// A change of the ISR whose outcome is unknown. It ends only with a new version of the assignment.
+struct Proposal {
+    version: u64,
+    isr: Vec<(NodeId, u64)>,
+    sent_at: Duration,
+}
+
+pub(super) struct Leader {
+    source: Source,
+    epoch_start: Offset,
+    flushed: Offset,
+    /// Whether the engine will report the next flush.
+    is_watching: bool,
+    streams: BTreeMap<NodeId, Stream>,
+    proposal: Option<Proposal>,
+    status: watch::Sender<Status>,
+}
+
+impl Leader {
+    pub(super) fn new(key: PartitionKey, epoch: LeaderEpoch, replica: Replica, info: ReplicaInfo) -> Leader {
+        let ReplicaInfo { log_start, log_end, high_watermark, mut epochs, .. } = info;
+        if epochs.last().is_none_or(|(last, _)| *last < epoch) {
+            epochs.push((epoch, log_end));
+        }
+        Leader {
+            source: Source { key, epoch, replica, epochs, log_start, log_end, high_watermark },
+            epoch_start: log_end,
+            flushed: log_end,
+            is_watching: false,
+            streams: BTreeMap::new(),
+            proposal: None,
+            status: watch::Sender::new(Status { high_watermark, has_enough_replicas: false }),
+        }
+    }
+
+    pub(super) fn replica(&self) -> &Replica {
+        &self.source.replica
+    }
+
+    pub(super) fn leadership(&self) -> Leadership {
+        let (replica, epoch) = (self.source.replica.clone(), self.source.epoch);
+        Leadership { replica, epoch, epoch_start: self.epoch_start, status: self.status.subscribe() }
+    }
+
+    /// Restarts the streams to one node, or to all.
+    pub(super) fn close_streams(&mut self, context: &mut Context, only: Option<NodeId>) {
+        let chosen = self.streams.iter_mut().filter(|(node, _)| only.is_none_or(|only| only == **node));
+        chosen.for_each(|(_, stream)| stream.close(context));
+    }
+
+    pub(super) fn acknowledged(
+        &mut self,
+        context: &mut Context,
+        from: Address,
+        handshake: u64,
+        flushed: Offset,
+    ) {
+        if let Some(stream) = self.streams.get_mut(&from.node).filter(|stream| stream.follower == from) {
+            stream.acknowledged(context, handshake, flushed.min(self.source.log_end));
+        }
+    }
+
+    /// The engine has started to write a batch.
+    pub(super) fn appended(&mut self, context: &mut Context, batch: &BatchView) {
+        // The feed may still hold what this node wrote as a follower, and has truncated since.
+        if batch.header().leader_epoch == self.source.epoch {
+            self.source.log_end = self.source.log_end.max(batch.end_offset());
+            self.streams.values_mut().for_each(|stream| stream.offer(context, &self.source, batch));
+        }
+    }
+
+    /// Asks the engine where the log ends, because the feed has left out some batches.
+    pub(super) fn refresh(&self, context: &mut Context) {
+        let describing = self.source.replica.describe();
+        context.spawn(self.source.key, self.source.epoch, async {
+            Completion::Ends(describing.await.map(|info| (info.flushed, info.log_end)))
+        });
+    }
+
+    /// Without `ends` the engine has stopped or the replica is gone, so asking again would not help.
+    pub(super) fn learn_ends(&mut self, ends: Option<(Offset, Offset)>) {
+        let Some((flushed, log_end)) = ends else { return };
+        (self.flushed, self.source.log_end) = (self.flushed.max(flushed), self.source.log_end.max(log_end));
+        self.is_watching = false;
+    }
+
+    pub(super) fn start_read(&mut self, context: &mut Context, follower: NodeId) {
+        if let Some(stream) = self.streams.get_mut(&follower) {
+            stream.start_read(context, &self.source);
+        }
+    }
+
+    pub(super) fn finish_read(
+        &mut self,
+        context: &mut Context,
+        follower: NodeId,
+        from: Offset,
+        result: &Result<Fetched, FetchError>,
+    ) {
+        self.source.log_end =
+            self.source.log_end.max(result.as_ref().map_or(Offset(0), |fetched| fetched.next));
+        if let Some(stream) = self.streams.get_mut(&follower) {
+            stream.finish_read(context, &self.source, from, result);
+        }
+    }
+
+    /// Acts on all that has happened since the last call. Returns whether a timeout may need another call.
+    pub(super) fn advance(&mut self, context: &mut Context, assignment: &Assignment) -> bool {
+        self.proposal.take_if(|proposal| proposal.version != assignment.version);
+        self.update_streams(context, assignment);
+        self.watch_flush(context);
+        self.commit(context, assignment);
+        self.streams.values_mut().for_each(|stream| stream.advance(context, &self.source));
+        self.publish(context, assignment);
+        self.propose(context, assignment);
+        let is_busy = |stream: &Stream| !stream.is_idle() && context.image.is_alive(stream.follower.node);
+        self.proposal.is_some() || self.streams.values().any(is_busy)
+    }
+
+    /// Starts a stream to each new replica, and to each that has restarted: it may have a new disk.
+    fn update_streams(&mut self, context: &mut Context, assignment: &Assignment) {
+        for node in &assignment.replicas {
+            let Some(follower) = context.address(*node).filter(|_| *node != context.own.node) else {
+                continue;
+            };
+            if self.streams.get(node).is_none_or(|stream| stream.follower != follower) {
+                let replaced = self.streams.insert(*node, Stream::new(follower, &self.source, context.now));
+                replaced.into_iter().for_each(|mut stream| stream.close(context));
+            }
+        }
+    }
+
+    /// A fetch that waits reports the flush without a write of its own, whoever has appended.
+    fn watch_flush(&mut self, context: &mut Context) {
+        if self.flushed >= self.source.log_end || std::mem::replace(&mut self.is_watching, true) {
+            return;
+        }
+        let (replica, options) = (self.source.replica.clone(), FetchOptions::default());
+        let fetching = replica.fetch(self.flushed, FetchOptions { bytes_max: 1, wait: true, ..options });
+        context.spawn(self.source.key, self.source.epoch, async move {
+            Completion::Ends(match fetching.await {
+                Ok(fetched) => Some((fetched.end, fetched.end)),
+                Err(_) => replica.describe().await.map(|info| (info.flushed, info.log_end)),
+            })
+        });
+    }
+
+    /// The nodes that must have a record before it is committed: whoever the controller might elect. A joiner
+    /// therefore counts from the proposal, and a leaver until the new assignment.
+    fn must_have<'a>(&'a self, assignment: &'a Assignment) -> impl Iterator<Item = NodeId> {
+        let proposed = || self.proposal.iter().flat_map(|proposal| &proposal.isr).map(|(node, _)| *node);
+        let has_left = move |node: &NodeId| {
+            planted(Planted::LeaverLeavesEarly) && self.proposal.is_some() && proposed().all(|id| id != *node)
+        };
+        let members = assignment.isr.iter().copied().filter(move |node| !has_left(node));
+        members.chain(proposed().filter(|_| !planted(Planted::JoinerCountsLate)))
+    }
+
+    fn commit(&mut self, context: &Context, assignment: &Assignment) {
+        let own = if planted(Planted::LeaderFlushIgnored) { self.source.log_end } else { self.flushed };
+        let followers = self.must_have(assignment).filter(|node| *node != context.own.node);
+        let flushed = followers.map(|node| self.streams.get(&node).and_then(|stream| stream.flushed));
+        let committed = flushed.fold(Some(own), Option::min);
+        if let Some(committed) = committed.filter(|offset| *offset > self.source.high_watermark)
+            && assignment.isr.len() >= assignment.isr_len_min()
+        {
+            self.source.high_watermark = committed;
+            // Before the producers hear of it, so that a read after an acknowledgement finds the record.
+            drop(self.source.replica.set_high_watermark(committed));
+        }
+    }
+
+    /// Tells the producers. The streams must have advanced, or a follower that has caught up still seems
+    /// late.
+    fn publish(&self, context: &Context, assignment: &Assignment) {
+        let is_live = |node: &&NodeId| **node == context.own.node || self.is_in_time(context, **node);
+        let has_enough_replicas = assignment.isr.iter().filter(is_live).count() >= assignment.isr_len_min();
+        let status = Status { high_watermark: self.source.high_watermark, has_enough_replicas };
+        self.status.send_if_modified(|before| std::mem::replace(before, status) != status);
+    }
+
+    fn is_in_time(&self, context: &Context, node: NodeId) -> bool {
+        let is_in_time = |stream: &Stream| stream.lag(context.now) < context.config.lag_max;
+        context.image.is_alive(node) && self.streams.get(&node).is_some_and(is_in_time)
+    }
+
+    /// A joiner must have every committed record. A new leader's high watermark may be too low for that, but
+    /// the start of its epoch is not.
+    fn has_caught_up(&self, node: NodeId) -> bool {
+        let watermark =
+            if planted(Planted::JoinerBehindWatermark) { Offset(0) } else { self.source.high_watermark };
+        let start = if planted(Planted::JoinerBehindEpoch) { Offset(0) } else { self.epoch_start };
+        self.streams.get(&node).is_some_and(|stream| stream.flushed >= Some(watermark.max(start)))
+    }
+
+    fn propose(&mut self, context: &mut Context, assignment: &Assignment) {
+        match &mut self.proposal {
+            Some(proposal) if context.is_overdue(proposal.sent_at) => proposal.sent_at = context.now,
+            Some(_) => return,
+            None => {
+                let Some(isr) = self.better_isr(context, assignment) else { return };
+                self.proposal = Some(Proposal { version: assignment.version, isr, sent_at: context.now });
+            }
+        }
+        let key = self.source.key;
+        let request = |it: &Proposal| Request::AlterIsr { key, version: it.version, isr: it.isr.clone() };
+        context.requests.extend(self.proposal.as_ref().map(request));
+    }
+
+    /// The ISR with the followers that have caught up, and without those that lag, down to its minimum.
+    fn better_isr(&self, context: &Context, assignment: &Assignment) -> Option<Vec<(NodeId, u64)>> {
+        let is_member = |node: &NodeId| assignment.isr.contains(node);
+        let belongs = |node: &NodeId| {
+            *node == context.own.node
+                || (self.is_in_time(context, *node) && (is_member(node) || self.has_caught_up(*node)))
+        };
+        if assignment.replicas.iter().all(|node| belongs(node) == is_member(node)) {
+            return None;
+        }
+        let mut isr: Vec<_> = assignment.replicas.iter().copied().filter(belongs).collect();
+        let lacking = assignment.isr_len_min().saturating_sub(isr.len());
+        isr.extend(assignment.isr.iter().filter(|node| !belongs(node)).take(lacking));
+        let is_same = isr.len() == assignment.isr.len() && isr.iter().all(is_member);
+        let with_incarnation = |node| Some((node, context.image.incarnation(node)?));
+        (!is_same).then(|| isr.into_iter().filter_map(with_incarnation).collect())
+    }
+}

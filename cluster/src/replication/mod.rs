@@ -1,0 +1,51 @@
+//! Replicates the partitions of one node.
+//!
+//! A leader pushes each batch to its followers while it writes it. A record is committed when every member of
+//! the ISR has flushed it. All partitions share one frame per peer and one sync per shard, and an idle
+//! partition costs nothing. Safety depends on no clock: time only decides when to retry or to drop a
+//! follower.
+
+mod context;
+mod follower;
+mod frame;
+mod leader;
+mod leadership;
+mod replicator;
+mod setup;
+mod slot;
+mod stream;
+
+use std::time::Duration;
+
+pub use frame::Frame;
+pub use leadership::{Leadership, NotLeader};
+pub use replicator::{Output, Replicator, Standing};
+
+/// The settings of a [`Replicator`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ReplicationConfig {
+    /// A follower that has lacked a record for this long leaves the ISR. Default: 10 s.
+    pub lag_max: Duration,
+    /// A request without progress is repeated after this long. Default: 2 s.
+    pub retry_after: Duration,
+    /// Batches that are sent to one peer and not acknowledged, bytes. Default: 8 MiB.
+    pub window_bytes: u64,
+    /// One read for a follower that is behind, bytes. Default: 1 MiB.
+    pub read_bytes: u32,
+    /// Batches that wait between a shard and the replicator, bytes. Beyond it, they are read from the log.
+    /// Default: 8 MiB.
+    pub feed_bytes: u64,
+}
+
+impl Default for ReplicationConfig {
+    fn default() -> ReplicationConfig {
+        ReplicationConfig {
+            lag_max: Duration::from_secs(10),
+            retry_after: Duration::from_secs(2),
+            window_bytes: 8 << 20,
+            read_bytes: 1 << 20,
+            feed_bytes: 8 << 20,
+        }
+    }
+}

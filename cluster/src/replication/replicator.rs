@@ -1,0 +1,326 @@
+//! The state machine that a node drives: metadata, frames and time go in; frames and requests come out.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use thalweg::{Feed, FeedItem, Log, PartitionConfig, PartitionId};
+
+use crate::controller::Request;
+use crate::image::{Change, Image, NodeId, PartitionKey, Registration};
+use crate::planted::{Planted, planted};
+use crate::replication::context::{Completion, Context};
+use crate::replication::frame::{Address, Body, Frame, Message};
+use crate::replication::leader::Leader;
+use crate::replication::setup::Local;
+use crate::replication::slot::{Role, Slot};
+use crate::replication::{Leadership, ReplicationConfig};
+
+/// A high watermark waits this long for a frame that goes to its follower anyway.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
+/// Timeouts are checked this many times within `retry_after`.
+const CHECKS_PER_RETRY: u32 = 8;
+/// Handshakes that may wait for their metadata. Further ones are dropped, and their leaders retry.
+const EARLY_HANDSHAKES_MAX: usize = 100_000;
+
+/// What the caller of [`Replicator::poll`] has to do.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Output {
+    /// To send to other nodes.
+    pub frames: Vec<Frame>,
+    /// To send to the controller. They need no response, and are repeated if they have no effect.
+    pub requests: Vec<Request>,
+    /// When to poll again if nothing happens before.
+    pub deadline: Option<Duration>,
+}
+
+/// How far this start of a node has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Standing {
+    /// It has not applied its own registration yet.
+    Registering,
+    /// It leads and follows.
+    Registered,
+    /// Another process has registered with its id. It does nothing more, and should exit.
+    Replaced,
+}
+
+/// Gives the name and the settings of a partition's replica in the engine.
+type Locate = Box<dyn Fn(PartitionKey) -> (String, PartitionConfig) + Send>;
+
+/// Leads and follows the partitions that the metadata assigns to one node.
+///
+/// It first registers the node, and touches no replica until it has applied that registration: earlier
+/// metadata may be outdated, however it was obtained.
+pub struct Replicator {
+    context: Context,
+    log: Log,
+    locate: Locate,
+    registration: Registration,
+    standing: Standing,
+    /// When the last request to register was sent, and the incarnation that it replaces.
+    registering: Option<(Duration, Option<u64>)>,
+    feeds: Vec<Feed>,
+    slots: BTreeMap<PartitionKey, Slot>,
+    /// The partitions that this node leads, by their id in the engine.
+    led: HashMap<PartitionId, PartitionKey>,
+    /// Handshakes of epochs that this node has not applied yet.
+    early: BTreeMap<PartitionKey, (Address, Message)>,
+    /// Partitions to which something has happened since the last poll.
+    touched: BTreeSet<PartitionKey>,
+    /// Partitions that wait for something with a timeout, and when they are checked next.
+    timed: BTreeSet<PartitionKey>,
+    check_at: Duration,
+    commits_at: Option<Duration>,
+}
+
+impl Replicator {
+    /// A replicator for this start of `node`. `locate` gives the name and settings of a replica in `log`.
+    pub fn new(
+        config: ReplicationConfig,
+        node: NodeId,
+        registration: Registration,
+        log: Log,
+        locate: impl Fn(PartitionKey) -> (String, PartitionConfig) + Send + 'static,
+    ) -> Replicator {
+        let feeds = (0..log.shards()).filter_map(|shard| log.feed(shard, config.feed_bytes)).collect();
+        let context = Context {
+            config,
+            own: Address { node, incarnation: registration.incarnation },
+            image: Image::default(),
+            now: Duration::ZERO,
+            outbox: Default::default(),
+            requests: Vec::new(),
+            windows: BTreeMap::new(),
+            unflushed_bytes: 0,
+            pending: Default::default(),
+        };
+        Replicator {
+            context,
+            log,
+            locate: Box::new(locate),
+            registration,
+            standing: Standing::Registering,
+            registering: None,
+            feeds,
+            slots: BTreeMap::new(),
+            led: HashMap::new(),
+            early: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            timed: BTreeSet::new(),
+            check_at: Duration::ZERO,
+            commits_at: None,
+        }
+    }
+
+    /// The metadata that this node has applied.
+    #[must_use]
+    pub fn image(&self) -> &Image {
+        &self.context.image
+    }
+
+    /// Whether the cluster knows this start of the node.
+    #[must_use]
+    pub fn standing(&self) -> Standing {
+        self.standing
+    }
+
+    /// The handle for producers, if this node leads the partition and its replica is ready.
+    #[must_use]
+    pub fn leadership(&self, key: PartitionKey) -> Option<Leadership> {
+        let Role::Leader(leader) = &self.slots.get(&key)?.role else { return None };
+        Some(leader.leadership())
+    }
+
+    /// Applies the committed changes of the controller's next decision. Call [`poll`](Self::poll) afterwards.
+    pub fn apply(&mut self, changes: &[Change]) {
+        changes.iter().for_each(|change| self.context.image.apply(change));
+        let is_current = self.context.address(self.context.own.node) == Some(self.context.own);
+        let mut keys = BTreeSet::new();
+        for change in changes {
+            match change {
+                Change::Partition(key, _) => drop(keys.insert(*key)),
+                Change::Node(..) => keys.extend(self.slots.keys()),
+            }
+        }
+        if self.standing == Standing::Registered && !is_current {
+            self.standing = Standing::Replaced;
+            self.slots.clear();
+        } else if self.standing != Standing::Registered && is_current {
+            self.standing = Standing::Registered;
+            keys.extend(self.context.image.partitions.keys());
+        }
+        if self.standing == Standing::Registered || planted(Planted::ActsBeforeRegistration) {
+            keys.into_iter().for_each(|key| self.follow_metadata(key));
+        }
+    }
+
+    fn follow_metadata(&mut self, key: PartitionKey) {
+        let slot = self.slots.entry(key).or_insert_with(|| Slot::new(key));
+        let led =
+            |slot: &Slot| if let Role::Leader(leader) = &slot.role { Some(engine_id(leader)) } else { None };
+        let before = led(slot);
+        slot.follow_metadata(&mut self.context);
+        if let Some(id) = before.filter(|_| led(slot).is_none()) {
+            self.led.remove(&id);
+        }
+        self.touched.insert(key);
+        if let Some((from, message)) = self.early.remove(&key) {
+            self.take_message(from, message);
+        }
+    }
+
+    /// Takes a frame from another node. Call [`poll`](Self::poll) afterwards.
+    pub fn receive(&mut self, frame: Frame) {
+        if frame.to == self.context.own {
+            frame.messages.into_iter().for_each(|message| self.take_message(frame.from, message));
+        }
+    }
+
+    fn take_message(&mut self, from: Address, message: Message) {
+        let Message { key, epoch, .. } = message;
+        let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.epoch >= epoch) else {
+            if matches!(message.body, Body::Handshake(_)) && self.early.len() < EARLY_HANDSHAKES_MAX {
+                self.early.insert(key, (from, message));
+            }
+            return;
+        };
+        match (&mut slot.role, message.body) {
+            _ if slot.epoch != epoch => return,
+            (Role::Leader(leader), Body::Ack { handshake, flushed }) => {
+                leader.acknowledged(&mut self.context, from, handshake, flushed);
+            }
+            (Role::Follower(follower), body) => follower.receive(&mut self.context, from, body),
+            _ => return,
+        }
+        self.touched.insert(key);
+    }
+
+    /// Reports that frames to `peer` may have been lost, so that its streams restart without a timeout.
+    pub fn reconnected(&mut self, peer: NodeId) {
+        for (key, slot) in &mut self.slots {
+            if let Role::Leader(leader) = &mut slot.role {
+                leader.close_streams(&mut self.context, Some(peer));
+                self.touched.insert(*key);
+            }
+        }
+    }
+
+    /// Takes what the engine has done, and acts on everything since the last call. `waker` is woken when the
+    /// engine has more. `now` is the time on a monotonic clock.
+    pub fn poll(&mut self, waker: &mut task::Context<'_>, now: Duration) -> Output {
+        self.context.now = now;
+        self.register();
+        if now >= self.check_at {
+            self.touched.append(&mut self.timed);
+            self.check_at = now + self.context.config.retry_after / CHECKS_PER_RETRY;
+        }
+        self.drain_feeds(waker);
+        // Acting may start requests to the engine, which must be polled before the caller sleeps.
+        loop {
+            self.drain_completions(waker);
+            let pending = self.context.pending.len();
+            self.advance_touched();
+            self.start_reads();
+            if self.context.pending.len() == pending {
+                return self.output();
+            }
+        }
+    }
+
+    fn register(&mut self) {
+        let node = self.context.own.node;
+        let replaces = self.context.image.incarnation(node);
+        let is_sent = self.registering.is_some_and(|(at, of)| of == replaces && !self.context.is_overdue(at));
+        if self.standing == Standing::Registering && !is_sent {
+            let registration = self.registration.clone();
+            self.context.requests.push(Request::Register { node, registration, replaces });
+            self.registering = Some((self.context.now, replaces));
+        }
+    }
+
+    fn drain_feeds(&mut self, waker: &mut task::Context<'_>) {
+        for index in 0..self.feeds.len() {
+            while let Poll::Ready(Some(item)) = self.feeds[index].poll_next_unpin(waker) {
+                let FeedItem::Group { batches, .. } = item else {
+                    for slot in self.slots.values() {
+                        if let Role::Leader(leader) = &slot.role {
+                            leader.refresh(&mut self.context);
+                        }
+                    }
+                    continue;
+                };
+                for batch in batches {
+                    let Some(key) = self.led.get(&batch.header().partition) else { continue };
+                    if let Some(Slot { role: Role::Leader(leader), .. }) = self.slots.get_mut(key) {
+                        leader.appended(&mut self.context, &batch);
+                        self.touched.insert(*key);
+                    }
+                }
+            }
+        }
+    }
+
+    fn drain_completions(&mut self, waker: &mut task::Context<'_>) {
+        while let Poll::Ready(Some((key, epoch, completion))) = self.context.pending.poll_next_unpin(waker) {
+            match completion {
+                Completion::Read { follower, .. } => self.context.window(follower).reads -= 1,
+                Completion::Written { bytes, .. } => self.context.unflushed_bytes -= bytes,
+                _ => {}
+            }
+            let Some(slot) = self.slots.get_mut(&key) else { continue };
+            let may_lead_now = matches!(slot.role, Role::Elected);
+            slot.complete(&mut self.context, epoch, completion);
+            if may_lead_now && let Role::Leader(leader) = &slot.role {
+                self.led.insert(engine_id(leader), key);
+            }
+            self.touched.insert(key);
+        }
+    }
+
+    fn advance_touched(&mut self) {
+        for key in std::mem::take(&mut self.touched) {
+            let Some(slot) = self.slots.get_mut(&key) else { continue };
+            let local = || {
+                let (name, config) = (self.locate)(key);
+                Local { log: self.log.clone(), name, config }
+            };
+            if slot.advance(&mut self.context, local) {
+                self.timed.insert(key);
+            } else if slot.is_gone() {
+                self.slots.remove(&key);
+            }
+        }
+    }
+
+    /// Serves the partitions that are behind in turn, as far as each peer's window has room.
+    fn start_reads(&mut self) {
+        let waiting = self.context.windows.iter().filter(|(_, window)| !window.waiting.is_empty());
+        for peer in Vec::from_iter(waiting.map(|(peer, _)| *peer)) {
+            while self.context.has_room(peer)
+                && let Some(key) = self.context.window(peer).waiting.pop_front()
+            {
+                if let Some(Slot { role: Role::Leader(leader), .. }) = self.slots.get_mut(&key) {
+                    leader.start_read(&mut self.context, peer);
+                }
+            }
+        }
+    }
+
+    fn output(&mut self) -> Output {
+        let (now, outbox) = (self.context.now, &mut self.context.outbox);
+        let frames = outbox.take(self.context.own, self.commits_at.is_some_and(|at| now >= at)).collect();
+        self.commits_at = outbox.has_commits().then(|| self.commits_at.unwrap_or(now + COMMIT_DELAY));
+        let check_at =
+            Some(self.check_at).filter(|_| !self.timed.is_empty() || self.standing == Standing::Registering);
+        let deadline = check_at.into_iter().chain(self.commits_at).min();
+        Output { frames, requests: std::mem::take(&mut self.context.requests), deadline }
+    }
+}
+
+fn engine_id(leader: &Leader) -> PartitionId {
+    leader.replica().partition().id()
+}

@@ -1,0 +1,129 @@
+//! One partition on this node: its role in the current epoch, and the change from one role to the next.
+
+use std::time::Duration;
+
+use thalweg::LeaderEpoch;
+
+use crate::image::PartitionKey;
+use crate::replication::context::{Completion, Context};
+use crate::replication::follower::{Follower, Need};
+use crate::replication::leader::Leader;
+use crate::replication::setup::Local;
+
+pub(super) enum Role {
+    /// The node leads once its replica is prepared.
+    Elected,
+    Leader(Leader),
+    Follower(Follower),
+    /// The node has to delete its replica.
+    Removed,
+    Deleted,
+}
+
+pub(super) struct Slot {
+    key: PartitionKey,
+    pub epoch: LeaderEpoch,
+    pub role: Role,
+    /// Whether the replica is being prepared or deleted, possibly for an earlier role.
+    is_preparing: bool,
+    /// When that last failed.
+    failed_at: Option<Duration>,
+}
+
+impl Slot {
+    pub(super) fn new(key: PartitionKey) -> Slot {
+        Slot { key, epoch: LeaderEpoch(0), role: Role::Deleted, is_preparing: false, failed_at: None }
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        matches!(self.role, Role::Deleted) && !self.is_preparing
+    }
+
+    /// Takes the role that the metadata gives this node.
+    pub(super) fn follow_metadata(&mut self, context: &mut Context) {
+        let own = context.own.node;
+        let assigned = context.image.partitions.get(&self.key).filter(|it| it.replicas.contains(&own));
+        let (epoch, role) = match assigned {
+            None if matches!(self.role, Role::Removed | Role::Deleted) => return,
+            None => (self.epoch, Role::Removed),
+            Some(assignment) if assignment.epoch == self.epoch => return,
+            Some(assignment) if assignment.leader == Some(own) => (assignment.epoch, Role::Elected),
+            Some(assignment) => (assignment.epoch, Role::Follower(Follower::new(self.key, assignment.epoch))),
+        };
+        if let Role::Leader(leader) = &mut self.role {
+            leader.close_streams(context, None);
+        }
+        (self.epoch, self.role, self.failed_at) = (epoch, role, None);
+    }
+
+    pub(super) fn complete(&mut self, context: &mut Context, epoch: LeaderEpoch, completion: Completion) {
+        self.is_preparing &= !matches!(completion, Completion::Prepared(_) | Completion::Deleted(_));
+        match (completion, &mut self.role) {
+            _ if epoch != self.epoch => {}
+            (Completion::Prepared(prepared), role) => match (*prepared, role) {
+                (Ok((replica, info)), Role::Elected) => {
+                    self.role = Role::Leader(Leader::new(self.key, epoch, replica, info));
+                }
+                (Ok((replica, info)), Role::Follower(follower)) => follower.prepared(replica, &info),
+                (Ok(_), _) => {}
+                (Err(error), _) => self.fail(context, &error),
+            },
+            (Completion::Deleted(None), Role::Removed) => self.role = Role::Deleted,
+            (Completion::Deleted(Some(error)), _) => self.fail(context, &error),
+            (Completion::Ends(ends), Role::Leader(leader)) => leader.learn_ends(ends),
+            (Completion::Read { follower, from, result }, Role::Leader(leader)) => {
+                leader.finish_read(context, follower, from, &result);
+            }
+            (Completion::Written { generation, result, .. }, Role::Follower(follower)) => {
+                follower.written(generation, result);
+            }
+            _ => {}
+        }
+    }
+
+    fn fail(&mut self, context: &Context, error: &thalweg::ReplicaError) {
+        tracing::warn!(partition = %self.key, %error, "cannot prepare or delete the replica");
+        self.failed_at = Some(context.now);
+    }
+
+    /// Acts on all that has happened since the last call. Returns whether a timeout may need another call.
+    pub(super) fn advance(&mut self, context: &mut Context, local: impl FnOnce() -> Local) -> bool {
+        self.failed_at.take_if(|at| context.is_overdue(*at));
+        if !self.is_preparing && self.failed_at.is_none() {
+            self.is_preparing = self.start_preparing(context, local);
+        }
+        match &mut self.role {
+            Role::Leader(leader) => {
+                let assignment = context.image.partitions[&self.key].clone();
+                return leader.advance(context, &assignment);
+            }
+            Role::Follower(follower) => follower.advance(context),
+            _ => {}
+        }
+        self.failed_at.is_some()
+    }
+
+    /// Returns whether the role needed anything.
+    fn start_preparing(&mut self, context: &mut Context, local: impl FnOnce() -> Local) -> bool {
+        let (key, epoch) = (self.key, self.epoch);
+        let need = match &mut self.role {
+            Role::Elected => None,
+            Role::Follower(follower) if follower.need.is_some() => follower.need.take(),
+            Role::Removed => {
+                let local = local();
+                context.spawn(key, epoch, async move { Completion::Deleted(local.delete().await.err()) });
+                return true;
+            }
+            _ => return false,
+        };
+        let local = local();
+        context.spawn(key, epoch, async move {
+            Completion::Prepared(Box::new(match need {
+                None => local.open(epoch).await,
+                Some(Need::Reconcile(leader)) => local.reconcile(epoch, &leader).await,
+                Some(Need::Rebuild(first)) => local.rebuild(epoch, first).await,
+            }))
+        });
+        true
+    }
+}
