@@ -67,7 +67,8 @@ class Changes(unittest.TestCase):
     def test_re_exporting_a_foreign_type_does_not_rename_it(self):
         source = "pub fn timeout() -> std::time::Duration { todo!() }"
         listed = set(rust_api.Api(document(source), set()).facts())
-        self.assertEqual(rust_api.compare(listed, document(f"{source} pub use std::time::Duration;"), set()), [])
+        changed = document(f"{source} pub use std::time::Duration;")
+        self.assertEqual(rust_api.compare(listed, changed, set()), [])
 
     def test_breaks_are_reported(self):
         for old, new, reported in [
