@@ -65,7 +65,7 @@ class Changes(unittest.TestCase):
                 self.assertEqual(self.breaks(old, new), [])
 
     def test_re_exporting_a_foreign_type_does_not_rename_it(self):
-        source = "pub fn timeout() -> std::time::Duration { todo!() }"
+        source = "pub fn timeout() -> std::time::Duration { Default::default() }"
         listed = set(rust_api.Api(document(source), set()).facts())
         changed = document(f"{source} pub use std::time::Duration;")
         self.assertEqual(rust_api.compare(listed, changed, set()), [])
