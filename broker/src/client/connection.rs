@@ -11,7 +11,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, Str
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::client::versions::{self, Versions};
 use crate::client::{ClientError, Login, Tls};
@@ -146,9 +146,13 @@ impl Connection {
         ClientError::Malformed { address, api, reason: reason.to_string() }
     }
 
-    /// Runs I/O on the stream within the timeout.
-    async fn io<R: Request, T>(&mut self, io: impl Future<Output = io::Result<T>>) -> Result<T, ClientError> {
-        let done = timeout(self.timeout, io).await;
+    /// Runs I/O on the stream within what is left of the timeout, of which the request has `spent` some.
+    async fn io<R: Request, T>(
+        &mut self,
+        spent: Duration,
+        io: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, ClientError> {
+        let done = timeout(self.timeout.saturating_sub(spent), io).await;
         let (address, api) = (|| self.address.clone(), versions::name::<R>);
         let late = |_| ClientError::Late { address: address(), api: api(), after: self.timeout };
         let closed = |source| ClientError::Closed { address: address(), api: api(), source };
@@ -171,7 +175,7 @@ impl Connection {
         })?;
         let gone = "an earlier request on this connection got no response";
         let stream = self.stream.take().ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, gone));
-        self.io::<R, _>(async {
+        self.io::<R, _>(Duration::ZERO, async {
             let mut stream = stream?;
             stream.write_all(&frame).await?;
             stream.flush().await.map(|()| stream)
@@ -181,8 +185,9 @@ impl Connection {
 
     /// Sends a request, and returns the body of its response.
     async fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<Bytes, ClientError> {
+        let start = Instant::now();
         let mut stream = self.write(request, version).await?;
-        let mut answer = self.io::<R, _>(receive(&mut stream)).await?;
+        let mut answer = self.io::<R, _>(start.elapsed(), receive(&mut stream)).await?;
         let header = <R::Response as HeaderVersion>::header_version(version);
         let header =
             ResponseHeader::decode(&mut answer, header).map_err(|error| self.malformed::<R>(error))?;
