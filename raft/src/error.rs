@@ -87,7 +87,7 @@ impl Error {
     }
 }
 
-/// An error of this crate keeps its type on its way through `Read` and `Write`.
+/// An error of this crate keeps its type when it passes through `Read` and `Write`.
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {
         error.downcast().unwrap_or_else(Error::Io)

@@ -11,7 +11,7 @@ thread_local! {
 }
 
 /// Runs `work`, and turns `shard` whenever a call of this crate has to wait on this thread. A program that
-/// drives an [`OwnedShard`] itself needs this, because nobody else would answer those calls.
+/// drives an [`OwnedShard`] itself needs this, because no other thread would complete those calls.
 pub fn with_shard<T>(shard: &Rc<RefCell<OwnedShard>>, work: impl FnOnce() -> T) -> T {
     /// Also restores after a panic.
     struct Restore(Option<Rc<RefCell<OwnedShard>>>);

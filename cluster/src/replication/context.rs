@@ -33,7 +33,7 @@ pub(super) enum Completion {
 pub(super) struct Window {
     /// Sent and not acknowledged.
     pub bytes: u64,
-    /// Reads from the log that are under way.
+    /// Reads from the log that are in flight.
     pub reads: usize,
     /// The partitions that have more to send, oldest first.
     pub waiting: VecDeque<PartitionKey>,

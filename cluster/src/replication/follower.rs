@@ -12,7 +12,7 @@ use crate::replication::frame::{Address, Body, Handshake, Message};
 /// A node takes this many windows from all its leaders together while its disk is behind.
 const WINDOWS_UNFLUSHED_MAX: u64 = 8;
 
-/// How the replica has to be prepared before the follower goes on.
+/// How the replica has to be prepared before the follower continues.
 pub(super) enum Need {
     Reconcile(Handshake),
     Rebuild(Option<BatchView>),

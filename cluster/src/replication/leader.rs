@@ -146,7 +146,7 @@ impl Leader {
         }
     }
 
-    /// A fetch that waits reports the flush without a write of its own, whoever has appended.
+    /// The leader learns of the flush from a waiting fetch, because the producers hold the appends' tickets.
     fn watch_flush(&mut self, context: &mut Context) {
         if self.flushed >= self.source.log_end || std::mem::replace(&mut self.is_watching, true) {
             return;
@@ -161,8 +161,8 @@ impl Leader {
         });
     }
 
-    /// The nodes that must have a record before it is committed: whoever the controller might elect. A joiner
-    /// therefore counts from the proposal, and a leaver until the new assignment.
+    /// The nodes that must have a record before it is committed: all that the controller could elect. A
+    /// joiner therefore counts from the proposal, and a leaver until the new assignment.
     fn must_have<'a>(&'a self, assignment: &'a Assignment) -> impl Iterator<Item = NodeId> {
         let proposed = || self.proposal.iter().flat_map(|proposal| &proposal.isr).map(|(node, _)| *node);
         let has_left = move |node: &NodeId| {

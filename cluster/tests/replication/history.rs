@@ -71,7 +71,7 @@ impl History {
         replicas.iter().for_each(|(_, records)| self.observe(key, records.clone()));
         let promises = self.of(key);
         for (start, records) in replicas {
-            assert!(*start <= promises.trimmed, "{key}: a replica starts at {start}, which nobody asked for");
+            assert!(*start <= promises.trimmed, "{key}: a replica starts at {start}, beyond every trim");
             for (offset, number) in promises.records.range(start..) {
                 let is_replaced =
                     || records.range(offset..).any(|(_, later)| key_of(*later) == key_of(*number));

@@ -178,13 +178,13 @@ impl World {
         }
     }
 
-    /// Whoever the controller could elect has flushed every committed record, unless its disk was just wiped.
+    /// Each member of an ISR has flushed every committed record, unless its disk was just wiped.
     fn check_electable(&mut self) {
         for (key, assignment) in self.partitions() {
             let committed = self.history.committed_end(key);
             assert!(
                 !assignment.isr.is_empty() || self.history.of(key).is_void,
-                "{key}: nobody can be elected"
+                "{key}: no replica is electable"
             );
             for node in assignment.isr {
                 let host = &mut self.hosts[node as usize];

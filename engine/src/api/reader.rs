@@ -252,7 +252,7 @@ impl Reader {
         if let ReadFrom::Offset(from) = self.from {
             self.checked_to = from;
         }
-        // `seeking` goes on looking for a time that is still ahead.
+        // With `seeking`, the reader keeps looking for a timestamp that the log has not reached.
         self.from = ReadFrom::Offset(fetched.next);
         // What was promised was a guess.
         if self.pending.front().is_some_and(|next| next.from != self.from) {

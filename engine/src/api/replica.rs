@@ -76,7 +76,7 @@ impl Replica {
         Ticket::send(&self.partition.link.mailbox, slot, None, request)
     }
 
-    /// As [`Partition::fetch`], but also above the high watermark. A fetch that is under way during a
+    /// As [`Partition::fetch`], but also above the high watermark. A fetch that is in flight during a
     /// truncation may return the records from before it or from after it.
     pub fn fetch(&self, from: Offset, options: FetchOptions) -> Fetching {
         Fetching::new(self.partition.id, self.partition.link.clone(), from, options, true)
@@ -91,8 +91,9 @@ impl Replica {
 }
 
 impl Partition {
-    /// The partition as a [`Replica`]. If it is not one yet, it becomes one for good, with its high watermark
-    /// at its flushed end, and the data directory is raised to format version 2, which older builds refuse.
+    /// The partition as a [`Replica`]. If it is not one yet, it becomes one permanently, with its high
+    /// watermark at its flushed end, and the data directory is raised to format version 2, which older builds
+    /// refuse.
     pub fn to_replica(&self) -> OpeningReplica {
         let partition = self.clone();
         OpeningReplica::new(async { Ok(partition) })

@@ -105,7 +105,7 @@ impl ReplicaWrite {
         self.ops.bytes_max()
     }
 
-    /// Sends the write. The ticket resolves when it is durable. If the ticket is dropped, nobody learns of a
+    /// Sends the write. The ticket resolves when it is durable. A caller that drops the ticket misses a
     /// refusal.
     pub fn submit(self) -> Ticket<WriteResult> {
         send_write(&self.link, None, vec![self.ops])

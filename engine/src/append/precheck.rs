@@ -31,7 +31,7 @@ pub(super) enum Need {
     Boundary(PartitionId, Offset),
 }
 
-/// The I/O that is under way for the first queued request.
+/// The I/O that is in flight for the first queued request.
 pub(super) enum Precheck {
     Upgrade(Arc<Slot<io::Result<()>>>),
     Boundary(PartitionId, Offset, Arc<Slot<Result<Found, FetchError>>>),

@@ -52,7 +52,7 @@ pub enum ReplicaError {
         /// The lowest possible end.
         high_watermark: Offset,
     },
-    /// The replica is tiered, and nobody has said since opening which of its records are uploaded.
+    /// The replica is tiered, and its owner has not said since opening which of its records are uploaded.
     #[error("partition {0} is tiered: call Partition::set_remote_range before truncating it")]
     UploadsUnknown(PartitionId),
     /// A truncation would split a batch.

@@ -37,7 +37,7 @@ pub(super) fn state_record(key: Key, value: Bytes) -> Record {
     Record::new(value).with_key(encode(&key))
 }
 
-/// The data is the record's value, so that it is not copied on its way to the engine.
+/// The data is the record's value, so that the store passes it to the engine without a copy.
 pub(super) fn entry_record(entry: &Entry) -> Record {
     Record::new(entry.data.clone()).with_key(encode(&(entry.term, entry.entry_type, &entry.context)))
 }

@@ -1,4 +1,4 @@
-//! A write on its way to the disk.
+//! A write in flight.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -28,7 +28,7 @@ pub type Raft = upstream::Raft<TypeConfig, StateMachine>;
 
 /// Starts a node on `storage`, which reaches its peers over TCP.
 ///
-/// openraft stops for good if its log refuses an entry, so make commands with [`Command::new`].
+/// openraft stops permanently if its log refuses an entry, so make commands with [`Command::new`].
 ///
 /// # Errors
 /// [`Error::Refused`] for invalid settings, or a storage that openraft can't start from.

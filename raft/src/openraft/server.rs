@@ -131,7 +131,7 @@ impl Server {
         })
     }
 
-    /// openraft stops for good if its log refuses entries, so they are checked first.
+    /// openraft stops permanently if its log refuses entries, so they are checked first.
     fn check_append(&self, append: Append) -> Result<AppendEntriesRequest<TypeConfig>> {
         let Append { vote, previous, commit, entries } = append;
         let (first, previous_term) =

@@ -24,7 +24,7 @@ type Boxed = Storage<Box<dyn Application>>;
 #[derive(Clone)]
 pub struct StateMachine(Arc<Mutex<Boxed>>);
 
-/// Takes snapshots for openraft, while it goes on applying entries.
+/// Takes snapshots for openraft, while it continues to apply entries.
 pub struct SnapshotBuilder(StateMachine);
 
 pub(super) fn with_meta(snapshot: Snapshot) -> Result<SnapshotOf<TypeConfig, Snapshot>> {

@@ -68,7 +68,7 @@ pub struct RequestId {
     sequence: u64,
 }
 
-/// The end of one of this node's requests. A request that is lost on its way has none: use a timeout.
+/// The end of one of this node's requests. A request that the network loses has none: use a timeout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {

@@ -48,7 +48,7 @@ impl ClusterConfig {
     }
 }
 
-/// A message on its way.
+/// A message in flight.
 struct InFlight {
     due: u64,
     link: (u64, u64),

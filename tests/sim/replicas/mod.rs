@@ -131,7 +131,7 @@ impl<'a> World<'a> {
         self.disk.plan(FaultRule::new(op, effect).on(path));
     }
 
-    /// Maintenance goes on while a truncation is not durable yet, and the power fails at some of its steps.
+    /// Maintenance continues while a truncation is not durable yet, and the power fails at some of its steps.
     fn truncate_slowly(&mut self) {
         self.answer_all();
         self.delay(OpKind::Write, "shard-0/0");
