@@ -1,9 +1,12 @@
 //! The sending side of the TCP transport.
 
-use std::io::Read;
+use std::io::{self, Read};
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use openraft::BasicNode;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
@@ -15,32 +18,56 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 
 use crate::encoding::{decode, encode};
 use crate::entries::Entries;
 use crate::openraft::blocking;
 use crate::openraft::types::{TypeConfig, to_stored};
 use crate::openraft::wire::{
-    Append, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, within,
+    Append, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
 };
 use crate::{Error, Result, Snapshot};
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: u64 = 256 << 10;
 /// The slowest restore that a sender waits for, bytes per second.
 const RESTORE_RATE_MIN: u64 = 1 << 20;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Connects openraft to the nodes' addresses. The traffic is neither encrypted nor authenticated.
-#[derive(Clone, Debug, Default)]
+/// Opens connections in the program's own way, for example with TLS.
+pub trait Dialer: Send + Sync + RefUnwindSafe + 'static {
+    /// Connects to the node with this id and address.
+    fn dial(&self, target: u64, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
+}
+
+/// Connects openraft to the nodes' addresses. By default the traffic is neither encrypted nor authenticated.
+#[derive(Clone, Default)]
 #[non_exhaustive]
-pub struct Network {}
+pub struct Network {
+    dialer: Option<Arc<dyn Dialer>>,
+}
+
+impl Network {
+    /// A network whose connections come from `dialer`. The other nodes pass them to a
+    /// [`Server`](super::Server).
+    pub fn with_dialer(dialer: impl Dialer) -> Network {
+        Network { dialer: Some(Arc::new(dialer)) }
+    }
+}
+
+impl std::fmt::Debug for Network {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Network").finish_non_exhaustive()
+    }
+}
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Connection {
-        Connection { target: Some(target), ..Connection::new(&node.addr) }
+        Connection { target: Some(target), dialer: self.dialer.clone(), ..Connection::new(&node.addr) }
     }
 }
 
@@ -50,12 +77,15 @@ pub struct Connection {
     target: Option<u64>,
     /// Taken during a request, so that one that fails or is cancelled leaves no half-read frame behind.
     idle: Option<Framed>,
+    dialer: Option<Arc<dyn Dialer>>,
+    /// Outlives a request that times out: a handshake may take longer than a heartbeat is allowed to.
+    connecting: Option<JoinHandle<Result<Framed>>>,
 }
 
 impl Connection {
     /// A connection to whichever node listens at `address`.
     pub fn new(address: impl Into<String>) -> Connection {
-        Connection { address: address.into(), target: None, idle: None }
+        Connection { address: address.into(), target: None, idle: None, dialer: None, connecting: None }
     }
 
     /// Sends a request of the program's own to the handler that the node [serves](super::serve) with.
@@ -69,14 +99,27 @@ impl Connection {
         }
     }
 
+    async fn connect(&mut self) -> Result<Framed> {
+        let connecting = self.connecting.get_or_insert_with(|| {
+            let dialing = match self.dialer.as_ref().zip(self.target) {
+                Some((dialer, target)) => dialer.dial(target, &self.address),
+                None => Box::pin(dial_tcp(self.address.clone())),
+            };
+            tokio::spawn(within(CONNECT_TIMEOUT, async {
+                let mut framed = Framed::new(dialing.await?);
+                framed.0.write_all(&GREETING).await?;
+                Ok(framed)
+            }))
+        });
+        let connected = connecting.await;
+        self.connecting = None;
+        connected.map_err(io::Error::other)?
+    }
+
     async fn send(&mut self, request: Request) -> Result<Framed> {
-        let mut framed = if let Some(framed) = self.idle.take() {
-            framed
-        } else {
-            let connecting = async { Ok(TcpStream::connect(&self.address).await?) };
-            let mut framed = Framed::new(within(FRAME_TIMEOUT, connecting).await?)?;
-            framed.0.write_all(&GREETING).await?;
-            framed
+        let mut framed = match self.idle.take() {
+            Some(framed) => framed,
+            None => self.connect().await?,
         };
         framed.send(&encode(&(self.target, request))).await?;
         Ok(framed)
@@ -129,6 +172,12 @@ impl Connection {
         }
         self.receive(framed, FRAME_TIMEOUT + Duration::from_secs(bytes / RESTORE_RATE_MIN)).await
     }
+}
+
+async fn dial_tcp(address: String) -> io::Result<Box<dyn Stream>> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
 }
 
 fn unexpected() -> Error {

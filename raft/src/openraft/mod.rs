@@ -14,11 +14,12 @@ use std::sync::Arc;
 
 /// The version of openraft that this adapter is built for.
 pub use ::openraft as upstream;
-pub use client::{Connection, Network};
+pub use client::{Connection, Dialer, Network};
 pub use log_store::LogStore;
-pub use server::serve;
+pub use server::{Server, serve};
 pub use state_machine::{SnapshotBuilder, StateMachine};
 pub use types::{Command, TypeConfig};
+pub use wire::Stream;
 
 use crate::entries::ENTRIES_MAX;
 use crate::{Application, Error, Result, Storage};
@@ -32,17 +33,26 @@ pub type Raft = upstream::Raft<TypeConfig, StateMachine>;
 ///
 /// # Errors
 /// [`Error::Refused`] for invalid settings, or a storage that openraft can't start from.
-pub async fn start(
+pub async fn start(id: u64, config: upstream::Config, storage: Storage<impl Application>) -> Result<Raft> {
+    start_with(id, config, storage, Network::default()).await
+}
+
+/// As [`start`], on a network of the program's choice.
+///
+/// # Errors
+/// As [`start`].
+pub async fn start_with(
     id: u64,
     mut config: upstream::Config,
     storage: Storage<impl Application>,
+    network: Network,
 ) -> Result<Raft> {
     // A restarted leader could reuse the indexes of entries that it had sent but not stored.
     config.enable_leader_restore = Some(false);
     config.max_payload_entries = config.max_payload_entries.min(ENTRIES_MAX as u64);
     let config = config.validate().map_err(|error| Error::Refused(error.to_string()))?;
     let (log, machine) = (LogStore::new(storage.log().clone()), StateMachine::new(storage));
-    let started = Raft::new(id, Arc::new(config), Network::default(), log, machine).await;
+    let started = Raft::new(id, Arc::new(config), network, log, machine).await;
     started.map_err(|error| Error::Refused(error.to_string()))
 }
 

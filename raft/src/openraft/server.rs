@@ -1,7 +1,9 @@
 //! The receiving side of the TCP transport.
 
 use std::convert::Infallible;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+use std::io::Write;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use futures_util::future::BoxFuture;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::VoteOf;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::encoding::{decode, encode};
@@ -19,7 +21,7 @@ use crate::entries::NUMBER_END;
 use crate::openraft::state_machine::with_meta;
 use crate::openraft::types::{MEMBERSHIP_BYTES_MAX, TypeConfig, from_stored};
 use crate::openraft::wire::{
-    Append, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, within,
+    Append, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
 };
 use crate::openraft::{Raft, blocking};
 use crate::{EntryType, Error, GroupLog, Result};
@@ -29,10 +31,12 @@ const CONNECTIONS_MAX: usize = 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-struct Server {
+/// Answers the other nodes on connections that the program accepts itself. [`serve`] does it for plain TCP.
+#[derive(Clone)]
+pub struct Server {
     raft: Raft,
     log: GroupLog,
-    handler: Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>,
+    handler: Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>,
 }
 
 /// Answers the other nodes until the future is dropped. `log` is the node's, and receives their snapshots.
@@ -49,13 +53,16 @@ pub async fn serve<F>(
 where
     F: Future<Output = Bytes> + Send + 'static,
 {
-    let server = Arc::new(Server { raft, log, handler: Box::new(move |request| handler(request).boxed()) });
+    let server = Server { raft, log, handler: Arc::new(move |request| handler(request).boxed()) };
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(server.clone().connection(stream))),
+                Ok((stream, peer)) => {
+                    let _ = stream.set_nodelay(true);
+                    connections.spawn(server.clone().connection(Box::new(stream), peer));
+                }
                 Err(error) => {
                     tracing::warn!(%error, "could not accept a Raft connection; retrying");
                     tokio::time::sleep(ACCEPT_RETRY).await;
@@ -76,15 +83,21 @@ fn leader_term(vote: &VoteOf<TypeConfig>) -> Result<u64> {
 }
 
 impl Server {
-    async fn connection(self: Arc<Self>, stream: TcpStream) {
-        let peer = stream.peer_addr().ok();
-        let Ok(mut framed) = Framed::new(stream) else { return };
+    /// A server for a node and its log. It gives the program's own calls an empty response.
+    #[must_use]
+    pub fn new(raft: Raft, log: GroupLog) -> Server {
+        Server { raft, log, handler: Arc::new(|_| async { Bytes::new() }.boxed()) }
+    }
+
+    /// Answers requests until the connection ends. `peer` is for log messages.
+    pub async fn connection(self, stream: Box<dyn Stream>, peer: SocketAddr) {
+        let mut framed = Framed::new(stream);
         match self.answer_all(&mut framed).await {
             Err(Error::Timeout) => {}
-            Err(Error::Io(error))
-                if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {}
+            Err(Error::Io(error)) if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {
+            }
             Err(error) => {
-                tracing::warn!(?peer, %error, "closing a Raft connection");
+                tracing::warn!(%peer, %error, "closing a Raft connection");
                 let _ = framed.send(&encode(&Response::Failed(error.to_string()))).await;
             }
         }

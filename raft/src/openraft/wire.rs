@@ -1,6 +1,5 @@
 //! The TCP protocol: a greeting, then requests and responses in turn, each in a checksummed frame.
 
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,8 +9,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 use crate::encoding::FrameHeader;
 use crate::entries::Entries;
@@ -66,17 +64,25 @@ pub(super) async fn within<T>(limit: Duration, work: impl Future<Output = Result
     tokio::time::timeout(limit, work).await.map_err(|_| Error::Timeout)?
 }
 
-pub(super) struct Framed(pub BufReader<TcpStream>);
+/// A connection that carries the protocol, such as TCP or TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Stream for S {}
+
+pub(super) struct Framed(pub BufReader<Box<dyn Stream>>);
 
 impl Framed {
-    pub(super) fn new(stream: TcpStream) -> io::Result<Framed> {
-        stream.set_nodelay(true)?;
-        Ok(Framed(BufReader::new(stream)))
+    pub(super) fn new(stream: Box<dyn Stream>) -> Framed {
+        Framed(BufReader::new(stream))
     }
 
     pub(super) async fn send(&mut self, payload: &[u8]) -> Result<()> {
         let frame = [&FrameHeader::of(payload)?.0[..], payload].concat();
-        within(FRAME_TIMEOUT, async { Ok(self.0.write_all(&frame).await?) }).await
+        within(FRAME_TIMEOUT, async {
+            self.0.write_all(&frame).await?;
+            Ok(self.0.flush().await?)
+        })
+        .await
     }
 
     /// Waits for the next frame to start for at most `patience`.
