@@ -1,8 +1,9 @@
 //! The cluster's metadata in memory: its nodes, and who stores and leads each partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use thalweg::LeaderEpoch;
 
 use crate::planted::{Planted, planted};
@@ -11,7 +12,7 @@ use crate::planted::{Planted, planted};
 pub type NodeId = i32;
 
 /// A partition of the cluster. A topic's id is never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PartitionKey {
     /// The topic's id.
@@ -21,6 +22,9 @@ pub struct PartitionKey {
 }
 
 impl PartitionKey {
+    /// Topic ids below this are the broker's own. Their replication factor follows the size of the cluster.
+    pub const INTERNAL_TOPICS: u128 = 256;
+
     /// Partition `index` of `topic`.
     #[must_use]
     pub fn new(topic: u128, index: u32) -> PartitionKey {
@@ -35,7 +39,7 @@ impl fmt::Display for PartitionKey {
 }
 
 /// One run of a node's process.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Registration {
     /// The identity of its data directory. A wiped or repaired directory must get a new one.
@@ -44,28 +48,32 @@ pub struct Registration {
     pub incarnation: u64,
     /// Replicas of a partition are spread over racks.
     pub rack: Option<String>,
+    /// The host and port that each of its listeners advertises to clients.
+    pub listeners: Vec<(String, u16)>,
 }
 
 impl Registration {
     /// A registration with these fields.
     #[must_use]
     pub fn new(directory: u128, incarnation: u64, rack: Option<String>) -> Registration {
-        Registration { directory, incarnation, rack }
+        Registration { directory, incarnation, rack, listeners: Vec::new() }
     }
 }
 
 /// A node, as the controller knows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Node {
     /// Its latest start.
     pub registration: Registration,
     /// Whether it is silent or shutting down. A fenced node leads nothing and joins no ISR.
     pub is_fenced: bool,
+    /// Whether it is being removed. It gets no new replicas.
+    pub is_draining: bool,
 }
 
 /// Who stores and leads a partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Assignment {
     /// The nodes that store it. The first is the preferred leader.
@@ -82,13 +90,35 @@ pub struct Assignment {
     pub version: u64,
     /// During a reassignment, the replicas that will remain.
     pub target: Option<Vec<NodeId>>,
+    /// During a reassignment, the replicas that it has added.
+    pub adding: Vec<NodeId>,
 }
 
 impl Assignment {
-    /// The ISR does not shrink below this, except when a member loses its disk.
+    /// A new partition on these replicas, of which `isr` are alive. The first of those leads.
+    pub(crate) fn new(replicas: Vec<NodeId>, isr: Vec<NodeId>, min_isr: usize) -> Assignment {
+        let (leader, epoch) = (isr.first().copied(), LeaderEpoch(1));
+        Assignment { replicas, isr, min_isr, leader, epoch, version: 0, target: None, adding: Vec::new() }
+    }
+
+    /// The ISR does not shrink below this, except when a member loses its disk. Replicas that are being added
+    /// do not raise it, or writes would stop until they have caught up.
     #[must_use]
     pub fn isr_len_min(&self) -> usize {
-        if planted(Planted::IsrBelowMinimum) { 1 } else { self.min_isr.clamp(1, self.replicas.len().max(1)) }
+        let settled = self.replicas.len().saturating_sub(self.adding.len()).max(1);
+        if planted(Planted::IsrBelowMinimum) { 1 } else { self.min_isr.clamp(1, settled) }
+    }
+
+    /// The replicas that it has once a reassignment in progress is complete.
+    #[must_use]
+    pub fn final_replicas(&self) -> &[NodeId] {
+        self.target.as_deref().unwrap_or(&self.replicas)
+    }
+
+    /// Whether a replica is out of sync, other than one that is being added.
+    #[must_use]
+    pub fn is_under_replicated(&self) -> bool {
+        self.replicas.iter().any(|node| !self.isr.contains(node) && !self.adding.contains(node))
     }
 }
 
@@ -100,10 +130,12 @@ pub enum Change {
     Node(NodeId, Node),
     /// A partition's new state; none if it is deleted.
     Partition(PartitionKey, Option<Assignment>),
+    /// A node has left the cluster.
+    NodeRemoved(NodeId),
 }
 
 /// The result of all changes up to some point.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Image {
     /// Every node that has registered.
@@ -121,7 +153,25 @@ impl Image {
                 drop(self.partitions.insert(*key, assignment.clone()))
             }
             Change::Partition(key, None) => drop(self.partitions.remove(key)),
+            Change::NodeRemoved(id) => drop(self.nodes.remove(id)),
         }
+    }
+
+    /// The changes that turn this image into `next`.
+    pub(crate) fn changes_to(&self, next: &Image) -> Vec<Change> {
+        let nodes = next.nodes.iter().filter(|(id, node)| self.nodes.get(id) != Some(node));
+        let mut changes: Vec<_> = nodes.map(|(id, node)| Change::Node(*id, node.clone())).collect();
+        let removed = self.nodes.keys().filter(|id| !next.nodes.contains_key(id));
+        changes.extend(removed.map(|id| Change::NodeRemoved(*id)));
+        let keys = BTreeSet::from_iter(self.partitions.keys().chain(next.partitions.keys()));
+        let changed = keys.into_iter().filter(|key| self.partitions.get(key) != next.partitions.get(key));
+        changes.extend(changed.map(|key| Change::Partition(*key, next.partitions.get(key).cloned())));
+        changes
+    }
+
+    /// The partitions of one topic, in order.
+    pub fn topic(&self, topic: u128) -> impl Iterator<Item = (&PartitionKey, &Assignment)> {
+        self.partitions.range(PartitionKey::new(topic, 0)..=PartitionKey::new(topic, u32::MAX))
     }
 
     /// Whether a node is registered and not fenced.

@@ -1,18 +1,22 @@
-//! Replication of partitions between nodes, as state machines without clocks or sockets: a [`controller`]
-//! decides changes of the metadata [`image`], and each node's [`replication`] follows them. The broker does
-//! not use them yet.
+//! Replication of partitions between nodes. A [`controller`] decides changes of the metadata [`image`], and
+//! each node's [`replication`] follows them; those are state machines without clocks or sockets. A [`node`]
+//! runs them, with Raft to appoint the controller.
 //!
 //! The other modules are those of [`thalweg_remote`], under their former paths and names. New programs should
 //! depend on `thalweg-remote` directly.
 
 #![forbid(unsafe_code)]
 
+pub mod config;
 pub mod controller;
 pub mod image;
+pub mod node;
+pub mod peer;
 #[cfg(feature = "planted")]
 pub mod planted;
 #[cfg(not(feature = "planted"))]
 mod planted;
+mod quorum;
 pub mod replication;
 
 // Renamed enums are re-exports rather than type aliases: variants cannot be imported through an alias.

@@ -31,6 +31,8 @@ pub enum Planted {
     LeaderFlushIgnored,
     /// A follower keeps records that its new leader does not have.
     DivergenceKept,
+    /// A follower whose log ends inside a gap deletes its records before that gap.
+    GapDropsPrefix,
 }
 
 #[cfg(feature = "planted")]

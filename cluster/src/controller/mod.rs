@@ -3,6 +3,7 @@
 //! The controller only decides. Its caller commits the changes in order before any node applies them.
 
 mod placement;
+mod plan;
 mod request;
 
 use std::collections::BTreeSet;
@@ -10,6 +11,7 @@ use std::collections::BTreeSet;
 use thalweg::LeaderEpoch;
 
 use crate::controller::placement::Placement;
+pub use crate::controller::plan::{PlanError, plan_moves};
 pub use crate::controller::request::{Refusal, Request};
 use crate::image::{Assignment, Change, Image, Node, NodeId, PartitionKey, Registration};
 use crate::planted::{Planted, planted};
@@ -46,7 +48,11 @@ impl Controller {
             Request::Fence(node) => self.set_fenced(node, true),
             Request::Unfence(node) => self.set_fenced(node, false),
             Request::CreateTopic { topic, partitions, replication_factor, min_isr } => {
-                self.create_topic(topic, partitions, replication_factor, min_isr)
+                let replicas = vec![Vec::new(); partitions as usize];
+                self.add_partitions(PartitionKey::new(topic, 0), replicas, replication_factor, min_isr)
+            }
+            Request::AddPartitions { topic, first, replicas, replication_factor, min_isr } => {
+                self.add_partitions(PartitionKey::new(topic, first), replicas, replication_factor, min_isr)
             }
             Request::DeleteTopic(topic) => {
                 Ok(self.keys(topic).map(|key| Change::Partition(key, None)).collect())
@@ -54,14 +60,18 @@ impl Controller {
             Request::Reassign(key, target) => self.reassign(key, target),
             Request::ElectPreferred(key) => self.elect_preferred(key),
             Request::ElectUnclean(key) => self.elect_unclean(key),
+            Request::SetMinIsr(topic, min_isr) => Ok(self.set_min_isr(topic, min_isr)),
+            Request::CancelReassignment(key) => self.cancel_reassignment(key),
+            Request::Discard(key, node) => self.discard(key, node),
+            Request::SetDraining(node, is_draining) => self.set_draining(node, is_draining),
+            Request::RemoveNode(node) => self.remove_node(node),
         }?;
         changes.iter().for_each(|change| self.image.apply(change));
         Ok(changes)
     }
 
     fn keys(&self, topic: u128) -> impl Iterator<Item = PartitionKey> {
-        let range = PartitionKey::new(topic, 0)..=PartitionKey::new(topic, u32::MAX);
-        self.image.partitions.range(range).map(|(key, _)| *key)
+        self.image.topic(topic).map(|(key, _)| *key)
     }
 
     fn assignment(&self, key: PartitionKey) -> Result<Assignment, Refusal> {
@@ -75,7 +85,8 @@ impl Controller {
         let before = self.image.nodes.get(&id).map(|node| node.registration.directory);
         let is_replaced =
             before != Some(registration.directory) && !planted(Planted::NewDirectoryStaysInSync);
-        Ok(self.change_node(id, Node { registration, is_fenced: false }, |assignment| {
+        let is_draining = self.image.nodes.get(&id).is_some_and(|node| node.is_draining);
+        Ok(self.change_node(id, Node { registration, is_fenced: false, is_draining }, |assignment| {
             assignment.isr.retain(|member| !(is_replaced && *member == id));
             // Its followers may hold batches that it sent but never flushed.
             if assignment.leader == Some(id) && !planted(Planted::RestartKeepsEpoch) {
@@ -118,7 +129,7 @@ impl Controller {
         };
         if let Some(target) = assignment.target.take_if(is_ready) {
             isr.retain(|member| target.contains(member));
-            assignment.replicas = target;
+            (assignment.replicas, assignment.adding) = (target, Vec::new());
             // A removed node that is added again must delete its copy before it follows again.
             assignment.epoch.0 += 1;
         }
@@ -151,43 +162,108 @@ impl Controller {
         Ok(vec![next_version(key, assignment)])
     }
 
-    fn create_topic(
+    fn add_partitions(
         &self,
-        topic: u128,
-        partitions: u32,
+        first: PartitionKey,
+        wanted: Vec<Vec<NodeId>>,
         replication_factor: usize,
         min_isr: usize,
     ) -> Decision {
-        if self.keys(topic).next().is_some() {
-            return Err(Refusal::TopicExists(topic));
+        if self.keys(first.topic).count() != first.index as usize {
+            return Err(if first.index == 0 { Refusal::TopicExists(first.topic) } else { Refusal::Outdated });
         }
         let mut placement = Placement::new(&self.image);
-        if !(1..=placement.nodes()).contains(&replication_factor) {
-            return Err(Refusal::ReplicationFactor { wanted: replication_factor, alive: placement.nodes() });
-        }
-        let create = |index| {
-            let replicas = placement.next(replication_factor);
-            let (isr, leader, epoch) = (replicas.clone(), Some(replicas[0]), LeaderEpoch(1));
-            let assignment = Assignment { replicas, isr, min_isr, leader, epoch, version: 0, target: None };
-            Change::Partition(PartitionKey::new(topic, index), Some(assignment))
+        let alive = placement.live_nodes();
+        let is_possible = (1..=placement.nodes()).contains(&replication_factor)
+            && alive >= min_isr.clamp(1, replication_factor);
+        let create = |(index, mut replicas): (u32, Vec<NodeId>)| {
+            if replicas.is_empty() && !is_possible {
+                return Err(Refusal::ReplicationFactor { wanted: replication_factor, alive });
+            } else if replicas.is_empty() {
+                replicas = placement.next(replication_factor);
+            }
+            self.check_replicas(&replicas, &[])?;
+            let key = PartitionKey::new(first.topic, index);
+            let isr: Vec<_> = replicas.iter().copied().filter(|node| self.image.is_alive(*node)).collect();
+            if isr.is_empty() {
+                return Err(Refusal::NoCandidate(key));
+            }
+            Ok(Change::Partition(key, Some(Assignment::new(replicas, isr, min_isr))))
         };
-        Ok((0..partitions).map(create).collect())
+        (first.index..u32::MAX).zip(wanted).map(create).collect()
+    }
+
+    /// Checks the replicas that a partition is to get. It has `present` now.
+    fn check_replicas(&self, replicas: &[NodeId], present: &[NodeId]) -> Result<(), Refusal> {
+        if replicas.is_empty() || BTreeSet::from_iter(replicas).len() < replicas.len() {
+            return Err(Refusal::InvalidReplicas(replicas.to_vec()));
+        }
+        replicas.iter().try_for_each(|id| match self.image.nodes.get(id) {
+            None => Err(Refusal::UnknownNode(*id)),
+            Some(node) if node.is_draining && !present.contains(id) => Err(Refusal::NodeDraining(*id)),
+            Some(_) => Ok(()),
+        })
     }
 
     fn reassign(&self, key: PartitionKey, target: Vec<NodeId>) -> Decision {
         let mut assignment = self.assignment(key)?;
-        if target.is_empty() || BTreeSet::from_iter(&target).len() < target.len() {
-            return Err(Refusal::InvalidReplicas(target));
-        }
+        self.check_replicas(&target, &assignment.replicas)?;
         for node in &target {
-            self.image.nodes.get(node).ok_or(Refusal::UnknownNode(*node))?;
             if !assignment.replicas.contains(node) {
                 assignment.replicas.push(*node);
+                assignment.adding.push(*node);
             }
         }
         assignment.target = Some(target);
         self.settle(&mut assignment);
         Ok(vec![next_version(key, assignment)])
+    }
+
+    fn cancel_reassignment(&self, key: PartitionKey) -> Decision {
+        let mut assignment = self.assignment(key)?;
+        assignment.target.as_ref().ok_or(Refusal::NoReassignment(key))?;
+        let mut original = assignment.replicas.clone();
+        original.retain(|node| !assignment.adding.contains(node));
+        let in_sync: Vec<_> = assignment.isr.iter().copied().filter(|node| original.contains(node)).collect();
+        if in_sync.len() < assignment.isr_len_min() {
+            // The added replicas are needed until the original ones are in sync again.
+            return self.reassign(key, original);
+        }
+        (assignment.replicas, assignment.isr) = (original, in_sync);
+        (assignment.target, assignment.adding) = (None, Vec::new());
+        assignment.epoch.0 += 1;
+        self.settle(&mut assignment);
+        Ok(vec![next_version(key, assignment)])
+    }
+
+    fn set_min_isr(&self, topic: u128, min_isr: usize) -> Vec<Change> {
+        let changed = self.image.topic(topic).filter(|(_, assignment)| assignment.min_isr != min_isr);
+        changed.map(|(key, before)| next_version(*key, Assignment { min_isr, ..before.clone() })).collect()
+    }
+
+    fn discard(&self, key: PartitionKey, node: NodeId) -> Decision {
+        let mut assignment = self.assignment(key)?;
+        assignment.isr.retain(|member| *member != node);
+        // A partly corrupt replica is better than none.
+        if !assignment.isr.iter().any(|member| self.image.is_alive(*member)) {
+            return Err(Refusal::NoCandidate(key));
+        }
+        // The leader must forget what the node has acknowledged.
+        assignment.epoch.0 += 1;
+        self.settle(&mut assignment);
+        Ok(vec![next_version(key, assignment)])
+    }
+
+    fn set_draining(&self, id: NodeId, is_draining: bool) -> Decision {
+        let node = self.image.nodes.get(&id).ok_or(Refusal::UnknownNode(id))?;
+        Ok(vec![Change::Node(id, Node { is_draining, ..node.clone() })])
+    }
+
+    fn remove_node(&self, id: NodeId) -> Decision {
+        if self.image.partitions.values().any(|assignment| assignment.replicas.contains(&id)) {
+            return Err(Refusal::NodeInUse(id));
+        }
+        Ok(vec![Change::NodeRemoved(id)])
     }
 
     fn elect_preferred(&self, key: PartitionKey) -> Decision {
@@ -208,7 +284,8 @@ impl Controller {
         if assignment.leader.is_some() {
             return Err(Refusal::ElectionNotNeeded(key));
         }
-        let alive = assignment.replicas.iter().find(|node| self.image.is_alive(**node));
+        let alive = assignment.replicas.iter().filter(|node| self.image.is_alive(**node));
+        let alive = alive.min_by_key(|node| assignment.adding.contains(node));
         assignment.isr = vec![*alive.ok_or(Refusal::NoCandidate(key))?];
         self.settle(&mut assignment);
         Ok(vec![next_version(key, assignment)])

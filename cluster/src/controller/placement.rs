@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::image::{Image, NodeId};
 
-/// What a live node has been given.
+/// What a node has been given.
 struct Load<'a> {
     node: NodeId,
+    is_fenced: bool,
     rack: Option<&'a str>,
     replicas: usize,
     /// Partitions of which it is the preferred leader.
@@ -19,11 +20,9 @@ pub(super) struct Placement<'a>(Vec<Load<'a>>);
 impl<'a> Placement<'a> {
     pub(super) fn new(image: &'a Image) -> Placement<'a> {
         let mut loads = BTreeMap::new();
-        for (id, node) in image.nodes.iter().filter(|(_, node)| !node.is_fenced) {
-            loads.insert(
-                *id,
-                Load { node: *id, rack: node.registration.rack.as_deref(), replicas: 0, leads: 0 },
-            );
+        for (id, node) in image.nodes.iter().filter(|(_, node)| !node.is_draining) {
+            let (is_fenced, rack) = (node.is_fenced, node.registration.rack.as_deref());
+            loads.insert(*id, Load { node: *id, is_fenced, rack, replicas: 0, leads: 0 });
         }
         for (rank, node) in image.partitions.values().flat_map(|each| each.replicas.iter().enumerate()) {
             if let Some(load) = loads.get_mut(node) {
@@ -37,6 +36,10 @@ impl<'a> Placement<'a> {
         self.0.len()
     }
 
+    pub(super) fn live_nodes(&self) -> usize {
+        self.0.iter().filter(|load| !load.is_fenced).count()
+    }
+
     /// The replicas of the next partition, the preferred leader first.
     pub(super) fn next(&mut self, replication_factor: usize) -> Vec<NodeId> {
         assert!((1..=self.nodes()).contains(&replication_factor));
@@ -44,7 +47,8 @@ impl<'a> Placement<'a> {
             let (chosen, rest) = self.0.split_at_mut(rank);
             let cost = |load: &Load<'_>| {
                 let in_rack = chosen.iter().filter(|other| other.rack.is_some() && other.rack == load.rack);
-                (in_rack.count(), if rank == 0 { load.leads } else { 0 }, load.replicas, load.node)
+                let leads = if rank == 0 { load.leads } else { 0 };
+                (load.is_fenced, in_rack.count(), leads, load.replicas, load.node)
             };
             let best = (0..rest.len()).min_by_key(|index| cost(&rest[*index])).unwrap_or(0);
             rest.swap(0, best);

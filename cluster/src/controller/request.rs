@@ -1,9 +1,11 @@
 //! What nodes and operators ask of the controller, and why it refuses.
 
+use serde::{Deserialize, Serialize};
+
 use crate::image::{NodeId, PartitionKey, Registration};
 
 /// A request for a change of the metadata. Those of nodes may be lost, late or repeated.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Request {
     /// A node has started.
@@ -28,7 +30,7 @@ pub enum Request {
     Fence(NodeId),
     /// A fenced node responds again.
     Unfence(NodeId),
-    /// Places the partitions of a new topic on the live nodes.
+    /// Places the partitions of a new topic on the live nodes, and on fenced ones if those are too few.
     CreateTopic {
         /// Its id.
         topic: u128,
@@ -47,10 +49,33 @@ pub enum Request {
     ElectPreferred(PartitionKey),
     /// Gives a partition without a leader any live replica. Committed records may be lost.
     ElectUnclean(PartitionKey),
+    /// Adds partitions to a topic, or creates it with its first ones.
+    AddPartitions {
+        /// Its id.
+        topic: u128,
+        /// The number of partitions that it has.
+        first: u32,
+        /// The replicas of each new partition. An empty list leaves the choice to the controller.
+        replicas: Vec<Vec<NodeId>>,
+        /// The number of replicas that the controller chooses.
+        replication_factor: usize,
+        /// The topic's `min.insync.replicas`.
+        min_isr: usize,
+    },
+    /// Changes a topic's `min.insync.replicas`.
+    SetMinIsr(u128, usize),
+    /// Returns a partition to the replicas that it had before its reassignment.
+    CancelReassignment(PartitionKey),
+    /// A node has found its replica corrupt, and leaves the ISR to copy it again.
+    Discard(PartitionKey, NodeId),
+    /// Marks a node as being removed, or takes that back.
+    SetDraining(NodeId, bool),
+    /// Forgets a node that has no replicas.
+    RemoveNode(NodeId),
 }
 
 /// Why the controller changed nothing.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
     /// The metadata has changed since the sender read it.
@@ -82,4 +107,13 @@ pub enum Refusal {
     /// No replica qualifies for this kind of election.
     #[error("partition {0} has no replica that can be elected")]
     NoCandidate(PartitionKey),
+    /// There is nothing to cancel.
+    #[error("partition {0} is not being reassigned")]
+    NoReassignment(PartitionKey),
+    /// The node must be drained first.
+    #[error("node {0} still has replicas")]
+    NodeInUse(NodeId),
+    /// The node is being removed.
+    #[error("node {0} is being removed, and takes no new replicas")]
+    NodeDraining(NodeId),
 }

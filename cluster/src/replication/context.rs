@@ -72,6 +72,11 @@ impl Context {
         self.windows.entry(node).or_default()
     }
 
+    /// Whether a reassignment is copying the partition to this node, so that the throttle applies.
+    pub(super) fn is_moving(&self, key: PartitionKey, node: NodeId) -> bool {
+        self.image.partitions.get(&key).is_some_and(|it| it.adding.contains(&node) && !it.isr.contains(&node))
+    }
+
     /// Whether more may be sent to a peer.
     pub(super) fn has_room(&self, node: NodeId) -> bool {
         let reads_bytes = |window: &Window| window.reads as u64 * u64::from(self.config.read_bytes);

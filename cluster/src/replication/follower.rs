@@ -83,6 +83,15 @@ impl Follower {
             Body::Batch(batch) if batch.base_offset() == own_end => {
                 self.submit(context, write.append_copy(&batch), batch.end_offset());
             }
+            // A gap that the leader stored as a follower may span more offsets than this replica lacks.
+            Body::Batch(batch)
+                if batch.header().record_count == 0
+                    && (batch.base_offset()..batch.end_offset()).contains(&own_end)
+                    && !planted(Planted::GapDropsPrefix) =>
+            {
+                let (end, epoch) = (batch.end_offset(), batch.header().leader_epoch);
+                self.append(context, Body::Gap { start: own_end, end, epoch });
+            }
             // The replica was reset to a log start inside this batch.
             Body::Batch(batch) if (batch.base_offset()..batch.end_offset()).contains(&own_end) => {
                 (self.copy, self.need) = (None, Some(Need::Rebuild(Some(batch))));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use thalweg::{BatchView, LeaderEpoch, Offset};
 
 use crate::image::{NodeId, PartitionKey};
@@ -21,27 +22,33 @@ impl Frame {
     pub fn to(&self) -> NodeId {
         self.to.node
     }
+
+    /// The node that sent it.
+    #[must_use]
+    pub fn from(&self) -> NodeId {
+        self.from.node
+    }
 }
 
 /// One run of a node. A frame from or to an earlier run is dropped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Address {
     pub node: NodeId,
     pub incarnation: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Message {
     pub key: PartitionKey,
     pub epoch: LeaderEpoch,
     pub body: Body,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Body {
     /// The leader starts or restarts its stream.
     Handshake(Handshake),
-    Batch(BatchView),
+    Batch(#[serde(with = "super::encoding::batch")] BatchView),
     /// Compaction has removed these offsets from the leader.
     Gap {
         start: Offset,
@@ -60,7 +67,7 @@ pub(super) enum Body {
 }
 
 /// The shape of a leader's log, from which a follower finds where its own diverges.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Handshake {
     /// Grows with each handshake to one follower in one epoch.
     pub number: u64,

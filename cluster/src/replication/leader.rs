@@ -58,6 +58,13 @@ impl Leader {
         Leadership { replica, epoch, epoch_start: self.epoch_start, status: self.status.subscribe() }
     }
 
+    /// The records that each follower lacks, as far as it has responded in this epoch.
+    pub(super) fn lag(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.streams.iter().map(|(node, stream)| {
+            (*node, self.source.log_end.0.saturating_sub(stream.flushed.unwrap_or(self.epoch_start).0))
+        })
+    }
+
     /// Restarts the streams to one node, or to all.
     pub(super) fn close_streams(&mut self, context: &mut Context, only: Option<NodeId>) {
         let chosen = self.streams.iter_mut().filter(|(node, _)| only.is_none_or(|only| only == **node));

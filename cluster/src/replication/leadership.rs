@@ -56,11 +56,37 @@ impl Leadership {
         self.replica.write(self.epoch).append(batch).submit()
     }
 
+    /// As [`append`](Self::append), but refused unless the batch gets exactly `offset`.
+    pub fn append_at(&self, offset: Offset, batch: impl Into<Batch>) -> Ticket<WriteResult> {
+        self.replica.write(self.epoch).append_at(offset, self.epoch, batch).submit()
+    }
+
+    /// The replica, to read records that are not committed yet, and its epochs.
+    #[must_use]
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// The end of the log when the epoch began.
+    #[must_use]
+    pub fn epoch_start(&self) -> Offset {
+        self.epoch_start
+    }
+
+    /// Whether the epoch has ended, as far as this node knows.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.status.has_changed().is_err()
+    }
+
     /// Resolves when the records before `end` are flushed on every member of the ISR. It has no timeout.
     ///
     /// # Errors
     /// [`NotLeader`].
     pub async fn committed(&self, end: Offset) -> Result<(), NotLeader> {
+        if self.status.borrow().high_watermark >= end {
+            return Ok(());
+        }
         let mut status = self.status.clone();
         status.wait_for(|status| status.high_watermark >= end).await.map(drop).map_err(|_| NotLeader)
     }

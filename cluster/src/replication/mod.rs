@@ -6,6 +6,7 @@
 //! follower.
 
 mod context;
+mod encoding;
 mod follower;
 mod frame;
 mod leader;
@@ -20,6 +21,7 @@ use std::time::Duration;
 pub use frame::Frame;
 pub use leadership::{Leadership, NotLeader};
 pub use replicator::{Output, Replicator, Standing};
+pub use setup::Replicas;
 
 /// The settings of a [`Replicator`].
 #[derive(Clone, Debug)]
@@ -36,6 +38,9 @@ pub struct ReplicationConfig {
     /// Batches that wait between a shard and the replicator, bytes. Beyond it, they are read from the log.
     /// Default: 8 MiB.
     pub feed_bytes: u64,
+    /// What one leader sends to replicas that a reassignment adds, until they are in sync, bytes/s. Default:
+    /// no limit.
+    pub move_bytes_per_s: Option<u64>,
 }
 
 impl Default for ReplicationConfig {
@@ -46,6 +51,7 @@ impl Default for ReplicationConfig {
             window_bytes: 8 << 20,
             read_bytes: 1 << 20,
             feed_bytes: 8 << 20,
+            move_bytes_per_s: None,
         }
     }
 }

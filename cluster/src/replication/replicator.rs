@@ -1,6 +1,7 @@
 //! The state machine that a node drives: metadata, frames and time go in; frames and requests come out.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{self, Poll};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::planted::{Planted, planted};
 use crate::replication::context::{Completion, Context};
 use crate::replication::frame::{Address, Body, Frame, Message};
 use crate::replication::leader::Leader;
-use crate::replication::setup::Local;
+use crate::replication::setup::{Local, Replicas};
 use crate::replication::slot::{Role, Slot};
 use crate::replication::{Leadership, ReplicationConfig};
 
@@ -34,6 +35,8 @@ pub struct Output {
     pub requests: Vec<Request>,
     /// When to poll again if nothing happens before.
     pub deadline: Option<Duration>,
+    /// The partitions that this node has started or stopped to lead.
+    pub leaderships: Vec<(PartitionKey, Option<Leadership>)>,
 }
 
 /// How far this start of a node has come.
@@ -48,9 +51,6 @@ pub enum Standing {
     Replaced,
 }
 
-/// Gives the name and the settings of a partition's replica in the engine.
-type Locate = Box<dyn Fn(PartitionKey) -> (String, PartitionConfig) + Send>;
-
 /// Leads and follows the partitions that the metadata assigns to one node.
 ///
 /// It first registers the node, and touches no replica until it has applied that registration: earlier
@@ -58,7 +58,7 @@ type Locate = Box<dyn Fn(PartitionKey) -> (String, PartitionConfig) + Send>;
 pub struct Replicator {
     context: Context,
     log: Log,
-    locate: Locate,
+    replicas: Arc<dyn Replicas>,
     registration: Registration,
     standing: Standing,
     /// When the last request to register was sent, and the incarnation that it replaces.
@@ -75,6 +75,11 @@ pub struct Replicator {
     timed: BTreeSet<PartitionKey>,
     check_at: Duration,
     commits_at: Option<Duration>,
+    /// Partitions whose leadership has changed since the last poll.
+    handovers: BTreeSet<PartitionKey>,
+    /// Reads for reassignments that wait for the throttle, and when it opens.
+    throttled: Vec<(NodeId, PartitionKey)>,
+    throttled_until: Duration,
 }
 
 impl Replicator {
@@ -85,6 +90,19 @@ impl Replicator {
         registration: Registration,
         log: Log,
         locate: impl Fn(PartitionKey) -> (String, PartitionConfig) + Send + 'static,
+    ) -> Replicator {
+        let locate = Mutex::new(locate);
+        let replicas = move |key| locate.lock().unwrap_or_else(PoisonError::into_inner)(key);
+        Replicator::with_replicas(config, node, registration, log, Arc::new(replicas))
+    }
+
+    /// As [`new`](Self::new), for an owner that also prepares replicas when they are opened.
+    pub fn with_replicas(
+        config: ReplicationConfig,
+        node: NodeId,
+        registration: Registration,
+        log: Log,
+        replicas: Arc<dyn Replicas>,
     ) -> Replicator {
         let feeds = (0..log.shards()).filter_map(|shard| log.feed(shard, config.feed_bytes)).collect();
         let context = Context {
@@ -101,7 +119,7 @@ impl Replicator {
         Replicator {
             context,
             log,
-            locate: Box::new(locate),
+            replicas,
             registration,
             standing: Standing::Registering,
             registering: None,
@@ -113,6 +131,9 @@ impl Replicator {
             timed: BTreeSet::new(),
             check_at: Duration::ZERO,
             commits_at: None,
+            handovers: BTreeSet::new(),
+            throttled: Vec::new(),
+            throttled_until: Duration::ZERO,
         }
     }
 
@@ -135,6 +156,32 @@ impl Replicator {
         Some(leader.leadership())
     }
 
+    /// The records that each follower lacks, over all partitions that this node leads.
+    #[must_use]
+    pub fn lag(&self) -> BTreeMap<NodeId, u64> {
+        let mut total = BTreeMap::new();
+        for slot in self.slots.values() {
+            if let Role::Leader(leader) = &slot.role {
+                leader.lag().for_each(|(node, records)| *total.entry(node).or_default() += records);
+            }
+        }
+        total
+    }
+
+    /// Changes [`ReplicationConfig::move_bytes_per_s`].
+    pub fn set_move_rate(&mut self, bytes_per_s: Option<u64>) {
+        (self.context.config.move_bytes_per_s, self.throttled_until) = (bytes_per_s, Duration::ZERO);
+    }
+
+    /// Reports that a read found this node's replica corrupt. If another replica is in sync, this one leaves
+    /// the ISR and is copied again.
+    pub fn report_corrupt(&mut self, key: PartitionKey) {
+        if let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.corrupt_since.is_none()) {
+            slot.discard(&mut self.context);
+            self.touched.insert(key);
+        }
+    }
+
     /// Applies the committed changes of the controller's next decision. Call [`poll`](Self::poll) afterwards.
     pub fn apply(&mut self, changes: &[Change]) {
         changes.iter().for_each(|change| self.context.image.apply(change));
@@ -143,11 +190,12 @@ impl Replicator {
         for change in changes {
             match change {
                 Change::Partition(key, _) => drop(keys.insert(*key)),
-                Change::Node(..) => keys.extend(self.slots.keys()),
+                Change::Node(..) | Change::NodeRemoved(_) => keys.extend(self.slots.keys()),
             }
         }
         if self.standing == Standing::Registered && !is_current {
             self.standing = Standing::Replaced;
+            self.handovers.extend(self.led.drain().map(|(_, key)| key));
             self.slots.clear();
         } else if self.standing != Standing::Registered && is_current {
             self.standing = Standing::Registered;
@@ -166,6 +214,10 @@ impl Replicator {
         slot.follow_metadata(&mut self.context);
         if let Some(id) = before.filter(|_| led(slot).is_none()) {
             self.led.remove(&id);
+            self.handovers.insert(key);
+        }
+        if slot.name.is_none() && !matches!(slot.role, Role::Removed | Role::Deleted) {
+            slot.name = Some(self.replicas.locate(key).0).filter(|name| !name.is_empty());
         }
         self.touched.insert(key);
         if let Some((from, message)) = self.early.remove(&key) {
@@ -267,7 +319,11 @@ impl Replicator {
     fn drain_completions(&mut self, waker: &mut task::Context<'_>) {
         while let Poll::Ready(Some((key, epoch, completion))) = self.context.pending.poll_next_unpin(waker) {
             match completion {
-                Completion::Read { follower, .. } => self.context.window(follower).reads -= 1,
+                Completion::Read { follower, ref result, .. } => {
+                    self.context.window(follower).reads -= 1;
+                    let batches = result.iter().flat_map(|fetched| &fetched.batches);
+                    self.count_move(key, follower, batches.map(|batch| batch.bytes().len()).sum());
+                }
                 Completion::Written { bytes, .. } => self.context.unflushed_bytes -= bytes,
                 _ => {}
             }
@@ -276,6 +332,7 @@ impl Replicator {
             slot.complete(&mut self.context, epoch, completion);
             if may_lead_now && let Role::Leader(leader) = &slot.role {
                 self.led.insert(engine_id(leader), key);
+                self.handovers.insert(key);
             }
             self.touched.insert(key);
         }
@@ -284,9 +341,11 @@ impl Replicator {
     fn advance_touched(&mut self) {
         for key in std::mem::take(&mut self.touched) {
             let Some(slot) = self.slots.get_mut(&key) else { continue };
+            let removed = matches!(slot.role, Role::Removed).then(|| slot.name.clone().unwrap_or_default());
             let local = || {
-                let (name, config) = (self.locate)(key);
-                Local { log: self.log.clone(), name, config }
+                let located = removed.map(|name| (name, PartitionConfig::default()));
+                let (name, config) = located.unwrap_or_else(|| self.replicas.locate(key));
+                Local { log: self.log.clone(), replicas: self.replicas.clone(), key, name, config }
             };
             if slot.advance(&mut self.context, local) {
                 self.timed.insert(key);
@@ -298,15 +357,31 @@ impl Replicator {
 
     /// Serves the partitions that are behind in turn, as far as each peer's window has room.
     fn start_reads(&mut self) {
+        let is_throttled = self.context.now < self.throttled_until;
+        for (peer, key) in self.throttled.extract_if(.., |_| !is_throttled) {
+            self.context.window(peer).waiting.push_back(key);
+        }
         let waiting = self.context.windows.iter().filter(|(_, window)| !window.waiting.is_empty());
         for peer in Vec::from_iter(waiting.map(|(peer, _)| *peer)) {
             while self.context.has_room(peer)
                 && let Some(key) = self.context.window(peer).waiting.pop_front()
             {
-                if let Some(Slot { role: Role::Leader(leader), .. }) = self.slots.get_mut(&key) {
+                let is_move =
+                    self.context.config.move_bytes_per_s.is_some() && self.context.is_moving(key, peer);
+                if is_move && is_throttled {
+                    self.throttled.push((peer, key));
+                } else if let Some(Slot { role: Role::Leader(leader), .. }) = self.slots.get_mut(&key) {
                     leader.start_read(&mut self.context, peer);
                 }
             }
+        }
+    }
+
+    fn count_move(&mut self, key: PartitionKey, follower: NodeId, bytes: usize) {
+        let rate = self.context.config.move_bytes_per_s.filter(|_| self.context.is_moving(key, follower));
+        if let Some(rate) = rate {
+            let time = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+            self.throttled_until = self.throttled_until.max(self.context.now) + time;
         }
     }
 
@@ -316,8 +391,11 @@ impl Replicator {
         self.commits_at = outbox.has_commits().then(|| self.commits_at.unwrap_or(now + COMMIT_DELAY));
         let check_at =
             Some(self.check_at).filter(|_| !self.timed.is_empty() || self.standing == Standing::Registering);
-        let deadline = check_at.into_iter().chain(self.commits_at).min();
-        Output { frames, requests: std::mem::take(&mut self.context.requests), deadline }
+        let throttle = Some(self.throttled_until).filter(|_| !self.throttled.is_empty());
+        let deadline = check_at.into_iter().chain(self.commits_at).chain(throttle).min();
+        let handovers = std::mem::take(&mut self.handovers).into_iter();
+        let leaderships = handovers.map(|key| (key, self.leadership(key))).collect();
+        Output { frames, requests: std::mem::take(&mut self.context.requests), deadline, leaderships }
     }
 }
 

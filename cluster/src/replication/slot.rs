@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use thalweg::LeaderEpoch;
+use thalweg::{FetchError, LeaderEpoch};
 
+use crate::controller::Request;
 use crate::image::PartitionKey;
 use crate::replication::context::{Completion, Context};
 use crate::replication::follower::{Follower, Need};
@@ -28,11 +29,16 @@ pub(super) struct Slot {
     is_preparing: bool,
     /// When that last failed.
     failed_at: Option<Duration>,
+    /// The replica's name, for when its partition is no longer in the metadata.
+    pub name: Option<String>,
+    /// If the replica is corrupt, when the node last asked to leave the ISR.
+    pub corrupt_since: Option<Duration>,
 }
 
 impl Slot {
     pub(super) fn new(key: PartitionKey) -> Slot {
-        Slot { key, epoch: LeaderEpoch(0), role: Role::Deleted, is_preparing: false, failed_at: None }
+        let (epoch, role) = (LeaderEpoch(0), Role::Deleted);
+        Slot { key, epoch, role, is_preparing: false, failed_at: None, name: None, corrupt_since: None }
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -73,6 +79,9 @@ impl Slot {
             (Completion::Ends(ends), Role::Leader(leader)) => leader.learn_ends(ends),
             (Completion::Read { follower, from, result }, Role::Leader(leader)) => {
                 leader.finish_read(context, follower, from, &result);
+                if matches!(result, Err(FetchError::Malformed { .. })) && self.corrupt_since.is_none() {
+                    self.discard(context);
+                }
             }
             (Completion::Written { generation, result, .. }, Role::Follower(follower)) => {
                 follower.written(generation, result);
@@ -89,18 +98,28 @@ impl Slot {
     /// Acts on all that has happened since the last call. Returns whether a timeout may need another call.
     pub(super) fn advance(&mut self, context: &mut Context, local: impl FnOnce() -> Local) -> bool {
         self.failed_at.take_if(|at| context.is_overdue(*at));
+        if self.corrupt_since.is_some_and(|since| context.is_overdue(since)) {
+            self.discard(context);
+        }
         if !self.is_preparing && self.failed_at.is_none() {
             self.is_preparing = self.start_preparing(context, local);
         }
         match &mut self.role {
             Role::Leader(leader) => {
                 let assignment = context.image.partitions[&self.key].clone();
-                return leader.advance(context, &assignment);
+                return leader.advance(context, &assignment) || self.corrupt_since.is_some();
             }
             Role::Follower(follower) => follower.advance(context),
             _ => {}
         }
-        self.failed_at.is_some()
+        self.failed_at.is_some() || self.corrupt_since.is_some()
+    }
+
+    /// Asks to leave the ISR. The replica is copied again in the epoch that follows.
+    pub(super) fn discard(&mut self, context: &mut Context) {
+        let is_assigned = !matches!(self.role, Role::Removed | Role::Deleted);
+        self.corrupt_since = is_assigned.then_some(context.now);
+        context.requests.extend(is_assigned.then_some(Request::Discard(self.key, context.own.node)));
     }
 
     /// Returns whether the role needed anything.
@@ -108,7 +127,11 @@ impl Slot {
         let (key, epoch) = (self.key, self.epoch);
         let need = match &mut self.role {
             Role::Elected => None,
-            Role::Follower(follower) if follower.need.is_some() => follower.need.take(),
+            Role::Follower(follower) if follower.need.is_some() => {
+                let is_in_sync = context.image.partitions[&key].isr.contains(&context.own.node);
+                let is_discarded = self.corrupt_since.take_if(|_| !is_in_sync).is_some();
+                follower.need.take().map(|need| if is_discarded { Need::Rebuild(None) } else { need })
+            }
             Role::Removed => {
                 let local = local();
                 context.spawn(key, epoch, async move { Completion::Deleted(local.delete().await.err()) });
@@ -119,7 +142,7 @@ impl Slot {
         let local = local();
         context.spawn(key, epoch, async move {
             Completion::Prepared(Box::new(match need {
-                None => local.open(epoch).await,
+                None => local.lead(epoch).await,
                 Some(Need::Reconcile(leader)) => local.reconcile(epoch, &leader).await,
                 Some(Need::Rebuild(first)) => local.rebuild(epoch, first).await,
             }))

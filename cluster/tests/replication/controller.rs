@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use thalweg_cluster::controller::{Controller, Refusal, Request};
+use thalweg_cluster::controller::{Controller, PlanError, Refusal, Request, plan_moves};
 use thalweg_cluster::image::{NodeId, PartitionKey, Registration};
 
 fn key() -> PartitionKey {
@@ -97,7 +97,64 @@ fn a_topic_needs_enough_live_nodes_and_a_new_id() {
     let create = |topic| Request::CreateTopic { topic, partitions: 1, replication_factor: 3, min_isr: 2 };
     assert_eq!(c.decide(create(1)), Err(Refusal::TopicExists(1)));
     c.decide(Request::Fence(2)).unwrap();
-    assert_eq!(c.decide(create(2)), Err(Refusal::ReplicationFactor { wanted: 3, alive: 2 }));
+    c.decide(create(2)).unwrap();
+    let placed = &c.image().partitions[&PartitionKey::new(2, 0)];
+    assert_eq!((placed.replicas.len(), placed.isr.contains(&2)), (3, false));
+    c.decide(Request::Fence(1)).unwrap();
+    assert_eq!(c.decide(create(3)), Err(Refusal::ReplicationFactor { wanted: 3, alive: 1 }));
     c.decide(Request::DeleteTopic(1)).unwrap();
+    c.decide(Request::DeleteTopic(2)).unwrap();
     assert!(c.image().partitions.is_empty());
+}
+
+#[test]
+fn adding_replicas_does_not_raise_the_minimum_and_can_be_cancelled() {
+    let c = &mut cluster(3, 1);
+    after(c, Request::Reassign(key(), vec![0]));
+    after(c, Request::Reassign(key(), vec![0, 1, 2]));
+    assert_eq!(c.image().partitions[&key()].isr_len_min(), 1);
+    after(c, Request::CancelReassignment(key()));
+    assert_eq!(c.image().partitions[&key()].replicas, [0]);
+    assert_eq!(c.decide(Request::CancelReassignment(key())), Err(Refusal::NoReassignment(key())));
+}
+
+#[test]
+fn a_corrupt_replica_leaves_the_isr_unless_it_is_the_last() {
+    let c = &mut cluster(3, 1);
+    assert_eq!(after(c, Request::Discard(key(), 0)).0, Some(1));
+    assert_eq!(after(c, Request::Discard(key(), 1)).2, [2]);
+    assert_eq!(c.decide(Request::Discard(key(), 2)), Err(Refusal::NoCandidate(key())));
+}
+
+/// Plans moves, and completes them as if the new replicas had caught up. Returns their number.
+fn rebalance(controller: &mut Controller) -> usize {
+    let moves = plan_moves(controller.image(), |_| Some(3)).unwrap();
+    for (key, target) in moves.clone() {
+        controller.decide(Request::Reassign(key, target)).unwrap();
+        let assignment = &controller.image().partitions[&key];
+        let isr = assignment.replicas.iter().map(|node| (*node, 1)).collect();
+        controller.decide(Request::AlterIsr { key, version: assignment.version, isr }).unwrap();
+    }
+    moves.len()
+}
+
+#[test]
+fn a_plan_fills_new_nodes_within_their_racks_and_empties_a_draining_one() {
+    let c = &mut cluster(3, 60);
+    assert_eq!(rebalance(c), 0);
+    (3..6).for_each(|node| drop(c.decide(register(node, 1, 1, None)).unwrap()));
+    assert!(rebalance(c) > 0);
+    let all: Vec<_> = c.image().partitions.values().map(|each| each.replicas.clone()).collect();
+    assert!(all.iter().all(|replicas| BTreeSet::from_iter(replicas.iter().map(|node| node % 3)).len() == 3));
+    for node in 0..6 {
+        assert_eq!(all.iter().filter(|replicas| replicas.contains(&node)).count(), 30);
+        assert!((9..=11).contains(&all.iter().filter(|replicas| replicas[0] == node).count()));
+    }
+    assert_eq!(rebalance(c), 0);
+    assert_eq!(c.decide(Request::RemoveNode(0)), Err(Refusal::NodeInUse(0)));
+    c.decide(Request::SetDraining(0, true)).unwrap();
+    rebalance(c);
+    c.decide(Request::RemoveNode(0)).unwrap();
+    (1..4).for_each(|node| drop(c.decide(Request::SetDraining(node, true)).unwrap()));
+    assert!(matches!(plan_moves(c.image(), |_| Some(3)), Err(PlanError { wanted: 3, nodes: 2, .. })));
 }

@@ -25,10 +25,12 @@ enum Fault {
     Reassign,
     PreferredElection,
     UncleanElection,
+    CancelReassignment,
+    Corruption,
 }
 
 /// Each with its chance per tick, in the runs that have it.
-const FAULTS: [(Fault, f64); 15] = [
+const FAULTS: [(Fault, f64); 17] = [
     (Fault::Kill, 0.01),
     (Fault::PowerCut, 0.02),
     (Fault::PowerCutOfAll, 0.003),
@@ -44,6 +46,8 @@ const FAULTS: [(Fault, f64); 15] = [
     (Fault::Reassign, 0.02),
     (Fault::PreferredElection, 0.05),
     (Fault::UncleanElection, 0.2),
+    (Fault::CancelReassignment, 0.05),
+    (Fault::Corruption, 0.005),
 ];
 
 /// Whether the controller knows the node's present disk.
@@ -56,6 +60,8 @@ pub(crate) struct Faults {
     chosen: Vec<(Fault, f64)>,
     /// Whether a wipe or an unclean election has happened: only those may leave an ISR of one.
     is_degraded: bool,
+    /// A corrupt replica and a wiped disk together could lose both copies of a record.
+    has_wipes: bool,
 }
 
 impl Faults {
@@ -68,8 +74,9 @@ impl Faults {
             Noise { loss, repeat, late }
         };
         (world.frame_noise, world.request_noise) = (noise(0.04), noise(0.7));
-        let chosen = FAULTS.into_iter().filter(|_| random.chance(0.5)).collect();
-        Faults { random, chosen, is_degraded: false }
+        let chosen: Vec<_> = FAULTS.into_iter().filter(|_| random.chance(0.5)).collect();
+        let has_wipes = chosen.iter().any(|(fault, _)| matches!(fault, Fault::Wipe));
+        Faults { random, chosen, is_degraded: false, has_wipes }
     }
 
     pub(crate) fn inject(&mut self, world: &mut World) {
@@ -128,6 +135,12 @@ impl Faults {
             Fault::Reassign => {
                 let target = (0..2 + self.random.below(2) as NodeId).map(|step| (node + step) % count);
                 world.decide(Request::Reassign(key, target.collect()));
+            }
+            Fault::CancelReassignment => drop(world.decide(Request::CancelReassignment(key))),
+            Fault::Corruption => {
+                if let Some(process) = host.running.as_mut().filter(|_| !self.has_wipes) {
+                    process.replicator.report_corrupt(key);
+                }
             }
             Fault::PreferredElection => drop(world.decide(Request::ElectPreferred(key))),
             Fault::UncleanElection => {

@@ -63,6 +63,7 @@ impl Host {
         (config.lag_max, config.retry_after) = (Duration::from_millis(200), Duration::from_millis(120));
         (config.window_bytes, config.read_bytes) = (4 << (10 + random.below(6)), 1 << (10 + random.below(6)));
         config.feed_bytes = 1 << (10 + random.below(8));
+        config.move_bytes_per_s = random.chance(0.5).then_some(1 << 20);
         let registration = Registration::new(self.directory, random.draw(), None);
         let locate = |key: PartitionKey| {
             (

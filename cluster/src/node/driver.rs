@@ -1,0 +1,338 @@
+//! The task that owns a node's two replicators, one for the metadata log and one for all other partitions. It
+//! applies the metadata, and on the controller it decides proposals.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::{Arc, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use thalweg::{FetchError, FetchOptions, Offset};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::controller::Request;
+use crate::image::{Change, NodeId, PartitionKey};
+use crate::node::deciding::Deciding;
+use crate::node::messages::{Lane, Proposal, Reply};
+use crate::node::records::{BARRIER_KEY, Record, THROTTLE_KEY};
+use crate::node::{Host, METADATA, METADATA_NAME, Node, NodeError, duties};
+use crate::quorum::state::Command;
+use crate::replication::{Frame, Leadership, Output, Replicator, Standing};
+
+/// Events that are taken before the replicators act and other tasks get a turn.
+const EVENTS_AT_ONCE: usize = 256;
+/// Requests of the replicator in one proposal.
+const REQUESTS_AT_ONCE: usize = 2000;
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+pub(super) enum Event {
+    Frame(Lane, Frame),
+    Reconnected(NodeId),
+    QuorumChanged,
+    /// The committed records of the metadata log up to this offset.
+    Records(Vec<Record>, Offset),
+    Propose(Proposal, oneshot::Sender<Reply>),
+    /// The controller's barrier ends at this offset; none if a write has failed.
+    Barrier(Option<Offset>),
+    Corrupt(PartitionKey),
+    Lag(oneshot::Sender<BTreeMap<NodeId, u64>>),
+    /// Counts from the start.
+    Tick(u64),
+}
+
+/// The steps from the election of a controller to its first decision.
+enum Role {
+    Follower,
+    /// It commits a barrier record, and then applies all before it.
+    Elected(Leadership, Option<Offset>),
+    Controller(Box<Deciding>),
+    /// A write has failed, so it starts over at the next tick.
+    Failed,
+}
+
+pub(super) struct Driver {
+    node: Node,
+    host: Arc<dyn Host>,
+    events: mpsc::Receiver<Event>,
+    metadata: Replicator,
+    data: Replicator,
+    role: Role,
+    /// The work of the present role.
+    commits: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
+    /// The replicators' requests on their way.
+    requests: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// Offsets of the metadata log, each with the partitions that this node has yet to lead by then.
+    unsettled: VecDeque<(Offset, Vec<PartitionKey>)>,
+    started: Instant,
+    timer: std::pin::Pin<Box<Sleep>>,
+}
+
+impl Driver {
+    pub(super) fn new(node: Node, host: Arc<dyn Host>, events: mpsc::Receiver<Event>) -> Driver {
+        let replicator = || {
+            let (config, registration) = (node.0.config.replication(), node.0.registration.clone());
+            Replicator::with_replicas(config, node.id(), registration, node.0.log.clone(), host.clone())
+        };
+        Driver {
+            metadata: replicator(),
+            data: replicator(),
+            node,
+            host,
+            events,
+            role: Role::Follower,
+            commits: FuturesUnordered::new(),
+            requests: FuturesUnordered::new(),
+            unsettled: VecDeque::new(),
+            started: Instant::now(),
+            timer: Box::pin(sleep(Duration::ZERO)),
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let error = poll_fn(|context| self.turn(context).err().map_or(Poll::Pending, Poll::Ready)).await;
+        self.node.fail(error);
+    }
+
+    fn turn(&mut self, context: &mut Context<'_>) -> Result<(), NodeError> {
+        let mut events = Vec::new();
+        if self.events.poll_recv_many(context, &mut events, EVENTS_AT_ONCE).is_ready()
+            && let Poll::Ready(Some(event)) = self.events.poll_recv(context)
+        {
+            events.push(event);
+            context.waker().wake_by_ref();
+        }
+        events.into_iter().try_for_each(|event| self.take(event))?;
+        let now = self.started.elapsed();
+        let (metadata, data) = (self.metadata.poll(context, now), self.data.poll(context, now));
+        let deadline = metadata.deadline.into_iter().chain(data.deadline).min();
+        self.dispatch(Lane::Metadata, metadata);
+        self.dispatch(Lane::Data, data);
+        self.settle();
+        while let Poll::Ready(Some(event)) = self.commits.poll_next_unpin(context) {
+            event.into_iter().try_for_each(|event| self.take(event))?;
+        }
+        while let Poll::Ready(Some(())) = self.requests.poll_next_unpin(context) {}
+        // A timer that fires too early costs less than one that is set at every turn.
+        if let Some(at) = deadline.map(|deadline| self.started + deadline) {
+            if at < self.timer.deadline() || self.timer.is_elapsed() {
+                self.timer.as_mut().reset(at);
+            }
+            if self.timer.poll_unpin(context).is_ready() {
+                context.waker().wake_by_ref();
+            }
+        }
+        if [self.metadata.standing(), self.data.standing()].contains(&Standing::Replaced) && self.is_member()
+        {
+            let id = self.node.id();
+            return Err(NodeError::Excluded(format!("another process has joined the cluster as node {id}")));
+        }
+        Ok(())
+    }
+
+    fn is_member(&self) -> bool {
+        self.node.0.quorum.state().members.contains_key(&self.node.id())
+    }
+
+    fn take(&mut self, event: Event) -> Result<(), NodeError> {
+        match event {
+            Event::Frame(Lane::Metadata, frame) => self.metadata.receive(frame),
+            Event::Frame(Lane::Data, frame) => self.data.receive(frame),
+            Event::Reconnected(peer) => {
+                [&mut self.metadata, &mut self.data].into_iter().for_each(|it| it.reconnected(peer))
+            }
+            Event::QuorumChanged => self.follow_quorum(),
+            Event::Records(records, end) => self.apply(&records, end)?,
+            Event::Propose(proposal, reply) => self.decide(proposal, Some(reply)),
+            Event::Barrier(None) => self.role = Role::Failed,
+            Event::Barrier(end) => {
+                if let Role::Elected(_, barrier) = &mut self.role {
+                    *barrier = end;
+                }
+                self.take_control();
+            }
+            Event::Corrupt(key) => self.data.report_corrupt(key),
+            Event::Lag(reply) => drop(reply.send(self.data.lag())),
+            Event::Tick(count) => match &self.role {
+                Role::Failed => self.change_role(self.metadata.leadership(METADATA)),
+                Role::Controller(deciding) => {
+                    duties::of_controller(&self.node, deciding, count)
+                        .into_iter()
+                        .for_each(|it| self.decide(it, None));
+                }
+                _ => {}
+            },
+        }
+        Ok(())
+    }
+
+    fn follow_quorum(&mut self) {
+        let changes = self.metadata.image().changes_to(&self.node.0.quorum.state().image);
+        for change in &changes {
+            if let Change::Node(id, node) = change
+                && self.metadata.image().incarnation(*id) != Some(node.registration.incarnation)
+            {
+                self.node.0.peers.restarted(*id, node.registration.incarnation);
+            }
+        }
+        self.metadata.apply(&changes);
+        self.host.apply(&[], &[METADATA]);
+    }
+
+    fn apply(&mut self, records: &[Record], end: Offset) -> Result<(), NodeError> {
+        let changes = {
+            let mut metadata = self.node.0.metadata.write().unwrap_or_else(PoisonError::into_inner);
+            metadata.end = end;
+            metadata.apply(records)?
+        };
+        let (mut partitions, mut elected) = (Vec::new(), Vec::new());
+        for change in &changes {
+            if let Change::Partition(key, assignment) = change {
+                partitions.push(*key);
+                elected
+                    .extend(assignment.iter().filter(|it| it.leader == Some(self.node.id())).map(|_| *key));
+            }
+        }
+        self.host.apply(records, &partitions);
+        self.data.apply(&changes);
+        if records.iter().any(|record| record.key == THROTTLE_KEY) {
+            let rate = self.node.metadata().get(THROTTLE_KEY);
+            self.data.set_move_rate(rate.or(Some(self.node.0.config.move_bytes_per_s)));
+        }
+        if self.data.standing() == Standing::Registered && !*self.node.0.is_registered.borrow() {
+            self.host.registered();
+            self.node.0.is_registered.send_replace(true);
+        }
+        self.unsettled.push_back((end, elected));
+        self.node.0.applied.send_replace(end);
+        self.take_control();
+        Ok(())
+    }
+
+    fn settle(&mut self) {
+        while let Some((end, keys)) = self.unsettled.front_mut() {
+            let is_done = |key: &mut PartitionKey| {
+                let leader = self.data.image().partitions.get(key).and_then(|it| it.leader);
+                leader != Some(self.node.id()) || self.data.leadership(*key).is_some()
+            };
+            while keys.pop_if(is_done).is_some() {}
+            if !keys.is_empty() {
+                return;
+            }
+            self.node.0.settled.send_replace(*end);
+            self.unsettled.pop_front();
+        }
+    }
+
+    fn dispatch(&mut self, lane: Lane, output: Output) {
+        for frame in output.frames {
+            if let Some(link) = self.node.0.peers.link(frame.to()) {
+                link.send(lane, frame);
+            }
+        }
+        for requests in output.requests.chunks(REQUESTS_AT_ONCE) {
+            self.requests.push(submit(self.node.clone(), lane, requests.to_vec()).boxed());
+        }
+        if let (Lane::Metadata, Some((_, leadership))) = (lane, output.leaderships.last()) {
+            self.change_role(leadership.clone());
+        }
+        if !output.leaderships.is_empty() {
+            self.host.lead(output.leaderships);
+        }
+    }
+
+    fn change_role(&mut self, leadership: Option<Leadership>) {
+        self.commits.clear();
+        self.role = Role::Follower;
+        if let Some(leadership) = leadership {
+            let barrier = Record::json(BARRIER_KEY.into(), Some(&self.node.id())).into_stored();
+            let ticket = leadership.append(barrier);
+            let end = async { Some(Event::Barrier(ticket.await.ok().and_then(|it| Some(it.first()?.end)))) };
+            self.commits.push(end.boxed());
+            self.role = Role::Elected(leadership, None);
+        }
+    }
+
+    fn take_control(&mut self) {
+        if let Role::Elected(leadership, Some(barrier)) = &self.role
+            && *self.node.0.applied.borrow() >= *barrier
+        {
+            tracing::info!(epoch = leadership.epoch().0, "this node is now the controller");
+            let (metadata, limit) = (self.node.metadata().clone(), self.node.0.log.limits().batch_bytes_max);
+            self.role = Role::Controller(Box::new(Deciding::new(leadership.clone(), metadata, limit)));
+        }
+    }
+
+    fn decide(&mut self, proposal: Proposal, reply: Option<oneshot::Sender<Reply>>) {
+        let Role::Controller(deciding) = &mut self.role else {
+            return reply.into_iter().for_each(|reply| drop(reply.send(Reply::Unavailable)));
+        };
+        let committing = deciding.decide(proposal).map(|outcome| {
+            let failure = matches!(outcome, Reply::Unknown).then_some(Event::Barrier(None));
+            let _ = reply.map(|reply| reply.send(outcome));
+            failure
+        });
+        self.commits.push(committing.boxed());
+    }
+}
+
+/// Tries to deliver a replicator's requests until the replicator repeats them.
+async fn submit(node: Node, lane: Lane, requests: Vec<Request>) {
+    let deadline = Instant::now() + node.0.config.replication().retry_after;
+    if lane == Lane::Metadata {
+        for request in requests {
+            let _ = node.command(Command::Decide(request), deadline).await;
+        }
+        return;
+    }
+    // A node that is still copying a compacted log lacks keys, and would delete replicas that it must keep.
+    while matches!(requests[..], [Request::Register { .. }]) && !node.is_in_sync() {
+        if Instant::now() >= deadline {
+            return;
+        }
+        sleep(RETRY_AFTER).await;
+    }
+    let _ = node.propose(&Proposal::of_requests(requests), deadline).await;
+}
+
+impl Node {
+    fn is_in_sync(&self) -> bool {
+        let (state, registration) = (self.0.quorum.state(), &self.0.registration);
+        state.image.incarnation(self.id()) == Some(registration.incarnation)
+            && state.is_in_sync(self.id(), registration.directory)
+    }
+}
+
+/// Passes the committed records of the metadata log to the driver, always up to the high watermark: a part of
+/// a compacted log is no state that the cluster ever had.
+pub(super) async fn read_metadata(node: Node) -> Result<(), NodeError> {
+    let (mut next, mut records) = (Offset(0), Vec::new());
+    loop {
+        // The replicator creates the replica, and may replace it.
+        let Ok(partition) = node.0.log.partition(METADATA_NAME) else {
+            sleep(RETRY_AFTER).await;
+            continue;
+        };
+        next = partition.describe().await.map_or(next, |info| next.max(info.local_start));
+        let error = loop {
+            let fetched =
+                match partition.fetch(next, FetchOptions { wait: true, ..FetchOptions::default() }).await {
+                    Ok(fetched) => fetched,
+                    Err(error) => break error,
+                };
+            records.extend(Record::read(&fetched.batches)?);
+            next = fetched.next;
+            if next >= fetched.end {
+                drop(fetched);
+                let _ = node.0.events.send(Event::Records(std::mem::take(&mut records), next)).await;
+            }
+        };
+        if let FetchError::Malformed { .. } = error {
+            return Err(NodeError::Metadata(format!("{error}; empty the data directory to copy it again")));
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}

@@ -1,0 +1,183 @@
+//! What nodes do unasked: each watches its peers, the Raft leader replaces a failed controller, and the
+//! controller replaces failed leaders.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use crate::controller::{Request, plan_moves};
+use crate::image::{Image, NodeId, PartitionKey};
+use crate::node::deciding::Deciding;
+use crate::node::driver::Event;
+use crate::node::health::{Health, TICK};
+use crate::node::messages::{Heartbeat, Proposal};
+use crate::node::records::{self, Record};
+use crate::node::{Node, NodeError};
+use crate::peer::link::{Link, LinkEvent};
+use crate::peer::transport::Rejection;
+use crate::quorum::state::Command;
+
+/// The replicas of the broker's own partitions, if there are that many nodes.
+const INTERNAL_REPLICAS: usize = 3;
+/// Preferred leaders are elected every so many ticks, once their node has responded for so long.
+const PREFER_EVERY_TICKS: u64 = 50;
+const PREFER_AFTER: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The requests that fence the nodes that have failed, and unfence those that are back.
+fn fencing(node: &Node, image: &Image, knows_it: fn(&Heartbeat) -> bool) -> Vec<Request> {
+    let decide = |(id, known): (&NodeId, &crate::image::Node)| {
+        let is_current = |beat: &Heartbeat| beat.incarnation == known.registration.incarnation;
+        match (node.health(*id), known.is_fenced) {
+            (Health::Dead, false) => Some(Request::Fence(*id)),
+            (Health::Alive(beat, _), false) if is_current(&beat) && beat.is_leaving => {
+                Some(Request::Fence(*id))
+            }
+            // Its process has ended, and the next one is slow to register.
+            (Health::Alive(beat, alive), false)
+                if !is_current(&beat) && alive >= node.0.config.failure_timeout() =>
+            {
+                Some(Request::Fence(*id))
+            }
+            (Health::Alive(beat, _), true) if is_current(&beat) && !beat.is_leaving && knows_it(&beat) => {
+                Some(Request::Unfence(*id))
+            }
+            _ => None,
+        }
+    };
+    image.nodes.iter().filter_map(decide).collect()
+}
+
+/// The proposals that the controller makes at a tick.
+pub(super) fn of_controller(node: &Node, deciding: &Deciding, tick: u64) -> Vec<Proposal> {
+    let (image, state) = (deciding.image(), node.0.quorum.state());
+    let mut requests = fencing(node, image, |beat| beat.is_fenced);
+    requests.iter().for_each(|request| tracing::info!(?request, "the state of a node has changed"));
+    let mut records = Vec::new();
+    if requests.is_empty() && tick.is_multiple_of(5) {
+        let removed = image.nodes.iter().filter(|(id, it)| it.is_draining && !state.members.contains_key(id));
+        requests.extend(removed.map(|(id, _)| Request::RemoveNode(*id)));
+        requests.extend(resize_internal(image));
+        let copy = records::members(&deciding.values);
+        let changed =
+            copy.keys().chain(state.members.keys()).filter(|id| copy.get(id) != state.members.get(id));
+        records.extend(changed.map(|id| Record::member(*id, state.members.get(id))));
+    }
+    if requests.is_empty() && tick.is_multiple_of(PREFER_EVERY_TICKS) && node.0.config.prefer_leaders {
+        requests.extend(preferred(node, image));
+    }
+    let proposals = [Proposal::of_requests(requests), Proposal::of_records(records)];
+    proposals.into_iter().filter(|it| !it.requests.is_empty() || !it.records.is_empty()).collect()
+}
+
+fn resize_internal(image: &Image) -> Vec<Request> {
+    let stays = |id: &NodeId| image.nodes.get(id).is_some_and(|node| !node.is_draining);
+    let wanted = image.nodes.keys().filter(|id| stays(id)).count().clamp(1, INTERNAL_REPLICAS);
+    let mut internal = image.partitions.range(..PartitionKey::new(PartitionKey::INTERNAL_TOPICS, 0));
+    if internal.all(|(_, it)| it.final_replicas().len() == wanted && it.final_replicas().iter().all(stays)) {
+        return Vec::new();
+    }
+    // Without enough live nodes, a later tick tries again.
+    let moves = plan_moves(image, |key| (key.topic < PartitionKey::INTERNAL_TOPICS).then_some(wanted));
+    moves.into_iter().flatten().map(|(key, target)| Request::Reassign(key, target)).collect()
+}
+
+fn preferred(node: &Node, image: &Image) -> Vec<Request> {
+    let is_steady = |id: NodeId| matches!(node.health(id), Health::Alive(_, alive) if alive >= PREFER_AFTER);
+    let misplaced = image.partitions.iter().filter(|(_, it)| {
+        it.replicas.first().is_some_and(|first| {
+            it.leader != Some(*first)
+                && it.target.is_none()
+                && it.isr.contains(first)
+                && image.is_alive(*first)
+                && is_steady(*first)
+        })
+    });
+    misplaced.map(|(key, _)| Request::ElectPreferred(*key)).collect()
+}
+
+/// Sends heartbeats, and passes the time on to the driver.
+pub(super) async fn tick(node: Node) -> Result<(), NodeError> {
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for count in 0.. {
+        ticks.tick().await;
+        node.0.peers.tick();
+        let is_isolated = is_isolated(&node);
+        if node.0.is_isolated.send_if_modified(|before| std::mem::replace(before, is_isolated) != is_isolated)
+        {
+            tracing::info!(is_isolated, "the contact with the cluster has changed");
+        }
+        if let Some(reason) = node.0.quorum.failure() {
+            return Err(NodeError::Quorum(node.0.log.ended().map_or(reason, |halted| halted.to_string())));
+        }
+        let _ = node.0.events.try_send(Event::Tick(count));
+    }
+    Ok(())
+}
+
+/// Whether most voters are silent, or a node with newer metadata says that this one is fenced.
+fn is_isolated(node: &Node) -> bool {
+    let (voters, applied) = (node.0.quorum.voters(), *node.0.applied.borrow());
+    let healths: Vec<_> = voters.iter().map(|id| node.health(*id)).collect();
+    let knows_better = |health: &Health| matches!(health, Health::Alive(it, _) if it.has_fenced_caller && it.applied > applied);
+    2 * healths.iter().filter(|health| matches!(health, Health::Dead)).count() >= voters.len().max(1)
+        || healths.iter().any(knows_better)
+}
+
+/// Keeps a link to each other member, and tells the driver of changes in the quorum.
+pub(super) async fn follow_quorum(node: Node) -> Result<(), NodeError> {
+    let mut states = node.0.quorum.state.clone();
+    loop {
+        let mut members = states.borrow_and_update().members.clone();
+        members.remove(&node.id());
+        node.0.peers.connect(&members, |peer, address| {
+            let own = std::sync::Arc::downgrade(&node.0);
+            Link::start(node.0.dialer.clone(), peer, address, move |event| {
+                own.upgrade().into_iter().for_each(|shared| report(&Node(shared), peer, &event));
+            })
+        });
+        let _ = node.0.events.send(Event::QuorumChanged).await;
+        if states.changed().await.is_err() {
+            // Raft has stopped, which the next tick reports.
+            return Ok(());
+        }
+    }
+}
+
+fn report(node: &Node, peer: NodeId, event: &LinkEvent<'_>) {
+    match event {
+        LinkEvent::Reconnected => drop(node.0.events.try_send(Event::Reconnected(peer))),
+        LinkEvent::Failed(error) => match Rejection::of(error) {
+            Some(Rejection::Removed) => node.fail(NodeError::Excluded(error.to_string())),
+            _ => node.0.peers.failed(peer, error.to_string()),
+        },
+    }
+}
+
+/// On the Raft leader, fences failed nodes in the quorum, which elects another controller if need be.
+pub(super) async fn watch_controller(node: Node) -> Result<(), NodeError> {
+    loop {
+        sleep(TICK).await;
+        if node.0.quorum.is_leader() {
+            for request in fencing(&node, &node.0.quorum.state().image, |beat| beat.is_fenced_in_quorum) {
+                let _ = node.command(Command::Decide(request), Instant::now() + STEP_TIMEOUT).await;
+            }
+        }
+    }
+}
+
+/// On the Raft leader, adds, promotes and removes Raft's members.
+pub(super) async fn adjust_membership(node: Node) -> Result<(), NodeError> {
+    loop {
+        sleep(TICK).await;
+        if node.0.quorum.is_leader() {
+            let directory = |id| {
+                if let Health::Alive(beat, _) = node.health(id) { Some((id, beat.directory)) } else { None }
+            };
+            let directories: BTreeMap<_, _> = node.members().into_keys().filter_map(directory).collect();
+            let _ = timeout(STEP_TIMEOUT, node.0.quorum.adjust_membership(&directories)).await;
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Changes to the directory of a node that is not running. Each can be repeated after a crash.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use thalweg::{LeaderEpoch, Log};
+
+use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
+use crate::node::deciding::batches;
+use crate::node::identity::{ClusterId, Identity, Stage, unusable};
+use crate::node::records::{FORMAT, FORMAT_KEY, Metadata, Record};
+use crate::node::{METADATA_NAME, Member, NodeError};
+use crate::quorum::{self, state::Seed};
+
+/// Metadata that was restored may be behind, so its epochs leap past any that were given out since.
+const EPOCH_LEAP: u32 = 10_000;
+const BATCH_BYTES: usize = 512 << 10;
+
+/// A data directory on its way to be the only node of a new cluster. It does not start until that is finished.
+#[derive(Debug)]
+pub struct Founding {
+    data_dir: PathBuf,
+    identity: Identity,
+}
+
+impl Founding {
+    /// Marks the directory.
+    ///
+    /// # Errors
+    /// [`NodeError::Directory`] if it is a node already.
+    pub fn begin(log: &Log, data_dir: &Path, node: NodeId, cluster_id: &str) -> Result<Founding, NodeError> {
+        if let Some(known) = Identity::load(data_dir)?.filter(|known| known.stage != Stage::Incomplete) {
+            let reason = format!("it is already node {} of cluster {}", known.node, known.cluster.id);
+            return Err(unusable(data_dir, reason));
+        }
+        let cluster = ClusterId { id: cluster_id.to_owned(), founder: log.identity(), generation: 0 };
+        let identity = Identity { node, cluster, stage: Stage::Incomplete };
+        identity.save(data_dir)?;
+        Ok(Founding { data_dir: data_dir.to_owned(), identity })
+    }
+
+    /// Assigns all partitions to this node, and appends the broker's `records`. Each partition comes with its
+    /// topic's `min.insync.replicas` and the last leader epoch that clients may have seen.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub fn finish(
+        mut self,
+        log: &Log,
+        member: Member,
+        partitions: &[(PartitionKey, usize, LeaderEpoch)],
+        records: Vec<Record>,
+    ) -> Result<(), NodeError> {
+        let (before, id) = (Metadata::read(log)?, self.identity.node);
+        let mut image = crate::image::Image::default();
+        let registration = Registration::new(log.identity(), 0, None);
+        image.apply(&Change::Node(id, Node { registration, is_fenced: false, is_draining: false }));
+        for (key, min_isr, seen) in partitions {
+            let restored = before.image.partitions.get(key).map_or(0, |it| it.epoch.0 + EPOCH_LEAP);
+            let epoch = LeaderEpoch(seen.0.max(restored) + 1);
+            image
+                .partitions
+                .insert(*key, Assignment { epoch, ..Assignment::new(vec![id], vec![id], *min_isr) });
+        }
+        let mut all = vec![Record::json(FORMAT_KEY.into(), Some(&FORMAT))];
+        all.extend(before.image.changes_to(&image).iter().map(Record::of).chain(records));
+        self.identity.stage =
+            Stage::Founder(Seed { members: BTreeMap::from([(id, member)]), epoch: append(log, all)? });
+        self.identity.save(&self.data_dir)
+    }
+}
+
+/// Appends to the metadata log in an epoch of its own. Returns the next epoch.
+fn append(log: &Log, records: Vec<Record>) -> Result<LeaderEpoch, NodeError> {
+    let partition = log.partition(METADATA_NAME).map_err(NodeError::metadata)?;
+    let replica = partition.to_replica().wait().map_err(NodeError::metadata)?;
+    let epoch = LeaderEpoch(replica.describe().wait().map_or(0, |info| info.epoch.0) + 1);
+    for batch in batches(records, BATCH_BYTES) {
+        replica.write(epoch).append(batch).submit().wait().map_err(NodeError::metadata)?;
+    }
+    Ok(LeaderEpoch(epoch.0 + 1))
+}
+
+/// Makes this node the only voter of a new quorum, and its copy of the metadata log the truth. The members
+/// stay, and rejoin when they run. `records` adds the broker's changes. Returns the members.
+///
+/// # Errors
+/// [`NodeError`].
+pub fn recover_quorum(
+    log: &Log,
+    data_dir: &Path,
+    records: impl FnOnce(&Metadata) -> Vec<Record>,
+) -> Result<BTreeMap<NodeId, Member>, NodeError> {
+    let identity = Identity::load(data_dir)?;
+    let mut identity = identity.ok_or_else(|| unusable(data_dir, "it is not a node of a cluster"))?;
+    let metadata = Metadata::read(log)?;
+    let members = metadata.members();
+    if !members.contains_key(&identity.node)
+        || matches!(identity.stage, Stage::Incomplete | Stage::Superseded)
+    {
+        return Err(unusable(data_dir, "it has no complete copy of the metadata log; use another node"));
+    }
+    let mut all = records(&metadata);
+    for (key, before) in metadata.image.partitions {
+        let (epoch, version) = (LeaderEpoch(before.epoch.0 + EPOCH_LEAP), before.version + 1);
+        all.push(Record::of(&Change::Partition(key, Some(Assignment { epoch, version, ..before }))));
+    }
+    let epoch = append(log, all)?;
+    identity.cluster.generation += 1;
+    identity.stage = Stage::Founder(Seed { members: members.clone(), epoch });
+    identity.save(data_dir)?;
+    Ok(members)
+}
+
+/// Deletes the Raft log, and on request the metadata log.
+pub(super) async fn forget_quorum(log: &Log, with_metadata: bool) -> Result<(), NodeError> {
+    for partition in log.partitions() {
+        if partition.name().starts_with(quorum::PARTITIONS)
+            || (with_metadata && partition.name() == METADATA_NAME)
+        {
+            log.start_delete(partition.name())
+                .map_err(NodeError::metadata)?
+                .await
+                .map_err(NodeError::metadata)?;
+        }
+    }
+    Ok(())
+}
+
+/// Keeps a node's directory from rejoining its cluster, because a repair may remove records that it has
+/// acknowledged. Does nothing to the directory of a single broker.
+///
+/// # Errors
+/// [`NodeError::Directory`].
+pub fn mark_repaired(data_dir: &Path) -> Result<(), NodeError> {
+    let Some(identity) = Identity::load(data_dir)? else { return Ok(()) };
+    Identity { stage: Stage::Repaired, ..identity }.save(data_dir)
+}
+
+/// Marks a directory that was rebuilt from a cluster's object store: it needs [`Founding`] before it starts.
+///
+/// # Errors
+/// [`NodeError::Directory`].
+pub fn mark_recovered(log: &Log, data_dir: &Path) -> Result<(), NodeError> {
+    Founding::begin(log, data_dir, 0, "").map(drop)
+}

@@ -1,0 +1,130 @@
+//! The links to the other members, and who responds to heartbeats.
+//!
+//! A peer counts as alive only by round trips, so a one-way partition fails over too. Silence is counted in
+//! this node's own ticks: a node that was paused does not take all others for dead.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use crate::image::NodeId;
+use crate::node::Member;
+use crate::node::messages::{Call, Heartbeat, Reply};
+use crate::peer::link::Link;
+
+pub(super) const TICK: Duration = Duration::from_millis(100);
+/// Heartbeats are sent every so many ticks.
+const HEARTBEAT_TICKS: u32 = 2;
+
+struct Peer {
+    link: Arc<Link>,
+    /// Since its last response.
+    silent_ticks: u32,
+    /// Since it was last silent or restarted.
+    alive_ticks: u32,
+    last: Option<Heartbeat>,
+    /// The heartbeat in flight, and its age.
+    asked: Option<(oneshot::Receiver<Reply>, u32)>,
+    /// Why it can't be reached, as last logged.
+    trouble: Option<String>,
+}
+
+pub(super) struct Peers {
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    timeout_ticks: u32,
+}
+
+/// What a node knows of a peer.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Health {
+    /// It has responded within the failure timeout, and its process has done so for this long.
+    Alive(Heartbeat, Duration),
+    /// It has had less than the failure timeout to respond.
+    Unknown,
+    /// It is silent, or no member.
+    Dead,
+}
+
+impl Peers {
+    pub(super) fn new(failure_timeout: Duration) -> Peers {
+        let timeout_ticks = (failure_timeout.as_millis() / TICK.as_millis()) as u32;
+        Peers { peers: Mutex::default(), timeout_ticks }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps a link to each of `members`, and to no other node.
+    pub(super) fn connect(&self, members: &BTreeMap<NodeId, Member>, start: impl Fn(NodeId, String) -> Link) {
+        let mut peers = self.lock();
+        peers.retain(|node, peer| members.get(node).is_some_and(|it| it.wal == peer.link.address()));
+        for (node, member) in members {
+            peers.entry(*node).or_insert_with(|| {
+                let link = Arc::new(start(*node, member.wal.clone()));
+                Peer { link, silent_ticks: 0, alive_ticks: 0, last: None, asked: None, trouble: None }
+            });
+        }
+    }
+
+    pub(super) fn disconnect(&self) {
+        self.lock().clear();
+    }
+
+    pub(super) fn link(&self, node: NodeId) -> Option<Arc<Link>> {
+        self.lock().get(&node).map(|peer| peer.link.clone())
+    }
+
+    /// A node has registered a new start, so what was known of its earlier one no longer counts.
+    pub(super) fn restarted(&self, node: NodeId, incarnation: u64) {
+        let is_outdated = |peer: &&mut Peer| peer.last.is_none_or(|last| last.incarnation != incarnation);
+        if let Some(peer) = self.lock().get_mut(&node).filter(is_outdated) {
+            (peer.silent_ticks, peer.alive_ticks, peer.last) = (0, 0, None);
+        }
+    }
+
+    /// Logs why a peer can't be reached, once for each reason.
+    pub(super) fn failed(&self, node: NodeId, reason: String) {
+        if let Some(peer) = self.lock().get_mut(&node).filter(|peer| peer.trouble.as_ref() != Some(&reason)) {
+            tracing::warn!(node, address = peer.link.address(), reason, "cannot connect to a node; retrying");
+            peer.trouble = Some(reason);
+        }
+    }
+
+    pub(super) fn trouble(&self, node: NodeId) -> Option<String> {
+        self.lock().get(&node)?.trouble.clone()
+    }
+
+    /// Collects responses and sends the heartbeats that are due.
+    pub(super) fn tick(&self) {
+        for peer in self.lock().values_mut() {
+            peer.silent_ticks = peer.silent_ticks.saturating_add(1);
+            peer.alive_ticks =
+                if peer.silent_ticks < self.timeout_ticks { peer.alive_ticks.saturating_add(1) } else { 0 };
+            match peer.asked.take().map(|(mut reply, age)| (reply.try_recv(), reply, age)) {
+                Some((Ok(Reply::Heartbeat(heartbeat)), ..)) => {
+                    if peer.last.is_none_or(|last| last.incarnation != heartbeat.incarnation) {
+                        peer.alive_ticks = 0;
+                    }
+                    (peer.silent_ticks, peer.last, peer.trouble) = (0, Some(heartbeat), None);
+                }
+                Some((Err(TryRecvError::Empty), _, age)) if age >= self.timeout_ticks => peer.link.reset(),
+                Some((Err(TryRecvError::Empty), reply, age)) => peer.asked = Some((reply, age + 1)),
+                _ => {}
+            }
+            if peer.asked.is_none() && peer.silent_ticks + 1 >= HEARTBEAT_TICKS {
+                peer.asked = Some((peer.link.call(Call::Heartbeat), 0));
+            }
+        }
+    }
+
+    pub(super) fn health(&self, node: NodeId) -> Health {
+        match self.lock().get(&node).filter(|peer| peer.silent_ticks < self.timeout_ticks) {
+            Some(Peer { last: Some(last), alive_ticks, .. }) => Health::Alive(*last, TICK * *alive_ticks),
+            Some(_) => Health::Unknown,
+            None => Health::Dead,
+        }
+    }
+}

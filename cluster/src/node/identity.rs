@@ -1,0 +1,98 @@
+//! The file that says which cluster a data directory belongs to.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::image::NodeId;
+use crate::node::NodeError;
+use crate::quorum::state::Seed;
+
+const FILE: &str = "cluster.json";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterId {
+    /// As clients see it.
+    pub id: String,
+    /// The identity of the first node's directory. The remote manifest has it as its owner.
+    pub founder: u128,
+    /// How often the quorum was rebuilt.
+    pub generation: u32,
+}
+
+/// The addresses at which others reach a node, each `host:port`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Member {
+    /// Its first listener for clients.
+    pub kafka: String,
+    /// Its replication listener.
+    pub wal: String,
+    /// Its Raft listener.
+    pub raft: String,
+}
+
+impl Member {
+    /// A member with these addresses.
+    pub fn new(kafka: impl Into<String>, wal: impl Into<String>, raft: impl Into<String>) -> Member {
+        Member { kafka: kafka.into(), wal: wal.into(), raft: raft.into() }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Stage {
+    /// `cluster init` has to complete the directory.
+    Incomplete,
+    /// The next start founds the quorum.
+    Founder(Seed),
+    Member,
+    /// The quorum was rebuilt elsewhere. The next start deletes the Raft log and the metadata log.
+    Superseded,
+    /// A repair may have removed records that this node has acknowledged.
+    Repaired,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Identity {
+    pub node: NodeId,
+    pub cluster: ClusterId,
+    pub stage: Stage,
+}
+
+/// Whether a data directory belongs to a cluster.
+#[must_use]
+pub fn is_node(data_dir: &Path) -> bool {
+    data_dir.join(FILE).exists()
+}
+
+pub(super) fn unusable(data_dir: &Path, reason: impl ToString) -> NodeError {
+    NodeError::Directory(data_dir.to_owned(), reason.to_string())
+}
+
+impl Identity {
+    pub(super) fn load(data_dir: &Path) -> Result<Option<Identity>, NodeError> {
+        let path = data_dir.join(FILE);
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(unusable(&path, error)),
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| unusable(&path, error)),
+        }
+    }
+
+    /// Replaces the file atomically and durably.
+    pub(super) fn save(&self, data_dir: &Path) -> Result<(), NodeError> {
+        let (path, draft) = (data_dir.join(FILE), data_dir.join(FILE).with_extension("new"));
+        let write = || {
+            let mut file = File::create(&draft)?;
+            file.write_all(&serde_json::to_vec_pretty(self)?)?;
+            file.sync_all()?;
+            fs::rename(&draft, &path)?;
+            File::open(data_dir)?.sync_all()
+        };
+        write().map_err(|error| unusable(&path, error))
+    }
+}

@@ -1,0 +1,113 @@
+//! The requests between nodes, and their responses.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thalweg::Offset;
+
+use crate::controller::{Refusal, Request};
+use crate::image::NodeId;
+use crate::node::Record;
+use crate::quorum::state::Command;
+
+/// The largest request or response.
+pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// The replicator that a frame is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Metadata = 0,
+    Data = 1,
+}
+
+/// A conditional change of the metadata. Any node can make one; the controller decides it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Proposal {
+    /// Nothing changes unless these keys have these values.
+    pub expected: Vec<(String, Option<Bytes>)>,
+    /// Each is decided by itself.
+    pub requests: Vec<Request>,
+    /// They are written with the requests' changes, atomically, unless a request is refused.
+    pub records: Vec<Record>,
+    /// Every key that starts with one of these is deleted with the records.
+    pub delete_prefixes: Vec<String>,
+    /// Whether the records count as written only if this proposal is known to have written them. Otherwise
+    /// it is enough, after a lost response, that the keys have their values.
+    pub is_exclusive: bool,
+}
+
+impl Proposal {
+    /// A proposal of these requests alone.
+    #[must_use]
+    pub fn of_requests(requests: Vec<Request>) -> Proposal {
+        Proposal { requests, ..Proposal::default() }
+    }
+
+    /// A proposal of these records alone.
+    #[must_use]
+    pub fn of_records(records: Vec<Record>) -> Proposal {
+        Proposal { records, ..Proposal::default() }
+    }
+}
+
+/// What the controller made of a proposal.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The metadata up to here is committed, and includes the proposal's changes.
+    pub end: Offset,
+    /// The requests that were refused, by their index.
+    pub refusals: BTreeMap<usize, Refusal>,
+    /// A key had another value than expected, so nothing changed.
+    pub is_conflict: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Call {
+    Heartbeat,
+    /// To the controller.
+    Propose(Proposal),
+    /// To the Raft leader.
+    Quorum(Command),
+    /// Responds once the node has applied the metadata up to here, and leads what that gives it.
+    Settle(Offset),
+    Report,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Heartbeat(Heartbeat),
+    Decided(Outcome),
+    Report(Report),
+    Done,
+    Refused(String),
+    /// The node does not have the role, and has done nothing.
+    Unavailable,
+    /// The request may or may not have taken effect.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Heartbeat {
+    pub directory: u128,
+    pub incarnation: u64,
+    pub applied: Offset,
+    /// It is shutting down, or its engine has halted.
+    pub is_leaving: bool,
+    /// Whether it knows that it is fenced, in the metadata and in the quorum. Only then is it unfenced, so
+    /// that an old heartbeat can't undo a controlled shutdown.
+    pub is_fenced: bool,
+    pub is_fenced_in_quorum: bool,
+    /// Whether its metadata has the caller as fenced.
+    pub has_fenced_caller: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub applied: Offset,
+    pub digest: u32,
+    /// The records that each follower lacks of the partitions that the node leads.
+    pub lag: BTreeMap<NodeId, u64>,
+}

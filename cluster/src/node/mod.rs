@@ -1,0 +1,43 @@
+//! A running node of a cluster: it connects the quorum, the controller and replication to sockets and clocks.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `identity` | The file that says which cluster a data directory belongs to. |
+//! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
+//! | `running` | Starts and stops the node. |
+//! | `handle` | What the broker calls. |
+//! | `driver` | The task that owns the replicators and applies the metadata log. |
+//! | `deciding` | The controller's side of a change of the metadata. |
+//! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
+//! | `server` | Responds to other nodes. |
+
+mod deciding;
+mod driver;
+mod duties;
+mod error;
+mod founding;
+mod handle;
+mod health;
+mod identity;
+pub(crate) mod messages;
+mod records;
+mod running;
+mod server;
+mod status;
+
+pub use error::{ChangeError, NodeError};
+pub use founding::{Founding, mark_recovered, mark_repaired, recover_quorum};
+pub use handle::{Host, Node};
+pub(crate) use identity::ClusterId;
+pub use identity::{Member, is_node};
+pub use messages::{Outcome, Proposal};
+pub use records::{Metadata, Record};
+pub use running::RunningNode;
+pub use status::{ClusterStatus, NodeState, NodeStatus};
+
+use crate::image::PartitionKey;
+
+/// The metadata log. Raft decides who leads it, and that node is the controller.
+pub const METADATA: PartitionKey = PartitionKey { topic: 1, index: 0 };
+/// The name of the metadata log in the engine.
+pub const METADATA_NAME: &str = "broker/metadata";

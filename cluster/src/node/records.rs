@@ -1,0 +1,218 @@
+//! The metadata log's records, and the state that they add up to. `docs/format.md` lists the keys.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thalweg::{BatchView, FetchOptions, Log, Offset};
+
+use crate::image::{Change, Image, NodeId, PartitionKey};
+use crate::node::{METADATA_NAME, Member, NodeError};
+
+/// The keys of the cluster itself start with this. All others are the broker's.
+const OWN: &str = "replication/";
+pub(super) const FORMAT_KEY: &str = "replication/format";
+pub(super) const BARRIER_KEY: &str = "replication/controller";
+pub(super) const THROTTLE_KEY: &str = "replication/throttle";
+const MEMBERS: &str = "replication/member/";
+const NODES: &str = "replication/node/";
+const PARTITIONS: &str = "replication/partition/";
+/// The feature level: a node refuses a log with a higher one.
+pub(super) const FORMAT: u32 = 1;
+
+/// A key of the metadata log gets a value in JSON, or is deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Record {
+    /// The key.
+    pub key: String,
+    /// None deletes the key.
+    pub value: Option<Bytes>,
+}
+
+impl Record {
+    /// A record with these fields.
+    pub fn new(key: impl Into<String>, value: Option<Bytes>) -> Record {
+        Record { key: key.into(), value }
+    }
+
+    /// The record that sets the throttle of reassignments on all nodes, bytes/s. None restores their settings.
+    #[must_use]
+    pub fn throttle(bytes_per_s: Option<u64>) -> Record {
+        Record::json(THROTTLE_KEY.into(), bytes_per_s.as_ref())
+    }
+
+    /// Whether the key is one of the cluster's own, and not the broker's.
+    #[must_use]
+    pub fn is_of_cluster(key: &str) -> bool {
+        key.starts_with(OWN)
+    }
+
+    pub(super) fn json(key: String, value: Option<&impl Serialize>) -> Record {
+        let encode = |value| serde_json::to_vec(value).expect("metadata values serialize to JSON").into();
+        Record { key, value: value.map(encode) }
+    }
+
+    pub(super) fn member(node: NodeId, member: Option<&Member>) -> Record {
+        Record::json(format!("{MEMBERS}{node}"), member)
+    }
+
+    pub(super) fn of(change: &Change) -> Record {
+        match change {
+            Change::Node(id, node) => Record::json(format!("{NODES}{id}"), Some(node)),
+            Change::NodeRemoved(id) => Record::new(format!("{NODES}{id}"), None),
+            Change::Partition(key, assignment) => {
+                Record::json(format!("{PARTITIONS}{key}"), assignment.as_ref())
+            }
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + 32
+    }
+
+    fn parse<T: DeserializeOwned>(&self) -> Result<Option<T>, NodeError> {
+        let value = self.value.as_ref().map(|value| serde_json::from_slice(value));
+        value.transpose().map_err(|error| self.malformed(error))
+    }
+
+    fn malformed(&self, reason: impl std::fmt::Display) -> NodeError {
+        NodeError::Metadata(format!("key {:?}: {reason}; was it written by a newer version?", self.key))
+    }
+
+    /// The change of the image, if it is one.
+    fn change(&self) -> Result<Option<Change>, NodeError> {
+        if let Some(id) = self.key.strip_prefix(NODES) {
+            let id = id.parse().map_err(|error| self.malformed(error))?;
+            return Ok(Some(self.parse()?.map_or(Change::NodeRemoved(id), |node| Change::Node(id, node))));
+        }
+        if self.key == FORMAT_KEY && self.parse()? != Some(FORMAT) {
+            return Err(self.malformed(format_args!("this version knows only format {FORMAT}")));
+        }
+        let Some(name) = self.key.strip_prefix(PARTITIONS) else { return Ok(None) };
+        let key = name.split_once('-').and_then(|(topic, index)| {
+            Some(PartitionKey::new(u128::from_str_radix(topic, 16).ok()?, index.parse().ok()?))
+        });
+        Ok(Some(Change::Partition(
+            key.ok_or_else(|| self.malformed("it names no partition"))?,
+            self.parse()?,
+        )))
+    }
+
+    pub(super) fn into_stored(self) -> thalweg::Record {
+        thalweg::Record { key: Some(self.key.into()), value: self.value, ..thalweg::Record::default() }
+    }
+
+    /// The records of fetched batches, copied so that they do not pin the tail cache.
+    pub(super) fn read(batches: &[BatchView]) -> Result<Vec<Record>, NodeError> {
+        let records = batches.iter().flat_map(BatchView::records).map(|record| {
+            let record = record.map_err(NodeError::metadata)?;
+            let key = str::from_utf8(record.key().unwrap_or_default()).map_err(NodeError::metadata)?;
+            Ok(Record::new(key, record.value().map(Bytes::copy_from_slice)))
+        });
+        records.collect()
+    }
+}
+
+/// The metadata up to some offset of its log.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Metadata {
+    /// The nodes and the partitions.
+    pub image: Image,
+    /// The value of every other key.
+    pub values: BTreeMap<String, Bytes>,
+    /// The offset after the last record applied.
+    pub end: Offset,
+}
+
+impl Metadata {
+    /// Reads all of the metadata log of a node that is not running, including what may not be committed.
+    ///
+    /// # Errors
+    /// [`NodeError::Metadata`].
+    pub fn read(log: &Log) -> Result<Metadata, NodeError> {
+        let mut metadata = Metadata::default();
+        let Ok(partition) = log.partition(METADATA_NAME) else { return Ok(metadata) };
+        let Some(info) = partition.describe().wait() else { return Err(NodeError::metadata("it is closed")) };
+        // A read-only engine refuses this for a plain partition, which needs no more than a plain fetch.
+        let replica = partition.to_replica().wait().ok();
+        metadata.end = info.local_start;
+        while metadata.end < info.log_end {
+            let fetching = match &replica {
+                Some(replica) => replica.fetch(metadata.end, FetchOptions::default()),
+                None => partition.fetch(metadata.end, FetchOptions::default()),
+            };
+            let fetched = fetching.wait().map_err(NodeError::metadata)?;
+            metadata.apply(&Record::read(&fetched.batches)?)?;
+            if std::mem::replace(&mut metadata.end, fetched.next) >= fetched.next {
+                break;
+            }
+        }
+        Ok(metadata)
+    }
+
+    /// Applies records, and returns the changes of the image among them.
+    pub(super) fn apply(&mut self, records: &[Record]) -> Result<Vec<Change>, NodeError> {
+        let mut changes = Vec::new();
+        for record in records {
+            match record.change()? {
+                Some(change) => {
+                    self.image.apply(&change);
+                    changes.push(change);
+                }
+                None => set(&mut self.values, record),
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Every key with its value.
+    pub fn records(&self) -> impl Iterator<Item = Record> {
+        let image = Image::default().changes_to(&self.image).into_iter().map(|change| Record::of(&change));
+        self.values.iter().map(|(key, value)| Record::new(key, Some(value.clone()))).chain(image)
+    }
+
+    /// A checksum of all keys and values. Nodes at the same offset have the same.
+    #[must_use]
+    pub fn digest(&self) -> u32 {
+        self.records().fold(0, |crc, Record { key, value }| {
+            crc32c::crc32c_append(crc32c::crc32c_append(crc, key.as_bytes()), &value.unwrap_or_default())
+        })
+    }
+
+    /// The log's copy of the quorum's member list.
+    pub(super) fn members(&self) -> BTreeMap<NodeId, Member> {
+        members(&self.values)
+    }
+
+    /// The value of a key, if it has one of this type.
+    #[must_use]
+    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_slice(self.values.get(key)?).ok()
+    }
+}
+
+pub(super) fn set(values: &mut BTreeMap<String, Bytes>, record: &Record) {
+    match &record.value {
+        Some(value) => values.insert(record.key.clone(), value.clone()),
+        None => values.remove(&record.key),
+    };
+}
+
+pub(super) fn with_prefix<'a>(
+    values: &'a BTreeMap<String, Bytes>,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a String, &'a Bytes)> {
+    let from = values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    from.take_while(move |(key, _)| key.starts_with(prefix))
+}
+
+pub(super) fn members(values: &BTreeMap<String, Bytes>) -> BTreeMap<NodeId, Member> {
+    let parse = |(key, value): (&String, &Bytes)| {
+        Some((key[MEMBERS.len()..].parse().ok()?, serde_json::from_slice(value).ok()?))
+    };
+    with_prefix(values, MEMBERS).filter_map(parse).collect()
+}

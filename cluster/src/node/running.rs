@@ -1,0 +1,235 @@
+//! Starts and stops a node.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use thalweg::{Log, Offset};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::config::ClusterConfig;
+use crate::controller::Request;
+use crate::image::{NodeId, Registration};
+use crate::node::driver::{Driver, Event, read_metadata};
+use crate::node::founding::forget_quorum;
+use crate::node::handle::Shared;
+use crate::node::health::{Health, Peers, TICK};
+use crate::node::identity::{Identity, Stage, unusable};
+use crate::node::{ChangeError, Host, Node, NodeError, Proposal, duties, server};
+use crate::peer::tls::Tls;
+use crate::peer::transport::{Dialer, Transport};
+use crate::quorum::Quorum;
+use crate::quorum::state::Command;
+
+/// Frames and requests that may wait for the driver. Their senders' windows bound their bytes.
+const EVENTS_MAX: usize = 1024;
+/// The longest that each step of a controlled shutdown may take.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+const REMIND_EVERY: Duration = Duration::from_secs(10);
+
+/// A node with its tasks. Dropping it stops them as a crash would.
+pub struct RunningNode {
+    node: Node,
+    /// Until the node has a host.
+    events: Option<mpsc::Receiver<Event>>,
+    tasks: JoinSet<()>,
+}
+
+async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
+    TcpListener::bind(address).await.map_err(|error| NodeError::Listen(address, Arc::new(error)))
+}
+
+impl RunningNode {
+    /// Starts Raft and the listeners. An empty directory waits here until a cluster contacts it. `listeners`
+    /// are the hosts and ports that clients are to use.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn open(
+        id: NodeId,
+        config: ClusterConfig,
+        log: &Log,
+        data_dir: &Path,
+        listeners: Vec<(String, u16)>,
+    ) -> Result<RunningNode, NodeError> {
+        config.validate()?;
+        let (wal, raft) = (bind(config.wal_address).await?, bind(config.raft_address).await?);
+        let tls = config.tls.as_ref().map(|tls| Tls::open(tls, id)).transpose()?;
+        let (directory, allow_plaintext) = (log.identity(), config.allow_plaintext);
+        let transport = Arc::new(Transport { node: id, directory, tls, allow_plaintext });
+        let identity = prepare(log, data_dir, &transport, &wal).await?;
+        let dialer = Dialer { transport, cluster: identity.cluster.clone() };
+        let quorum = Quorum::start(log, dialer.clone(), config.failure_timeout()).await?;
+        if let Stage::Founder(seed) = identity.stage.clone() {
+            quorum.found(id, directory, seed).await?;
+        }
+        if identity.stage != Stage::Member {
+            Identity { stage: Stage::Member, ..identity }.save(data_dir)?;
+        }
+        let incarnation = getrandom::u64().map_err(|error| unusable(data_dir, error))?;
+        let (events, queued) = mpsc::channel(EVENTS_MAX);
+        let node = Node(Arc::new(Shared {
+            id,
+            data_dir: data_dir.to_owned(),
+            log: log.clone(),
+            registration: Registration {
+                listeners,
+                ..Registration::new(directory, incarnation, config.rack.clone())
+            },
+            dialer,
+            quorum,
+            peers: Peers::new(config.failure_timeout()),
+            config,
+            events,
+            metadata: Default::default(),
+            applied: watch::Sender::new(Offset(0)),
+            settled: watch::Sender::new(Offset(0)),
+            is_registered: watch::Sender::new(false),
+            is_isolated: watch::Sender::new(false),
+            is_stopping: false.into(),
+            failure: watch::Sender::new(None),
+        }));
+        let mut running = RunningNode { node: node.clone(), events: Some(queued), tasks: JoinSet::new() };
+        running.spawn(server::listen(node.clone(), wal, false));
+        running.spawn(server::listen(node, raft, true));
+        Ok(running)
+    }
+
+    /// The handle for other tasks.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = Result<(), NodeError>> + Send + 'static) {
+        let node = self.node.clone();
+        self.tasks.spawn(async move { task.await.unwrap_or_else(|error| node.fail(error)) });
+    }
+
+    /// Starts replication, and waits until the node has caught up with the metadata and has registered. That
+    /// takes until a majority of the voters runs.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn join(&mut self, host: Arc<dyn Host>) -> Result<(), NodeError> {
+        let node = self.node.clone();
+        if let Some(events) = self.events.take() {
+            let driver = Driver::new(node.clone(), host, events);
+            self.tasks.spawn(driver.run());
+            self.spawn(read_metadata(node.clone()));
+            self.spawn(duties::follow_quorum(node.clone()));
+            self.spawn(duties::tick(node.clone()));
+            self.spawn(duties::watch_controller(node.clone()));
+            self.spawn(duties::adjust_membership(node.clone()));
+        }
+        let mut is_registered = node.0.is_registered.subscribe();
+        loop {
+            tokio::select! {
+                _ = is_registered.wait_for(|is_registered| *is_registered) => return Ok(()),
+                error = node.failed() => return Err(error),
+                () = sleep(REMIND_EVERY) => tracing::warn!(
+                    raft_leader = node.0.quorum.leader(),
+                    controller = node.controller(),
+                    "waiting to join the cluster; a majority of its voters must be running"
+                ),
+            }
+        }
+    }
+
+    /// The first half of a controlled shutdown: other nodes take over this one's partitions and roles.
+    pub async fn hand_over(&self) {
+        let (node, id) = (&self.node, self.node.id());
+        let is_fit =
+            |other| other != id && matches!(node.health(other), Health::Alive(beat, _) if !beat.is_leaving);
+        let voters = node.0.quorum.voters();
+        // Without a majority nothing can be committed, and a lone node has no successor.
+        let fit = voters.iter().filter(|voter| is_fit(**voter)).count();
+        node.0.is_stopping.store(true, Ordering::Relaxed);
+        if fit == 0 || 2 * (fit + usize::from(voters.contains(&id))) <= voters.len() {
+            return;
+        }
+        let fence = || Ok::<_, ChangeError>((Proposal::of_requests(vec![Request::Fence(id)]), ()));
+        let fenced = node.change(HANDOVER_TIMEOUT, fence).await.map(drop);
+        let resigned =
+            node.command(Command::Decide(Request::Fence(id)), Instant::now() + HANDOVER_TIMEOUT).await;
+        if let Err(error) = fenced.and(resigned) {
+            tracing::warn!(%error, "could not hand over the leadership before shutting down");
+        }
+        node.0.quorum.hand_over(is_fit).await;
+        let _ = timeout(10 * TICK, async {
+            while node.0.quorum.leader().is_none_or(|leader| leader == id) {
+                sleep(TICK / 10).await;
+            }
+        })
+        .await;
+    }
+
+    /// Stops replication and Raft.
+    pub async fn stop(mut self) {
+        self.tasks.shutdown().await;
+        self.node.0.peers.disconnect();
+        self.node.0.quorum.stop().await;
+    }
+}
+
+/// Loads the directory's identity, or gets one from the first node that makes contact.
+async fn prepare(
+    log: &Log,
+    data_dir: &Path,
+    transport: &Transport,
+    wal: &TcpListener,
+) -> Result<Identity, NodeError> {
+    let refuse = |reason: &str| Err(unusable(data_dir, reason));
+    let Some(identity) = Identity::load(data_dir)? else {
+        if !log.partitions().is_empty() {
+            return refuse(
+                "it has the data of a single broker; run `thalweg cluster init` to make it the first node of a \
+                 cluster, or give a joining node an empty directory",
+            );
+        }
+        let identity = wait_for_contact(transport, wal).await;
+        return identity.save(data_dir).map(|()| identity);
+    };
+    match identity.stage {
+        Stage::Incomplete => refuse("it is not a complete node yet; run `thalweg cluster init`"),
+        _ if identity.node != transport.node => {
+            refuse(&format!("it belongs to node {}, but node_id is {}", identity.node, transport.node))
+        }
+        Stage::Repaired => refuse(
+            "it was repaired and may lack acknowledged records, so it cannot rejoin its cluster; empty it to \
+             copy everything from the other nodes, or run `thalweg cluster recover-quorum` if it is the last",
+        ),
+        Stage::Founder(_) => forget_quorum(log, false).await.map(|()| identity),
+        Stage::Superseded => forget_quorum(log, true).await.map(|()| identity),
+        Stage::Member => Ok(identity),
+    }
+}
+
+async fn wait_for_contact(transport: &Transport, wal: &TcpListener) -> Identity {
+    const GREETINGS_MAX: usize = 64;
+    let (mut greetings, mut reminders) = (FuturesUnordered::new(), tokio::time::interval(REMIND_EVERY));
+    let mut trouble = None;
+    loop {
+        tokio::select! {
+            accepted = wal.accept(), if greetings.len() < GREETINGS_MAX => match accepted {
+                Ok((stream, _)) => greetings.push(transport.accept(stream, |_| Ok(()))),
+                Err(_) => sleep(TICK).await,
+            },
+            Some(greeted) = greetings.next() => match greeted {
+                Ok((_, greeting)) => return Identity { node: transport.node, cluster: greeting.cluster, stage: Stage::Member },
+                Err(error) => trouble = Some(error.to_string()),
+            },
+            _ = reminders.tick() => tracing::warn!(
+                last_refusal = trouble.take(),
+                "the data directory is empty; waiting for `thalweg cluster add-node {}`", transport.node
+            ),
+        }
+    }
+}

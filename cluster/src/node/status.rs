@@ -1,0 +1,186 @@
+//! The state of the cluster, for operators.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::image::{NodeId, PartitionKey};
+use crate::node::driver::Event;
+use crate::node::health::Health;
+use crate::node::messages::{Call, Reply};
+use crate::node::{Member, Node};
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a member is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NodeState {
+    /// It was added and has not registered yet.
+    Joining,
+    /// It serves.
+    Up,
+    /// It is fenced, or silent.
+    Down,
+    /// Its partitions are moving to other nodes.
+    Draining,
+}
+
+impl NodeState {
+    /// The state in a word.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            NodeState::Joining => "joining",
+            NodeState::Up => "up",
+            NodeState::Down => "down",
+            NodeState::Draining => "draining",
+        }
+    }
+}
+
+/// One member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// Its id.
+    pub id: NodeId,
+    /// What it is doing.
+    pub state: NodeState,
+    /// Where it is.
+    pub addresses: Member,
+    /// Its rack.
+    pub rack: Option<String>,
+    /// Whether it votes in Raft.
+    pub is_voter: bool,
+    /// The partitions of topics that it leads.
+    pub leaders: u64,
+    /// Its replicas of topics' partitions.
+    pub replicas: u64,
+    /// Its replicas of the broker's own partitions.
+    pub internal_replicas: u64,
+    /// The records that its replicas lack, by the leaders that have reported.
+    pub lag_records: u64,
+    /// How far it has applied the metadata log, if it has reported.
+    pub metadata_offset: Option<u64>,
+    /// The checksum of its metadata at that offset.
+    pub metadata_digest: Option<u32>,
+    /// Why the node that was asked can't connect to it.
+    pub error: Option<String>,
+}
+
+/// The cluster, as one node sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// Its id.
+    pub cluster_id: String,
+    /// The leader of the metadata log.
+    pub controller: Option<NodeId>,
+    /// The leader of Raft.
+    pub raft_leader: Option<NodeId>,
+    /// The members.
+    pub nodes: Vec<NodeStatus>,
+    /// Removed members that Raft still counts on.
+    pub leaving: Vec<NodeId>,
+    /// The partitions of all topics.
+    pub partitions: u64,
+    /// Partitions with a replica that is not in sync. This and the next two include the broker's own.
+    pub under_replicated: u64,
+    /// Partitions without a leader.
+    pub offline: u64,
+    /// Partitions that are being reassigned.
+    pub moving: u64,
+}
+
+impl Node {
+    /// The records that each follower lacks of the partitions that this node leads.
+    pub async fn lag(&self) -> BTreeMap<NodeId, u64> {
+        self.ask(Event::Lag).await.unwrap_or_default()
+    }
+
+    /// What this node knows without asking others: no lag, offsets or digests.
+    #[must_use]
+    pub fn local_status(&self) -> ClusterStatus {
+        let (state, voters) = (self.0.quorum.state(), self.0.quorum.voters());
+        let is_dead: BTreeMap<_, _> =
+            state.members.keys().map(|id| (*id, matches!(self.health(*id), Health::Dead))).collect();
+        let mut status = ClusterStatus {
+            cluster_id: self.cluster_id().to_owned(),
+            controller: state.controller(),
+            raft_leader: self.0.quorum.leader(),
+            leaving: state.leaving.keys().copied().collect(),
+            ..ClusterStatus::default()
+        };
+        let metadata = self.metadata();
+        let mut counts: BTreeMap<NodeId, [u64; 3]> = BTreeMap::new();
+        for (key, assignment) in &metadata.image.partitions {
+            let is_internal = key.topic < PartitionKey::INTERNAL_TOPICS;
+            status.partitions += u64::from(!is_internal);
+            status.under_replicated += u64::from(assignment.is_under_replicated());
+            status.offline += u64::from(assignment.leader.is_none());
+            status.moving += u64::from(assignment.target.is_some());
+            for node in &assignment.replicas {
+                let [leaders, replicas, internal] = counts.entry(*node).or_default();
+                *leaders += u64::from(!is_internal && assignment.leader == Some(*node));
+                *(if is_internal { internal } else { replicas }) += 1;
+            }
+        }
+        for (id, member) in &state.members {
+            let (known, mut addresses) = (metadata.image.nodes.get(id), member.clone());
+            if let Some((host, port)) = known.and_then(|node| node.registration.listeners.first()) {
+                addresses.kafka =
+                    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+            }
+            let [leaders, replicas, internal_replicas] = counts.get(id).copied().unwrap_or_default();
+            status.nodes.push(NodeStatus {
+                id: *id,
+                state: match known {
+                    None => NodeState::Joining,
+                    Some(node) if node.is_fenced || is_dead[id] => NodeState::Down,
+                    Some(node) if node.is_draining => NodeState::Draining,
+                    Some(_) => NodeState::Up,
+                },
+                addresses,
+                rack: known.and_then(|node| node.registration.rack.clone()),
+                is_voter: voters.contains(id),
+                leaders,
+                replicas,
+                internal_replicas,
+                lag_records: 0,
+                metadata_offset: None,
+                metadata_digest: None,
+                error: self.0.peers.trouble(*id),
+            });
+        }
+        status
+    }
+
+    /// The status, with the reports of the nodes that respond.
+    pub async fn status(&self) -> ClusterStatus {
+        let mut status = self.local_status();
+        let asked: Vec<_> = status
+            .nodes
+            .iter()
+            .map(|it| it.id)
+            .filter(|id| !matches!(self.health(*id), Health::Dead))
+            .collect();
+        let replies =
+            join_all(asked.iter().map(|id| timeout(REPORT_TIMEOUT, self.call(*id, Call::Report)))).await;
+        for (id, reply) in asked.into_iter().zip(replies) {
+            let Ok(Reply::Report(report)) = reply else { continue };
+            for node in &mut status.nodes {
+                node.lag_records += report.lag.get(&node.id).unwrap_or(&0);
+                if node.id == id {
+                    (node.metadata_offset, node.metadata_digest) =
+                        (Some(report.applied.0), Some(report.digest));
+                }
+            }
+        }
+        status
+    }
+}

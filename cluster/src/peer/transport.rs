@@ -1,0 +1,161 @@
+//! Opens and accepts connections, up to the end of the greeting.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use thalweg_raft::openraft::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, lookup_host};
+
+use crate::image::NodeId;
+use crate::node::ClusterId;
+use crate::peer::tls::{Tls, names_node, server_name};
+use crate::peer::wire::{self, HEADER_BYTES, malformed, within};
+
+/// The last byte is the version of the protocol. The greeting and its response keep their form in all.
+const MAGIC: [u8; 8] = *b"TLWPER\x00\x01";
+const GREETING_BYTES_MAX: usize = 4096;
+const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Purpose {
+    Requests,
+    Frames,
+    Raft,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub cluster: ClusterId,
+    pub from: NodeId,
+    pub directory: u128,
+    pub to: NodeId,
+    pub purpose: Purpose,
+}
+
+/// Why a node does not accept a greeting.
+#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Rejection {
+    #[error("this node has been removed from the cluster; empty its data directory before you add it again")]
+    Removed,
+    #[error("{}", .0.escape_debug())]
+    Other(String),
+}
+
+impl Rejection {
+    /// The peer's rejection, if that is why a connection failed.
+    pub(crate) fn of(error: &io::Error) -> Option<&Rejection> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+/// One node's side of its connections.
+pub(crate) struct Transport {
+    pub node: NodeId,
+    pub directory: u128,
+    pub tls: Option<Tls>,
+    pub allow_plaintext: bool,
+}
+
+/// Opens connections for a node that knows its cluster.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub transport: Arc<Transport>,
+    pub cluster: ClusterId,
+}
+
+async fn send_json(stream: &mut Box<dyn Stream>, value: &impl Serialize) -> io::Result<()> {
+    wire::send(stream, [&[0; HEADER_BYTES][..], &serde_json::to_vec(value)?].concat()).await
+}
+
+impl Dialer {
+    pub(crate) async fn dial(
+        &self,
+        to: NodeId,
+        address: &str,
+        purpose: Purpose,
+    ) -> io::Result<Box<dyn Stream>> {
+        let Transport { node: from, directory, .. } = *self.transport;
+        let greeting = Greeting { cluster: self.cluster.clone(), from, directory, to, purpose };
+        within(GREETING_TIMEOUT, async {
+            let mut stream = self.transport.connect(to, address).await?;
+            stream.write_all(&MAGIC).await?;
+            send_json(&mut stream, &greeting).await?;
+            let response = wire::receive(&mut stream, GREETING_BYTES_MAX).await.map_err(|error| {
+                let hint = "is it a node's listener, and do both or neither use cluster.tls?";
+                io::Error::new(error.kind(), format!("no response to the greeting ({error}): {hint}"))
+            })?;
+            serde_json::from_slice::<Result<(), Rejection>>(&response)?.map_err(io::Error::other)?;
+            Ok(stream)
+        })
+        .await
+    }
+}
+
+impl Transport {
+    async fn connect(&self, to: NodeId, address: &str) -> io::Result<Box<dyn Stream>> {
+        let addresses = Vec::from_iter(lookup_host(address).await?);
+        if self.tls.is_none() && !self.allow_plaintext && addresses.iter().any(|it| !it.ip().is_loopback()) {
+            return Err(io::Error::other(
+                "it is not on loopback: set cluster.tls or cluster.allow_plaintext",
+            ));
+        }
+        let stream = TcpStream::connect(&addresses[..]).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        let name = server_name(to).ok_or_else(|| malformed("the node's id is invalid"))?;
+        Ok(Box::new(tls.connector.connect(name, stream).await?))
+    }
+
+    /// Reads a greeting, and responds as `judge` says. An error is what the peer was told, if anything.
+    pub(crate) async fn accept(
+        &self,
+        stream: TcpStream,
+        judge: impl FnOnce(&Greeting) -> Result<(), Rejection>,
+    ) -> io::Result<(Box<dyn Stream>, Greeting)> {
+        within(GREETING_TIMEOUT, async {
+            stream.set_nodelay(true)?;
+            let (mut stream, certificate): (Box<dyn Stream>, _) = match &self.tls {
+                Some(tls) => {
+                    let stream = tls.acceptor.accept(stream).await?;
+                    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+                    (Box::new(stream), certificate)
+                }
+                None => (Box::new(stream), None),
+            };
+            let judged = read_greeting(&mut stream).await?.and_then(|greeting| {
+                let Greeting { from, to, .. } = greeting;
+                if self.tls.is_some() && !certificate.is_some_and(|it| names_node(&it, from)) {
+                    return Err(Rejection::Other(format!("the certificate is not that of node {from}")));
+                } else if to != self.node {
+                    return Err(Rejection::Other(format!("this is node {}, not node {to}", self.node)));
+                }
+                judge(&greeting).map(|()| greeting)
+            });
+            send_json(&mut stream, &judged.as_ref().map(drop)).await?;
+            Ok((stream, judged.map_err(io::Error::other)?))
+        })
+        .await
+    }
+}
+
+async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Greeting, Rejection>> {
+    let mut magic = [0; MAGIC.len()];
+    stream.read_exact(&mut magic).await?;
+    if magic[..7] != MAGIC[..7] {
+        return Err(malformed("the peer is not a Thalweg node, or it uses TLS and this node does not"));
+    }
+    let payload = wire::receive(stream, GREETING_BYTES_MAX).await?;
+    if magic != MAGIC {
+        let (own, other) = (MAGIC[7], magic[7]);
+        return Ok(Err(Rejection::Other(format!(
+            "the nodes are incompatible: one speaks version {own} of the peer protocol, the other {other}"
+        ))));
+    }
+    Ok(Ok(serde_json::from_slice(&payload).map_err(malformed)?))
+}

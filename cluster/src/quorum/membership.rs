@@ -1,0 +1,66 @@
+//! Brings Raft's own membership in line with the member list, one step at a time.
+
+use std::collections::BTreeMap;
+
+use thalweg_raft::openraft::upstream::{BasicNode, ChangeMembers, Membership};
+
+use crate::image::NodeId;
+use crate::quorum::state::{Command, QuorumState};
+use crate::quorum::{Quorum, VOTERS_MAX, node_of, raft_id};
+
+/// `directories` has those of the members that respond.
+fn next_change(
+    membership: &Membership<u64, BasicNode>,
+    state: &QuorumState,
+    directories: &BTreeMap<NodeId, u128>,
+) -> Option<ChangeMembers<u64, BasicNode>> {
+    if membership.get_joint_config().len() > 1 {
+        // An earlier leader began a change, which any change completes.
+        return Some(ChangeMembers::AddVoterIds([].into()));
+    }
+    let is_voter = |id: u64| membership.voter_ids().any(|voter| voter == id);
+    let is_gone = |id: &u64| {
+        let node = node_of(*id);
+        !state.members.contains_key(&node)
+            || directories.get(&node).is_some_and(|it| raft_id(node, *it) != *id)
+    };
+    if let Some(id) = membership.nodes().map(|(id, _)| *id).find(is_gone) {
+        let remove = if is_voter(id) { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
+        return Some(remove([id].into()));
+    }
+    directories.iter().find_map(|(node, directory)| {
+        let (id, wanted) = (raft_id(*node, *directory), BasicNode::new(&state.members.get(node)?.raft));
+        match membership.get_node(&id) {
+            None => Some(ChangeMembers::AddNodes([(id, wanted)].into())),
+            Some(known) if *known != wanted => Some(ChangeMembers::SetNodes([(id, wanted)].into())),
+            // Any majority of the voters must include a node that can become the controller.
+            Some(_) if is_voter(id) || !state.is_in_sync(*node, *directory) => None,
+            Some(_) => {
+                (membership.voter_ids().count() < VOTERS_MAX).then(|| ChangeMembers::AddVoterIds([id].into()))
+            }
+        }
+    })
+}
+
+impl Quorum {
+    /// Takes the next step, on the leader. It waits for ever if the quorum is lost.
+    pub(crate) async fn adjust_membership(&self, directories: &BTreeMap<NodeId, u128>) {
+        let (state, stored) = (self.state(), self.metrics(|now| now.membership_config.clone()));
+        // A new leader's state may be behind its log.
+        let is_current = self.metrics(|now| now.last_applied.map(|id| id.index) == now.last_log_index);
+        if !is_current || state.metadata().is_none() || *state != *self.state() {
+            return;
+        }
+        if !state.members.contains_key(&node_of(*self.raft.node_id())) {
+            return self.hand_over(|node| directories.contains_key(&node)).await;
+        }
+        if let Some(change) = next_change(stored.membership(), &state, directories) {
+            tracing::info!(%change, "changing the Raft membership");
+            if let Err(error) = self.raft.change_membership(change, false).await {
+                tracing::debug!(%error, "could not change the Raft membership; retrying");
+            }
+        } else if let Some(node) = state.leaving.keys().next() {
+            let _ = self.write(&Command::Retire(*node)).await;
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Frames as bytes: the two addresses, then one message after the other, each in postcard's encoding.
+
+use crate::replication::frame::{Address, Frame, Message};
+
+/// A frame is sent in parts of about this size, so that its receiver needs little memory.
+const PART_BYTES: usize = 1 << 20;
+/// The most messages in one part. A decoded message is much larger than a short encoded one.
+const MESSAGES_MAX: usize = 16_384;
+
+impl Frame {
+    /// Encodes the frame as one or more frames. Each starts with `prefix`.
+    pub(crate) fn encode(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
+        let (mut parts, mut messages) = (Vec::new(), self.messages.iter().peekable());
+        while messages.peek().is_some() {
+            let (mut part, mut count) = (append(&(self.from, self.to), prefix.to_vec()), 0);
+            while let Some(message) = messages.next_if(|_| part.len() < PART_BYTES && count < MESSAGES_MAX) {
+                (part, count) = (append(message, part), count + 1);
+            }
+            parts.push(part);
+        }
+        parts
+    }
+
+    /// Decodes one part, without its prefix, and verifies the checksums of its batches.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Frame, String> {
+        let malformed = |error| format!("a replication frame is malformed: {error}");
+        let ((from, to), mut rest) =
+            postcard::take_from_bytes::<(Address, Address)>(bytes).map_err(malformed)?;
+        let mut messages = Vec::new();
+        while !rest.is_empty() {
+            if messages.len() == MESSAGES_MAX {
+                return Err(format!("a replication frame has more than {MESSAGES_MAX} messages"));
+            }
+            let message: Message;
+            (message, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
+            messages.push(message);
+        }
+        Ok(Frame { from, to, messages })
+    }
+}
+
+/// Collects postcard's output with one copy for each slice.
+struct Output(Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Output {
+    type Output = Vec<u8>;
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Vec<u8>> {
+        Ok(self.0)
+    }
+}
+
+fn append(value: &impl serde::Serialize, out: Vec<u8>) -> Vec<u8> {
+    postcard::serialize_with_flavor(value, Output(out)).expect("messages have no sequence of unknown length")
+}
+
+/// A batch travels as the engine stores it.
+pub(super) mod batch {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+    use thalweg::BatchView;
+
+    pub(crate) fn serialize<S: Serializer>(batch: &BatchView, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(batch.bytes())
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BatchView, D::Error> {
+        BatchView::read(<&[u8]>::deserialize(from)?).map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use thalweg::{LeaderEpoch, Offset};
+
+    use super::*;
+    use crate::image::PartitionKey;
+    use crate::replication::frame::Body;
+
+    #[test]
+    fn a_long_frame_is_split_and_no_prefix_of_a_part_panics() {
+        let address = Address { node: 1, incarnation: 2 };
+        let message = |index| {
+            let (key, body) = (PartitionKey::new(7, index), Body::Commit(Offset(9)));
+            Message { key, epoch: LeaderEpoch(1), body }
+        };
+        let frame = Frame { from: address, to: address, messages: (0..20_000).map(message).collect() };
+        let parts = frame.encode(&[]);
+        let counts: Vec<_> = parts.iter().map(|part| Frame::decode(part).unwrap().messages.len()).collect();
+        assert_eq!(counts, [MESSAGES_MAX, 20_000 - MESSAGES_MAX]);
+        assert!((0..100).any(|end| Frame::decode(&parts[0][..end]).is_err()));
+        let too_long = [&parts[0][..], &parts[1][4..]].concat();
+        assert!(Frame::decode(&too_long).unwrap_err().contains("more than"));
+    }
+}
