@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use thalweg::{Engine, Log, OpaqueFormat, OpenError};
+use thalweg_cluster::node::{Node, RunningNode, is_node};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use uuid::Uuid;
 
 use crate::admin::Admin;
 use crate::batch::KafkaRecords;
+use crate::cluster::Cluster;
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::Groups;
 use crate::history::{History, HistoryError};
@@ -89,6 +91,19 @@ pub struct Broker {
     pub(crate) validators: Arc<Semaphore>,
     /// Held by who asks shards how large partitions are, and keeps what they said until they have said all.
     pub(crate) measuring: Mutex<()>,
+    /// None on a single broker.
+    pub(crate) cluster: Option<Cluster>,
+}
+
+/// What a single broker and a node of a cluster each set up in their own way.
+pub(crate) struct Parts {
+    pub cluster_id: String,
+    pub topics: Catalog,
+    pub history: Option<Arc<History>>,
+    pub groups: Groups,
+    pub security: Arc<Security>,
+    pub producer_ids: ProducerIds,
+    pub cluster: Option<Cluster>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -104,7 +119,8 @@ impl Broker {
         history: Option<Arc<History>>,
     ) -> Result<Broker, BrokerError> {
         let (journal, mut found) = Journal::open(log)?;
-        let cluster_id = cluster_id(&journal, &mut found)?;
+        let (cluster_id, new_id) = cluster_id(&mut found)?;
+        new_id.into_iter().try_for_each(|change| journal.write_now(vec![change]))?;
         let topics =
             Catalog::open_with(log, journal.clone(), &mut found, config.topics.partitions_max, defaults)?;
         let topics = topics.with_history(history.clone())?;
@@ -119,6 +135,12 @@ impl Broker {
             let reason = "unknown to this version".to_owned();
             return Err(JournalError::Malformed { key: key.to_owned(), reason }.into());
         }
+        let parts = Parts { cluster_id, topics, history, groups, security, producer_ids, cluster: None };
+        Ok(Broker::new(config, log, parts))
+    }
+
+    pub(crate) fn new(config: BrokerConfig, log: &Log, parts: Parts) -> Broker {
+        let Parts { cluster_id, topics, history, groups, security, producer_ids, cluster } = parts;
         let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
         let request_memory = Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS)));
         let answers_bytes = config.limits.answers_bytes_max / 4;
@@ -126,7 +148,7 @@ impl Broker {
         // However little it is, one answer goes at a time.
         let answers = Outgoing::new(answers_bytes.max(1));
         let log = log.clone();
-        Ok(Broker {
+        Broker {
             config,
             cluster_id,
             log,
@@ -141,7 +163,8 @@ impl Broker {
             answers,
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             measuring: Mutex::default(),
-        })
+            cluster,
+        }
     }
 
     /// Whether the engine below can do what a topic's settings ask for.
@@ -173,6 +196,16 @@ impl Broker {
         }
         Ok(())
     }
+
+    /// Snapshots the state of idempotent producers where that is due, or `everywhere`.
+    async fn note_producers(&self, everywhere: bool) -> Result<(), String> {
+        match &self.cluster {
+            Some(cluster) => {
+                cluster.note_producers(&self.topics, everywhere).await.map_err(|it| it.to_string())
+            }
+            None => self.topics.note_producers(everywhere).await.map_err(|error| error.to_string()),
+        }
+    }
 }
 
 /// Whether the engine takes batches of the `max.message.bytes` that `settings` ask for.
@@ -190,14 +223,53 @@ fn check_message_size(config: &BrokerConfig, settings: &Settings) -> Result<(), 
     Err(SettingsError::new("max.message.bytes", &wanted.to_string(), rule))
 }
 
-fn cluster_id(journal: &Journal, found: &mut Found) -> Result<String, BrokerError> {
+/// The cluster's id, and if that is new the change that stores it.
+pub(crate) fn cluster_id(found: &mut Found) -> Result<(String, Option<Change>), JournalError> {
     let known: Vec<(String, ClusterRecord)> = found.take(CLUSTER)?;
     if let Some((_, cluster)) = known.into_iter().next() {
-        return Ok(cluster.id);
+        return Ok((cluster.id, None));
     }
     let id = Uuid::new_v4().simple().to_string();
-    journal.write_now(vec![Change::put(CLUSTER, &ClusterRecord { id: id.clone() })])?;
-    Ok(id)
+    Ok((id.clone(), Some(Change::put(CLUSTER, &ClusterRecord { id }))))
+}
+
+pub(crate) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
+    let mut engine = fit_batch_limit(config.engine.clone());
+    engine.opaque = Some(OpaqueFormat::new(KafkaRecords));
+    Ok(Engine::open(engine)?)
+}
+
+/// Runs a step of the start that blocks.
+pub(crate) async fn blocking<T: Send + 'static>(
+    step: impl FnOnce() -> Result<T, BrokerError> + Send + 'static,
+) -> Result<T, BrokerError> {
+    tokio::task::spawn_blocking(step).await.unwrap_or_else(|ended| Err(gave_up(ended)))
+}
+
+/// The listeners for clients and the admin port.
+pub(crate) struct Ports {
+    pub listeners: Vec<Bound>,
+    admin: Option<Admin>,
+}
+
+impl Ports {
+    /// Checks the settings and binds the ports. That comes first: opening the log may take a while, and a port
+    /// that is taken is the commoner mistake.
+    pub(crate) async fn bind(config: &mut BrokerConfig, defaults: &Settings) -> Result<Ports, BrokerError> {
+        config.validate()?;
+        config.engine = fit_batch_limit(config.engine.clone());
+        check_message_size(config, defaults).map_err(TopicError::from)?;
+        defaults.check_together().map_err(TopicError::from)?;
+        let mut listeners = Vec::new();
+        for listener in &config.listeners {
+            listeners.push(Bound::bind(listener).await?);
+        }
+        let admin = match config.admin.enabled {
+            true => Some(Admin::start(&config.admin).await?),
+            false => None,
+        };
+        Ok(Ports { listeners, admin })
+    }
 }
 
 /// A broker that is ready for clients.
@@ -206,6 +278,7 @@ pub struct Running {
     engine: Engine,
     listeners: Vec<Bound>,
     admin: Option<Admin>,
+    node: Option<RunningNode>,
 }
 
 impl Running {
@@ -222,29 +295,33 @@ impl Running {
     /// # Errors
     /// [`BrokerError`].
     pub async fn start_with(mut config: BrokerConfig, defaults: Settings) -> Result<Running, BrokerError> {
-        config.validate()?;
-        config.engine = fit_batch_limit(config.engine);
-        check_message_size(&config, &defaults).map_err(TopicError::from)?;
-        defaults.check_together().map_err(TopicError::from)?;
-        // Ports first: opening may take a while, and a port that is taken is the commoner mistake.
-        let mut listeners = Vec::new();
-        for listener in &config.listeners {
-            listeners.push(Bound::bind(listener).await?);
+        if is_node(&config.engine.data_dir) {
+            let rule = "belongs to a cluster, and cannot be served by a single broker";
+            return Err(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule).into());
         }
-        let admin = match config.admin.enabled {
-            true => Some(Admin::start(&config.admin).await?),
-            false => None,
-        };
-        let opening = tokio::task::spawn_blocking(move || {
-            let mut below = config.engine.clone();
-            below.opaque = Some(OpaqueFormat::new(KafkaRecords));
-            let engine = Engine::open(below)?;
+        let ports = Ports::bind(&mut config, &defaults).await?;
+        let opening = blocking(move || {
+            let engine = open_engine(&config)?;
             let history = History::start(engine.log(), &config)?;
-            let broker = Broker::open(config, defaults, &engine, history)?;
-            Ok::<_, BrokerError>((engine, broker))
+            Ok((Broker::open(config, defaults, &engine, history)?, engine))
         });
-        let (engine, broker) = opening.await.unwrap_or_else(|ended| Err(gave_up(ended)))?;
-        Ok(Running { broker: Arc::new(broker), engine, listeners, admin })
+        let (broker, engine) = opening.await?;
+        Ok(Running::new(Arc::new(broker), engine, ports, None))
+    }
+
+    pub(crate) fn new(
+        broker: Arc<Broker>,
+        engine: Engine,
+        ports: Ports,
+        node: Option<RunningNode>,
+    ) -> Running {
+        Running { broker, engine, listeners: ports.listeners, admin: ports.admin, node }
+    }
+
+    /// The node, if the broker is in a cluster.
+    #[must_use]
+    pub fn node(&self) -> Option<&Node> {
+        self.node.as_ref().map(RunningNode::node)
     }
 
     /// What the connections share.
@@ -272,20 +349,32 @@ impl Running {
     }
 
     /// Serves clients until `stop` resolves. Then each connection gets the answers it waits for, and the log
-    /// is closed.
+    /// is closed. A node first hands its partitions to other nodes. It also stops if it
+    /// [has failed](Node::failed).
     ///
     /// # Errors
     /// [`BrokerError::Close`] if the engine had stopped by itself.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
-        let Running { broker, engine, listeners, mut admin } = self;
+        let Running { broker, engine, listeners, mut admin, node } = self;
         let (stopping, stopped) = watch::channel(false);
         let (mut tasks, noting) = spawn_tasks(&broker, listeners, &Stop(stopped));
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
-        stop.await;
+        let has_failed = match &node {
+            Some(node) => tokio::select! { () = stop => false, _ = node.node().failed() => true },
+            None => {
+                stop.await;
+                false
+            }
+        };
         if let Some(admin) = &admin {
             admin.stopping();
+        }
+        if let Some(node) = node.as_ref().filter(|_| !has_failed) {
+            // The next leaders then have less to read.
+            let _ = tokio::time::timeout(NOTE_EVERY, broker.note_producers(true)).await;
+            node.hand_over().await;
         }
         let _ = stopping.send(true);
         let ended = async { while tasks.join_next().await.is_some() {} };
@@ -296,7 +385,9 @@ impl Running {
         }
         tasks.shutdown().await;
         noting.abort();
-        if let Err(error) = broker.topics.note_producers(true).await {
+        if let Some(node) = node {
+            node.stop().await;
+        } else if let Err(error) = broker.note_producers(true).await {
             tracing::warn!(%error, "could not snapshot the producer state; the next startup will rebuild it");
         }
         if let Some(admin) = admin {
@@ -336,7 +427,7 @@ async fn note_producers(broker: Arc<Broker>) {
         if let Some(history) = &broker.history {
             history.watch();
         }
-        if let Err(error) = broker.topics.note_producers(false).await {
+        if let Err(error) = broker.note_producers(false).await {
             tracing::warn!(%error, "could not snapshot the producer state; will retry");
         }
         broker.topics.bound_producers(PRODUCERS_IN_ALL_MAX).await;

@@ -1,7 +1,7 @@
 //! Engine errors as Kafka error codes: the only place where one becomes the other.
 
 use kafka_protocol::ResponseError;
-use thalweg::{AppendError, ControlError, FetchError};
+use thalweg::{AppendError, ControlError, FetchError, ReplicaError};
 
 use crate::metadata::JournalError;
 
@@ -14,6 +14,18 @@ pub fn of_append(error: &AppendError) -> ResponseError {
         AppendError::BatchTooLarge { .. } => ResponseError::MessageTooLarge,
         AppendError::EmptyBatch(_) | AppendError::KeyRequired(_) => ResponseError::InvalidRecord,
         // Full disks and stopped shards: clients try again, and a person has to act.
+        _ => ResponseError::KafkaStorageError,
+    }
+}
+
+/// What a client is told when a leader's append failed.
+pub(crate) fn of_replica(error: &ReplicaError) -> ResponseError {
+    match error {
+        // A replica is deleted when its partition has moved.
+        ReplicaError::Fenced { .. } | ReplicaError::Append(AppendError::NoSuchPartition(_)) => {
+            ResponseError::NotLeaderOrFollower
+        }
+        ReplicaError::Append(error) => of_append(error),
         _ => ResponseError::KafkaStorageError,
     }
 }

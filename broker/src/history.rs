@@ -12,7 +12,7 @@ use thalweg_remote::leases::{Etcd, EtcdOptions};
 use thalweg_remote::store::{
     self, Folder, ObjectStore, OperationStats, RetryingStore, StoreOptions, StoreStats,
 };
-use thalweg_remote::tier::{StartError, Tier, TierConfig, TierError, TierStatus};
+use thalweg_remote::tier::{Roles, StartError, Tier, TierConfig, TierError, TierStatus};
 
 use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Journal, JournalError, PARTITION, ProducerIds};
@@ -146,6 +146,24 @@ impl History {
         Ok(Some(Arc::new(history)))
     }
 
+    /// Starts it for a node of a cluster, whose nodes share the store as `owner`.
+    pub(crate) fn start_shared(
+        log: &Log,
+        config: &BrokerConfig,
+        owner: u128,
+        roles: Arc<dyn Roles>,
+    ) -> Result<Option<Arc<History>>, HistoryError> {
+        let Some(store) = open_store(config)? else { return Ok(None) };
+        let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
+        let tier = Tier::start_shared(log, store.clone(), copy, settings, owner, roles)?;
+        Ok(Some(Arc::new(History::new(tier, store))))
+    }
+
+    /// See [`Tier::attach`].
+    pub(crate) async fn attach(&self, replica: &Partition) -> Offset {
+        self.tier.attach(replica).await
+    }
+
     pub(crate) fn remote_stats(&self) -> RemoteStats {
         #[cfg(feature = "etcd")]
         let etcd = self.etcd.as_ref().map(Etcd::stats);
@@ -259,18 +277,24 @@ pub async fn bring_metadata_home(
 ) -> Result<(), HistoryError> {
     let Ok(partition) = log.partition(PARTITION) else { return Ok(()) };
     let tier = Tier::start(log, store, copy, TierConfig::default(), false)?;
-    let end = partition.describe().await.map_or(Offset(0), |info| info.log_end);
-    let (journal, mut found) = {
-        let log = log.clone();
-        let opening = tokio::task::spawn_blocking(move || Journal::open(&log));
-        opening.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()))?
-    };
-    let leap = ProducerIds::leap(&mut found)?;
-    crate::topics::raise_leader_epochs(log, &mut found).await?;
-    journal.write_again(found).await?;
-    journal.write(vec![leap]).await?;
-    tier.flush().await?;
-    tier.trim(partition.id(), end).await?;
+    let groups =
+        log.partitions().into_iter().filter(|it| it.name().starts_with(crate::cluster::GROUPS_PREFIX));
+    for partition in [partition].into_iter().chain(groups) {
+        let end = partition.describe().await.map_or(Offset(0), |info| info.log_end);
+        let (journal, mut found) = {
+            let partition = partition.clone();
+            let opening = tokio::task::spawn_blocking(move || Journal::open_partition(partition));
+            opening.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()))?
+        };
+        if partition.name() == PARTITION {
+            let leap = ProducerIds::leap(&mut found)?;
+            found.put(leap);
+            crate::topics::raise_leader_epochs(log, &mut found).await?;
+        }
+        journal.write_again(found).await?;
+        tier.flush().await?;
+        tier.trim(partition.id(), end).await?;
+    }
     Ok(())
 }
 

@@ -12,6 +12,7 @@ pub mod admin;
 pub mod batch;
 pub mod broker;
 pub mod client;
+pub mod cluster;
 pub mod config;
 pub mod errors;
 pub mod groups;

@@ -8,6 +8,7 @@ mod arguments;
 mod ask;
 mod bench;
 mod broker;
+mod cluster;
 mod config;
 mod doctor;
 mod dump;
@@ -104,6 +105,11 @@ enum Command {
         #[command(subcommand)]
         command: acl::AclCommand,
     },
+    /// Create, inspect and change a cluster of brokers
+    Cluster {
+        #[command(subcommand)]
+        command: cluster::ClusterCommand,
+    },
     /// Show the broker's settings and the source of each
     Config {
         #[command(subcommand)]
@@ -159,6 +165,7 @@ fn main() -> ExitCode {
         Command::Group { broker, command } => command.run(&global, &broker),
         Command::User { broker, command } => command.run(&global, &broker),
         Command::Acl { broker, command } => command.run(&global, &broker),
+        Command::Cluster { command } => command.run(&global),
         Command::Config { command } => command.run(&global),
         Command::Bench(args) => bench::run(&global, &args),
         Command::Soak(args) => soak::run(&global, &args),

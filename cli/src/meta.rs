@@ -25,14 +25,29 @@ pub(crate) struct DumpArgs {
     #[cfg(feature = "etcd")]
     #[arg(long, value_name = "URL")]
     etcd: Vec<String>,
+    /// Read the metadata log of a running cluster from --broker
+    #[arg(long)]
+    live: bool,
+    #[command(flatten)]
+    broker: crate::broker::BrokerArgs,
 }
 
 impl MetaCommand {
     /// Runs the command.
     pub(crate) fn run(&self, global: &Global) -> anyhow::Result<ExitCode> {
         let MetaCommand::Dump(args) = self;
-        let found = args.find(global)?;
         let mut out = Out::new()?;
+        if let Some(pairs) = args.of_cluster(global)? {
+            for (key, value) in pairs {
+                match global.json {
+                    true => out.json(&serde_json::json!({ "key": key, "value": value }))?,
+                    false => out.line(format_args!("{key}  {value}"))?,
+                }
+            }
+            out.flush()?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        let found = args.find(global)?;
         if global.json {
             found.entries.iter().try_for_each(|entry| out.json(&JsonEntry::from(entry)))?;
         } else if found.entries.is_empty() {
@@ -47,6 +62,22 @@ impl MetaCommand {
 }
 
 impl DumpArgs {
+    /// The metadata log, if the command is about a cluster.
+    fn of_cluster(&self, global: &Global) -> anyhow::Result<Option<Vec<(String, String)>>> {
+        if self.live {
+            return self
+                .broker
+                .run(async |cluster| crate::cluster::describe(cluster, "metadata").await)
+                .map(Some);
+        }
+        let config = open::config(global)?;
+        if !thalweg_cluster::node::is_node(&config.data_dir) {
+            return Ok(None);
+        }
+        let engine = open::open_read_only(config)?;
+        Ok(Some(thalweg_broker::cluster::read_metadata(&engine)?.1))
+    }
+
     #[cfg(feature = "etcd")]
     fn find(&self, global: &Global) -> anyhow::Result<Listing> {
         if self.etcd.is_empty() {

@@ -60,6 +60,10 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     runtime.block_on(catalog(&*store))?;
     let engine = open::open_or_make(config)?;
     let recovered = bring_back(&engine, store, &data_dir, args.progress, &runtime)?;
+    if thalweg_broker::cluster::is_recovered_cluster(&engine)? {
+        thalweg_cluster::node::mark_recovered(&engine, &data_dir)?;
+        crate::output::remark(format_args!("this is the data of a cluster: run `thalweg cluster init` next"));
+    }
     engine.close()?;
     let mut out = Out::new()?;
     if global.json {

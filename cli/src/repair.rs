@@ -50,6 +50,7 @@ pub(crate) fn run(global: &Global, args: &RepairArgs) -> anyhow::Result<ExitCode
     }
     let question = format!("Repair {}{}?", data_dir.display(), price(&plan));
     args.consent.require(&question, &format!("{} was not repaired", data_dir.display()))?;
+    thalweg_cluster::node::mark_repaired(&data_dir)?;
     let done = inspect::repair(&data_dir, true).map_err(explain)?;
     report(global, &done, &data_dir)?;
     Ok(ExitCode::SUCCESS)

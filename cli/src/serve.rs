@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use thalweg_broker::broker::Running;
+use thalweg_cluster::node::is_node;
 
 use crate::Global;
 use crate::config::{ConfigArgs, Effective, load};
@@ -38,7 +39,7 @@ struct Ready {
 pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let mut settings = args.config.clone();
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
-    let Effective { config, topic_defaults, io_policy, .. } = load(global, &settings)?;
+    let Effective { config, topic_defaults, io_policy, cluster, .. } = load(global, &settings)?;
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
         return Ok(ExitCode::SUCCESS);
@@ -46,18 +47,30 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     let runtime = thalweg_broker::server::runtime(config.client_threads)?;
     runtime.block_on(async {
         // Taken over first: who asks for an end while the log opens gets a clean one.
-        let asked = stop()?;
-        let running = Running::start_with(config, topic_defaults).await?;
+        let mut asked = Box::pin(stop()?);
+        let running = if cluster.enabled || is_node(&config.engine.data_dir) {
+            tokio::select! {
+                running = Running::start_in_cluster(config, topic_defaults, cluster) => running?,
+                // A node may wait for its cluster indefinitely.
+                () = &mut asked => return Ok(()),
+            }
+        } else {
+            Running::start_with(config, topic_defaults).await?
+        };
         running.engine().set_io_policy(io_policy);
         say(global, &Ready::of(&running))?;
+        let node = running.node().cloned();
         running.serve(asked).await?;
+        if let Some(node) = node {
+            tokio::select! { biased; error = node.failed() => return Err(error.into()), () = async {} => {} }
+        }
         anyhow::Ok(())
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Resolves when somebody asks for an end, with Ctrl-C or SIGTERM.
-fn stop() -> anyhow::Result<impl Future<Output = ()>> {
+pub(crate) fn stop() -> anyhow::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut interrupted, mut terminated) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

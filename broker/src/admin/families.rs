@@ -7,8 +7,8 @@ use thalweg::{Latency, ShardStats};
 use thalweg_remote::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
-use crate::admin::remote;
 use crate::admin::survey::{GroupFigures, Survey, TopicFigures};
+use crate::admin::{cluster, remote};
 use crate::metrics::{ANSWER_BOUNDS_NS, ApiFigures, Metrics};
 
 /// Series of one metric at most. Beyond that partitions are added up by topic, and topics by group: a
@@ -27,6 +27,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(groups(&survey.groups));
     families.extend(survey.history.as_ref().map(history).into_iter().flatten());
     families.extend(survey.remote.iter().flat_map(remote::families));
+    families.extend(survey.cluster.iter().flat_map(cluster::families));
     families
 }
 

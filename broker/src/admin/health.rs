@@ -21,6 +21,9 @@ pub(super) enum Unavailable {
     /// A part of the log takes nothing any more. Only a new start helps.
     #[error("a shard has stopped and the broker needs a restart: {0}")]
     Ended(thalweg::AppendError),
+    /// Other nodes have probably taken over.
+    #[error("the node is cut off from its cluster")]
+    Isolated,
 }
 
 impl IntoResponse for Unavailable {
@@ -39,7 +42,13 @@ pub(super) fn serving(stage: &Stage) -> Result<Arc<Broker>, Unavailable> {
 }
 
 fn check(stage: &Stage) -> Result<(), Unavailable> {
-    serving(stage)?.log.ended().map_or(Ok(()), |error| Err(Unavailable::Ended(error)))
+    let broker = serving(stage)?;
+    broker.log.ended().map_or(Ok(()), |error| Err(Unavailable::Ended(error)))?;
+    if broker.cluster.as_ref().is_some_and(|it| it.node.is_isolated()) {
+        Err(Unavailable::Isolated)
+    } else {
+        Ok(())
+    }
 }
 
 /// `/healthz`: 503 only if a new start would help.

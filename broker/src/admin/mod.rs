@@ -2,6 +2,7 @@
 //! nobody who he is.
 
 mod bounded;
+mod cluster;
 mod exposition;
 mod families;
 mod guard;

@@ -5,6 +5,7 @@ use axum::extract::State;
 use kafka_protocol::ResponseError;
 use serde::Serialize;
 use thalweg::{Latency, ShardStats};
+use thalweg_cluster::node::ClusterStatus;
 
 use crate::admin::health::Unavailable;
 use crate::admin::server::Site;
@@ -35,6 +36,8 @@ pub(super) struct Overview {
     errors: Vec<(String, u64)>,
     topics: Rows<TopicRow>,
     groups: Rows<GroupRow>,
+    /// None on a single broker.
+    cluster: Option<ClusterStatus>,
 }
 
 /// Some of all there are.
@@ -85,6 +88,7 @@ impl Overview {
             errors: errors.map(|(error, count)| (format!("{error:?}"), count)).collect(),
             topics: Rows::of(&survey.topics, TopicRow::of),
             groups: Rows::of(&survey.groups, GroupRow::of),
+            cluster: survey.cluster.as_ref().map(|it| it.status.clone()),
         }
     }
 }

@@ -9,6 +9,7 @@ use thalweg_remote::tier::TierStatus;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
+use crate::admin::cluster::ClusterFigures;
 use crate::broker::Broker;
 use crate::groups::GroupSummary;
 use crate::history::RemoteStats;
@@ -29,11 +30,13 @@ pub(super) struct Survey {
     pub groups: Vec<GroupFigures>,
     pub history: Option<TierStatus>,
     pub remote: Option<RemoteStats>,
+    pub cluster: Option<ClusterFigures>,
 }
 
 #[derive(Debug)]
 pub(super) struct TopicFigures {
     pub name: Arc<str>,
+    /// Those that this broker leads.
     pub partitions: Vec<PartitionFigures>,
 }
 
@@ -126,7 +129,8 @@ impl Survey {
         let groups = tokio::task::spawn_blocking(move || groups(&asked)).await.unwrap_or_default();
         let history = broker.history.as_ref().map(|history| history.status());
         let remote = broker.history.as_ref().map(|history| history.remote_stats());
-        Survey { shards, topics, groups, history, remote }
+        let cluster = ClusterFigures::of(broker, deadline).await;
+        Survey { shards, topics, groups, history, remote, cluster }
     }
 }
 
@@ -136,13 +140,13 @@ async fn topics(topics: &[Arc<Topic>], deadline: Instant) -> Vec<TopicFigures> {
         let fits = topic.partitions.len() <= room;
         room -= if fits { topic.partitions.len() } else { 0 };
         let describe = |partition: &Arc<TopicPartition>| fits.then(|| partition.log().describe());
-        topic.partitions.iter().map(describe).collect()
+        topic.partitions.iter().filter(|it| it.is_led()).map(describe).collect()
     });
     let asked: Vec<Vec<Option<Ticket<Option<PartitionInfo>>>>> = asked.collect();
     let mut figures = Vec::with_capacity(topics.len());
     for (topic, asked) in topics.iter().zip(asked) {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for (partition, asked) in topic.partitions.iter().zip(asked) {
+        for (partition, asked) in topic.partitions.iter().filter(|it| it.is_led()).zip(asked) {
             let info = match asked {
                 Some(asked) => timeout_at(deadline, asked).await.ok().flatten(),
                 None => None,
@@ -162,7 +166,7 @@ async fn topics(topics: &[Arc<Topic>], deadline: Instant) -> Vec<TopicFigures> {
 fn groups(broker: &Broker) -> Vec<GroupFigures> {
     let end = |topic: &str, index: i32| {
         let topic = broker.topics.topic(topic)?;
-        topic.partition(index).map(|partition| partition.high_watermark())
+        topic.led(index).ok().map(|partition| partition.high_watermark())
     };
     broker.groups.summaries().iter().map(|group| GroupFigures::of(group, end)).collect()
 }

@@ -7,7 +7,7 @@ use thalweg::AppendError;
 use tracing::error;
 
 use super::entry::{Entry, Forget, Kept, Queued, Write};
-use super::group::{Group, Snapshot};
+use super::group::{Group, Snapshot, State};
 use super::memory::Halves;
 use super::offsets::{Committed, TopicPartition};
 use super::table::Shared;
@@ -34,6 +34,11 @@ fn parse_offset_key(key: &str) -> Option<(TopicPartition, &str)> {
     let (topic, rest) = key.split_once('/')?;
     let (partition, group) = rest.split_once('/')?;
     Some(((topic.into(), partition.parse().ok()?), group))
+}
+
+/// The group that a key is about, if any.
+pub(crate) fn group_of_key(key: &str) -> Option<&str> {
+    key.strip_prefix(GROUP).or_else(|| Some(parse_offset_key(key.strip_prefix(OFFSET)?)?.1))
 }
 
 /// All groups that the metadata log has.
@@ -69,9 +74,14 @@ pub(super) fn load(
 /// Writes what a group has in its queue until that is empty. Runs in a task of its own: a client that hangs
 /// up must not take the changes of others with it.
 pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
+    // If it is that of a later load, the entry was unloaded before, and is found dead below.
+    let journal = shared.journal(&entry.id).unwrap_or_else(|_| Journal::closed());
     loop {
         let (mut round, changes) = {
             let mut kept = entry.lock();
+            if kept.group.state() == State::Dead {
+                kept.queue.clear();
+            }
             let round = kept.next_round();
             if round.is_empty() {
                 kept.writing = false;
@@ -80,23 +90,27 @@ pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
             let changes = all_changes(&entry.id, &kept, &round);
             (round, changes)
         };
-        let mut written = write_all(&shared.journal, changes).await;
+        let mut written = write_all(&journal, changes).await;
         if let Err(JournalError::Append(AppendError::BatchTooLarge { .. })) = written {
             // Only a group with its members can be: better without them than not at all.
             round.iter_mut().for_each(|(write, _)| write.forget_members());
             let changes = all_changes(&entry.id, &entry.lock(), &round);
-            written = write_all(&shared.journal, changes).await;
+            written = write_all(&journal, changes).await;
         }
         let durable = match written {
             Ok(()) => true,
             Err(error) => {
-                error!(group = &*entry.id, %error, "could not persist the changes to a consumer group");
+                if !journal.is_deposed() {
+                    error!(group = &*entry.id, %error, "could not persist the changes to a consumer group");
+                }
                 false
             }
         };
         shared.settle(&entry, |kept, now_ms| {
             for (write, done) in round {
-                apply(kept, now_ms, write, durable);
+                if kept.group.state() != State::Dead {
+                    apply(kept, now_ms, write, durable);
+                }
                 if let Some(done) = done {
                     let _ = done.send(durable);
                 }

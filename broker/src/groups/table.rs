@@ -9,10 +9,11 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::alarms::{Alarms, Clock, ring};
+use super::coordinator::Partition;
 use super::entry::{Entry, Forget, Kept, Write};
 use super::group::{Group, State};
 use super::memory::Halves;
-use super::store::{load, write_queue};
+use super::store::write_queue;
 use super::summary::GroupSummary;
 use super::sweep::sweep;
 use crate::config::GroupsConfig;
@@ -31,11 +32,12 @@ pub struct Groups {
 /// What the tasks of groups need too.
 pub(super) struct Shared {
     pub(super) config: GroupsConfig,
-    pub(super) journal: Journal,
+    /// One on a single broker. Its lock is taken before that of the table.
+    pub(super) partitions: RwLock<Vec<Partition>>,
     pub(super) clock: Clock,
     pub(super) alarms: Alarms,
-    memory: Halves,
-    table: RwLock<HashMap<Arc<str>, Arc<Entry>>>,
+    pub(super) memory: Halves,
+    pub(super) table: RwLock<HashMap<Arc<str>, Arc<Entry>>>,
 }
 
 impl std::fmt::Debug for Shared {
@@ -51,19 +53,25 @@ impl Groups {
     /// # Errors
     /// [`JournalError::Malformed`].
     pub fn open(journal: Journal, found: &mut Found, config: GroupsConfig) -> Result<Groups, JournalError> {
-        let clock = Clock::new();
-        let memory = Halves::new(config.bytes_max);
-        let table = load(found, config, &memory, clock.now_ms())?;
-        let alarms = Alarms::default();
-        let shared = Shared { config, journal, clock, alarms, memory, table: RwLock::new(table) };
-        let shared = Arc::new(shared);
-        for entry in shared.all() {
-            shared.settle(&entry, |_, _| ());
-        }
+        let groups = Groups::with_partitions(config, 1);
+        groups.load(0, journal, found)?;
+        Ok(groups)
+    }
+
+    /// Groups that are stored in so many partitions, none of which is loaded yet.
+    pub(crate) fn with_partitions(config: GroupsConfig, count: usize) -> Groups {
+        let shared = Arc::new(Shared {
+            config,
+            partitions: RwLock::new(vec![Partition::Elsewhere; count]),
+            clock: Clock::new(),
+            alarms: Alarms::default(),
+            memory: Halves::new(config.bytes_max),
+            table: RwLock::default(),
+        });
         let mut tasks = JoinSet::new();
         tasks.spawn(ring(shared.clone()));
         tasks.spawn(sweep(shared.clone()));
-        Ok(Groups { shared, _tasks: tasks })
+        Groups { shared, _tasks: tasks }
     }
 
     /// Drops the committed offsets of a topic that was deleted. To be called when the topic can't be found
@@ -72,6 +80,11 @@ impl Groups {
     ///
     /// Returns false if that did not become durable. The offsets may then be there after a restart.
     pub async fn forget_topic(&self, topic: &str) -> bool {
+        self.start_forgetting(topic).await
+    }
+
+    /// As [`forget_topic`](Self::forget_topic), but the changes are queued when this returns.
+    pub(crate) fn start_forgetting(&self, topic: &str) -> impl Future<Output = bool> + use<> {
         let topic: Arc<str> = topic.into();
         let forget = |entry: Arc<Entry>| {
             self.shared.settle(&entry, |kept, _| {
@@ -80,11 +93,13 @@ impl Groups {
             })
         };
         let waiting: Vec<_> = self.shared.all().into_iter().filter_map(forget).collect();
-        let mut durable = true;
-        for wait in waiting {
-            durable &= wait.await.unwrap_or(false);
+        async {
+            let mut durable = true;
+            for wait in waiting {
+                durable &= wait.await.unwrap_or(false);
+            }
+            durable
         }
-        durable
     }
 
     /// Drops the offsets of topics whose records are gone: a broker that ended while it deleted one has left
@@ -128,6 +143,9 @@ impl Shared {
         if id.len() > ID_BYTES_MAX {
             return Err(ResponseError::InvalidGroupId);
         }
+        // Held to the end, so that no group is added to a partition that is being unloaded.
+        let partitions = self.partitions();
+        Partition::of(&partitions, id)?;
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         if !table.contains_key(id) && table.len() >= self.config.groups_max as usize {
             warn!(

@@ -2,6 +2,7 @@
 //! hears of them, and those that belong together are there together or not at all.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -10,12 +11,17 @@ use thalweg::{
     AppendError, AppendResult, ControlError, FetchError, Log, Partition, PartitionConfig, ReadFrom, Record,
     Ticket,
 };
+use thalweg_cluster::node::{self, ChangeError, Node, Proposal};
+use thalweg_cluster::replication::Leadership;
 
 /// Name of the engine's partition that holds it.
 pub const PARTITION: &str = "broker/metadata";
 
 /// Bytes of changes in one append, about, when all of them are written again.
 const BYTES_AT_ONCE: usize = 1 << 20;
+
+/// How long a write waits for other nodes.
+pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One change: a key gets a value, or goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +43,12 @@ impl Change {
     /// The key goes.
     pub fn delete(key: impl Into<String>) -> Change {
         Change { key: key.into(), value: None }
+    }
+}
+
+impl From<Change> for node::Record {
+    fn from(change: Change) -> node::Record {
+        node::Record::new(change.key, change.value)
     }
 }
 
@@ -64,8 +76,17 @@ pub enum JournalError {
 
 /// The metadata log of an open engine.
 #[derive(Clone)]
-pub struct Journal {
-    partition: Partition,
+pub struct Journal(Target);
+
+#[derive(Clone)]
+enum Target {
+    Local(Partition),
+    /// A replicated partition, for as long as this node leads it.
+    Led(Leadership, Node),
+    /// The metadata log of a cluster. Every node applies the changes from there, this one too.
+    Cluster(Node),
+    /// Refuses every write.
+    Closed,
 }
 
 /// What the log held when it was opened: the last value of each key, in the order of keys.
@@ -83,6 +104,11 @@ impl Journal {
             Ok(partition) => partition,
             Err(_) => log.create(PARTITION, config)?,
         };
+        Journal::open_partition(partition)
+    }
+
+    /// Reads all that a compacted partition has committed, and writes there from then on.
+    pub(crate) fn open_partition(partition: Partition) -> Result<(Journal, Found), JournalError> {
         let mut found = BTreeMap::new();
         for record in partition.read(ReadFrom::Earliest).to_end().records() {
             let (offset, record) = record?;
@@ -96,11 +122,42 @@ impl Journal {
                 None => drop(found.remove(&key)),
             }
         }
-        Ok((Journal { partition }, Found(found)))
+        Ok((Journal(Target::Local(partition)), Found(found)))
+    }
+
+    pub(crate) fn on(partition: Partition) -> Journal {
+        Journal(Target::Local(partition))
+    }
+
+    pub(crate) fn led(leadership: Leadership, node: Node) -> Journal {
+        Journal(Target::Led(leadership, node))
+    }
+
+    pub(crate) fn of_cluster(node: Node) -> Journal {
+        Journal(Target::Cluster(node))
+    }
+
+    pub(crate) fn closed() -> Journal {
+        Journal(Target::Closed)
+    }
+
+    /// The node, if this is the metadata log of a cluster.
+    pub(crate) fn cluster(&self) -> Option<&Node> {
+        if let Target::Cluster(node) = &self.0 { Some(node) } else { None }
+    }
+
+    /// Whether this node has stopped leading the partition.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(&self.0, Target::Led(leadership, _) if leadership.has_ended())
+    }
+
+    /// Whether another node has probably taken over the partition.
+    pub(crate) fn is_deposed(&self) -> bool {
+        matches!(&self.0, Target::Led(leadership, node) if leadership.has_ended() || node.is_isolated())
     }
 
     /// Makes changes: when this returns without an error all of them are durable, else none is, or the
-    /// engine has stopped.
+    /// engine has stopped. In a cluster, an error means that they may still take effect.
     ///
     /// # Errors
     /// [`JournalError::Append`].
@@ -108,9 +165,19 @@ impl Journal {
         if changes.is_empty() {
             return Ok(());
         }
-        match self.append(changes.clone()).await {
+        let partition = match &self.0 {
+            Target::Local(partition) => partition,
+            Target::Led(leadership, node) => return replicate(leadership, node, changes).await,
+            Target::Cluster(node) => {
+                let proposal = Proposal::of_records(changes.into_iter().map(Into::into).collect());
+                let changed = node.change(REPLICATION_TIMEOUT, || Ok((proposal.clone(), ()))).await;
+                return changed.map(drop).map_err(unconfirmed);
+            }
+            Target::Closed => return Err(AppendError::Closed.into()),
+        };
+        match append(partition, changes.clone()).await {
             // A cancelled write was refused. No client was promised it, and this one is independent.
-            Err(AppendError::EarlierAppendLost { .. }) => self.append(changes).await?,
+            Err(AppendError::EarlierAppendLost { .. }) => append(partition, changes).await?,
             appended => appended?,
         };
         Ok(())
@@ -121,7 +188,8 @@ impl Journal {
     /// # Errors
     /// [`JournalError::Append`].
     pub fn write_now(&self, changes: Vec<Change>) -> Result<(), JournalError> {
-        self.append(changes).wait()?;
+        let Target::Local(partition) = &self.0 else { return Err(AppendError::Closed.into()) };
+        append(partition, changes).wait()?;
         Ok(())
     }
 
@@ -143,14 +211,43 @@ impl Journal {
         }
         self.write(some).await
     }
+}
 
-    fn append(&self, changes: Vec<Change>) -> Ticket<AppendResult> {
-        let records = changes.into_iter().map(|change| Record {
-            key: Some(change.key.into()),
-            value: change.value,
-            ..Record::default()
-        });
-        self.partition.append(records.collect::<Vec<_>>())
+fn records(changes: Vec<Change>) -> Vec<Record> {
+    let record = |Change { key, value }| Record { key: Some(String::into(key)), value, ..Record::default() };
+    changes.into_iter().map(record).collect()
+}
+
+fn append(partition: &Partition, changes: Vec<Change>) -> Ticket<AppendResult> {
+    partition.append(records(changes))
+}
+
+/// [`JournalError`] can't gain a variant, so the cause goes to the log.
+pub(super) fn unconfirmed(error: ChangeError) -> JournalError {
+    tracing::warn!(%error, "could not change the cluster's metadata");
+    AppendError::Closed.into()
+}
+
+async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -> Result<(), JournalError> {
+    if !leadership.has_enough_replicas() {
+        return Err(AppendError::Closed.into());
+    }
+    let end = match leadership.append(records(changes)).await {
+        Ok(offsets) => offsets[0].end,
+        Err(thalweg::ReplicaError::Append(error)) => return Err(error.into()),
+        Err(_) => return Err(AppendError::Closed.into()),
+    };
+    let is_committed = tokio::select! {
+        biased;
+        committed = tokio::time::timeout(REPLICATION_TIMEOUT, leadership.committed(end)) => committed == Ok(Ok(())),
+        () = node.isolated() => false,
+    };
+    if is_committed { Ok(()) } else { Err(AppendError::Closed.into()) }
+}
+
+impl FromIterator<Change> for Found {
+    fn from_iter<I: IntoIterator<Item = Change>>(changes: I) -> Found {
+        Found(changes.into_iter().filter_map(|change| Some((change.key, change.value?))).collect())
     }
 }
 
@@ -169,6 +266,12 @@ impl Found {
             Ok((key[prefix.len()..].to_owned(), value))
         });
         taken.collect()
+    }
+
+    /// Takes out all keys that `is_wanted` accepts, with their values as they are.
+    pub(crate) fn take_where(&mut self, is_wanted: impl Fn(&str) -> bool) -> Vec<Change> {
+        let taken = self.0.extract_if(.., |key, _| is_wanted(key));
+        taken.map(|(key, value)| Change { key, value: Some(value) }).collect()
     }
 
     /// Adds a value, as if it had been found.

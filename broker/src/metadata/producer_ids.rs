@@ -2,9 +2,11 @@
 //! cost no write; what is left of a thousand when the broker ends is never used.
 
 use serde::{Deserialize, Serialize};
+use thalweg_cluster::node::{Node, Proposal};
 use tokio::sync::Mutex;
 
-use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::metadata::journal::unconfirmed;
+use crate::metadata::{Change, Found, Journal, JournalError, REPLICATION_TIMEOUT};
 
 const KEY: &str = "producer-ids";
 const AT_ONCE: i64 = 1000;
@@ -53,7 +55,10 @@ impl ProducerIds {
     /// [`JournalError`].
     pub async fn next(&self) -> Result<i64, JournalError> {
         let mut next = self.next.lock().await;
-        if next.0 == next.1 {
+        if let Some(node) = self.journal.cluster().filter(|_| next.0 == next.1) {
+            let start = take_block(node).await?;
+            *next = (start, start + AT_ONCE);
+        } else if next.0 == next.1 {
             let end = next.1 + AT_ONCE;
             self.journal.write(vec![Change::put(KEY, &Taken { end })]).await?;
             next.1 = end;
@@ -61,6 +66,20 @@ impl ProducerIds {
         next.0 += 1;
         Ok(next.0 - 1)
     }
+}
+
+/// Takes the next block of a cluster's ids for this node, and returns its start.
+async fn take_block(node: &Node) -> Result<i64, JournalError> {
+    let build = || {
+        let metadata = node.metadata();
+        let start = metadata.get::<Taken>(KEY).map_or(0, |taken| taken.end);
+        let mut proposal =
+            Proposal::of_records(vec![Change::put(KEY, &Taken { end: start + AT_ONCE }).into()]);
+        (proposal.expected, proposal.is_exclusive) =
+            (vec![(KEY.into(), metadata.values.get(KEY).cloned())], true);
+        Ok((proposal, start))
+    };
+    node.change(REPLICATION_TIMEOUT, build).await.map(|(_, start)| start).map_err(unconfirmed)
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ pub(super) fn fields(key: ApiKey) -> Option<&'static [Field]> {
         ApiKey::DeleteGroups => DELETE_GROUPS,
         ApiKey::OffsetCommit => OFFSET_COMMIT,
         ApiKey::OffsetFetch => OFFSET_FETCH,
+        ApiKey::ElectLeaders => ELECT_LEADERS,
         ApiKey::DescribeAcls => DESCRIBE_ACLS,
         ApiKey::CreateAcls => CREATE_ACLS,
         ApiKey::DeleteAcls => DELETE_ACLS,
@@ -381,3 +382,11 @@ const DESCRIBE_USER_SCRAM_CREDENTIALS: &[Field] = &[
     ),
 ];
 const ALTER_USER_SCRAM_CREDENTIALS: &[Field] = &[THROTTLE, list("results", &[text("user"), ERROR, MESSAGE])];
+const ELECT_LEADERS: &[Field] = &[
+    THROTTLE,
+    ERROR.since(1),
+    list(
+        "replica_election_results",
+        &[text("topic"), list("partition_result", &[PARTITION, ERROR, MESSAGE])],
+    ),
+];

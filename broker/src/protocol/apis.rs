@@ -97,6 +97,21 @@ pub static APIS: &[Api] = &[
         1,
         shapes::INCREMENTAL_ALTER_CONFIGS,
     ),
+    api(ApiKey::ElectLeaders, "ElectLeaders", 0..=2, 2, shapes::ELECT_LEADERS),
+    api(
+        ApiKey::AlterPartitionReassignments,
+        "AlterPartitionReassignments",
+        0..=0,
+        0,
+        shapes::ALTER_PARTITION_REASSIGNMENTS,
+    ),
+    api(
+        ApiKey::ListPartitionReassignments,
+        "ListPartitionReassignments",
+        0..=0,
+        0,
+        shapes::LIST_PARTITION_REASSIGNMENTS,
+    ),
     api(ApiKey::OffsetDelete, "OffsetDelete", 0..=0, NEVER, shapes::OFFSET_DELETE),
     api(
         ApiKey::DescribeUserScramCredentials,

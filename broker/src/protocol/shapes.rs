@@ -337,3 +337,17 @@ pub(super) const ALTER_USER_SCRAM_CREDENTIALS: &[Field] = &[
         &[text("name"), fixed("mechanism", 1), fixed("iterations", 4), blob("salt"), blob("salted_password")],
     ),
 ];
+pub(super) const ELECT_LEADERS: &[Field] = &[
+    fixed("election_type", 1).since(1),
+    list("topic_partitions", &[text("topic"), numbers("partitions", 4)]),
+    fixed("timeout_ms", 4),
+];
+pub(super) const ALTER_PARTITION_REASSIGNMENTS: &[Field] = &[
+    fixed("timeout_ms", 4),
+    list(
+        "topics",
+        &[text("name"), list("partitions", &[fixed("partition_index", 4), numbers("replicas", 4)])],
+    ),
+];
+pub(super) const LIST_PARTITION_REASSIGNMENTS: &[Field] =
+    &[fixed("timeout_ms", 4), list("topics", &[text("name"), numbers("partition_indexes", 4)])];

@@ -6,9 +6,10 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
 
+use crate::cluster::{OPERATION_KEY, RESOURCE_TYPE};
 use crate::requests::config_resource::ConfigResource;
 use crate::requests::refusal::{Refusal, outcome};
-use crate::requests::{Call, duplicates};
+use crate::requests::{Call, cluster_operations, duplicates};
 use crate::security::Operation;
 use crate::topics::{DEFINITIONS, Definition, Kind, Settings, SettingsError, TopicError};
 
@@ -92,14 +93,17 @@ async fn alter_all(
     only_check: bool,
 ) -> Vec<Result<(), Refusal>> {
     let repeated = duplicates(alterations.iter().map(|one| (one.resource_type, one.name)));
-    let mut outcomes = Vec::new();
+    let mut parts = Vec::new();
     for one in alterations {
-        outcomes.push(match repeated.contains(&(one.resource_type, one.name)) {
-            true => Err(invalid_request("the resource appears more than once in the request")),
-            false => alter(call, one, only_check).await,
+        let is_repeated = repeated.contains(&(one.resource_type, one.name));
+        parts.push(async move {
+            match is_repeated {
+                true => Err(invalid_request("the resource appears more than once in the request")),
+                false => alter(call, one, only_check).await,
+            }
         });
     }
-    outcomes
+    call.run_all(parts).await
 }
 
 fn invalid_request(why: impl Into<String>) -> Refusal {
@@ -108,6 +112,10 @@ fn invalid_request(why: impl Into<String>) -> Refusal {
 
 async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Result<(), Refusal> {
     let Alteration { resource_type, name, replaces, edits } = alteration;
+    if *resource_type == RESOURCE_TYPE && !only_check {
+        let operation = edits.iter().find(|edit| edit.key == OPERATION_KEY).and_then(|edit| edit.value);
+        return cluster_operations::operate(call, operation.unwrap_or_default()).await;
+    }
     let resource = ConfigResource::authorized(call, Operation::AlterConfigs, *resource_type, name)?;
     if let Some(edit) = edits.iter().find(|edit| edit.operation != DELETE && edit.value.is_none()) {
         return Err(invalid_request(format!("{}: the value must not be null", edit.key)));
@@ -125,6 +133,14 @@ async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Re
         call.broker.check_settings(&settings)?;
         Ok(settings)
     };
+    if let Some(cluster) = &call.broker.cluster {
+        return match resource {
+            ConfigResource::Topic(name) => cluster.configure_topic(topics, name, only_check, change).await,
+            ConfigResource::Broker(scope) => {
+                cluster.configure_defaults(topics, scope, only_check, change).await
+            }
+        };
+    }
     match resource {
         ConfigResource::Topic(name) => Ok(topics.configure(name, only_check, change).await?),
         ConfigResource::Broker(scope) => match topics.configure_defaults(scope, only_check, change).await {

@@ -34,7 +34,13 @@ async fn grow(call: &Call, topic: &CreatePartitionsTopic, only_check: bool) -> R
     }
     let (topics, node) = (&call.broker.topics, BrokerId(call.broker.config.node_id));
     // Some clients send an empty list for none.
-    if let Some(assignments) = topic.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {
+    let assignments = topic.assignments.as_ref().filter(|assignments| !assignments.is_empty());
+    if let Some(cluster) = &call.broker.cluster {
+        let replicas = assignments
+            .map(|all| all.iter().map(|one| one.broker_ids.iter().map(|id| id.0).collect()).collect());
+        return cluster.grow_topic(topics, &topic.name, topic.count, replicas, only_check).await;
+    }
+    if let Some(assignments) = assignments {
         topics.grow(&topic.name, topic.count, true).await?;
         let new = topic.count as usize
             - topics.topic(&topic.name).map_or(0, |known| known.partitions.len()).min(topic.count as usize);

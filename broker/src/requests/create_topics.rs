@@ -5,8 +5,10 @@ use std::collections::HashSet;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
-use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, CreateTopicsResponse};
+use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use uuid::Uuid;
 
+use crate::cluster::NewPartitions;
 use crate::requests::refusal::Refusal;
 use crate::requests::{Call, duplicates};
 use crate::security::{Operation, Resource};
@@ -14,23 +16,18 @@ use crate::topics::{DEFINITIONS, Definition, Settings};
 
 pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let repeated = duplicates(request.topics.iter().map(|topic| &topic.name));
-    let (mut results, mut reported) = (Vec::new(), HashSet::new());
-    for topic in &request.topics {
-        let name = topic.name.clone();
-        if repeated.contains(&name) {
-            if reported.insert(&topic.name) {
-                let error = Refusal::new(
-                    ResponseError::InvalidRequest,
-                    "the topic appears more than once in the request",
-                );
-                results.push(refused(error).with_name(name));
-            }
-            continue;
-        }
-        let made = create(call, topic, request.validate_only).await;
-        results.push(made.unwrap_or_else(refused).with_name(name));
+    let (repeated, mut reported, mut creations) = (&repeated, HashSet::new(), Vec::new());
+    for topic in request.topics.iter().filter(|topic| reported.insert(&topic.name)) {
+        creations.push(async move {
+            let why = "the topic appears more than once in the request";
+            let made = match repeated.contains(&topic.name) {
+                true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
+                false => create(call, topic, request.validate_only).await,
+            };
+            made.unwrap_or_else(refused).with_name(topic.name.clone())
+        });
     }
-    CreateTopicsResponse::default().with_topics(results)
+    CreateTopicsResponse::default().with_topics(call.run_all(creations).await)
 }
 
 fn refused(error: Refusal) -> CreatableTopicResult {
@@ -62,56 +59,86 @@ async fn create(
     call.broker.check_settings(&settings)?;
     let settings = topics.with_defaults(settings);
     settings.check_together()?;
-    let partitions = partitions_of(call, topic)?;
-    topics.check_new(&topic.name, partitions)?;
+    let new = partitions_of(call, topic)?;
     let result = CreatableTopicResult::default().with_error_message(None);
     let result = if call.access.allows(Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
         result
-            .with_num_partitions(partitions)
-            .with_replication_factor(1)
+            .with_num_partitions(new.replicas.len() as i32)
+            .with_replication_factor(new.replication_factor.unwrap_or(1) as i16)
             .with_configs(Some(describe(&settings)))
     } else if call.version >= 5 {
         result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code())
     } else {
         result
     };
-    if only_check {
-        return Ok(result);
-    }
-    let made = call.broker.topics.create(&topic.name, partitions, settings).await?;
-    Ok(result.with_topic_id(made.id))
+    let id = make(call, &topic.name, settings, &new, only_check).await?;
+    Ok(if only_check { result } else { result.with_topic_id(id) })
 }
 
-/// How many partitions are asked for, by number or by a list of who has them.
-fn partitions_of(call: &Call, topic: &CreatableTopic) -> Result<i32, Refusal> {
-    let node = BrokerId(call.broker.config.node_id);
+/// Creates a topic whose name and settings have been checked. Returns its id.
+pub(super) async fn make(
+    call: &Call,
+    name: &str,
+    settings: Settings,
+    new: &NewPartitions,
+    only_check: bool,
+) -> Result<Uuid, Refusal> {
+    let topics = &call.broker.topics;
+    match &call.broker.cluster {
+        Some(cluster) => cluster.create_topic(topics, name, &settings, new, only_check).await,
+        None if only_check => Ok(Uuid::nil()),
+        None => Ok(topics.create(name, new.replicas.len() as i32, settings).await?.id),
+    }
+}
+
+/// The partitions that are asked for, by number or by a list of who has them.
+fn partitions_of(call: &Call, topic: &CreatableTopic) -> Result<NewPartitions, Refusal> {
+    let (node, is_single) = (call.broker.config.node_id, call.broker.cluster.is_none());
     if !topic.assignments.is_empty() {
         if topic.num_partitions != -1 || topic.replication_factor != -1 {
             let why =
                 "specify either a partition count and replication factor or a replica assignment, not both";
             return Err(Refusal::new(ResponseError::InvalidRequest, why));
         }
-        let mut indexes: Vec<_> = topic.assignments.iter().map(|one| one.partition_index).collect();
-        indexes.sort_unstable();
-        let in_a_row = indexes.iter().zip(0..).all(|(index, wanted)| *index == wanted);
-        if !in_a_row || topic.assignments.iter().any(|one| one.broker_ids != [node]) {
-            let why = format!(
-                "partitions must be numbered consecutively from 0 and assigned to broker {} only",
-                node.0
-            );
+        let mut sorted = Vec::from_iter(&topic.assignments);
+        sorted.sort_unstable_by_key(|one| one.partition_index);
+        let in_a_row = sorted.iter().zip(0..).all(|(one, wanted)| one.partition_index == wanted);
+        let replicas: Vec<Vec<_>> =
+            sorted.iter().map(|one| one.broker_ids.iter().map(|id| id.0).collect()).collect();
+        let count = replicas[0].len();
+        if !in_a_row
+            || replicas.iter().any(|one| if is_single { *one != [node] } else { one.len() != count.max(1) })
+        {
+            let whom =
+                if is_single { format!("broker {node} only") } else { "the same number of brokers".into() };
+            let why = format!("partitions must be numbered consecutively from 0 and assigned to {whom}");
             return Err(Refusal::new(ResponseError::InvalidReplicaAssignment, why));
         }
-        return Ok(indexes.len() as i32);
+        call.broker.topics.check_new(&topic.name, replicas.len() as i32)?;
+        return Ok(NewPartitions { replicas, replication_factor: Some(count) });
     }
-    if !matches!(topic.replication_factor, -1 | 1) {
-        let why = format!(
-            "replication factor {} is not supported: this is a single-node broker; use 1 or -1",
-            topic.replication_factor
-        );
-        return Err(Refusal::new(ResponseError::InvalidReplicationFactor, why));
-    }
+    let factor = topic.replication_factor;
+    let replication_factor = match (factor, &call.broker.cluster) {
+        (-1 | 1, None) => 1,
+        (-1, Some(cluster)) => cluster.default_replication_factor(),
+        (1.., Some(_)) => factor.unsigned_abs().into(),
+        (_, cluster) => {
+            let rule = if cluster.is_some() {
+                "use 1 or more, or -1"
+            } else {
+                "this is a single-node broker; use 1 or -1"
+            };
+            let why = format!("replication factor {factor} is not supported: {rule}");
+            return Err(Refusal::new(ResponseError::InvalidReplicationFactor, why));
+        }
+    };
     let default = call.broker.config.topics.partitions as i32;
-    Ok(if topic.num_partitions == -1 { default } else { topic.num_partitions })
+    let count = if topic.num_partitions == -1 { default } else { topic.num_partitions };
+    call.broker.topics.check_new(&topic.name, count)?;
+    Ok(NewPartitions {
+        replicas: vec![Vec::new(); count as usize],
+        replication_factor: Some(replication_factor),
+    })
 }
 
 fn describe(settings: &Settings) -> Vec<CreatableTopicConfigs> {

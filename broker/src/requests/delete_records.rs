@@ -8,6 +8,7 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use thalweg::Offset;
 
+use crate::cluster::key_of;
 use crate::errors;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
@@ -37,13 +38,12 @@ async fn delete(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Res
         return Err(ResponseError::TopicAuthorizationFailed);
     }
     let partition = call.partition(topic, asked.partition_index)?;
-    if call
-        .broker
-        .topics
-        .topic(topic)
-        .is_some_and(|topic| topic.settings.compacts() && !topic.settings.deletes())
-    {
+    let known = call.broker.topics.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?;
+    if known.settings.compacts() && !known.settings.deletes() {
         return Err(ResponseError::PolicyViolation);
+    }
+    if !partition.has_watermark().await? {
+        return Err(ResponseError::LeaderNotAvailable);
     }
     let end = partition.high_watermark();
     let to = if asked.offset == ALL { end } else { asked.offset };
@@ -51,6 +51,10 @@ async fn delete(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Res
         return Err(ResponseError::OffsetOutOfRange);
     }
     if to > partition.log_start() {
+        if let Some(cluster) = &call.broker.cluster {
+            let key = key_of(&known, asked.partition_index);
+            cluster.set_log_start(topic, key, to as u64).await.map_err(|refusal| refusal.error())?;
+        }
         if let Some(history) = &call.broker.history {
             let trimmed = history.trim(partition.log(), Offset(to as u64)).await;
             trimmed.map_err(|error| {

@@ -32,7 +32,10 @@ pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteT
         let done = match found {
             Ok(topic) => {
                 (result.name, result.topic_id) = (Some(TopicName(topic.name.to_string().into())), topic.id);
-                call.broker.delete_topic(&topic.name).await.map_err(Refusal::from)
+                match &call.broker.cluster {
+                    Some(cluster) => cluster.delete_topic(&topic.name).await,
+                    None => call.broker.delete_topic(&topic.name).await.map_err(Refusal::from),
+                }
             }
             Err(refusal) => Err(refusal),
         };

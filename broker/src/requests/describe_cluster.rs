@@ -23,17 +23,16 @@ pub(crate) fn answer(call: &Call, request: &DescribeClusterRequest) -> DescribeC
             .with_error_code(error.code())
             .with_error_message(Some(message.into()));
     }
-    let node = BrokerId(call.broker.config.node_id);
-    let (host, port) = &*call.session.advertised;
-    let broker = DescribeClusterBroker::default()
-        .with_broker_id(node)
-        .with_host(host.clone().into())
-        .with_port((*port).into());
+    let (brokers, controller) = call.brokers();
+    let brokers = brokers.into_iter().map(|it| {
+        let broker = DescribeClusterBroker::default().with_broker_id(BrokerId(it.id));
+        broker.with_host(it.host.into()).with_port(it.port.into()).with_rack(it.rack.map(Into::into))
+    });
     let response = DescribeClusterResponse::default()
         .with_endpoint_type(request.endpoint_type)
         .with_cluster_id(call.broker.cluster_id.clone().into())
-        .with_controller_id(node)
-        .with_brokers(vec![broker]);
+        .with_controller_id(BrokerId(controller))
+        .with_brokers(brokers.collect());
     if request.include_cluster_authorized_operations {
         return response.with_cluster_authorized_operations(operations(&call.access, Resource::Cluster));
     }

@@ -9,25 +9,31 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use crate::requests::Call;
+use crate::cluster::RESOURCE_TYPE;
 use crate::requests::config_resource::ConfigResource;
 use crate::requests::refusal::Refusal;
+use crate::requests::{Call, cluster_operations};
 use crate::security::Operation;
 use crate::topics::{DEFINITIONS, Definition, Kind, Scope, Settings, Source, check_name};
 
 /// The number of the boolean type in DescribeConfigs.
 const BOOLEAN: i8 = 1;
 
-pub(crate) fn answer(call: &Call, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(crate) async fn answer(call: &Call, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
     let mut seen = HashSet::new();
-    let is_new = |resource: &&DescribeConfigsResource| {
-        seen.insert((resource.resource_type, resource.resource_name.clone()))
-    };
-    let results = request.resources.iter().filter(is_new).map(|resource| {
+    let mut results = Vec::new();
+    for resource in &request.resources {
+        if !seen.insert((resource.resource_type, &resource.resource_name)) {
+            continue;
+        }
         let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        match describe(call, request, resource) {
+        let described = match resource.resource_type {
+            RESOURCE_TYPE => cluster_operations::describe(call, &resource.resource_name).await,
+            _ => describe(call, request, resource),
+        };
+        results.push(match described {
             Ok(mut configs) => {
                 // An empty list asks for all of them, as null does.
                 if let Some(keys) = resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty()) {
@@ -36,9 +42,9 @@ pub(crate) fn answer(call: &Call, request: &DescribeConfigsRequest) -> DescribeC
                 result.with_configs(configs)
             }
             Err(refusal) => result.with_error_code(refusal.code()).with_error_message(refusal.message()),
-        }
-    });
-    DescribeConfigsResponse::default().with_results(results.collect())
+        });
+    }
+    DescribeConfigsResponse::default().with_results(results)
 }
 
 fn describe(
@@ -102,11 +108,12 @@ fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult>
     let (config, (host, port)) = (&call.broker.config, &*call.session.advertised);
     let (text, int) = (Kind::Text.code(), Kind::Int.code());
     let groups = &config.groups;
+    let replication_factor = call.broker.cluster.as_ref().map_or(1, |it| it.default_replication_factor());
     let settings = [
         ("advertised.listeners", text, format!("{host}:{port}")),
         ("auto.create.topics.enable", BOOLEAN, config.topics.auto_create.to_string()),
         ("broker.id", int, config.node_id.to_string()),
-        ("default.replication.factor", int, "1".to_owned()),
+        ("default.replication.factor", int, replication_factor.to_string()),
         ("delete.topic.enable", BOOLEAN, "true".to_owned()),
         ("group.initial.rebalance.delay.ms", int, groups.initial_rebalance_delay_ms.to_string()),
         ("group.max.session.timeout.ms", int, groups.session_timeout_max_ms.to_string()),

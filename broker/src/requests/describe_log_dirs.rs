@@ -8,6 +8,7 @@ use kafka_protocol::messages::describe_log_dirs_response::{
 };
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
 
+use crate::cluster::key_of;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
 
@@ -37,7 +38,12 @@ pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> Desc
             if wanted.is_some_and(|wanted| !wanted.contains(&partition.index)) {
                 continue;
             }
-            let Some(info) = partition.log().describe().await else { continue };
+            let replica = match &call.broker.cluster {
+                Some(cluster) => cluster.replicas.partition(key_of(&topic, partition.index)),
+                None => Some(partition.log().clone()),
+            };
+            let Some(replica) = replica else { continue };
+            let Some(info) = replica.describe().await else { continue };
             partitions.push(
                 DescribeLogDirsPartition::default()
                     .with_partition_index(partition.index)

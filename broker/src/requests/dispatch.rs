@@ -2,11 +2,12 @@
 
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 
-use crate::groups::find_coordinator;
+use crate::groups::{find_coordinator, find_coordinator_among};
 use crate::protocol;
 use crate::requests::{
     Call, alter_configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
-    describe_configs, describe_log_dirs, init_producer_id, list_offsets, metadata, offset_for_leader_epoch,
+    describe_configs, describe_log_dirs, elect_leaders, init_producer_id, list_offsets, metadata,
+    offset_for_leader_epoch, reassignments,
 };
 use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
@@ -25,7 +26,7 @@ pub(crate) async fn answer(call: &Call, request: RequestKind) -> Option<Response
             ResponseKind::InitProducerId(init_producer_id::answer(call, &request).await)
         }
         RequestKind::OffsetForLeaderEpoch(request) => {
-            ResponseKind::OffsetForLeaderEpoch(offset_for_leader_epoch::answer(call, request))
+            ResponseKind::OffsetForLeaderEpoch(offset_for_leader_epoch::answer(call, request).await)
         }
         RequestKind::DescribeCluster(request) => {
             ResponseKind::DescribeCluster(describe_cluster::answer(call, &request))
@@ -53,7 +54,7 @@ async fn topics(call: &Call, request: RequestKind) -> Option<ResponseKind> {
             ResponseKind::DeleteRecords(delete_records::answer(call, request).await)
         }
         RequestKind::DescribeConfigs(request) => {
-            ResponseKind::DescribeConfigs(describe_configs::answer(call, &request))
+            ResponseKind::DescribeConfigs(describe_configs::answer(call, &request).await)
         }
         RequestKind::AlterConfigs(request) => {
             ResponseKind::AlterConfigs(alter_configs::replace(call, request).await)
@@ -61,6 +62,11 @@ async fn topics(call: &Call, request: RequestKind) -> Option<ResponseKind> {
         RequestKind::IncrementalAlterConfigs(request) => {
             ResponseKind::IncrementalAlterConfigs(alter_configs::edit(call, request).await)
         }
+        RequestKind::ElectLeaders(request) => elect_leaders::answer(call, &request).await.into(),
+        RequestKind::AlterPartitionReassignments(request) => {
+            reassignments::alter(call, &request).await.into()
+        }
+        RequestKind::ListPartitionReassignments(request) => reassignments::list(call, &request).into(),
         other => return groups(call, other).await,
     })
 }
@@ -68,12 +74,21 @@ async fn topics(call: &Call, request: RequestKind) -> Option<ResponseKind> {
 /// Requests of consumer groups.
 async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
     let (groups, access, version) = (&call.broker.groups, &call.access, call.version);
-    let exists = |topic: &str, index: i32| call.partition(topic, index).is_ok();
+    let exists = |topic: &str, index: i32| {
+        call.broker.topics.topic(topic).is_some_and(|it| it.partition(index).is_some())
+    };
     Some(match request {
-        RequestKind::FindCoordinator(request) => {
-            let node_id = call.broker.config.node_id;
-            find_coordinator(node_id, &call.session, access, version, request).into()
-        }
+        RequestKind::FindCoordinator(request) => match &call.broker.cluster {
+            Some(cluster) => {
+                let locate = |key: &str| {
+                    cluster.coordinator(key, &call.session.advertised).map(|it| (it.id, it.host, it.port))
+                };
+                find_coordinator_among(locate, access, version, request).into()
+            }
+            None => {
+                find_coordinator(call.broker.config.node_id, &call.session, access, version, request).into()
+            }
+        },
         RequestKind::JoinGroup(request) => {
             groups.join_group(&call.session, access, version, request).await.into()
         }

@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::batch::Compression;
-use crate::errors;
 use crate::metrics::Load;
 use crate::protocol::{FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch};
 use crate::requests::Call;
@@ -222,9 +221,9 @@ async fn grow(places: &mut [Place], budget: &mut Budget, deadline: Instant) -> u
 impl Place {
     fn new(topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition) -> Place {
         let found = topic.as_ref().map_err(|error| *error).and_then(|topic| {
-            let partition = topic.partition(asked.partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
-            partition.epochs.check(asked.current_leader_epoch)?;
-            match (partition.log_start()..=partition.high_watermark()).contains(&asked.fetch_offset) {
+            let partition = topic.led(asked.partition)?;
+            partition.check_epoch(asked.current_leader_epoch)?;
+            match (partition.log_start()..=partition.fetch_end()).contains(&asked.fetch_offset) {
                 true => Ok(partition.clone()),
                 false => Err(ResponseError::OffsetOutOfRange),
             }
@@ -249,11 +248,20 @@ impl Place {
         self.partition.as_ref().is_some_and(|partition| (self.next.0 as i64) < partition.local_start())
     }
 
-    /// Reads about `most` bytes, and one batch at least. None if the partition was not found.
+    /// Reads about `most` bytes, and one batch at least. None if the partition has an error.
     async fn read(&mut self, most: usize, wait: bool) -> (&mut Place, Option<Result<Fetched, FetchError>>) {
         let Some(partition) = &self.partition else { return (self, None) };
         let bytes_max = self.bytes_max.min(u32::try_from(most).unwrap_or(u32::MAX)).max(1);
         let options = FetchOptions { bytes_max, wait, ..FetchOptions::default() };
+        if !(wait && partition.is_replicated()) {
+            let read = partition.log().fetch(self.next, options).await;
+            return (self, Some(read));
+        }
+        // A consumer may be ahead of a new leader's high watermark, and must not wait for a former leader.
+        if let Err(error) = partition.committed(self.next.0 + 1).await {
+            self.answer.error = error.code();
+            return (self, None);
+        }
         let read = partition.log().fetch(self.next, options).await;
         (self, Some(read))
     }
@@ -267,15 +275,16 @@ impl Place {
                 (self.bytes_max, budget.is_cut) = (0, true);
                 return 0;
             }
-            Some((Err(error), _)) => {
-                self.answer.error = errors::of_fetch(&error).code();
+            Some((Err(error), partition)) => {
+                self.answer.error = partition.fetch_failed(&error).code();
                 return 0;
             }
             None => return 0,
         };
         self.next = fetched.next;
         let before = budget.taken;
-        for batch in &fetched.batches {
+        // An empty batch stands for records that another replica has compacted.
+        for batch in fetched.batches.iter().filter(|batch| !batch.body().is_empty()) {
             let bytes = batch.body().len();
             if !budget.take(bytes, self.bytes_max) {
                 self.bytes_max = 0;
@@ -283,7 +292,7 @@ impl Place {
             }
             self.bytes_max = self.bytes_max.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             let base_offset = batch.base_offset().0 as i64;
-            let leader_epoch = partition.epochs.of_offset(base_offset);
+            let leader_epoch = partition.epoch_of_batch(batch);
             self.answer.batches.push(StoredBatch { base_offset, leader_epoch, bytes: batch.body_bytes() });
             let (records, cached) = (batch.header().record_count.into(), batch.is_cached().into());
             self.load += Load { records, bytes: bytes as u64, batches: 1, cached };

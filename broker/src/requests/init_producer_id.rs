@@ -31,5 +31,9 @@ async fn give(call: &Call, request: &InitProducerIdRequest) -> Result<i64, Respo
         return Err(ResponseError::InvalidRequest);
     }
     // A producer that lost its place asks with its old id (KIP-360): a new one serves it as well.
-    call.broker.producer_ids.next().await.map_err(|error| errors::of_journal(&error))
+    call.broker.producer_ids.next().await.map_err(|error| match call.broker.cluster {
+        // As in Kafka, when the controller gives no block of ids: clients retry it.
+        Some(_) => ResponseError::CoordinatorLoadInProgress,
+        None => errors::of_journal(&error),
+    })
 }

@@ -59,7 +59,14 @@ async fn find(
         return Err(ResponseError::TopicAuthorizationFailed);
     }
     let partition = call.partition(topic, asked.partition_index)?;
-    partition.epochs.check(asked.current_leader_epoch)?;
+    partition.check_epoch(asked.current_leader_epoch)?;
+    if !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) && !partition.has_watermark().await? {
+        return Err(if call.version >= 5 {
+            ResponseError::OffsetNotAvailable
+        } else {
+            ResponseError::LeaderNotAvailable
+        });
+    }
     let found = match asked.timestamp {
         LATEST => Ok(Some((partition.high_watermark(), -1))),
         EARLIEST => Ok(Some((partition.log_start(), -1))),
@@ -72,7 +79,8 @@ async fn find(
         timestamp if timestamp >= 0 => partition.first_at_or_after(timestamp).await,
         _ => Err(ResponseError::UnsupportedVersion),
     };
-    Ok(found?.map(|(offset, timestamp)| (offset, timestamp, partition.epochs.of_offset(offset))))
+    let Some((offset, timestamp)) = found? else { return Ok(None) };
+    Ok(Some((offset, timestamp, partition.epoch_of(offset).await)))
 }
 
 /// The first record with the latest time of all. Looking for a time is cheap, so the latest one that there is

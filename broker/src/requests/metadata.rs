@@ -9,11 +9,13 @@ use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
+use thalweg_cluster::image::Image;
 
-use crate::requests::Call;
+use crate::cluster::{NewPartitions, key_of};
 use crate::requests::authorized::operations;
+use crate::requests::{Call, create_topics};
 use crate::security::{Operation, Resource};
-use crate::topics::{Settings, Topic, TopicError, check_name};
+use crate::topics::{Settings, Topic, check_name};
 
 pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataResponse {
     // Version 0 says "all" with an empty list, later ones with none (KIP-4).
@@ -51,16 +53,21 @@ pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataRes
             }));
         }
     }
-    let (host, port) = &*call.session.advertised;
-    let node = BrokerId(call.broker.config.node_id);
-    let broker = MetadataResponseBroker::default()
-        .with_node_id(node)
-        .with_host(host.clone().into())
-        .with_port((*port).into());
+    let (brokers, controller) = call.brokers();
+    // Some clients fail on a leader that is not among the brokers, as one that was fenced just now.
+    let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    for partition in partitions.filter(|it| brokers.iter().all(|broker| broker.id != it.leader_id.0)) {
+        (partition.leader_id, partition.error_code) =
+            (BrokerId(-1), ResponseError::LeaderNotAvailable.code());
+    }
+    let brokers = brokers.into_iter().map(|it| {
+        let broker = MetadataResponseBroker::default().with_node_id(BrokerId(it.id));
+        broker.with_host(it.host.into()).with_port(it.port.into()).with_rack(it.rack.map(Into::into))
+    });
     let response = MetadataResponse::default()
-        .with_brokers(vec![broker])
+        .with_brokers(brokers.collect())
         .with_cluster_id(Some(call.broker.cluster_id.clone().into()))
-        .with_controller_id(node)
+        .with_controller_id(BrokerId(controller))
         .with_topics(topics);
     if request.include_cluster_authorized_operations {
         return response.with_cluster_authorized_operations(operations(&call.access, Resource::Cluster));
@@ -101,20 +108,45 @@ async fn make(call: &Call, name: &str, may_create: bool) -> Result<Arc<Topic>, R
     if !create(Resource::Cluster) && !create(Resource::Topic(name)) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
-    match call.broker.topics.create(name, defaults.partitions as i32, Settings::default()).await {
-        Ok(topic) => Ok(topic),
-        // Somebody else was faster.
-        Err(TopicError::Exists(_)) => call.broker.topics.topic(name).ok_or(ResponseError::LeaderNotAvailable),
-        Err(error) => {
-            tracing::warn!(topic = name, %error, "could not auto-create a topic");
-            Err(error.code())
+    let new =
+        NewPartitions { replicas: vec![Vec::new(); defaults.partitions as usize], replication_factor: None };
+    match create_topics::make(call, name, Settings::default(), &new, false).await {
+        // If it exists, another client was faster.
+        Err(refusal) if refusal.error() != ResponseError::TopicAlreadyExists => {
+            tracing::warn!(topic = name, error = %refusal, "could not auto-create a topic");
+            // In a cluster the cause passes, and clients retry only this code.
+            Err(if call.broker.cluster.is_some() {
+                ResponseError::LeaderNotAvailable
+            } else {
+                refusal.error()
+            })
         }
+        _ => call.broker.topics.topic(name).ok_or(ResponseError::LeaderNotAvailable),
     }
+}
+
+fn replicated(image: &Image, topic: &Topic, index: i32) -> MetadataResponsePartition {
+    let partition = MetadataResponsePartition::default().with_partition_index(index);
+    let Some(assignment) = image.partitions.get(&key_of(topic, index)) else {
+        return partition.with_leader_id(BrokerId(-1));
+    };
+    let ids = |nodes: &[i32]| nodes.iter().copied().map(BrokerId).collect::<Vec<_>>();
+    let offline: Vec<_> = assignment.replicas.iter().copied().filter(|node| !image.is_alive(*node)).collect();
+    partition
+        .with_leader_id(BrokerId(assignment.leader.unwrap_or(-1)))
+        .with_leader_epoch(assignment.epoch.0.cast_signed())
+        .with_replica_nodes(ids(&assignment.replicas))
+        .with_isr_nodes(ids(&assignment.isr))
+        .with_offline_replicas(ids(&offline))
 }
 
 fn known(call: &Call, topic: &Topic, with_operations: bool) -> MetadataResponseTopic {
     let node = BrokerId(call.broker.config.node_id);
+    let metadata = call.broker.cluster.as_ref().map(|cluster| cluster.node.metadata());
     let partitions = topic.partitions.iter().map(|partition| {
+        if let Some(metadata) = &metadata {
+            return replicated(&metadata.image, topic, partition.index);
+        }
         MetadataResponsePartition::default()
             .with_partition_index(partition.index)
             .with_leader_id(node)

@@ -4,6 +4,7 @@
 mod alter_configs;
 mod authorized;
 mod client;
+mod cluster_operations;
 mod config_resource;
 mod create_partitions;
 mod create_topics;
@@ -13,12 +14,15 @@ mod describe_cluster;
 mod describe_configs;
 mod describe_log_dirs;
 mod dispatch;
+mod elect_leaders;
 mod fetch;
+mod first_batches;
 mod init_producer_id;
 mod list_offsets;
 mod metadata;
 mod offset_for_leader_epoch;
 mod produce;
+mod reassignments;
 mod refusal;
 mod room;
 
@@ -27,11 +31,15 @@ use std::hash::Hash;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
 
 pub(crate) use client::{Client, Prepared};
+pub(crate) use refusal::Refusal;
 
 use crate::broker::Broker;
+use crate::cluster::Endpoint;
+use crate::requests::first_batches::FirstBatches;
 use crate::security::Access;
 use crate::server::alarm::SharedAlarm;
 use crate::session::Session;
@@ -43,6 +51,7 @@ pub(crate) struct Caller {
     pub session: Session,
     pub access: Access,
     alarm: SharedAlarm,
+    first_batches: FirstBatches,
 }
 
 /// A request's surroundings: its [`Caller`], and its version.
@@ -54,7 +63,13 @@ pub(crate) struct Call {
 impl Caller {
     fn new(broker: Arc<Broker>, session: Session) -> Arc<Caller> {
         let access = broker.security.access(&session.principal, session.peer.ip());
-        Arc::new(Caller { broker, session, access, alarm: SharedAlarm::new() })
+        Arc::new(Caller {
+            broker,
+            session,
+            access,
+            alarm: SharedAlarm::new(),
+            first_batches: FirstBatches::default(),
+        })
     }
 }
 
@@ -67,11 +82,32 @@ impl Deref for Call {
 }
 
 impl Call {
-    /// A topic's partition.
+    /// A topic's partition, if this broker leads it.
     fn partition(&self, topic: &str, index: i32) -> Result<Arc<TopicPartition>, ResponseError> {
-        let topic = self.broker.topics.topic(topic);
-        let partition = topic.as_ref().and_then(|topic| topic.partition(index));
-        partition.cloned().ok_or(ResponseError::UnknownTopicOrPartition)
+        self.broker.topics.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?.led(index).cloned()
+    }
+
+    /// Runs the parts of an admin request, and returns their outcomes in order. In a cluster many run at once,
+    /// so that they share their commits.
+    async fn run_all<F: Future>(&self, parts: Vec<F>) -> Vec<F::Output> {
+        const AT_ONCE: usize = 256;
+        let at_once = if self.broker.cluster.is_some() { AT_ONCE } else { 1 };
+        futures_util::stream::iter(parts).buffered(at_once).collect().await
+    }
+
+    /// The live brokers as this client reaches them, and the id of the one that it should take for the
+    /// controller. Any broker takes admin requests.
+    fn brokers(&self) -> (Vec<Endpoint>, i32) {
+        let (id, advertised) = (self.broker.config.node_id, &*self.session.advertised);
+        let cluster = self.broker.cluster.as_ref();
+        let mut all =
+            cluster.map(|it| it.endpoints(&it.node.metadata().image, advertised)).unwrap_or_default();
+        if all.is_empty() {
+            all.push(Endpoint { id, host: advertised.0.clone(), port: advertised.1, rack: None });
+        }
+        let wanted = cluster.and_then(|it| it.node.controller()).into_iter().chain([id]);
+        let controller = wanted.into_iter().find(|id| all.iter().any(|it| it.id == *id)).unwrap_or(all[0].id);
+        (all, controller)
     }
 }
 

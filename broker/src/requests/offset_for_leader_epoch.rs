@@ -10,13 +10,16 @@ use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpoch
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
 
-pub(crate) fn answer(call: &Call, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+pub(crate) async fn answer(
+    call: &Call,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
     let mut topics = Vec::new();
     for topic in request.topics {
         let mut partitions = Vec::new();
         for asked in topic.partitions {
             let result = EpochEndOffset::default().with_partition(asked.partition);
-            partitions.push(match end_of(call, &topic.topic, &asked) {
+            partitions.push(match end_of(call, &topic.topic, &asked).await {
                 Ok((epoch, end)) => result.with_leader_epoch(epoch).with_end_offset(end),
                 Err(error) => result.with_leader_epoch(-1).with_end_offset(-1).with_error_code(error.code()),
             });
@@ -28,12 +31,15 @@ pub(crate) fn answer(call: &Call, request: OffsetForLeaderEpochRequest) -> Offse
 }
 
 /// The epoch asked for and its end; -1 for one that has not been.
-fn end_of(call: &Call, topic: &str, asked: &OffsetForLeaderPartition) -> Result<(i32, i64), ResponseError> {
+async fn end_of(
+    call: &Call,
+    topic: &str,
+    asked: &OffsetForLeaderPartition,
+) -> Result<(i32, i64), ResponseError> {
     if !call.access.allows(Operation::Describe, Resource::Topic(topic)) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
     let partition = call.partition(topic, asked.partition)?;
-    partition.epochs.check(asked.current_leader_epoch)?;
-    let end = partition.epochs.end_of(asked.leader_epoch, partition.high_watermark());
-    Ok(end.map_or((-1, -1), |end| (asked.leader_epoch, end)))
+    partition.check_epoch(asked.current_leader_epoch)?;
+    Ok(partition.end_of_epoch(asked.leader_epoch).await?.unwrap_or((-1, -1)))
 }

@@ -27,6 +27,9 @@ const INLINE_BUDGET: usize = 4 << 20;
 /// Kafka applies a request's timeout to replication only, so a short one must not fail a local write.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
+/// Some clients send a timeout of 0.
+const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 /// A response names the invalid records of at most this many batches.
 const NAMED_BATCHES_MAX: usize = 32;
 
@@ -38,6 +41,8 @@ pub(crate) struct Producing {
     pending: Vec<Pending>,
     ack: Ack,
     deadline: Instant,
+    /// With `acks=all`, when to stop waiting for the other replicas.
+    commit_by: Option<Instant>,
 }
 
 /// A batch whose outcome is not in the response yet.
@@ -47,6 +52,8 @@ struct Pending {
     append_time: bool,
     load: Load,
     state: State,
+    /// The partition, if the response has to wait for its other replicas.
+    replicated: Option<Arc<TopicPartition>>,
 }
 
 /// The rare states are boxed, to keep the common ones small.
@@ -61,7 +68,8 @@ enum State {
 
 /// Validates and submits every batch that can be without waiting.
 pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
-    let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)).max(TIMEOUT_MIN);
+    let (now, timeout) =
+        (Instant::now(), Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)));
     // The response is delayed while the object store has to catch up.
     let wait = call.broker.history.as_ref().and_then(|history| history.wait());
     let throttle_ms = wait.map_or(0, |wait| wait.as_millis() as i32);
@@ -69,9 +77,9 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         answer: ProduceAnswer { topics: Vec::with_capacity(request.topic_data.len()), throttle_ms },
         invalid: RecordErrors::new(),
         pending: Vec::with_capacity(1),
-        // With one replica, 1 and -1 (all) mean the same.
         ack: if request.acks == 0 { Ack::Accepted } else { Ack::Flushed },
-        deadline: Instant::now() + timeout,
+        deadline: now + timeout.max(TIMEOUT_MIN),
+        commit_by: (request.acks == -1).then(|| now + timeout.max(COMMIT_TIMEOUT_MIN)),
     };
     let mut budget = Some(INLINE_BUDGET);
     for (topic_at, data) in request.topic_data.iter().enumerate() {
@@ -90,8 +98,14 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         for (at, part) in data.partition_data.iter().enumerate() {
             let (place, bytes) = ((topic_at, at), part.records.clone().unwrap_or_default());
             let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
-                let unknown = Refusal::of(ResponseError::UnknownTopicOrPartition);
-                let partition = topic.partition(part.index).ok_or(unknown)?;
+                let mut partition = topic.led(part.index);
+                if call.broker.cluster.is_some() {
+                    partition = partition.and_then(|it| {
+                        if request.acks == -1 { it.check_replicas().map(|()| it) } else { Ok(it) }
+                    });
+                    partition = call.first_batches.keep_order((topic.id, part.index), &bytes, partition);
+                }
+                let partition = partition.map_err(Refusal::of)?;
                 check_features(call, &bytes)?;
                 Ok((partition, topic.policy()))
             });
@@ -170,7 +184,13 @@ impl Producing {
             Ok(None) => {
                 *budget = None;
                 let state = State::Unvalidated(Box::new((partition.clone(), bytes, policy)));
-                self.pending.push(Pending { place, append_time: false, load: Load::default(), state });
+                self.pending.push(Pending {
+                    place,
+                    append_time: false,
+                    load: Load::default(),
+                    state,
+                    replicated: None,
+                });
             }
         }
     }
@@ -194,7 +214,8 @@ impl Producing {
             Appending::Done(done) => State::Done(done),
             Appending::Waiting => State::Blocked(Box::new((partition.clone(), batch))),
         };
-        self.pending.push(Pending { place, append_time: policy.append_time, load, state });
+        let replicated = (self.commit_by.is_some() && partition.is_replicated()).then(|| partition.clone());
+        self.pending.push(Pending { place, append_time: policy.append_time, load, state, replicated });
     }
 
     fn produced(&mut self, place: (usize, usize)) -> &mut ProducedPartition {
@@ -256,7 +277,14 @@ impl Producing {
                 }
                 State::Unvalidated(_) => unreachable!("deferred batches were submitted"),
             };
-            match placed.unwrap_or(Err(ResponseError::RequestTimedOut)) {
+            let mut placed = placed.unwrap_or(Err(ResponseError::RequestTimedOut));
+            // A duplicate waits too: its original may not be committed yet.
+            if let (Ok(at), Some(partition), Some(deadline)) = (placed, &one.replicated, self.commit_by) {
+                let committing = Box::pin(partition.committed(at.base_offset + one.load.records));
+                let committed = call.alarm.until(deadline, committing).await;
+                placed = committed.unwrap_or(Err(ResponseError::RequestTimedOut)).map(|()| at);
+            }
+            match placed {
                 Ok(placed) => {
                     let produced = self.produced(one.place);
                     produced.base_offset = placed.base_offset as i64;

@@ -25,6 +25,10 @@ impl Refusal {
         Refusal { error, message: None }
     }
 
+    pub(crate) fn error(&self) -> ResponseError {
+        self.error
+    }
+
     pub(crate) fn code(&self) -> i16 {
         self.error.code()
     }
@@ -35,6 +39,15 @@ impl Refusal {
         // It may quote the client's text, and older versions have 15 bits for its length.
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
         Some(message.into())
+    }
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.message {
+            Some(message) => message.fmt(f),
+            None => self.error.fmt(f),
+        }
     }
 }
 

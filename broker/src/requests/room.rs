@@ -49,6 +49,7 @@ pub(super) fn only_looks(request: &RequestKind) -> bool {
         | RequestKind::FindCoordinator(_)
         | RequestKind::DescribeGroups(_)
         | RequestKind::ListGroups(_)
+        | RequestKind::ListPartitionReassignments(_)
         | RequestKind::DescribeConfigs(_)
         | RequestKind::DescribeLogDirs(_)
         | RequestKind::DescribeAcls(_)

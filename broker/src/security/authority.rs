@@ -98,22 +98,55 @@ impl Security {
                 secret
             }
         };
-        let is_first = names.is_empty();
-        let security = Arc::new(Security {
+        let security = Security::new(config, journal, Users::new(names, secret), acls);
+        security.create_first_user().await?;
+        Ok(security)
+    }
+
+    /// The users and ACLs of a cluster, which are empty until [`follow`](Self::follow) fills them.
+    pub(crate) fn of_cluster(
+        config: &SecurityConfig,
+        journal: Journal,
+    ) -> Result<Arc<Security>, SecurityError> {
+        Ok(Security::new(config, journal, Users::new(BTreeMap::new(), random()?), Acls::default()))
+    }
+
+    fn new(config: &SecurityConfig, journal: Journal, users: Users, acls: Acls) -> Arc<Security> {
+        Arc::new(Security {
             config: config.clone(),
             journal,
-            users: RwLock::new(Users::new(names, secret)),
+            users: RwLock::new(users),
             lists: Arc::new(Lists::new(acls)),
             changing: Mutex::new(()),
             password_checks: Arc::new(Semaphore::new(PASSWORD_CHECKS_MAX)),
-        });
-        if let (Some(first), true) = (&config.first_user, is_first) {
+        })
+    }
+
+    /// Creates the configured first user, if there is no user.
+    pub(crate) async fn create_first_user(self: &Arc<Self>) -> Result<(), SecurityError> {
+        if let Some(first) = self.config.first_user.as_ref().filter(|_| self.users().names.is_empty()) {
             let user = first_user(first)?;
             let name = first.name.clone();
-            security.change(move |_| (vec![Edit::User(name, user)], ())).await?;
+            self.change(move |_| (vec![Edit::User(name, user)], ())).await?;
             tracing::info!(name = first.name, "created the first user");
         }
-        Ok(security)
+        Ok(())
+    }
+
+    /// Applies a record of a cluster's metadata log, if it is about users or ACLs.
+    pub(crate) fn follow(&self, key: &str, value: Option<&[u8]>) -> Result<(), serde_json::Error> {
+        if let Some(name) = key.strip_prefix("user/") {
+            self.apply(Edit::User(
+                name.to_owned(),
+                value.map(serde_json::from_slice).transpose()?.unwrap_or_default(),
+            ));
+        } else if let Some(entry) = key.strip_prefix("acl/").map(serde_json::from_str).transpose()? {
+            self.apply(if value.is_some() { Edit::Add(entry) } else { Edit::Remove(entry) });
+        } else if let Some(secret) = value.filter(|_| key == "login/secret") {
+            self.users.write().unwrap_or_else(PoisonError::into_inner).secret =
+                serde_json::from_slice(secret)?;
+        }
+        Ok(())
     }
 
     /// What a client may do, from where he is.
@@ -164,7 +197,9 @@ impl Security {
             let (edits, answer) = decide(&security);
             for edits in edits.chunks(CHANGES_MAX) {
                 security.journal.write(edits.iter().map(Edit::stored).collect()).await?;
-                edits.iter().cloned().for_each(|edit| security.apply(edit));
+                if security.journal.cluster().is_none() {
+                    edits.iter().cloned().for_each(|edit| security.apply(edit));
+                }
             }
             Ok::<T, SecurityError>(answer)
         });
@@ -204,6 +239,12 @@ impl Edit {
             Edit::Remove(entry) => Change::delete(key(entry)),
         }
     }
+}
+
+/// The change that stores a secret for logins, if the metadata has none.
+pub(crate) fn secret_if_missing(found: &mut Found) -> Result<Option<Change>, SecurityError> {
+    let is_missing = found.take::<IgnoredAny>("login/secret")?.is_empty();
+    Ok(Some(Change::put("login/secret", &random()?)).filter(|_| is_missing))
 }
 
 /// Bytes that nobody can guess.

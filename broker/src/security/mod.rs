@@ -13,6 +13,7 @@ mod tls;
 mod users;
 
 pub use access::{Access, Operation, Resource};
+pub(crate) use authority::secret_if_missing;
 pub use authority::{Security, SecurityError};
 pub(crate) use credential::ITERATIONS_DEFAULT;
 pub use exchange::Step;

@@ -87,7 +87,7 @@ pub(crate) struct Users {
     /// He is known, for a stranger could have a hundred thousand users looked through as often as he likes.
     first: [Option<String>; 2],
     /// Makes the salts of names that nobody has. It is kept, for a salt that changes tells them apart.
-    secret: [u8; 32],
+    pub(super) secret: [u8; 32],
 }
 
 impl fmt::Debug for Users {

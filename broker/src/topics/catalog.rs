@@ -18,21 +18,25 @@ use crate::topics::settings::Defaults;
 use crate::topics::{LeaderEpochs, Settings, SettingsError, Topic, TopicPartition, name};
 
 /// What keys of topics begin with in the metadata log.
-const KEYS: &str = "topic/";
+pub(crate) const KEYS: &str = "topic/";
 /// And those of their idempotent producers, by the topic's id and the partition's index.
-const PRODUCERS: &str = "producers/";
+pub(crate) const PRODUCERS: &str = "producers/";
 /// And those of their leader epochs, by the topic's id. A topic has one from its first recovery on.
-const EPOCHS: &str = "leader-epochs/";
+pub(crate) const EPOCHS: &str = "leader-epochs/";
 /// Snapshots of producers that one append to the metadata log takes: half a megabyte each at most.
 const NOTED_AT_ONCE: usize = 4;
 
 /// A topic's record in the metadata log.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TopicRecord {
-    id: Uuid,
-    partitions: u32,
-    settings: Settings,
+pub(crate) struct TopicRecord {
+    pub id: Uuid,
+    pub partitions: u32,
+    pub settings: Settings,
+    /// Whether its replicas have its id in their names. So a node that was away can tell them from those of a
+    /// deleted topic of the same name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub named_by_id: bool,
 }
 
 /// Why a topic was not made, changed or deleted.
@@ -90,12 +94,13 @@ impl TopicError {
 #[derive(Default)]
 pub(super) struct Known {
     pub defaults: Arc<Defaults>,
-    by_name: BTreeMap<Arc<str>, Arc<Topic>>,
-    names: HashMap<Uuid, Arc<str>>,
+    pub by_name: BTreeMap<Arc<str>, Arc<Topic>>,
+    pub names: HashMap<Uuid, Arc<str>>,
+    pub named_by_id: HashSet<Uuid>,
 }
 
 impl Known {
-    fn put(&mut self, topic: Arc<Topic>) {
+    pub(super) fn put(&mut self, topic: Arc<Topic>) {
         self.names.insert(topic.id, topic.name.clone());
         self.by_name.insert(topic.name.clone(), topic);
     }
@@ -156,7 +161,7 @@ impl Catalog {
         let noted: HashMap<String, ProducersSnapshot> = found.take(PRODUCERS)?.into_iter().collect();
         let (mut known, mut begun_anew) = (Known { defaults, ..Known::default() }, HashSet::new());
         for (name, record) in records {
-            let TopicRecord { id, partitions, settings } = record;
+            let TopicRecord { id, partitions, settings, .. } = record;
             let settings = settings.with_defaults(&known.defaults);
             let is_there = |index| log.partition(&name::in_engine(&name, index)).is_ok();
             if !(0..partitions as i32).any(is_there) {
@@ -176,6 +181,22 @@ impl Catalog {
         }
         let (known, changing) = (RwLock::new(known), tokio::sync::Mutex::new(()));
         Ok(Catalog { log: log.clone(), journal, partitions_max, known, begun_anew, history: None, changing })
+    }
+
+    /// The topics of a cluster, which follow its metadata log. The methods that change topics fail on it.
+    pub(crate) fn of_cluster(log: &Log, partitions_max: u32, file: Settings) -> Catalog {
+        Catalog {
+            log: log.clone(),
+            journal: Journal::closed(),
+            partitions_max,
+            known: RwLock::new(Known {
+                defaults: Arc::new(Defaults { file, ..Defaults::default() }),
+                ..Known::default()
+            }),
+            begun_anew: HashSet::new(),
+            history: None,
+            changing: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// Whether all records of a topic were gone when the broker started, as after a recovery from an object
@@ -247,7 +268,7 @@ impl Catalog {
         self.check_count(name, partitions, 1)
     }
 
-    fn check_count(&self, topic: &str, wanted: i32, least: usize) -> Result<(), TopicError> {
+    pub(crate) fn check_count(&self, topic: &str, wanted: i32, least: usize) -> Result<(), TopicError> {
         let most = self.partitions_max;
         if wanted >= 0 && (least..=most as usize).contains(&(wanted as usize)) {
             return Ok(());
@@ -339,7 +360,7 @@ impl Catalog {
     /// Notes a topic in the metadata log, then shows it to everybody.
     pub(super) async fn store(&self, topic: &Arc<Topic>) -> Result<(), TopicError> {
         let (id, partitions) = (topic.id, topic.partitions.len() as u32);
-        let record = TopicRecord { id, partitions, settings: topic.settings.clone() };
+        let record = TopicRecord { id, partitions, settings: topic.settings.clone(), named_by_id: false };
         self.journal.write(vec![Change::put(format!("{KEYS}{}", topic.name), &record)]).await?;
         self.show(topic);
         Ok(())

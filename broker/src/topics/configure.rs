@@ -17,8 +17,34 @@ pub(crate) enum Scope {
     Broker,
 }
 
+impl Scope {
+    /// The key of these defaults in the metadata log.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Scope::Cluster => CLUSTER_KEY,
+            Scope::Broker => BROKER_KEY,
+        }
+    }
+
+    pub(crate) fn layer(self, defaults: &mut Defaults) -> &mut Settings {
+        match self {
+            Scope::Cluster => &mut defaults.cluster,
+            Scope::Broker => &mut defaults.broker,
+        }
+    }
+
+    /// The change that stores these defaults.
+    pub(crate) fn change(self, layer: &Settings) -> Change {
+        if *layer == Settings::default() {
+            Change::delete(self.key())
+        } else {
+            Change::put(self.key(), layer)
+        }
+    }
+}
+
 /// The defaults in the metadata log, over those of the configuration.
-pub(super) fn stored_defaults(found: &mut Found, file: Settings) -> Result<Defaults, JournalError> {
+pub(crate) fn stored_defaults(found: &mut Found, file: Settings) -> Result<Defaults, JournalError> {
     let mut take = |key| Ok::<_, JournalError>(found.take(key)?.pop().map(|(_, settings)| settings));
     let (broker, cluster) = (take(BROKER_KEY)?.unwrap_or_default(), take(CLUSTER_KEY)?.unwrap_or_default());
     Ok(Defaults { broker, cluster, file })
@@ -57,13 +83,9 @@ impl Catalog {
     ) -> Result<(), TopicError> {
         let _one_at_a_time = self.changing.lock().await;
         let mut defaults = Defaults::clone(&self.read().defaults);
-        let (key, layer) = match scope {
-            Scope::Cluster => (CLUSTER_KEY, &mut defaults.cluster),
-            Scope::Broker => (BROKER_KEY, &mut defaults.broker),
-        };
+        let layer = scope.layer(&mut defaults);
         *layer = change(layer)?;
-        let record =
-            if *layer == Settings::default() { Change::delete(key) } else { Change::put(key, layer) };
+        let record = scope.change(layer);
         let defaults = Arc::new(defaults);
         Settings::default().with_defaults(&defaults).check_together()?;
         if only_check {

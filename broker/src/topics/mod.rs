@@ -6,20 +6,24 @@ mod definitions;
 mod epochs;
 #[cfg(test)]
 mod fixture;
+mod leader;
 mod name;
 mod partition;
 mod producers;
+mod replicated;
 mod settings;
 mod topic;
 
-pub(crate) use catalog::raise_leader_epochs;
 pub use catalog::{Catalog, TopicError};
-pub(crate) use configure::Scope;
+pub(crate) use catalog::{EPOCHS, KEYS, PRODUCERS, TopicRecord, raise_leader_epochs};
+pub(crate) use configure::{Scope, stored_defaults};
 pub(crate) use definitions::{DEFINITIONS, Definition};
 pub use definitions::{Kind, SETTINGS, Setting, all_settings, defaultable_settings};
 pub(crate) use epochs::LeaderEpochs;
-pub(crate) use name::check as check_name;
+pub(crate) use leader::Leader;
+pub(crate) use name::{check as check_name, of_replica, replica_name};
 pub use partition::{Appending, Guarded, Placed, TopicPartition, now_ms};
-pub(crate) use settings::Source;
+pub(crate) use replicated::Followed;
+pub(crate) use settings::{Defaults, Source};
 pub use settings::{Settings, SettingsError, TimestampType};
 pub use topic::{Rules, Topic};

@@ -1,5 +1,7 @@
 //! What a topic may be called, and what its partitions are called in the engine.
 
+use uuid::Uuid;
+
 /// Longest name of a topic, bytes, as in Kafka.
 const TOPIC_BYTES_MAX: usize = 249;
 /// What the engine's names of topics' partitions begin with: `topics/orders/0`.
@@ -26,6 +28,21 @@ pub(crate) fn in_engine(topic: &str, index: i32) -> String {
     format!("{PREFIX}{topic}/{index}")
 }
 
+/// The engine's name of a replica in a cluster. Topics from before `cluster init` have no id in it.
+pub(crate) fn replica_name(topic: &str, index: u32, id: Option<Uuid>) -> String {
+    let id = id.map(|id| format!(".{}", id.simple())).unwrap_or_default();
+    format!("{PREFIX}{topic}/{index}{id}")
+}
+
+/// The inverse of [`replica_name`].
+pub(crate) fn of_replica(name: &str) -> Option<(&str, u32, Option<Uuid>)> {
+    let (topic, rest) = name.strip_prefix(PREFIX)?.rsplit_once('/')?;
+    match rest.split_once('.') {
+        Some((index, id)) => Some((topic, index.parse().ok()?, Some(id.parse().ok()?))),
+        None => Some((topic, rest.parse().ok()?, None)),
+    }
+}
+
 /// The topic and index that a name of the engine's stands for; none if it is not a topic's.
 pub(crate) fn of_engine(name: &str) -> Option<(&str, i32)> {
     let (topic, index) = name.strip_prefix(PREFIX)?.rsplit_once('/')?;
@@ -49,6 +66,9 @@ mod tests {
     #[test]
     fn the_engines_names_lead_back_to_topics() {
         assert_eq!(of_engine(&in_engine("orders", 12)), Some(("orders", 12)));
+        for id in [None, Some(Uuid::new_v4())] {
+            assert_eq!(of_replica(&replica_name("a.b", 12, id)), Some(("a.b", 12, id)));
+        }
         assert_eq!(of_engine("orders/12"), None);
         assert_eq!(of_engine("topics/orders"), None);
     }

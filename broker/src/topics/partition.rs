@@ -7,13 +7,16 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{Ack, AppendOptions, AppendResult, Batch, Offset, Partition, ReadFrom, Watermarks};
+use thalweg::{
+    Ack, AppendOptions, AppendResult, Batch, FetchError, FetchOptions, Offset, Partition, ReadFrom,
+    Watermarks, WriteResult,
+};
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batch::{self, BatchHeader};
 use crate::errors;
 use crate::producers::{Producers, ProducersSnapshot, Verdict};
-use crate::topics::LeaderEpochs;
+use crate::topics::{Leader, LeaderEpochs};
 
 /// Bytes appended to a partition after which its producers are noted again: so much is read at most to know
 /// them after a crash.
@@ -24,8 +27,11 @@ const NOTED_EVERY_BYTES: u64 = 32 << 20;
 pub struct TopicPartition {
     /// Its index in the topic.
     pub index: i32,
-    log: Partition,
-    extent: Watermarks,
+    /// None in a cluster while another node leads it.
+    local: Option<(Partition, Watermarks)>,
+    /// None on a single broker.
+    pub(super) leader: Option<Leader>,
+    /// Those of a single broker.
     pub(crate) epochs: LeaderEpochs,
     producers: Mutex<Producers>,
     /// Whether `producers` knows everything that is in the log.
@@ -64,40 +70,66 @@ impl TopicPartition {
         // A repair may have cut the log.
         let kept = noted.map(|noted| Producers::restore(&noted.clone().cut(extent.log_end().0)));
         TopicPartition {
-            index,
-            log,
-            extent,
-            epochs: LeaderEpochs::default(),
+            local: Some((log, extent)),
             producers: Mutex::new(kept.unwrap_or_default()),
-            known: OnceCell::new(),
-            ended: Notify::new(),
-            unnoted_bytes: AtomicU64::new(0),
             noted: AtomicBool::new(noted.is_some()),
+            ..TopicPartition::elsewhere(index)
         }
     }
 
+    /// A partition that another node leads, or none.
+    pub(crate) fn elsewhere(index: i32) -> TopicPartition {
+        TopicPartition {
+            index,
+            local: None,
+            leader: None,
+            epochs: LeaderEpochs::default(),
+            producers: Mutex::default(),
+            known: OnceCell::new(),
+            ended: Notify::new(),
+            unnoted_bytes: AtomicU64::new(0),
+            noted: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether this broker leads it, as a single broker always does. If not, it has no records here: its
+    /// offsets are 0, and appends fail.
+    #[must_use]
+    pub fn is_led(&self) -> bool {
+        self.local.is_some()
+    }
+
     /// The engine's partition.
+    ///
+    /// # Panics
+    /// In a cluster, unless this node [leads](Self::is_led) the partition.
     #[must_use]
     pub fn log(&self) -> &Partition {
-        &self.log
+        &self.local.as_ref().expect("the broker leads the partition").0
+    }
+
+    pub(super) fn mark(&self, which: fn(&Watermarks) -> Offset) -> Offset {
+        self.local.as_ref().map_or(Offset(0), |(_, marks)| which(marks))
     }
 
     /// First offset kept.
     #[must_use]
     pub fn log_start(&self) -> i64 {
-        self.extent.log_start().0 as i64
+        self.mark(Watermarks::log_start).0 as i64
     }
 
     /// First offset kept on disk.
     #[must_use]
     pub fn local_start(&self) -> i64 {
-        self.extent.local_start().0 as i64
+        self.mark(Watermarks::local_start).0 as i64
     }
 
-    /// The end of what consumers see: everything before it survives a power cut.
+    /// The end of what consumers see: everything before it survives a power cut, on every in-sync replica.
     #[must_use]
     pub fn high_watermark(&self) -> i64 {
-        self.extent.flushed().0 as i64
+        // The engine learns of a commit a moment after the producer.
+        let committed = self.leader.as_ref().and_then(|leader| leader.leadership.high_watermark());
+        self.mark(Watermarks::high_watermark).max(committed.unwrap_or_default()).0 as i64
     }
 
     pub(super) fn producers(&self) -> MutexGuard<'_, Producers> {
@@ -112,14 +144,42 @@ impl TopicPartition {
     }
 
     async fn know(&self) -> Result<(), ResponseError> {
+        if !self.is_led() {
+            return Err(ResponseError::NotLeaderOrFollower);
+        }
         let read = || async {
             let noted_end = Offset(self.producers().snapshot().end_offset);
-            let log_start = self.extent.log_start();
-            let mut reader = self.log.read(ReadFrom::Offset(noted_end.max(log_start))).to_end();
-            let mut unnoted_bytes = 0;
-            while let Some(found) = reader.next_batch().await {
-                let found = found.map_err(|error| errors::of_fetch(&error))?;
-                unnoted_bytes += found.body().len() as u64;
+            let log_start = self.mark(Watermarks::log_start);
+            let unnoted_bytes = self.replay(noted_end.max(log_start)).await?;
+            let compacts = self.log().describe().await.is_some_and(|info| info.config.compact);
+            // A broker that is killed again and again would otherwise read more each time.
+            self.unnoted_bytes.fetch_add(unnoted_bytes, Ordering::Relaxed);
+            let mut producers = self.producers();
+            producers.log_ends_at(self.mark(Watermarks::log_end).0);
+            if compacts || log_start > noted_end {
+                producers.allow_skips();
+            }
+            Ok(())
+        };
+        self.known.get_or_try_init(read).await.copied()
+    }
+
+    /// Learns of the producers from the log, including what is not committed yet. Returns the bytes read.
+    async fn replay(&self, mut next: Offset) -> Result<u64, ResponseError> {
+        let mut bytes = 0;
+        while next < self.mark(Watermarks::flushed) {
+            let fetching = match &self.leader {
+                Some(leader) => leader.leadership.replica().fetch(next, FetchOptions::default()),
+                None => self.log().fetch(next, FetchOptions::default()),
+            };
+            let fetched = match fetching.await {
+                Err(FetchError::BelowLogStart { log_start, .. }) => {
+                    thalweg::Fetched { next: log_start, ..Default::default() }
+                }
+                fetched => fetched.map_err(|error| self.fetch_failed(&error))?,
+            };
+            for found in &fetched.batches {
+                bytes += found.body().len() as u64;
                 // What is no batch of Kafka's was put there by hand, and has no producer.
                 if let Ok(header) = BatchHeader::read(found.body()) {
                     // Not by its records' times: a producer of old ones would be forgotten before it
@@ -127,17 +187,11 @@ impl TopicPartition {
                     self.producers().replay(&header, found.base_offset().0, now_ms());
                 }
             }
-            let compacts = self.log.describe().await.is_some_and(|info| info.config.compact);
-            // A broker that is killed again and again would otherwise read more each time.
-            self.unnoted_bytes.fetch_add(unnoted_bytes, Ordering::Relaxed);
-            let mut producers = self.producers();
-            producers.log_ends_at(self.extent.log_end().0);
-            if compacts || log_start > noted_end {
-                producers.allow_skips();
+            if std::mem::replace(&mut next, fetched.next) >= fetched.next {
+                break;
             }
-            Ok(())
-        };
-        self.known.get_or_try_init(read).await.copied()
+        }
+        Ok(bytes)
     }
 
     /// Begins to append a checked batch. Where [`is_known`](Self::is_known) it is on its way when this
@@ -153,8 +207,15 @@ impl TopicPartition {
                 let max_timestamp_ms =
                     if header.max_timestamp_ms < 0 { now_ms } else { header.max_timestamp_ms };
                 let batch = Batch::Opaque { count: header.count.unsigned_abs(), max_timestamp_ms, bytes };
-                let options = AppendOptions { ack, expected_offset: place.expected_offset().map(Offset) };
-                let ticket = self.log.append_with(batch, options);
+                let ticket = match (&self.leader, place.expected_offset().map(Offset)) {
+                    (Some(leader), Some(offset)) => {
+                        Ticket::Replica(leader.leadership.append_at(offset, batch))
+                    }
+                    (Some(leader), None) => Ticket::Replica(leader.leadership.append(batch)),
+                    (None, expected_offset) => {
+                        Ticket::Plain(self.log().append_with(batch, AppendOptions { ack, expected_offset }))
+                    }
+                };
                 let under_way = UnderWay {
                     partition: self.clone(),
                     ticket,
@@ -209,7 +270,7 @@ impl TopicPartition {
         let mut producers = self.producers();
         producers.expire(now_ms());
         // What was acknowledged before it was flushed may be gone after a crash, and this may not.
-        Some(producers.snapshot().cut(self.extent.flushed().0))
+        Some(producers.snapshot().cut(self.high_watermark() as u64))
     }
 
     /// Whether the metadata log has something about its producers.
@@ -222,11 +283,12 @@ impl TopicPartition {
     /// # Errors
     /// What the client is told.
     pub async fn first_at_or_after(&self, timestamp_ms: i64) -> Result<Option<(i64, i64)>, ResponseError> {
-        let mut reader = self.log.read(ReadFrom::Timestamp(timestamp_ms)).to_end();
+        let (log, _) = self.local.as_ref().ok_or(ResponseError::NotLeaderOrFollower)?;
+        let mut reader = log.read(ReadFrom::Timestamp(timestamp_ms)).to_end();
         while let Some(found) = reader.next_batch().await {
-            let found = found.map_err(|error| errors::of_fetch(&error))?;
+            let found = found.map_err(|error| self.fetch_failed(&error))?;
             let (base_offset, newest_ms) = (found.base_offset().0 as i64, found.header().max_timestamp_ms);
-            if (0..timestamp_ms).contains(&newest_ms) {
+            if (0..timestamp_ms).contains(&newest_ms) || found.body().is_empty() {
                 continue;
             }
             // A record before the log start offset is gone, though its batch is there.
@@ -257,10 +319,34 @@ pub struct Guarded(Option<UnderWay>);
 
 struct UnderWay {
     partition: Arc<TopicPartition>,
-    ticket: thalweg::Ticket<AppendResult>,
+    ticket: Ticket,
     place: crate::producers::Ticket,
     bytes: u64,
     appended_ms: i64,
+}
+
+enum Ticket {
+    Plain(thalweg::Ticket<AppendResult>),
+    Replica(thalweg::Ticket<WriteResult>),
+}
+
+/// Resolves to the base offset.
+impl Future for Ticket {
+    type Output = Result<Offset, ResponseError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let failed = |error: &dyn std::error::Error| tracing::debug!(%error, "an append failed");
+        match self.get_mut() {
+            Ticket::Plain(ticket) => Pin::new(ticket).poll(context).map(|result| {
+                let result = result.inspect_err(|error| failed(error));
+                result.map(|appended| appended.base_offset).map_err(|error| errors::of_append(&error))
+            }),
+            Ticket::Replica(ticket) => Pin::new(ticket).poll(context).map(|result| {
+                let result = result.inspect_err(|error| failed(error));
+                result.map(|offsets| offsets[0].start).map_err(|error| errors::of_replica(&error))
+            }),
+        }
+    }
 }
 
 impl Future for Guarded {
@@ -275,18 +361,17 @@ impl Future for Guarded {
 }
 
 impl UnderWay {
-    fn end(self, answer: AppendResult) -> Result<Placed, ResponseError> {
+    fn end(self, answer: Result<Offset, ResponseError>) -> Result<Placed, ResponseError> {
         let UnderWay { partition, place, bytes, appended_ms, .. } = self;
         let placed = match answer {
-            Ok(appended) => {
-                partition.producers().appended(place, appended.base_offset.0);
+            Ok(Offset(base_offset)) => {
+                partition.producers().appended(place, base_offset);
                 partition.unnoted_bytes.fetch_add(bytes, Ordering::Relaxed);
-                Ok(Placed { base_offset: appended.base_offset.0, appended_ms })
+                Ok(Placed { base_offset, appended_ms })
             }
             Err(error) => {
                 partition.producers().failed(place);
-                tracing::debug!(partition = partition.log.name(), %error, "an append failed");
-                Err(errors::of_append(&error))
+                Err(error)
             }
         };
         partition.ended.notify_waiters();

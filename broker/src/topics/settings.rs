@@ -195,6 +195,11 @@ impl Settings {
         u32::try_from(self.number("max.message.bytes")).unwrap_or(u32::MAX)
     }
 
+    /// `min.insync.replicas`.
+    pub(crate) fn min_isr(&self) -> usize {
+        usize::try_from(self.number("min.insync.replicas")).unwrap_or(1)
+    }
+
     /// Whether only the last record of each key is kept.
     #[must_use]
     pub fn compacts(&self) -> bool {

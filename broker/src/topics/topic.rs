@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use crate::batch::{BatchLimits, Policy};
@@ -62,6 +63,12 @@ impl Topic {
         let Rules { limits, timestamp_type, keys } = self.rules;
         let append_time = timestamp_type == TimestampType::LogAppendTime;
         Policy { limits, requires_keys: keys, append_time, compression: self.settings.compression() }
+    }
+
+    /// The partition of this index, if this broker leads it.
+    pub(crate) fn led(&self, index: i32) -> Result<&Arc<TopicPartition>, ResponseError> {
+        let partition = self.partition(index).ok_or(ResponseError::UnknownTopicOrPartition)?;
+        if partition.is_led() { Ok(partition) } else { Err(ResponseError::NotLeaderOrFollower) }
     }
 
     /// The partition of this index.

@@ -11,7 +11,7 @@ use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{env, io_policy, stored, topic_defaults};
+use crate::config::{cluster, env, io_policy, stored, topic_defaults};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -32,6 +32,7 @@ pub(crate) struct Effective {
     /// The defaults for topic settings.
     pub(crate) topic_defaults: Settings,
     pub(crate) io_policy: thalweg::IoPolicy,
+    pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
     layers: Layers,
 }
 
@@ -89,6 +90,7 @@ fn load_from(
 fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
     let io_policy = io_policy::take(&mut layers)?;
+    let cluster = cluster::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
     config.engine = fit_batch_limit(config.engine);
     advertise_host_names(&mut config, &mut layers);
@@ -97,7 +99,8 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree = serde_json::to_value(&config)?;
     layers.tree[topic_defaults::TABLE] = shown_defaults;
     layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
-    Ok(Effective { config, topic_defaults, io_policy, layers })
+    layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
+    Ok(Effective { config, topic_defaults, io_policy, cluster, layers })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.

@@ -37,6 +37,13 @@ pub(super) fn open_as_owner(
     catalog: &Catalog,
 ) -> anyhow::Result<Engine> {
     let data_dir = config.data_dir.clone();
+    // Even its first node holds only some of the partitions, and would take the others for deleted.
+    let is_node = thalweg_cluster::node::is_node(&data_dir);
+    anyhow::ensure!(
+        !is_node,
+        "{} belongs to a cluster, whose controller maintains the store",
+        data_dir.display()
+    );
     let engine = open(config)?;
     if engine.log().identity() != catalog.owner {
         let (data_dir, store, owner) = (data_dir.display(), store.url(), catalog.owner);

@@ -26,6 +26,9 @@ pub(crate) struct CreateArgs {
     /// Number of partitions [default: the broker's `topics.partitions`]
     #[arg(long, value_name = "N", value_parser = number::count_in(1..=i32::MAX))]
     partitions: Option<i32>,
+    /// Replicas of each partition [default: the broker's `cluster.replication_factor`, or 1 without a cluster]
+    #[arg(long, value_name = "N", value_parser = number::count_in(1..=i16::MAX))]
+    replication_factor: Option<i16>,
     /// A setting of the topic, such as retention.ms=7d or retention.bytes=10GiB
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse)]
     set: Vec<(String, String)>,
@@ -52,7 +55,7 @@ impl CreateArgs {
         let topic = CreatableTopic::default()
             .with_name(TopicName(StrBytes::from_string(self.name.clone())))
             .with_num_partitions(self.partitions.unwrap_or(-1))
-            .with_replication_factor(-1)
+            .with_replication_factor(self.replication_factor.unwrap_or(-1))
             .with_configs(self.set.iter().map(config).collect());
         CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_MS)
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{Log, Offset, PartitionId, Retention};
+use thalweg::{Log, Offset, Partition, PartitionId, Retention};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -15,6 +15,7 @@ use super::manifest::lease::{LeaseTerms, UploadLease};
 use super::manifest::log::{ManifestLog, SharedCatalog};
 use super::read::limit::ReadLimit;
 use super::read::reader::Reader;
+use super::roles::{Roles, publish};
 use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
 use super::worker::{Command, Job, Worker};
@@ -39,6 +40,13 @@ pub enum StartError {
     Threads(std::io::Error),
 }
 
+/// On whose behalf a log commits to the remote manifest.
+enum Ownership {
+    Exclusive { takes_over: bool },
+    Leased(LeaseTerms),
+    Shared(u128, Arc<dyn Roles>),
+}
+
 /// Uploads a log's `tiered` partitions to an object store, and serves reads from there.
 ///
 /// It works on its own threads. Dropping it stops uploads and remote reads; drop it before closing the log.
@@ -47,6 +55,7 @@ pub struct Tier {
     catalog: SharedCatalog,
     config: TierConfig,
     shared: Arc<Shared>,
+    reader: Reader,
     commands: mpsc::Sender<Command>,
     /// The background tasks, which are aborted on drop.
     _tasks: JoinSet<()>,
@@ -70,7 +79,10 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
-        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, takes_over, None))
+        Tier::on_threads(
+            log,
+            Tier::begin(log.clone(), store, copy, config, Ownership::Exclusive { takes_over }),
+        )
     }
 
     /// As [`start`](Self::start), but uploads need a lease. Until it is granted, records wait on disk as
@@ -85,7 +97,39 @@ impl Tier {
         config: TierConfig,
         terms: LeaseTerms,
     ) -> Result<Tier, StartError> {
-        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, false, Some(terms)))
+        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, Ownership::Leased(terms)))
+    }
+
+    /// As [`start`](Self::start), for one of several logs that replicate partitions and share the store. All
+    /// give the same `owner`, and call [`attach`](Self::attach) for each replica that they open.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_shared(
+        log: &Log,
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        config: TierConfig,
+        owner: u128,
+        roles: Arc<dyn Roles>,
+    ) -> Result<Tier, StartError> {
+        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, Ownership::Shared(owner, roles)))
+    }
+
+    /// Connects a replica to what a shared store has under its name. Returns the end of that, as far as this
+    /// log knows. It does not wait for the store.
+    pub async fn attach(&self, partition: &Partition) -> Offset {
+        let is_unbound = {
+            let catalog = self.catalog.read();
+            catalog.of_id(partition.id()).is_none()
+                && catalog.partitions.values().any(|it| it.meta.name == partition.name())
+        };
+        if is_unbound {
+            self.catalog.update(|_| ());
+        }
+        let (stored, _) = publish(&self.catalog, &self.reader, partition, false).await;
+        self.shared.set_published(partition.id(), None);
+        stored.end
     }
 
     fn on_threads(
@@ -116,7 +160,7 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
-        Tier::begin(log.clone(), store, copy, config, takes_over, None).await
+        Tier::begin(log.clone(), store, copy, config, Ownership::Exclusive { takes_over }).await
     }
 
     async fn begin(
@@ -124,27 +168,39 @@ impl Tier {
         store: Arc<dyn ObjectStore>,
         copy: Arc<dyn ObjectStore>,
         config: TierConfig,
-        takes_over: bool,
-        terms: Option<LeaseTerms>,
+        ownership: Ownership,
     ) -> Result<Tier, StartError> {
         config.validate()?;
-        let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), takes_over).await?;
+        let (owner, takes_over, terms, roles) = match ownership {
+            Ownership::Exclusive { takes_over } => (log.identity(), takes_over, None, None),
+            Ownership::Leased(terms) => (log.identity(), false, Some(terms), None),
+            Ownership::Shared(owner, roles) => (owner, false, None, Some(roles)),
+        };
+        let node = roles.is_some().then(|| log.clone());
+        let mut manifest = ManifestLog::open_for(store.clone(), copy, owner, takes_over, node).await?;
         manifest.lease =
             terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
         let catalog = manifest.catalog().clone();
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared::new(roles));
         let read_bytes_per_s = config.read_bytes_per_core_s.saturating_mul(log.spare_cores() as u64);
         let limit = ReadLimit::new(read_bytes_per_s);
         let reader =
             Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes, limit);
         let (commands, taken) = mpsc::channel(COMMANDS_MAX);
-        let mut worker =
-            Worker::new(log.clone(), store.clone(), manifest, reader, config.clone(), shared.clone(), taken);
+        let mut worker = Worker::new(
+            log.clone(),
+            store.clone(),
+            manifest,
+            reader.clone(),
+            config.clone(),
+            shared.clone(),
+            taken,
+        );
         worker.begin(takes_over).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(keep_measuring(log.clone(), shared.clone()));
         tasks.spawn(worker.run());
-        Ok(Tier { store, catalog, config, shared, commands, _tasks: tasks, _threads: None })
+        Ok(Tier { store, catalog, config, shared, reader, commands, _tasks: tasks, _threads: None })
     }
 
     /// The current counters and backlog.

@@ -6,6 +6,7 @@
 //! | `manifest` | Records which offsets are in which object, and fences stale owners. |
 //! | `read` | Serves offsets that are no longer on disk. |
 //! | `maintenance` | Applies retention, merges and scrubs objects, and collects garbage. |
+//! | `roles` | Shares one store among the nodes of a cluster. |
 //! | `recovery` | Verifies a store, and rebuilds a log from it. |
 //!
 //! [`Tier`] is the handle. One task per log (`worker.rs`) runs uploads and maintenance. A record may leave
@@ -19,6 +20,7 @@ mod manifest;
 mod panics;
 mod read;
 mod recovery;
+mod roles;
 mod status;
 mod upload;
 mod worker;
@@ -31,4 +33,5 @@ pub use manifest::lease::LeaseTerms;
 pub use manifest::{catalog, edit};
 pub use recovery::inspect::{CorruptObject, Held, read_catalog, verify};
 pub use recovery::recover::{RecoverError, Recovered, recover};
+pub use roles::Roles;
 pub use status::TierStatus;

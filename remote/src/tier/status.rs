@@ -1,15 +1,17 @@
 //! Counters and the upload backlog, which the worker writes and the handle reads.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
-use thalweg::{PartitionId, Retention, UploadBacklog};
+use thalweg::{Offset, PartitionId, Retention, UploadBacklog};
 use tokio::time::Instant;
 
 use super::config::TierConfig;
 use super::manifest::log::SharedCatalog;
+use super::roles::Roles;
 use super::upload::object::Uploaded;
 use crate::throttle::LogThrottle;
 
@@ -73,6 +75,8 @@ struct Counters {
     measured: Option<Instant>,
     /// How much of partitions is to be kept in all.
     retentions: BTreeMap<PartitionId, Retention>,
+    /// In a cluster, the remote range that each replica was last told.
+    published: BTreeMap<PartitionId, Range<Offset>>,
     warnings: LogThrottle,
     /// Whether a failure was logged, and no upload has succeeded since.
     has_warned: bool,
@@ -86,12 +90,36 @@ impl Counters {
 }
 
 /// State that the worker shares with the handle.
-#[derive(Default)]
-pub(crate) struct Shared(Mutex<Counters>);
+pub(crate) struct Shared {
+    counters: Mutex<Counters>,
+    /// None unless the store is shared by a cluster.
+    pub roles: Option<Arc<dyn Roles>>,
+}
 
 impl Shared {
+    pub(crate) fn new(roles: Option<Arc<dyn Roles>>) -> Shared {
+        Shared { counters: Mutex::default(), roles }
+    }
+
+    /// Whether this log uploads the partition of that name.
+    pub(crate) fn uploads(&self, partition: &str) -> bool {
+        self.roles.as_ref().is_none_or(|roles| roles.leads(partition))
+    }
+
+    pub(crate) fn is_published(&self, partition: PartitionId, range: &Range<Offset>) -> bool {
+        self.lock().published.get(&partition) == Some(range)
+    }
+
+    pub(crate) fn set_published(&self, partition: PartitionId, range: Option<Range<Offset>>) {
+        let published = &mut self.lock().published;
+        match range {
+            Some(range) => published.insert(partition, range),
+            None => published.remove(&partition),
+        };
+    }
+
     fn lock(&self) -> MutexGuard<'_, Counters> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a shard's upload backlog.

@@ -16,6 +16,7 @@ use super::maintenance::scrub::ScrubPosition;
 use super::manifest::catalog::Catalog;
 use super::manifest::edit::{Change, TieredPartition};
 use super::manifest::log::ManifestLog;
+use super::manifest::shared::is_outdated;
 use super::panics::catch_panic;
 use super::read::check::Check;
 use super::read::reader::Reader;
@@ -28,6 +29,7 @@ use crate::store::{Failure, ObjectStore};
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A job that the handle requests.
+#[derive(Clone, Copy)]
 pub(crate) enum Job {
     /// Drop the records below an offset.
     Trim(PartitionId, Offset),
@@ -59,6 +61,9 @@ pub(crate) struct Worker {
     pub(crate) objects: u32,
     /// Whether this process has taken ownership of the manifest, with a new epoch.
     pub(crate) owns: bool,
+    /// In a cluster, the epoch in the names of this process's objects.
+    pub(crate) own_epoch: Option<u32>,
+    pub(crate) refreshed_at: Instant,
     /// Set after a failure: a commit may have succeeded without the shards knowing.
     in_doubt: bool,
     /// The shard that was first in the last round. It rotates, so that no shard starves.
@@ -105,6 +110,8 @@ impl Worker {
             commands,
             objects: 0,
             owns: false,
+            own_epoch: None,
+            refreshed_at: Instant::now(),
             in_doubt: false,
             first_shard: 0,
             last_turns,
@@ -136,6 +143,10 @@ impl Worker {
     /// Tells the shards the remote range of every partition. A partition must not end earlier on disk than in
     /// the store: new records would reuse remote offsets, and would never be uploaded.
     async fn publish_all_ranges(&self) -> Result<(), TierError> {
+        if self.shared.roles.is_some() {
+            self.publish_changed_ranges().await;
+            return Ok(());
+        }
         let all: Vec<_> = {
             let catalog = self.manifest.catalog().read();
             catalog
@@ -182,6 +193,7 @@ impl Worker {
                     let rest = match &done {
                         Ok(true) => Duration::ZERO,
                         Ok(false) => look_again,
+                        Err(error) if self.is_overtaken(error) => look_again / 10,
                         Err(_) => RETRY_AFTER,
                     };
                     (next_look, looked) = (Instant::now() + rest, true);
@@ -191,7 +203,9 @@ impl Worker {
             let done = self.explain(done).await;
             if let Err(error) = &done {
                 self.in_doubt = true;
-                self.shared.failed(error);
+                if !self.is_overtaken(error) {
+                    self.shared.failed(error);
+                }
             }
             let fatal = done.as_ref().err().and_then(TierError::as_fatal);
             if let Some(reply) = reply {
@@ -208,11 +222,16 @@ impl Worker {
         }
     }
 
+    fn is_overtaken(&self, error: &TierError) -> bool {
+        self.shared.roles.is_some() && is_outdated(error)
+    }
+
     /// Reports fencing as the cause if an object is missing because a new owner deleted it.
     async fn explain(&self, done: Result<(), TierError>) -> Result<(), TierError> {
         let is_missing = matches!(&done, Err(TierError::Store(error)) if error.failure == Failure::NotFound);
         if is_missing
             && self.owns
+            && self.shared.roles.is_none()
             && let Err(fatal) = catch_panic(self.manifest.check_owner()).await
             && let TierError::Fenced { owner, .. } = fatal
             // Otherwise it is our own commit, whose response was lost.
@@ -233,7 +252,9 @@ impl Worker {
     /// Resolves a failed commit before planning from the manifest. During an outage this costs one small
     /// request, instead of building objects that cannot be uploaded.
     async fn catch_up(&mut self) -> Result<(), TierError> {
-        if self.in_doubt && self.owns {
+        if self.shared.roles.is_some() {
+            self.follow(self.in_doubt).await?;
+        } else if self.in_doubt && self.owns {
             self.manifest.hold().await?;
             self.manifest.settle().await?;
             self.manifest.check_owner().await?;
@@ -244,6 +265,18 @@ impl Worker {
     }
 
     async fn execute(&mut self, job: Job) -> Result<(), TierError> {
+        const RETRIES_MAX: u32 = 8;
+        for _ in 0..RETRIES_MAX {
+            match self.attempt(job).await {
+                Err(error) if self.is_overtaken(&error) => self.in_doubt = true,
+                done => return done,
+            }
+        }
+        self.attempt(job).await
+    }
+
+    async fn attempt(&mut self, job: Job) -> Result<(), TierError> {
+        self.in_doubt |= self.shared.roles.is_some();
         self.catch_up().await?;
         match job {
             Job::Trim(id, to) => self.trim(id, to).await,
@@ -287,7 +320,10 @@ impl Worker {
 
     /// Takes ownership of the manifest once, then publishes its ranges, which may be ahead of the local copy.
     pub(crate) async fn take_ownership(&mut self) -> Result<(), TierError> {
-        if !self.owns {
+        if !self.owns && self.shared.roles.is_some() {
+            self.own_epoch = Some(self.manifest.commit_shared(Vec::new(), true).await?);
+            self.owns = true;
+        } else if !self.owns {
             let identity = self.log.identity();
             // Another directory's partitions are not ours, even if their names and ids match.
             let foreign = |catalog: &Catalog| match catalog.owner == identity {
@@ -303,6 +339,9 @@ impl Worker {
 
     /// Tells the shards which offsets of these partitions are remote, and so may be deleted from disk.
     pub(crate) async fn publish_ranges(&self, partitions: impl Iterator<Item = PartitionId>) {
+        if self.shared.roles.is_some() {
+            return self.publish_changed_ranges().await;
+        }
         let mut told = Vec::new();
         for id in partitions {
             let kept = self
@@ -327,6 +366,10 @@ impl Worker {
         id: PartitionId,
         change: impl FnOnce(&mut TieredPartition),
     ) -> Result<(), TierError> {
+        if self.shared.roles.is_some() {
+            // That may read newer versions, so it comes before the entry is copied.
+            self.take_ownership().await?;
+        }
         let known = self.manifest.catalog().read().of_id(id).map(|kept| kept.meta.clone());
         let Some(before) = known else { return Ok(()) };
         let mut meta = before.clone();
@@ -348,10 +391,10 @@ impl Worker {
         let known: Vec<_> =
             self.manifest.catalog().read().partitions.values().map(|kept| kept.meta.clone()).collect();
         let mut changes = Vec::new();
-        for meta in known {
+        for meta in known.into_iter().filter(|meta| self.shared.uploads(&meta.name)) {
             let found = self.log.partition(&meta.name).ok().filter(|found| found.id() == meta.id);
             let Some(partition) = found else {
-                changes.push(Change::Dropped(meta.number));
+                changes.extend(self.shared.roles.is_none().then_some(Change::Dropped(meta.number)));
                 continue;
             };
             let Some(info) = partition.describe().await else { continue };

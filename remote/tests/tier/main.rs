@@ -32,6 +32,7 @@ mod sending;
 #[cfg(feature = "remote")]
 #[path = "../store/server.rs"]
 mod server;
+mod shared;
 mod single;
 mod sizes;
 mod truth;

@@ -23,7 +23,7 @@ pub(crate) struct World {
     /// What is different about the log itself.
     pub(crate) adjust: fn(&mut Config),
     engine: Option<Engine>,
-    tier: Option<Tier>,
+    pub(crate) tier: Option<Tier>,
 }
 
 /// A folder for a log, in memory if it can be: nobody cuts the power here.

@@ -160,6 +160,25 @@ function groups(rows) {
   note("groups-note", rows, "None yet. Consumers that share their work are a group.");
 }
 
+function cluster(status) {
+  by("cluster-card").hidden = !status;
+  if (!status) return;
+  const cells = (node) => [
+    element("span", node.state, `state ${{ up: "good", down: "bad" }[node.state] ?? "busy"}`),
+    element("span", count(node.leaders)),
+    element("span", count(node.lag_records)),
+  ];
+  const details = (node) => [[
+    node.addresses.kafka,
+    some(node.replicas, "replica", "replicas"),
+    node.id === status.controller ? "controller" : node.is_voter ? "voter" : "learner",
+  ]];
+  list("nodes", status.nodes.map((node) => ({ ...node, name: `Node ${node.id}` })), cells, details);
+  by("cluster-note").textContent = `${some(status.partitions, "partition", "partitions")}; `
+    + `${count(status.under_replicated)} under-replicated, ${count(status.offline)} offline, `
+    + `${count(status.moving)} moving. Lag, topics and groups are those that this node leads.`;
+}
+
 function flow(moments, most) {
   const latest = moments.slice(-SMOOTH_SECONDS);
   const rate = (field) => latest.reduce((sum, moment) => sum + moment[field], 0) / Math.max(latest.length, 1);
@@ -209,6 +228,7 @@ function show(overview) {
   by("topic-count").textContent = count(overview.topics.count);
   by("group-count").textContent = count(overview.groups.count);
   errors(overview.errors);
+  cluster(overview.cluster);
   topics(overview.topics);
   groups(overview.groups);
 }

@@ -7,7 +7,7 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 use tokio::sync::oneshot;
 
-use super::outcome::{allowed, code};
+use super::outcome::code;
 use crate::groups::Groups;
 use crate::groups::entry::{Forget, Write};
 use crate::groups::group::State;
@@ -40,7 +40,7 @@ impl Groups {
         access: &Access,
         group: &GroupId,
     ) -> Result<oneshot::Receiver<bool>, ResponseError> {
-        allowed(access, Operation::Delete, group)?;
+        self.allowed(access, Operation::Delete, group)?;
         let begun = self.shared.visit(group, |kept, _| match kept.group.state() {
             State::Empty => Ok(kept.write(Write::Forget(Forget::Group))),
             _ => Err(ResponseError::NonEmptyGroup),

@@ -6,7 +6,6 @@ use kafka_protocol::messages::describe_groups_response::{DescribedGroup, Describ
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 use kafka_protocol::protocol::StrBytes;
 
-use super::outcome::allowed;
 use crate::groups::Groups;
 use crate::groups::group::{Group, Member, State};
 use crate::security::{Access, Operation, Resource};
@@ -22,7 +21,7 @@ impl Groups {
         let mut told = HashSet::new();
         let groups = request.groups.into_iter().filter(|id| told.insert(id.clone())).map(|id| {
             let answer = DescribedGroup::default().with_group_id(id.clone());
-            if let Err(error) = allowed(access, Operation::Describe, &id) {
+            if let Err(error) = self.allowed(access, Operation::Describe, &id) {
                 return answer.with_error_code(error.code());
             }
             let answer = match self.shared.find(&id) {

@@ -21,11 +21,21 @@ pub fn find_coordinator(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let (host, port) = &*session.advertised;
-    let host = StrBytes::from_string(host.clone());
+    find_coordinator_among(|_| Some((node_id, host.clone(), *port)), access, version, request)
+}
+
+/// As [`find_coordinator`]. `locate` gives the id, host and port of a key's coordinator, if it has one.
+pub(crate) fn find_coordinator_among(
+    locate: impl Fn(&str) -> Option<(i32, String, u16)>,
+    access: &Access,
+    version: i16,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let locate = |key: &str| locate(key).ok_or(ResponseError::CoordinatorNotAvailable);
     let judge = |key: &str| match request.key_type {
-        GROUP if access.allows(Operation::Describe, Resource::Group(key)) => Ok(()),
+        GROUP if access.allows(Operation::Describe, Resource::Group(key)) => locate(key),
         GROUP => Err(ResponseError::GroupAuthorizationFailed),
-        TRANSACTION if access.allows(Operation::Describe, Resource::TransactionalId(key)) => Ok(()),
+        TRANSACTION if access.allows(Operation::Describe, Resource::TransactionalId(key)) => locate(key),
         TRANSACTION => Err(ResponseError::TransactionalIdAuthorizationFailed),
         // Also the share coordinator of version 6, as on a Kafka broker without share groups.
         _ => Err(ResponseError::InvalidRequest),
@@ -33,11 +43,11 @@ pub fn find_coordinator(
     let response = FindCoordinatorResponse::default();
     if version >= 4 {
         let coordinators = request.coordinator_keys.into_iter().map(|key| match judge(&key) {
-            Ok(()) => Coordinator::default()
+            Ok((node_id, host, port)) => Coordinator::default()
                 .with_key(key)
                 .with_node_id(BrokerId(node_id))
-                .with_host(host.clone())
-                .with_port(i32::from(*port)),
+                .with_host(host.into())
+                .with_port(port.into()),
             Err(error) => Coordinator::default()
                 .with_key(key)
                 .with_node_id(BrokerId(-1))
@@ -48,7 +58,9 @@ pub fn find_coordinator(
         return response.with_coordinators(coordinators.collect());
     }
     match judge(&request.key) {
-        Ok(()) => response.with_node_id(BrokerId(node_id)).with_host(host).with_port(i32::from(*port)),
+        Ok((node_id, host, port)) => {
+            response.with_node_id(BrokerId(node_id)).with_host(host.into()).with_port(port.into())
+        }
         Err(error) => response
             .with_node_id(BrokerId(-1))
             .with_port(-1)

@@ -3,7 +3,7 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 
-use super::outcome::{allowed_and_named, code};
+use super::outcome::code;
 use crate::groups::Groups;
 use crate::security::{Access, Operation};
 
@@ -12,7 +12,7 @@ impl Groups {
     #[must_use]
     pub fn heartbeat(&self, access: &Access, request: &HeartbeatRequest) -> HeartbeatResponse {
         let (id, instance) = (&request.member_id, request.group_instance_id.as_ref());
-        let result = allowed_and_named(access, Operation::Read, &request.group_id).and_then(|()| {
+        let result = self.allowed_and_named(access, Operation::Read, &request.group_id).and_then(|()| {
             let beat = self.shared.visit(&request.group_id, |kept, now_ms| {
                 kept.group.heartbeat(now_ms, id, instance, request.generation_id)
             });

@@ -7,7 +7,6 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use super::outcome::allowed_and_named;
 use crate::config::GroupsConfig;
 use crate::groups::Groups;
 use crate::groups::group::{Joined, Joining, Protocol, Refused, owned};
@@ -61,7 +60,7 @@ impl Groups {
         version: i16,
         request: JoinGroupRequest,
     ) -> Result<oneshot::Receiver<Result<Joined, Refused>>, ResponseError> {
-        allowed_and_named(access, Operation::Read, &request.group_id)?;
+        self.allowed_and_named(access, Operation::Read, &request.group_id)?;
         let group = request.group_id.clone();
         let joining = joining(&self.shared.config, session, version, request)?;
         let (caller, wait) = oneshot::channel();

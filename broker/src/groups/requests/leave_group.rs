@@ -5,7 +5,7 @@ use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
-use super::outcome::{allowed_and_named, code};
+use super::outcome::code;
 use crate::groups::Groups;
 use crate::groups::entry::Kept;
 use crate::security::{Access, Operation};
@@ -20,7 +20,7 @@ impl Groups {
         request: LeaveGroupRequest,
     ) -> LeaveGroupResponse {
         let response = LeaveGroupResponse::default();
-        if let Err(error) = allowed_and_named(access, Operation::Read, &request.group_id) {
+        if let Err(error) = self.allowed_and_named(access, Operation::Read, &request.group_id) {
             return response.with_error_code(error.code());
         }
         let leaving = match version {

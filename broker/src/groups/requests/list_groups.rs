@@ -1,5 +1,6 @@
 //! ListGroups, versions 0 to 5.
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{GroupId, ListGroupsRequest, ListGroupsResponse};
 use kafka_protocol::protocol::StrBytes;
@@ -22,6 +23,10 @@ impl Groups {
     pub fn list_groups(&self, access: &Access, request: &ListGroupsRequest) -> ListGroupsResponse {
         if !selects(&request.types_filter, CLASSIC) {
             return ListGroupsResponse::default();
+        }
+        if self.shared.is_loading() {
+            return ListGroupsResponse::default()
+                .with_error_code(ResponseError::CoordinatorLoadInProgress.code());
         }
         let all = access.allows(Operation::Describe, Resource::Cluster);
         let visible = |group: &str| all || access.allows(Operation::Describe, Resource::Group(group));

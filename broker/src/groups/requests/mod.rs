@@ -17,6 +17,7 @@ mod sync_group;
 
 pub use again::sync_again;
 pub use find_coordinator::find_coordinator;
+pub(crate) use find_coordinator::find_coordinator_among;
 pub use outcome::PartitionExists;
 
 #[cfg(test)]

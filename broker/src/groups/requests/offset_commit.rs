@@ -10,7 +10,7 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use tokio::sync::oneshot;
 
-use super::outcome::{PartitionExists, allowed, code, partition_check};
+use super::outcome::{PartitionExists, code, partition_check};
 use crate::groups::Groups;
 use crate::groups::entry::{Kept, Write};
 use crate::groups::offsets::Committed;
@@ -32,7 +32,7 @@ impl Groups {
         exists: PartitionExists<'_>,
         request: OffsetCommitRequest,
     ) -> OffsetCommitResponse {
-        if let Err(error) = allowed(access, Operation::Read, &request.group_id) {
+        if let Err(error) = self.allowed(access, Operation::Read, &request.group_id) {
             let refused = request.topics.iter().map(|topic| answer(topic, |_| Err(error)));
             return OffsetCommitResponse::default().with_topics(refused.collect());
         }

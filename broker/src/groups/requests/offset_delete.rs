@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_delete_response::{
 use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 use tokio::sync::oneshot;
 
-use super::outcome::{PartitionExists, allowed_and_named, code, partition_check};
+use super::outcome::{PartitionExists, code, partition_check};
 use crate::groups::Groups;
 use crate::groups::entry::{Forget, Kept, Write};
 use crate::groups::group::State;
@@ -27,7 +27,7 @@ impl Groups {
         exists: PartitionExists<'_>,
         request: OffsetDeleteRequest,
     ) -> OffsetDeleteResponse {
-        let begun = allowed_and_named(access, Operation::Delete, &request.group_id).and_then(|()| {
+        let begun = self.allowed_and_named(access, Operation::Delete, &request.group_id).and_then(|()| {
             let begin = |kept: &mut Kept, _| begin(kept, access, exists, &request.topics);
             self.shared.visit(&request.group_id, begin).unwrap_or(Err(ResponseError::GroupIdNotFound))
         });

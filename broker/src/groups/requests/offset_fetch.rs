@@ -10,7 +10,6 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use super::outcome::allowed;
 use crate::groups::Groups;
 use crate::groups::entry::Kept;
 use crate::groups::offsets::Committed;
@@ -64,7 +63,7 @@ impl Groups {
     }
 
     fn committed(&self, access: &Access, group: &GroupId, wanted: Wanted) -> Result<Fetched, ResponseError> {
-        allowed(access, Operation::Describe, group)?;
+        self.allowed(access, Operation::Describe, group)?;
         let describes = |topic: &str| access.allows(Operation::Describe, Resource::Topic(topic));
         let fetch = |kept: Option<&Kept>| match wanted {
             Some(wanted) => {
@@ -82,7 +81,8 @@ impl Groups {
         };
         match self.shared.find(group) {
             Some(entry) => Ok(fetch(Some(&entry.lock()))),
-            None => Ok(fetch(None)),
+            // It may have been unloaded since the check, and "no offsets" would reset the consumer.
+            None => self.shared.check_coordinator(group).map(|()| fetch(None)),
         }
     }
 }

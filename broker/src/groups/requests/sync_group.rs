@@ -4,7 +4,6 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 use tokio::sync::oneshot;
 
-use super::outcome::allowed_and_named;
 use crate::groups::Groups;
 use crate::groups::group::{Synced, Syncing};
 use crate::security::{Access, Operation};
@@ -47,7 +46,7 @@ impl Groups {
         access: &Access,
         request: SyncGroupRequest,
     ) -> Result<oneshot::Receiver<Result<Synced, ResponseError>>, ResponseError> {
-        allowed_and_named(access, Operation::Read, &request.group_id)?;
+        self.allowed_and_named(access, Operation::Read, &request.group_id)?;
         let assignments = request.assignments.into_iter();
         let syncing = Syncing {
             member_id: request.member_id,

@@ -22,12 +22,15 @@ impl Worker {
     }
 
     /// Deletes objects that have been unreferenced for the grace period: replaced ones, and those of
-    /// interrupted uploads. No upload is in flight while this runs.
+    /// interrupted uploads. No upload of this log is in flight while this runs.
     pub(crate) async fn collect_garbage(&mut self) -> Result<(), TierError> {
         let epoch = self.manifest.catalog().read().epoch;
         close_all(&self.store, epoch).await?;
         // A new owner's objects would look unreferenced.
-        self.manifest.check_owner().await?;
+        let is_shared = self.shared.roles.is_some();
+        if !is_shared {
+            self.manifest.check_owner().await?;
+        }
         let grace = Duration::from_millis(self.config.linger_ms);
         let (mut unreferenced, mut due) = (std::collections::BTreeMap::new(), Vec::new());
         for info in self.store.list("segment/", "", usize::MAX).await? {
@@ -43,6 +46,14 @@ impl Worker {
             } else {
                 unreferenced.insert(info.name, since);
             }
+        }
+        if is_shared && !due.is_empty() {
+            // Another node may be about to commit one of them. After a new epoch it can't.
+            self.manifest.commit_shared(Vec::new(), true).await?;
+            let catalog = self.manifest.catalog().read();
+            due.retain(|info| {
+                object_file(&info.name).is_some_and(|file| !catalog.objects.contains_key(&file))
+            });
         }
         for some in due.chunks(CONCURRENT_REQUESTS) {
             delete_all(&*self.store, some).await?;

@@ -21,7 +21,10 @@ impl Worker {
     pub(crate) async fn compact_keys(&mut self) -> Result<(), TierError> {
         let compacted: Vec<_> = {
             let catalog = self.manifest.catalog().read();
-            let large = catalog.partitions.values().filter(|kept| kept.meta.config.compact);
+            let large = catalog
+                .partitions
+                .values()
+                .filter(|kept| kept.meta.config.compact && self.shared.uploads(&kept.meta.name));
             large.filter(|kept| kept.bytes() > MORE_BYTES).map(|kept| kept.meta.id).collect()
         };
         for id in compacted {

@@ -15,6 +15,12 @@ impl Worker {
         }
         self.take_ownership().await?;
         self.sync_partitions().await?;
+        if let Some(roles) = self.shared.roles.clone() {
+            if !roles.maintains() {
+                return self.compact_keys().await;
+            }
+            self.drop_deleted(&*roles).await?;
+        }
         self.enforce_retention().await?;
         self.drop_unused().await?;
         self.merging = true;

@@ -41,6 +41,21 @@ pub(crate) fn pick_merge(
     let mut objects: Vec<_> = catalog.objects.values().filter(|object| object.live_runs > 0).collect();
     // A merged object takes the position of its first input.
     objects.sort_by_key(|object| (object.meta.created_ms, object.meta.file));
+    pick_among(catalog, &objects, fan_in, bytes_max, damaged).or_else(|| {
+        // The objects of a cluster's nodes alternate in time, and only those of one writer fit together.
+        objects.sort_by_key(|object| object.meta.file.0 >> 32);
+        let mut writers = objects.chunk_by(|a, b| a.meta.file.0 >> 32 == b.meta.file.0 >> 32);
+        writers.find_map(|objects| pick_among(catalog, objects, fan_in, bytes_max, damaged))
+    })
+}
+
+fn pick_among(
+    catalog: &Catalog,
+    objects: &[&Object],
+    fan_in: usize,
+    bytes_max: u64,
+    damaged: &BTreeSet<FileNumber>,
+) -> Option<Vec<FileNumber>> {
     let is_small =
         |object: &&Object| object.meta.bytes < bytes_max / 2 && !damaged.contains(&object.meta.file);
     let rows = objects.chunk_by(|a, b| is_small(a) && is_small(b));

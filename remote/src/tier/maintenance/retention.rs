@@ -28,7 +28,8 @@ impl Worker {
         }
         self.manifest.commit(changes.iter().cloned().map(Change::Partition).collect()).await?;
         self.publish_ranges(changes.iter().map(|meta| meta.id)).await;
-        for meta in &changes {
+        // In a cluster, each replica is trimmed when it learns its new range.
+        for meta in changes.iter().filter(|_| self.shared.roles.is_none()) {
             let partition = self.log.partition(&meta.name).ok().filter(|found| found.id() == meta.id);
             // The local log may already start later.
             if let Some(partition) = partition

@@ -110,6 +110,15 @@ impl Catalog {
         self.partitions.get(self.by_id.get(&id)?)
     }
 
+    /// Gives each partition the id that it has in a cluster node's directory, or one that none has there.
+    pub(super) fn localize(&mut self, id_of: impl Fn(&str) -> Option<PartitionId>) {
+        self.by_id.clear();
+        for (number, kept) in &mut self.partitions {
+            kept.meta.id = id_of(&kept.meta.name).unwrap_or(PartitionId(u32::MAX - number));
+            self.by_id.insert(kept.meta.id, *number);
+        }
+    }
+
     /// A number that no partition of the catalog has.
     #[must_use]
     pub fn next_partition(&self) -> u32 {
@@ -306,7 +315,7 @@ impl Catalog {
 }
 
 /// The partitions that changes are about.
-fn partitions_of(changes: &[Change]) -> BTreeSet<u32> {
+pub(super) fn partitions_of(changes: &[Change]) -> BTreeSet<u32> {
     let mut numbers = BTreeSet::new();
     for change in changes {
         match change {

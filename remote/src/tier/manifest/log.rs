@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use thalweg::Log;
 
 use super::catalog::{Catalog, Conflict};
 use super::edit::{Change, Edit, edit_name};
@@ -27,42 +28,58 @@ pub(crate) const VERSIONS: &str = "catalog/";
 
 /// The manifest's state, shared with readers.
 #[derive(Clone, Default)]
-pub(crate) struct SharedCatalog(Arc<RwLock<Catalog>>);
+pub(crate) struct SharedCatalog {
+    state: Arc<RwLock<Catalog>>,
+    /// In a cluster, the log whose partition ids the entries get.
+    node: Option<Log>,
+}
 
 impl SharedCatalog {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Catalog> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn apply(&self, edit: &Edit, crc: u32) -> Result<(), Conflict> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).apply(edit, crc)
+        self.update(|catalog| catalog.apply(edit, crc))
     }
 
-    fn replace(&self, catalog: Catalog) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = catalog;
+    pub(super) fn replace(&self, catalog: Catalog) {
+        self.update(|before| *before = catalog);
+    }
+
+    /// Changes the state. In a cluster, the entries then get the ids of this node's partitions.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Catalog) -> T) -> T {
+        let mut catalog = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let outcome = change(&mut catalog);
+        if let Some(log) = &self.node {
+            catalog.localize(|name| log.partition(name).ok().map(|partition| partition.id()));
+        }
+        outcome
     }
 }
 
 /// A commit whose outcome is unknown. It must be resolved before the next one.
-struct PendingCommit {
-    edit: Edit,
-    bytes: Bytes,
-    crc: u32,
+pub(super) struct PendingCommit {
+    pub edit: Edit,
+    pub bytes: Bytes,
+    pub crc: u32,
 }
 
 /// The owner's handle for committing to the manifest.
 pub(crate) struct ManifestLog {
-    store: Arc<dyn ObjectStore>,
+    pub(super) store: Arc<dyn ObjectStore>,
     copy: CatalogCopy,
-    owner: u128,
+    pub(super) owner: u128,
+    /// In a cluster, the epoch in which the present work was planned.
+    pub(crate) planned_epoch: Option<u32>,
     /// Whether another directory's manifest may be taken over.
     takes_over: bool,
     /// Whether the manifest has been loaded from the store. Until then the state is that of the local copy.
     met: bool,
     /// Whether the local copy belongs to another manifest. It is kept until the first commit succeeds.
     stale: bool,
-    catalog: SharedCatalog,
-    pending: Option<PendingCommit>,
+    pub(super) catalog: SharedCatalog,
+    pub(super) pending: Option<PendingCommit>,
     /// Bytes of the versions since the last snapshot.
     delta_bytes: usize,
     /// Bytes of that snapshot.
@@ -84,6 +101,17 @@ impl ManifestLog {
         owner: u128,
         takes_over: bool,
     ) -> Result<ManifestLog, TierError> {
+        ManifestLog::open_for(store, copy, owner, takes_over, None).await
+    }
+
+    /// As [`open`](Self::open). With `node`, the manifest is [shared](super::shared) by a cluster.
+    pub(crate) async fn open_for(
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        owner: u128,
+        takes_over: bool,
+        node: Option<Log>,
+    ) -> Result<ManifestLog, TierError> {
         let copy = CatalogCopy::open(copy).await?;
         let mut manifest = ManifestLog {
             store,
@@ -92,7 +120,8 @@ impl ManifestLog {
             takes_over,
             met: false,
             stale: false,
-            catalog: SharedCatalog::default(),
+            planned_epoch: None,
+            catalog: SharedCatalog { node, ..SharedCatalog::default() },
             pending: None,
             delta_bytes: usize::MAX,
             snapshot_bytes: 0,
@@ -122,7 +151,7 @@ impl ManifestLog {
             return Err(fenced(&*self.store, &loaded));
         } else if copied > found {
             return Err(TierError::Behind { store, found, copied });
-        } else if found > copied + 1 {
+        } else if found > copied + 1 && self.catalog.node.is_none() {
             // The copy gets each version before the next is committed, so it lags by at most one.
             return Err(TierError::Older { store, found, copied });
         }
@@ -222,6 +251,9 @@ impl ManifestLog {
     /// # Errors
     /// [`TierError`]. If the outcome is unknown, the commit is retried before the next one.
     pub(crate) async fn commit(&mut self, changes: Vec<Change>) -> Result<(), TierError> {
+        if self.catalog.node.is_some() {
+            return self.commit_shared(changes, false).await.map(drop);
+        }
         let epoch = self.catalog.read().epoch;
         self.step(epoch, changes).await
     }
@@ -281,7 +313,7 @@ impl ManifestLog {
     }
 
     /// The next version, as a snapshot if one is due.
-    fn next_edit(&self, epoch: u32, changes: Vec<Change>) -> Result<Edit, TierError> {
+    pub(super) fn next_edit(&self, epoch: u32, changes: Vec<Change>) -> Result<Edit, TierError> {
         let catalog = self.catalog.read();
         let number = catalog.number + 1;
         let attempt = u128::from_le_bytes(*uuid::Uuid::new_v4().as_bytes());
@@ -318,21 +350,28 @@ impl ManifestLog {
                 return Err(self.lost_to(&name, &theirs));
             }
             self.check_last(edit.number).await?;
-            self.catalog.apply(edit, *crc)?;
-            if edit.snapshot == edit.number {
-                (self.delta_bytes, self.snapshot_bytes) = (0, bytes.len());
-            } else {
-                self.delta_bytes = self.delta_bytes.saturating_add(bytes.len());
-            }
-            self.last = (edit.number, bytes.clone());
+            let (edit, crc, bytes) = (edit.clone(), *crc, bytes.clone());
+            self.advance(&edit, crc, bytes)?;
             self.pending = None;
         }
         Ok(())
     }
 
+    /// Applies a version that is in the store.
+    pub(super) fn advance(&mut self, edit: &Edit, crc: u32, bytes: Bytes) -> Result<(), Conflict> {
+        self.catalog.apply(edit, crc)?;
+        if edit.snapshot == edit.number {
+            (self.delta_bytes, self.snapshot_bytes) = (0, bytes.len());
+        } else {
+            self.delta_bytes = self.delta_bytes.saturating_add(bytes.len());
+        }
+        self.last = (edit.number, bytes);
+        Ok(())
+    }
+
     /// Updates the local copy and deletes obsolete versions. The store keeps those since the previous
     /// snapshot, because a reader may be loading them.
-    async fn update_copy(&mut self) -> Result<(), TierError> {
+    pub(super) async fn update_copy(&mut self) -> Result<(), TierError> {
         if self.stale {
             self.copy.clear().await?;
             self.copy.belongs_to(self.store.url()).await?;
@@ -354,7 +393,7 @@ impl ManifestLog {
     }
 }
 
-fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
+pub(super) fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
     let Catalog { owner, epoch, number, .. } = *catalog;
     TierError::Fenced { store: store.url().to_owned(), owner, epoch, number }
 }

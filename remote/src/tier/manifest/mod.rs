@@ -9,3 +9,4 @@ pub mod edit;
 pub(crate) mod lease;
 pub(crate) mod local_copy;
 pub(crate) mod log;
+pub(crate) mod shared;

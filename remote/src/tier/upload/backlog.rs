@@ -16,7 +16,8 @@ const AGE_MAX: Duration = Duration::from_secs(2);
 pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<UploadBacklog>> {
     let mut all = Vec::with_capacity(log.shards());
     for shard in 0..log.shards() {
-        let untiered = log.untiered(shard).await.unwrap_or_default();
+        let mut untiered = log.untiered(shard).await.unwrap_or_default();
+        untiered.retain(|backlog| shared.uploads(&backlog.name));
         shared.measured(shard, &untiered);
         all.push(untiered);
     }

@@ -70,6 +70,11 @@ impl Worker {
             self.take_ownership().await?;
             return Ok(Round::Progressed); // plan again: the store may be ahead of the local copy
         }
+        if self.shared.roles.is_some() {
+            // A replica may start where another node's upload ends. That must not look like a trim.
+            self.manifest.refresh().await?;
+            self.manifest.check_planned_epoch()?;
+        }
         let (mut progressed, mut failure) = (false, None);
         let mut pipeline = self.start_uploads(plans, SegmentKind::Shared, Some(START_WITHIN));
         // Retry the first part of partitions that failed last time, but do not start their later parts.
@@ -108,7 +113,7 @@ impl Worker {
     /// restarts.
     pub(crate) fn next_object(&mut self, shard: ShardId, kind: SegmentKind) -> ObjectIdentity {
         self.objects += 1;
-        let epoch = self.manifest.catalog().read().epoch;
+        let epoch = self.own_epoch.unwrap_or_else(|| self.manifest.catalog().read().epoch);
         let file = FileNumber(u64::from(epoch) << 32 | u64::from(self.objects));
         ObjectIdentity { file, directory: self.log.identity(), shard, kind, created_ms: wall_ms() }
     }

@@ -1,0 +1,177 @@
+//! Connects the broker to its node: it applies the metadata, and takes over and gives up partitions.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use thalweg::{CompactionTrigger, Offset, PartitionConfig, Replica};
+use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::node::{Host, METADATA, NodeError, Record};
+use thalweg_cluster::replication::{Leadership, Replicas};
+use uuid::Uuid;
+
+use crate::broker::Broker;
+use crate::cluster::replicas::{Open, Wanted};
+use crate::cluster::{Cluster, GROUPS, GROUPS_PREFIX, LOG_STARTS, partition_record_key};
+use crate::metadata::{Journal, JournalError};
+use crate::producers::ProducersSnapshot;
+use crate::topics::{Followed, Leader, PRODUCERS, TopicPartition, of_replica};
+
+#[derive(Clone)]
+pub(super) struct BrokerHost(pub Arc<Broker>);
+
+impl BrokerHost {
+    fn cluster(&self) -> &Cluster {
+        self.0.cluster.as_ref().expect("only a node has a host")
+    }
+
+    fn configure(&self, key: PartitionKey) {
+        self.cluster().replicas.configure(&self.0, &self.cluster().node, key);
+    }
+
+    fn follow(&self, record: &Record, followed: &mut Followed) -> serde_json::Result<()> {
+        let (key, value) = (&record.key[..], record.value.as_deref());
+        self.0.topics.follow(key, value, followed)?;
+        self.0.security.follow(key, value)?;
+        let partition = key.strip_prefix(LOG_STARTS).and_then(|rest| {
+            let (topic, index) = rest.split_once('/')?;
+            Some(PartitionKey::new(topic.parse::<Uuid>().ok()?.as_u128(), index.parse().ok()?))
+        });
+        if let Some((partition, start)) = partition.zip(value) {
+            self.cluster().replicas.trim(partition, serde_json::from_slice(start)?);
+        }
+        Ok(())
+    }
+
+    fn lead_topic(&self, key: PartitionKey, leadership: Leadership) -> Option<TopicPartition> {
+        let Cluster { node, replicas, .. } = self.cluster();
+        let marks = replicas.lock().get(&key)?.marks.clone();
+        let noted: Option<ProducersSnapshot> = node.metadata().get(&partition_record_key(PRODUCERS, key));
+        // As a follower it may have been behind when the records were deleted.
+        let start: Option<u64> = node.metadata().get(&partition_record_key(LOG_STARTS, key));
+        if let Some(start) = start.filter(|start| *start > marks.local_start().0) {
+            let (host, leadership) = (self.clone(), leadership.clone());
+            tokio::spawn(async move {
+                if leadership.committed(leadership.epoch_start()).await.is_ok() {
+                    let _ = leadership.replica().describe().await;
+                    host.cluster().replicas.trim(key, start);
+                }
+            });
+        }
+        Some(TopicPartition::leading(Leader { key, leadership, node: node.clone() }, marks, noted.as_ref()))
+    }
+
+    /// Loads the groups of a partition, once all that earlier leaders wrote is committed.
+    async fn coordinate(self, key: PartitionKey, leadership: Leadership) {
+        while leadership.committed(leadership.epoch_start()).await.is_ok() && !leadership.has_ended() {
+            let Err(error) = self.load_groups(key, &leadership).await else { return };
+            tracing::error!(partition = key.index, %error, "cannot load consumer groups; retrying");
+            if let JournalError::Read(thalweg::FetchError::Malformed { .. }) = error {
+                self.cluster().node.report_corrupt(key);
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn load_groups(&self, key: PartitionKey, leadership: &Leadership) -> Result<(), JournalError> {
+        leadership.replica().set_high_watermark(leadership.epoch_start()).await;
+        let partition = leadership.partition().clone();
+        let reading = tokio::task::spawn_blocking(move || Journal::open_partition(partition));
+        let (_, mut found) = reading.await.map_err(|_| thalweg::AppendError::Closed)??;
+        let journal = Journal::led(leadership.clone(), self.cluster().node.clone());
+        self.0.groups.load(key.index as usize, journal, &mut found)?;
+        self.0.groups.forget_gone(|topic| self.0.topics.topic(topic).is_some()).await;
+        Ok(())
+    }
+}
+
+impl Replicas for BrokerHost {
+    fn locate(&self, key: PartitionKey) -> (String, PartitionConfig) {
+        // The engine refuses an empty name, and the replicator retries when the topic's record has come.
+        Wanted::of(&self.0, &self.cluster().node, key).map(|it| (it.name, it.config)).unwrap_or_default()
+    }
+
+    fn opened(&self, key: PartitionKey, replica: &Replica) -> BoxFuture<'static, Offset> {
+        let (host, partition) = (self.clone(), replica.partition().clone());
+        Box::pin(async move {
+            let replicas = &host.cluster().replicas;
+            if replicas.partition(key).is_none_or(|known| known.id() != partition.id()) {
+                let (describing, marks) = (partition.describe(), partition.watermarks());
+                let Some((info, marks)) = describing.await.zip(marks.await) else { return Offset(0) };
+                let (config, trigger) = (info.config, CompactionTrigger::default());
+                replicas.lock().insert(key, Open { partition: partition.clone(), marks, config, trigger });
+                host.configure(key);
+            }
+            let Some(config) = replicas.lock().get(&key).map(|open| open.config) else { return Offset(0) };
+            let Some(history) = &host.0.history else { return Offset(0) };
+            let remote_end = history.attach(&partition).await;
+            // Compaction needs all of a partition on disk.
+            if config.compact { Offset(0) } else { remote_end }
+        })
+    }
+}
+
+impl Host for BrokerHost {
+    fn apply(&self, records: &[Record], partitions: &[PartitionKey]) {
+        let (Cluster { node, replicas, .. }, mut followed) = (self.cluster(), Followed::default());
+        for record in records {
+            if let Err(error) = self.follow(record, &mut followed) {
+                let key = &record.key;
+                node.fail(NodeError::Metadata(format!(
+                    "key {key:?}: {error}; was it written by a newer version?"
+                )));
+            }
+        }
+        for key in partitions {
+            match *key == METADATA || node.assignment(*key).is_some_and(|it| it.replicas.contains(&node.id()))
+            {
+                true => self.configure(*key),
+                false => drop(replicas.lock().remove(key)),
+            }
+        }
+        followed
+            .configured
+            .iter()
+            .flat_map(|id| replicas.of_topic(id.as_u128()))
+            .for_each(|key| self.configure(key));
+        for name in followed.deleted {
+            // Queued now, so that it precedes any commit to a new topic of the same name.
+            tokio::spawn(self.0.groups.start_forgetting(&name));
+        }
+    }
+
+    /// Deletes the replicas that were moved or deleted while this node was down.
+    fn registered(&self) {
+        let (broker, node) = (&self.0, &self.cluster().node);
+        for partition in broker.log.partitions() {
+            let name = partition.name();
+            let key = match name.strip_prefix(GROUPS_PREFIX).and_then(|index| index.parse().ok()) {
+                Some(index) => Some(PartitionKey::new(GROUPS, index)),
+                None if of_replica(name).is_some() => broker.topics.key_of(name),
+                None => continue,
+            };
+            if !key.and_then(|key| node.assignment(key)).is_some_and(|it| it.replicas.contains(&node.id())) {
+                tracing::info!(replica = name, "deleting a replica that is no longer assigned to this node");
+                broker.log.start_delete(name).into_iter().for_each(|deleting| drop(tokio::spawn(deleting)));
+            }
+        }
+    }
+
+    fn lead(&self, changes: Vec<(PartitionKey, Option<Leadership>)>) {
+        let mut by_topic: HashMap<Uuid, Vec<TopicPartition>> = HashMap::new();
+        for (key, leadership) in changes {
+            self.cluster().led.set(key, leadership.as_ref().map(|it| it.partition().name().into()));
+            if key.topic == GROUPS {
+                self.0.groups.unload(key.index as usize, leadership.is_some());
+                leadership.into_iter().for_each(|it| drop(tokio::spawn(self.clone().coordinate(key, it))));
+            } else if key != METADATA {
+                let partition = leadership.and_then(|leadership| self.lead_topic(key, leadership));
+                let partition =
+                    partition.unwrap_or_else(|| TopicPartition::elsewhere(key.index.cast_signed()));
+                by_topic.entry(Uuid::from_u128(key.topic)).or_default().push(partition);
+            }
+        }
+        self.0.topics.replace_partitions(by_topic);
+    }
+}

@@ -1,0 +1,81 @@
+//! The broker as a node of a cluster.
+//!
+//! Topics, users and ACLs follow the replicated metadata log. Any node checks an admin request itself, and
+//! proposes the change to the controller on the condition that the keys it has read are unchanged. Groups are
+//! stored in partitions of their own, whose leaders coordinate them.
+
+mod founding;
+mod host;
+mod operations;
+mod replicas;
+mod roles;
+mod start;
+mod topics;
+
+use std::sync::Arc;
+
+use thalweg_cluster::image::{Image, NodeId, PartitionKey};
+use thalweg_cluster::node::Node;
+
+pub(crate) use founding::shown;
+pub use founding::{init, is_recovered_cluster, read_metadata, recover_quorum};
+pub use operations::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
+pub use start::ClusterError;
+pub(crate) use topics::{NewPartitions, refusal_of};
+
+use crate::cluster::replicas::Replicas;
+use crate::cluster::roles::Led;
+use crate::groups::partition_of;
+use crate::topics::Topic;
+
+/// The topic id of the group partitions, and the start of their names in the engine.
+const GROUPS: u128 = 2;
+pub(crate) const GROUPS_PREFIX: &str = "broker/groups/";
+/// The keys that say up to where DeleteRecords has trimmed a partition, by topic id and index.
+const LOG_STARTS: &str = "log-start/";
+
+/// What a broker has in addition when it is a node.
+pub(crate) struct Cluster {
+    pub node: Node,
+    pub replicas: Replicas,
+    led: Arc<Led>,
+}
+
+/// A live node, as the clients of one listener reach it.
+pub(crate) struct Endpoint {
+    pub id: NodeId,
+    pub host: String,
+    pub port: u16,
+    pub rack: Option<String>,
+}
+
+/// A partition of a topic, as the cluster knows it.
+pub(crate) fn key_of(topic: &Topic, index: i32) -> PartitionKey {
+    PartitionKey::new(topic.id.as_u128(), index.cast_unsigned())
+}
+
+/// The key in the metadata log under which something is kept for a partition.
+fn partition_record_key(prefix: &str, key: PartitionKey) -> String {
+    format!("{prefix}{}/{}", uuid::Uuid::from_u128(key.topic), key.index)
+}
+
+impl Cluster {
+    /// The live nodes, each by the listener that has the same position as the one that advertises `own` here.
+    pub(crate) fn endpoints(&self, image: &Image, own: &(String, u16)) -> Vec<Endpoint> {
+        let listeners = image.nodes.get(&self.node.id()).map(|node| &node.registration.listeners);
+        let position = listeners.and_then(|all| all.iter().position(|it| it == own)).unwrap_or(0);
+        let live = image.nodes.iter().filter(|(_, node)| !node.is_fenced);
+        let endpoints = live.filter_map(|(id, node)| {
+            let (host, port) = node.registration.listeners.get(position)?.clone();
+            Some(Endpoint { id: *id, host, port, rack: node.registration.rack.clone() })
+        });
+        endpoints.collect()
+    }
+
+    /// The coordinator of a group, for a client of the listener that advertises `own`.
+    pub(crate) fn coordinator(&self, group: &str, own: &(String, u16)) -> Option<Endpoint> {
+        let (metadata, key) = (self.node.metadata(), PartitionKey::new(GROUPS, partition_of(group) as u32));
+        let leader = metadata.image.partitions.get(&key)?.leader.filter(|_| !self.node.is_isolated())?;
+        self.endpoints(&metadata.image, own).into_iter().find(|endpoint| endpoint.id == leader)
+    }
+}

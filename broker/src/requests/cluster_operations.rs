@@ -1,0 +1,54 @@
+//! The resource through which `thalweg cluster` reads and changes a cluster.
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+
+use crate::cluster::{Cluster, shown};
+use crate::requests::{Call, Refusal};
+use crate::security::{Operation, Resource};
+
+fn authorized(call: &Call, operation: Operation) -> Result<&Cluster, Refusal> {
+    if !call.access.allows(operation, Resource::Cluster) {
+        return Err(Refusal::of(ResponseError::ClusterAuthorizationFailed));
+    }
+    let why = "this broker is not in a cluster: stop it, and run `thalweg cluster init`";
+    call.broker.cluster.as_ref().ok_or_else(|| Refusal::new(ResponseError::InvalidRequest, why))
+}
+
+pub(super) async fn operate(call: &Call, operation: &str) -> Result<(), Refusal> {
+    let cluster = authorized(call, Operation::Alter)?;
+    let operation = serde_json::from_str(operation).map_err(|error| {
+        Refusal::new(ResponseError::InvalidRequest, format!("the operation is invalid: {error}"))
+    })?;
+    cluster.operate(&call.broker.topics, operation).await
+}
+
+pub(super) async fn describe(call: &Call, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+    let entries = match name {
+        "status" => {
+            let status = authorized(call, Operation::Describe)?.node.status().await;
+            vec![(name.to_owned(), serde_json::to_string(&status).expect("the status serializes to JSON"))]
+        }
+        // It names every topic, user and ACL.
+        "metadata" => shown(&authorized(call, Operation::Alter)?.node.metadata()),
+        _ => {
+            return Err(Refusal::new(
+                ResponseError::InvalidRequest,
+                "the resource must be status or metadata",
+            ));
+        }
+    };
+    if call.version < 4 {
+        return Err(Refusal::new(
+            ResponseError::UnsupportedVersion,
+            "this resource needs DescribeConfigs version 4",
+        ));
+    }
+    let entry = |(key, value): (String, String)| {
+        DescribeConfigsResourceResult::default()
+            .with_name(key.into())
+            .with_value(Some(value.into()))
+            .with_read_only(true)
+    };
+    Ok(entries.into_iter().map(entry).collect())
+}

@@ -1,0 +1,72 @@
+//! ElectLeaders (KIP-460): preferred and unclean elections.
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
+use thalweg_cluster::controller::Request;
+use thalweg_cluster::image::PartitionKey;
+
+use crate::requests::reassignments::{decide, find};
+use crate::requests::refusal::outcome;
+use crate::requests::{Call, Refusal};
+use crate::security::{Operation, Resource};
+
+const PREFERRED: i8 = 0;
+const UNCLEAN: i8 = 1;
+
+pub(super) async fn answer(call: &Call, request: &ElectLeadersRequest) -> ElectLeadersResponse {
+    let (is_preferred, is_allowed) =
+        (request.election_type == PREFERRED, call.access.allows(Operation::Alter, Resource::Cluster));
+    let error = match request.election_type {
+        _ if !is_allowed => Some(ResponseError::ClusterAuthorizationFailed),
+        PREFERRED | UNCLEAN => None,
+        _ => Some(ResponseError::InvalidRequest),
+    };
+    let asked: Vec<(TopicName, Vec<i32>)> = match &request.topic_partitions {
+        Some(topics) => topics.iter().map(|topic| (topic.topic.clone(), topic.partitions.clone())).collect(),
+        None if error.is_some() => Vec::new(),
+        None => {
+            let all = call.broker.topics.topics().into_iter();
+            all.map(|it| (TopicName(it.name.to_string().into()), (0..it.partitions.len() as i32).collect()))
+                .collect()
+        }
+    };
+    let elect = if is_preferred { Request::ElectPreferred } else { Request::ElectUnclean };
+    let check =
+        |name: &str, index| error.map_or_else(|| find(call, name, index), |error| Err(Refusal::of(error)));
+    let mut requests = Vec::new();
+    for (name, indexes) in &asked {
+        requests.extend(indexes.iter().map(|index| check(name, *index).map(elect)));
+    }
+    // No client can name the broker's own partitions, so they are part of "all".
+    if let Some(cluster) =
+        call.broker.cluster.as_ref().filter(|_| request.topic_partitions.is_none() && error.is_none())
+    {
+        let metadata = cluster.node.metadata();
+        let internal =
+            metadata.image.partitions.keys().take_while(|key| key.topic < PartitionKey::INTERNAL_TOPICS);
+        requests.extend(internal.map(|key| Ok(elect(*key))));
+    }
+    let alone = |_| Err(Refusal::of(ResponseError::ElectionNotNeeded));
+    let mut outcomes = decide(call, requests, alone).await.into_iter().map(|result| match result {
+        Err(refusal) if is_preferred && refusal.error() == ResponseError::EligibleLeadersNotAvailable => {
+            outcome::<()>(Err(Refusal::of(ResponseError::PreferredLeaderNotAvailable)))
+        }
+        result => outcome(result),
+    });
+    // As in Kafka, "all" reports only the partitions that needed an election.
+    let is_reported =
+        |code| request.topic_partitions.is_some() || code != ResponseError::ElectionNotNeeded.code();
+    let topics = asked.into_iter().map(|(name, indexes)| {
+        let results = indexes.into_iter().zip(&mut outcomes).filter(|(_, (code, _))| is_reported(*code));
+        let results = results.map(|(index, (code, message))| {
+            PartitionResult::default()
+                .with_partition_id(index)
+                .with_error_code(code)
+                .with_error_message(message)
+        });
+        ReplicaElectionResult::default().with_topic(name).with_partition_result(results.collect())
+    });
+    let response = ElectLeadersResponse::default().with_replica_election_results(topics.collect());
+    response.with_error_code(error.filter(|_| call.version >= 1).map_or(0, |error| error.code()))
+}

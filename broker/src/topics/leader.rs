@@ -1,0 +1,137 @@
+//! What differs for a partition that is replicated: commits, leader epochs, and the end of its leadership.
+
+use std::time::Duration;
+
+use kafka_protocol::ResponseError;
+use thalweg::{BatchView, FetchError, LeaderEpoch, Offset, Watermarks};
+use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::node::Node;
+use thalweg_cluster::replication::Leadership;
+
+use crate::errors;
+use crate::producers::ProducersSnapshot;
+use crate::topics::TopicPartition;
+
+/// How long an offset query waits for a new leader to learn the high watermark.
+const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// One epoch of this node as a partition's leader.
+#[derive(Debug)]
+pub(crate) struct Leader {
+    pub key: PartitionKey,
+    pub leadership: Leadership,
+    pub node: Node,
+}
+
+impl TopicPartition {
+    /// A partition that this node has started to lead. Its producers are `noted`, and the log has the rest.
+    pub(crate) fn leading(
+        leader: Leader,
+        marks: Watermarks,
+        noted: Option<&ProducersSnapshot>,
+    ) -> TopicPartition {
+        let log = leader.leadership.partition().clone();
+        let mut partition = TopicPartition::found(leader.key.index.cast_signed(), log, marks, noted);
+        partition.leader = Some(leader);
+        partition
+    }
+
+    /// Whether records need other nodes to be committed.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.leader.is_some()
+    }
+
+    /// Refuses a write with `acks=all` that could not be committed.
+    pub(crate) fn check_replicas(&self) -> Result<(), ResponseError> {
+        match &self.leader {
+            Some(leader) if leader.node.is_isolated() => Err(ResponseError::NotLeaderOrFollower),
+            Some(leader) if !leader.leadership.has_enough_replicas() => Err(ResponseError::NotEnoughReplicas),
+            _ => Ok(()),
+        }
+    }
+
+    /// Resolves when the flushed records before `end` are on every in-sync replica. It has no timeout.
+    pub(crate) async fn committed(&self, end: u64) -> Result<(), ResponseError> {
+        let Some(Leader { leadership, node, .. }) = &self.leader else { return Ok(()) };
+        tokio::select! {
+            biased;
+            committed = leadership.committed(Offset(end)) => committed.map_err(|_| ResponseError::NotLeaderOrFollower),
+            () = node.isolated() => Err(ResponseError::NotLeaderOrFollower),
+        }
+    }
+
+    /// Waits until the high watermark is no lower than what an earlier leader has reported (KIP-207).
+    pub(crate) async fn has_watermark(&self) -> Result<bool, ResponseError> {
+        let Some(leader) = &self.leader else { return Ok(true) };
+        let committing = self.committed(leader.leadership.epoch_start().0);
+        tokio::time::timeout(WATERMARK_TIMEOUT, committing).await.map_or(Ok(false), |it| it.map(|()| true))
+    }
+
+    /// The highest offset that a consumer may ask for. A new leader's high watermark is behind at first.
+    pub(crate) fn fetch_end(&self) -> i64 {
+        self.mark(Watermarks::flushed).0 as i64
+    }
+
+    /// Fences a client whose metadata has another epoch. A negative one means that it does not know any.
+    pub(crate) fn check_epoch(&self, client_epoch: i32) -> Result<(), ResponseError> {
+        let Some(leader) = &self.leader else { return self.epochs.check(client_epoch) };
+        match u32::try_from(client_epoch).map(|epoch| epoch.cmp(&leader.leadership.epoch().0)) {
+            Ok(std::cmp::Ordering::Less) => Err(ResponseError::FencedLeaderEpoch),
+            Ok(std::cmp::Ordering::Greater) => Err(ResponseError::UnknownLeaderEpoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// The epoch in which a batch was appended.
+    pub(crate) fn epoch_of_batch(&self, batch: &BatchView) -> i32 {
+        match self.leader {
+            Some(_) => batch.header().leader_epoch.0.cast_signed(),
+            None => self.epochs.of_offset(batch.base_offset().0 as i64),
+        }
+    }
+
+    /// The epoch in which the record at `offset` was appended, or will be.
+    pub(crate) async fn epoch_of(&self, offset: i64) -> i32 {
+        let Some(Leader { leadership, .. }) = &self.leader else { return self.epochs.of_offset(offset) };
+        if offset >= leadership.epoch_start().0 as i64 {
+            return leadership.epoch().0.cast_signed();
+        }
+        let epochs = leadership.replica().describe().await.map(|info| info.epochs).unwrap_or_default();
+        epochs
+            .iter()
+            .rfind(|(_, start)| start.0 as i64 <= offset)
+            .map_or(0, |(epoch, _)| epoch.0.cast_signed())
+    }
+
+    /// The latest epoch in the log that is not after `epoch`, and its end. None if `epoch` has not begun.
+    pub(crate) async fn end_of_epoch(&self, epoch: i32) -> Result<Option<(i32, i64)>, ResponseError> {
+        let Some(Leader { leadership, .. }) = &self.leader else {
+            return Ok(self.epochs.end_of(epoch, self.high_watermark()).map(|end| (epoch, end)));
+        };
+        let info = leadership.replica().describe().await.ok_or(ResponseError::NotLeaderOrFollower)?;
+        Ok(match u32::try_from(epoch).ok().map(LeaderEpoch).filter(|it| *it <= leadership.epoch()) {
+            Some(asked) if asked == leadership.epoch() => Some((epoch, info.log_end.0 as i64)),
+            Some(asked) => {
+                Some(info.end_of_epoch(asked)).map(|(found, end)| (found.0.cast_signed(), end.0 as i64))
+            }
+            None => None,
+        })
+    }
+
+    /// What a client is told when a read has failed. A corrupt replica is replaced, if there is another.
+    pub(crate) fn fetch_failed(&self, error: &FetchError) -> ResponseError {
+        let Some(Leader { key, node, .. }) = &self.leader else { return errors::of_fetch(error) };
+        match error {
+            // The partition has moved, or this node has truncated it as a follower since.
+            FetchError::NoSuchPartition(_) | FetchError::BeyondEnd { .. } => {
+                ResponseError::NotLeaderOrFollower
+            }
+            FetchError::Malformed { .. } if node.assignment(*key).is_some_and(|it| it.isr.len() > 1) => {
+                tracing::error!(%error, "a replica is corrupt; it will be copied again from another node");
+                node.report_corrupt(*key);
+                ResponseError::NotLeaderOrFollower
+            }
+            error => errors::of_fetch(error),
+        }
+    }
+}

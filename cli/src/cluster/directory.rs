@@ -1,0 +1,65 @@
+//! The commands for a node's data directory that is not in use.
+
+use std::io::Write;
+use std::net::SocketAddr;
+
+use anyhow::ensure;
+use thalweg_cluster::node::Member;
+
+use crate::Global;
+use crate::ask::Consent;
+use crate::config::{ConfigArgs, Effective, load};
+use crate::output::{Out, remark};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InitArgs {
+    /// Where other nodes reach its replication listener [default: `cluster.wal_address`]
+    #[arg(long, value_name = "HOST:PORT")]
+    wal: Option<String>,
+    /// Where other nodes reach its Raft listener [default: `cluster.raft_address`]
+    #[arg(long, value_name = "HOST:PORT")]
+    raft: Option<String>,
+    #[command(flatten)]
+    config: ConfigArgs,
+}
+
+fn reachable(given: Option<&String>, bound: SocketAddr, flag: &str) -> anyhow::Result<String> {
+    ensure!(
+        given.is_some() || !bound.ip().is_unspecified(),
+        "other nodes cannot connect to {bound}: give {flag}"
+    );
+    let address = given.cloned().unwrap_or_else(|| bound.to_string());
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    ensure!(port.is_some_and(|port| port > 0), "{flag}={address}: must be HOST:PORT");
+    Ok(address)
+}
+
+pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
+    let Effective { config, topic_defaults, cluster, .. } = load(global, &args.config)?;
+    let listener = &config.listeners[0];
+    let member = Member::new(
+        listener.advertised.clone().unwrap_or_else(|| listener.address.to_string()),
+        reachable(args.wal.as_ref(), cluster.wal_address, "--wal")?,
+        reachable(args.raft.as_ref(), cluster.raft_address, "--raft")?,
+    );
+    let (id, node) = (thalweg_broker::cluster::init(&config, topic_defaults, member)?, config.node_id);
+    let mut out = Out::new()?;
+    if global.json {
+        out.json(&serde_json::json!({ "cluster_id": id, "node_id": node }))?;
+    } else {
+        let dir = config.engine.data_dir.display();
+        out.line(format_args!("{dir} is now node {node} of cluster {id}; start it with `thalweg serve`"))?;
+    }
+    Ok(out.flush()?)
+}
+
+pub(super) fn recover_quorum(global: &Global, args: &ConfigArgs, consent: &Consent) -> anyhow::Result<()> {
+    let config = load(global, args)?.config;
+    let dir = config.engine.data_dir.display();
+    ensure!(thalweg_cluster::node::is_node(&config.engine.data_dir), "{dir} is not a node of a cluster");
+    let question = format!("Make {dir} the only voter? Metadata that it lacks is lost on all nodes.");
+    consent.require(&question, "the quorum was not rebuilt")?;
+    let members = Vec::from_iter(thalweg_broker::cluster::recover_quorum(&config)?.into_keys());
+    remark(format_args!("the quorum is rebuilt: start this node, and then the others of {members:?}"));
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! `thalweg cluster`: creates, inspects and changes a cluster.
+
+mod certs;
+mod dev;
+mod directory;
+mod members;
+mod remote;
+mod status;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+pub(crate) use remote::describe;
+
+use crate::Global;
+use crate::broker::BrokerArgs;
+use crate::config::ConfigArgs;
+
+/// The commands under `thalweg cluster`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Run a local cluster, with its data in the current folder
+    Dev(dev::DevArgs),
+    /// Make a data directory that is not in use the first node of a cluster, with all its data
+    Init(directory::InitArgs),
+    /// Add a node that runs with an empty directory, and move partitions to it
+    AddNode(members::AddArgs),
+    /// Move all partitions off a node, and remove it
+    RemoveNode(members::RemoveArgs),
+    /// Even out the replicas and leaders, or change replication factors
+    Rebalance(members::RebalanceArgs),
+    /// Elect the preferred leaders, or leaders that may lack records
+    Elect(members::ElectArgs),
+    /// Show the nodes, their lag, and partitions that need attention
+    Status(BrokerArgs),
+    /// Write the certificates for mutual TLS between nodes
+    Certs(certs::CertsArgs),
+    /// Rebuild a lost quorum from the metadata log of a node that is not running
+    RecoverQuorum {
+        #[command(flatten)]
+        config: ConfigArgs,
+        #[command(flatten)]
+        consent: crate::ask::Consent,
+    },
+}
+
+impl ClusterCommand {
+    pub(crate) fn run(&self, global: &Global) -> anyhow::Result<ExitCode> {
+        match self {
+            ClusterCommand::Dev(args) => dev::run(global, args),
+            ClusterCommand::Init(args) => directory::init(global, args),
+            ClusterCommand::AddNode(args) => members::add(global, args),
+            ClusterCommand::RemoveNode(args) => members::remove(global, args),
+            ClusterCommand::Rebalance(args) => members::rebalance(global, args),
+            ClusterCommand::Elect(args) => members::elect(global, args),
+            ClusterCommand::Status(broker) => status::show(global, &broker.run(remote::status)?),
+            ClusterCommand::Certs(args) => certs::run(args),
+            ClusterCommand::RecoverQuorum { config, consent } => {
+                directory::recover_quorum(global, config, consent)
+            }
+        }?;
+        Ok(ExitCode::SUCCESS)
+    }
+}

@@ -1,0 +1,41 @@
+//! Prints the state of a cluster.
+
+use std::io::Write;
+
+use thalweg_cluster::node::{ClusterStatus, NodeStatus};
+
+use crate::Global;
+use crate::output::{Out, table};
+
+pub(super) fn show(global: &Global, status: &ClusterStatus) -> anyhow::Result<()> {
+    let mut out = Out::new()?;
+    if global.json {
+        out.json(status)?;
+        return Ok(out.flush()?);
+    }
+    let ClusterStatus { cluster_id, partitions, under_replicated, offline, moving, .. } = status;
+    out.line(format_args!("cluster     {cluster_id}"))?;
+    out.line(format_args!(
+        "partitions  {partitions}; {under_replicated} under-replicated, {offline} offline, {moving} moving"
+    ))?;
+    out.line("")?;
+    let row = |node: &NodeStatus| {
+        let role = if node.is_voter { "voter" } else { "learner" };
+        [
+            node.id.to_string(),
+            node.state.name().to_owned(),
+            if status.controller == Some(node.id) { "controller" } else { role }.to_owned(),
+            node.addresses.kafka.clone(),
+            node.rack.clone().unwrap_or_else(|| "-".to_owned()),
+            node.leaders.to_string(),
+            node.replicas.to_string(),
+            node.lag_records.to_string(),
+        ]
+    };
+    let rows: Vec<_> = status.nodes.iter().map(row).collect();
+    table(&mut out, ["NODE", "STATE", "ROLE", "ADDRESS", "RACK", "LEADERS", "REPLICAS", "LAG"], &rows)?;
+    for (node, error) in status.nodes.iter().filter_map(|node| Some((node.id, node.error.as_ref()?))) {
+        out.line(format_args!("cannot connect to node {node}: {error}"))?;
+    }
+    Ok(out.flush()?)
+}

@@ -1,0 +1,100 @@
+//! Tiered storage in a cluster: leaders upload, one node maintains, and all follow the manifest.
+//!
+//! Partitions have the same name on every node, but not the same id. Each node therefore gives the manifest's
+//! entries the ids of its own partitions, in memory.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use thalweg::{Offset, Partition};
+use tokio::time::Instant;
+
+use super::error::TierError;
+use super::manifest::edit::Change;
+use super::manifest::log::SharedCatalog;
+use super::read::reader::Reader;
+use super::worker::Worker;
+
+/// How old a node's view of the manifest may get while it uploads nothing.
+const REFRESH_EVERY: Duration = Duration::from_secs(1);
+
+/// What a node does with the store that it shares with others. Roles may overlap while they change hands.
+pub trait Roles: Send + Sync + 'static {
+    /// Whether this node leads the partition of that name, and therefore uploads it.
+    fn leads(&self, partition: &str) -> bool;
+
+    /// Whether this node applies retention, merges objects and collects garbage.
+    fn maintains(&self) -> bool;
+
+    /// Those of the partitions that have certainly been deleted.
+    fn deleted(&self, partitions: Vec<String>) -> BoxFuture<'_, Vec<String>>;
+}
+
+/// Tells a replica what the store has of it, and returns that and what it was told. A follower is told no more
+/// than its high watermark: it would take its records for committed, although they may differ.
+pub(super) async fn publish(
+    catalog: &SharedCatalog,
+    reader: &Reader,
+    partition: &Partition,
+    is_leader: bool,
+) -> (Range<Offset>, Range<Offset>) {
+    let stored =
+        catalog.read().of_id(partition.id()).map_or(Offset(0)..Offset(0), |it| it.meta.start..it.end());
+    let committed = partition.watermarks().await.map_or(Offset(0), |marks| marks.high_watermark());
+    let end = if is_leader { stored.end } else { stored.end.min(committed) };
+    let told = stored.start.min(end)..end;
+    let local_start = partition.set_remote_range(told.clone(), Arc::new(reader.clone())).await;
+    if local_start.is_some_and(|local_start| local_start < told.start) {
+        // A later change of the range tries again.
+        let _ = partition.trim(told.start).await;
+    }
+    (stored, told)
+}
+
+impl Worker {
+    /// Begins a piece of work from a recent state of the manifest.
+    pub(crate) async fn follow(&mut self, is_forced: bool) -> Result<(), TierError> {
+        let mut refreshed = Ok(false);
+        if is_forced || self.refreshed_at.elapsed() >= REFRESH_EVERY {
+            refreshed = self.manifest.refresh().await;
+            self.refreshed_at = Instant::now();
+        }
+        let epoch = self.manifest.catalog().read().epoch;
+        self.manifest.planned_epoch = Some(epoch);
+        self.publish_changed_ranges().await;
+        refreshed.map(drop)
+    }
+
+    pub(crate) async fn publish_changed_ranges(&self) {
+        let changed: Vec<_> = {
+            let catalog = self.manifest.catalog().read();
+            let entries = catalog.partitions.values();
+            let changed =
+                entries.filter(|it| !self.shared.is_published(it.meta.id, &(it.meta.start..it.end())));
+            changed.filter_map(|it| self.log.partition(&it.meta.name).ok()).collect()
+        };
+        for partition in changed {
+            let is_leader = self.shared.uploads(partition.name());
+            let (_, told) = publish(self.manifest.catalog(), &self.reader, &partition, is_leader).await;
+            self.shared.set_published(partition.id(), Some(told));
+        }
+    }
+
+    /// Drops the entries of deleted partitions. A partition that this node lacks may well be on another.
+    pub(crate) async fn drop_deleted(&mut self, roles: &dyn Roles) -> Result<(), TierError> {
+        let entries: std::collections::BTreeMap<_, _> = self
+            .manifest
+            .catalog()
+            .read()
+            .partitions
+            .values()
+            .map(|it| (it.meta.name.clone(), it.meta.number))
+            .collect();
+        let deleted = roles.deleted(entries.keys().cloned().collect()).await;
+        let changes: Vec<_> =
+            deleted.iter().filter_map(|name| entries.get(name).copied()).map(Change::Dropped).collect();
+        if changes.is_empty() { Ok(()) } else { self.manifest.commit(changes).await }
+    }
+}
