@@ -253,8 +253,8 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Checks the settings and binds the ports. That comes first: opening the log may take a while, and a port
-    /// that is taken is the commoner mistake.
+    /// Checks the settings and binds the ports. That comes first: opening the log may take a while, and a
+    /// port that is taken is the commoner mistake.
     pub(crate) async fn bind(config: &mut BrokerConfig, defaults: &Settings) -> Result<Ports, BrokerError> {
         config.validate()?;
         config.engine = fit_batch_limit(config.engine.clone());

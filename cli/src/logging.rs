@@ -17,7 +17,9 @@ const VARIABLE: &str = "THALWEG_LOG";
 
 /// Warnings, and two events that are none but that an operator looks for: the broker closed an idle
 /// connection, and uploads succeed again.
-const DEFAULT: &str = "warn,thalweg_broker::server::disconnects=info,thalweg_remote::tier::status=info";
+// openraft warns of every missed heartbeat, and the node reports an unreachable peer itself.
+const DEFAULT: &str =
+    "warn,openraft=error,thalweg_broker::server::disconnects=info,thalweg_remote::tier::status=info";
 
 /// Logs warnings and errors, or what `THALWEG_LOG` asks for.
 pub(crate) fn start() {

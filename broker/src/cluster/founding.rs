@@ -27,8 +27,8 @@ fn found_in(metadata: &Metadata) -> Found {
         .collect()
 }
 
-/// Makes a data directory the first node of a cluster, with all its topics, groups and users. It is created if
-/// it does not exist. After a crash the call can be repeated. Returns the cluster's id.
+/// Makes a data directory the first node of a cluster, with all its topics, groups and users. It is created
+/// if it does not exist. After a crash the call can be repeated. Returns the cluster's id.
 ///
 /// # Errors
 /// [`ClusterError`].

@@ -38,8 +38,9 @@ pub(super) fn with_cluster_defaults(mut defaults: Settings) -> Settings {
 }
 
 impl Running {
-    /// As [`start_with`](Self::start_with), for a node of a cluster. The directory must be one of a node, or be
-    /// empty. This waits until the node has joined: for an empty directory, until it is added to a cluster.
+    /// As [`start_with`](Self::start_with), for a node of a cluster. The directory must be one of a node, or
+    /// be empty. This waits until the node has joined: for an empty directory, until it is added to a
+    /// cluster.
     ///
     /// Change its topics with Kafka's requests: the methods of [`Catalog`] that change them fail.
     ///

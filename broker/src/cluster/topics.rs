@@ -1,5 +1,5 @@
-//! Changes of topics in a cluster. Each is checked against this node's metadata, and proposed on the condition
-//! that what it has read is still current.
+//! Changes of topics in a cluster. Each is checked against this node's metadata, and proposed on the
+//! condition that what it has read is still current.
 
 use std::sync::Arc;
 
@@ -262,7 +262,8 @@ impl Cluster {
         self.change(false, build).await
     }
 
-    /// As [`Catalog::note_producers`]. A snapshot covers only committed records, so any later leader can use it.
+    /// As [`Catalog::note_producers`]. A snapshot covers only committed records, so any later leader can use
+    /// it.
     pub(crate) async fn note_producers(&self, catalog: &Catalog, everywhere: bool) -> Result<(), Refusal> {
         let (mut notes, mut bytes) = (Vec::new(), 0);
         for topic in catalog.topics() {

@@ -237,9 +237,10 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
         Err(thalweg::ReplicaError::Append(error)) => return Err(error.into()),
         Err(_) => return Err(AppendError::Closed.into()),
     };
+    let committing = tokio::time::timeout(REPLICATION_TIMEOUT, leadership.committed(end));
     let is_committed = tokio::select! {
         biased;
-        committed = tokio::time::timeout(REPLICATION_TIMEOUT, leadership.committed(end)) => committed == Ok(Ok(())),
+        committed = committing => committed == Ok(Ok(())),
         () = node.isolated() => false,
     };
     if is_committed { Ok(()) } else { Err(AppendError::Closed.into()) }

@@ -1,7 +1,8 @@
 //! Keeps a new producer's batches in order when its first one is refused.
 //!
-//! A partition takes any sequence number from a producer that it does not know. So if the leader becomes ready
-//! between two batches in flight, it would store the second, and then reject the retry of the first for good.
+//! A partition takes any sequence number from a producer that it does not know. So if the leader becomes
+//! ready between two batches in flight, it would store the second, and then reject the retry of the first for
+//! good.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

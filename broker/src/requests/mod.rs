@@ -87,8 +87,8 @@ impl Call {
         self.broker.topics.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?.led(index).cloned()
     }
 
-    /// Runs the parts of an admin request, and returns their outcomes in order. In a cluster many run at once,
-    /// so that they share their commits.
+    /// Runs the parts of an admin request, and returns their outcomes in order. In a cluster many run at
+    /// once, so that they share their commits.
     async fn run_all<F: Future>(&self, parts: Vec<F>) -> Vec<F::Output> {
         const AT_ONCE: usize = 256;
         let at_once = if self.broker.cluster.is_some() { AT_ONCE } else { 1 };

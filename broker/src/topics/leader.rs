@@ -53,11 +53,12 @@ impl TopicPartition {
     /// Resolves when the flushed records before `end` are on every in-sync replica. It has no timeout.
     pub(crate) async fn committed(&self, end: u64) -> Result<(), ResponseError> {
         let Some(Leader { leadership, node, .. }) = &self.leader else { return Ok(()) };
-        tokio::select! {
+        let is_committed = tokio::select! {
             biased;
-            committed = leadership.committed(Offset(end)) => committed.map_err(|_| ResponseError::NotLeaderOrFollower),
-            () = node.isolated() => Err(ResponseError::NotLeaderOrFollower),
-        }
+            committed = leadership.committed(Offset(end)) => committed.is_ok(),
+            () = node.isolated() => false,
+        };
+        if is_committed { Ok(()) } else { Err(ResponseError::NotLeaderOrFollower) }
     }
 
     /// Waits until the high watermark is no lower than what an earlier leader has reported (KIP-207).

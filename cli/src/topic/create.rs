@@ -26,7 +26,8 @@ pub(crate) struct CreateArgs {
     /// Number of partitions [default: the broker's `topics.partitions`]
     #[arg(long, value_name = "N", value_parser = number::count_in(1..=i32::MAX))]
     partitions: Option<i32>,
-    /// Replicas of each partition [default: the broker's `cluster.replication_factor`, or 1 without a cluster]
+    /// Replicas of each partition [default: the broker's `cluster.replication_factor`, or 1 without a
+    /// cluster]
     #[arg(long, value_name = "N", value_parser = number::count_in(1..=i16::MAX))]
     replication_factor: Option<i16>,
     /// A setting of the topic, such as retention.ms=7d or retention.bytes=10GiB

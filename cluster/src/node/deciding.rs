@@ -38,8 +38,8 @@ impl Deciding {
         self.controller.image()
     }
 
-    /// Decides and appends. The future resolves at the commit; [`Reply::Unknown`] means that this controller's
-    /// state may be ahead of the log.
+    /// Decides and appends. The future resolves at the commit; [`Reply::Unknown`] means that this
+    /// controller's state may be ahead of the log.
     pub(super) fn decide(&mut self, proposal: Proposal) -> BoxFuture<'static, Reply> {
         if let Err(reason) = self.check_size(&proposal) {
             return async { Reply::Refused(reason) }.boxed();

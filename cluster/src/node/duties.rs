@@ -121,7 +121,10 @@ pub(super) async fn tick(node: Node) -> Result<(), NodeError> {
 fn is_isolated(node: &Node) -> bool {
     let (voters, applied) = (node.0.quorum.voters(), *node.0.applied.borrow());
     let healths: Vec<_> = voters.iter().map(|id| node.health(*id)).collect();
-    let knows_better = |health: &Health| matches!(health, Health::Alive(it, _) if it.has_fenced_caller && it.applied > applied);
+    let knows_better = |health: &Health| match health {
+        Health::Alive(it, _) => it.has_fenced_caller && it.applied > applied,
+        _ => false,
+    };
     2 * healths.iter().filter(|health| matches!(health, Health::Dead)).count() >= voters.len().max(1)
         || healths.iter().any(knows_better)
 }

@@ -16,7 +16,8 @@ use crate::quorum::{self, state::Seed};
 const EPOCH_LEAP: u32 = 10_000;
 const BATCH_BYTES: usize = 512 << 10;
 
-/// A data directory on its way to be the only node of a new cluster. It does not start until that is finished.
+/// A data directory on its way to be the only node of a new cluster. It does not start until that is
+/// finished.
 #[derive(Debug)]
 pub struct Founding {
     data_dir: PathBuf,

@@ -27,10 +27,11 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long a change waits for the other nodes to apply it.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The program on a node. One task calls it, in order, and it must not block. As [`Replicas`] it is also asked
-/// about [`METADATA`].
+/// The program on a node. One task calls it, in order, and it must not block. As [`Replicas`] it is also
+/// asked about [`METADATA`].
 pub trait Host: Replicas {
-    /// The node has applied these records of the metadata log, and changed the assignments of these partitions.
+    /// The node has applied these records of the metadata log, and changed the assignments of these
+    /// partitions.
     fn apply(&self, records: &[Record], partitions: &[PartitionKey]);
 
     /// The node has applied its own registration, so its metadata is no older than its start.
@@ -240,8 +241,12 @@ impl Node {
                             sleep(5 * RETRY_AFTER).await;
                         }
                     };
-                    match tokio::select! { biased; reply = self.call(node, call.clone()) => reply, () = replaced => Reply::Unknown }
-                    {
+                    let reply = tokio::select! {
+                        biased;
+                        reply = self.call(node, call.clone()) => reply,
+                        () = replaced => Reply::Unknown,
+                    };
+                    match reply {
                         Reply::Refused(reason) => return Err(ChangeError::Refused(reason)),
                         Reply::Unknown => is_repeated = true,
                         Reply::Unavailable => {}

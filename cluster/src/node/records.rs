@@ -38,7 +38,8 @@ impl Record {
         Record { key: key.into(), value }
     }
 
-    /// The record that sets the throttle of reassignments on all nodes, bytes/s. None restores their settings.
+    /// The record that sets the throttle of reassignments on all nodes, bytes/s. None restores their
+    /// settings.
     #[must_use]
     pub fn throttle(bytes_per_s: Option<u64>) -> Record {
         Record::json(THROTTLE_KEY.into(), bytes_per_s.as_ref())

@@ -24,7 +24,7 @@ use crate::node::health::{Health, Peers, TICK};
 use crate::node::identity::{Identity, Stage, unusable};
 use crate::node::{ChangeError, Host, Node, NodeError, Proposal, duties, server};
 use crate::peer::tls::Tls;
-use crate::peer::transport::{Dialer, Transport};
+use crate::peer::transport::{Dialer, Greeting, Transport};
 use crate::quorum::Quorum;
 use crate::quorum::state::Command;
 
@@ -190,8 +190,8 @@ async fn prepare(
     let Some(identity) = Identity::load(data_dir)? else {
         if !log.partitions().is_empty() {
             return refuse(
-                "it has the data of a single broker; run `thalweg cluster init` to make it the first node of a \
-                 cluster, or give a joining node an empty directory",
+                "it has the data of a single broker; run `thalweg cluster init` to make it the first node \
+                 of a cluster, or give a joining node an empty directory",
             );
         }
         let identity = wait_for_contact(transport, wal).await;
@@ -223,7 +223,9 @@ async fn wait_for_contact(transport: &Transport, wal: &TcpListener) -> Identity 
                 Err(_) => sleep(TICK).await,
             },
             Some(greeted) = greetings.next() => match greeted {
-                Ok((_, greeting)) => return Identity { node: transport.node, cluster: greeting.cluster, stage: Stage::Member },
+                Ok((_, Greeting { cluster, to, .. })) => {
+                    return Identity { node: to, cluster, stage: Stage::Member };
+                }
                 Err(error) => trouble = Some(error.to_string()),
             },
             _ = reminders.tick() => tracing::warn!(

@@ -110,7 +110,7 @@ impl Peer {
                 serve(dialed?, &mut queue).await
             };
             tokio::select! {
-                ended = connection => tracing::debug!(node = self.node, ?ended, "a connection to a node ended"),
+                ended = connection => tracing::debug!(node = self.node, ?ended, "a connection ended"),
                 () = self.reset.notified() => {}
             }
             while queue.try_recv().is_ok() {}

@@ -32,8 +32,8 @@ pub trait Roles: Send + Sync + 'static {
     fn deleted(&self, partitions: Vec<String>) -> BoxFuture<'_, Vec<String>>;
 }
 
-/// Tells a replica what the store has of it, and returns that and what it was told. A follower is told no more
-/// than its high watermark: it would take its records for committed, although they may differ.
+/// Tells a replica what the store has of it, and returns that and what it was told. A follower is told no
+/// more than its high watermark: it would take its records for committed, although they may differ.
 pub(super) async fn publish(
     catalog: &SharedCatalog,
     reader: &Reader,
@@ -65,6 +65,16 @@ impl Worker {
         self.manifest.planned_epoch = Some(epoch);
         self.publish_changed_ranges().await;
         refreshed.map(drop)
+    }
+
+    /// Reads the manifest again after planning. A replica may start where another node's upload ends, and
+    /// that must not look like a trim.
+    pub(crate) async fn confirm_plan(&mut self) -> Result<(), TierError> {
+        if self.shared.roles.is_none() {
+            return Ok(());
+        }
+        self.manifest.refresh().await?;
+        self.manifest.check_planned_epoch()
     }
 
     pub(crate) async fn publish_changed_ranges(&self) {

@@ -29,8 +29,8 @@ impl Groups {
         self.shared.check_coordinator(group)
     }
 
-    /// Like [`allowed`](Self::allowed), for requests that also need a group id. The empty id is valid only for
-    /// committing and fetching offsets and for describing and deleting groups.
+    /// Like [`allowed`](Self::allowed), for requests that also need a group id. The empty id is valid only
+    /// for committing and fetching offsets and for describing and deleting groups.
     pub(super) fn allowed_and_named(
         &self,
         access: &Access,

@@ -43,7 +43,8 @@ impl ManifestLog {
         let is_own = own.is_some();
         let is_continuous = self.read_new_versions(own).await?;
         if !is_continuous {
-            // The versions that follow were deleted, so a commit may have filled their gap and does not count.
+            // The versions that follow were deleted, so a commit may have filled their gap and does not
+            // count.
             let (loaded, copied) = (load(&*self.store).await?, self.catalog.read().number);
             if loaded.number < copied {
                 return Err(TierError::Behind {

@@ -70,11 +70,7 @@ impl Worker {
             self.take_ownership().await?;
             return Ok(Round::Progressed); // plan again: the store may be ahead of the local copy
         }
-        if self.shared.roles.is_some() {
-            // A replica may start where another node's upload ends. That must not look like a trim.
-            self.manifest.refresh().await?;
-            self.manifest.check_planned_epoch()?;
-        }
+        self.confirm_plan().await?;
         let (mut progressed, mut failure) = (false, None);
         let mut pipeline = self.start_uploads(plans, SegmentKind::Shared, Some(START_WITHIN));
         // Retry the first part of partitions that failed last time, but do not start their later parts.
