@@ -17,9 +17,12 @@ use crate::batch::BatchHeader;
 const HOLD: Duration = Duration::from_secs(2);
 const REMEMBERED_MAX: usize = 10_000;
 
-/// The first batches that one connection was refused, by topic, partition and producer.
+/// A topic and partition, and a producer id.
+type Key = ((Uuid, i32), i64);
+
+/// The first batches that one connection was refused.
 #[derive(Default)]
-pub(super) struct FirstBatches(Mutex<HashMap<((Uuid, i32), i64), Instant>>);
+pub(super) struct FirstBatches(Mutex<HashMap<Key, Instant>>);
 
 impl FirstBatches {
     /// Passes on `admission`, unless the batch would overtake its producer's first.
