@@ -190,12 +190,7 @@ impl World {
                 let host = &mut self.hosts[node as usize];
                 let is_wiped = self.controller.image().nodes[&node].registration.directory != host.directory;
                 if host.running.is_some() && !is_wiped && committed > 0 {
-                    // A replica that is being reset to its leader's log start has flushed nothing meanwhile.
-                    let trimmed = self.history.of(key).trimmed;
-                    let end = |(_, info): (_, thalweg::ReplicaInfo)| {
-                        if info.log_end.0 <= trimmed { info.log_end.0 } else { info.flushed.0 }
-                    };
-                    let flushed = host.replica(key).map_or(0, end);
+                    let flushed = host.replica(key).map_or(0, |(_, info)| info.flushed.0);
                     assert!(
                         flushed >= committed,
                         "{key}: node {node} is in sync with {flushed} of {committed}"
