@@ -1,0 +1,365 @@
+"""An operator's procedures on a cluster, with real processes and real clients.
+
+    target/clients/venv/bin/python3 tests/clients/cluster_operations.py --thalweg BINARY [--only TEXT]
+
+The tests of a suite share a cluster, which is healthy when each starts. Several suites run at a time.
+This file has the tests of administration; cluster_recovery.py and cluster_peers.py have the others.
+"""
+
+import argparse
+import contextlib
+import os
+import random
+import shutil
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import cluster_peers
+import cluster_recovery
+import confluent_kafka
+import kafka
+import wire
+from confluent_kafka import Consumer, KafkaError, Producer
+from confluent_kafka.admin import AdminClient
+from nodes import TIMEOUT_SECONDS, Cluster, free_address, until
+
+CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 500, "topic.metadata.refresh.interval.ms": 1000}
+METADATA, CREATE_TOPICS, DELETE_TOPICS, ALTER_CONFIGS, CREATE_PARTITIONS = 3, 19, 20, 33, 37
+
+
+def value(number):
+    return b"record %06d " % number + b"x" * 1000
+
+
+def send(bootstrap, topic, numbers, settings=()):
+    """Produces to partition 0. Returns the set of error codes."""
+    producer = Producer({**CLIENT, "bootstrap.servers": bootstrap, "enable.idempotence": True,
+                         "batch.size": 32768, **dict(settings)})
+    results = []
+    for number in numbers:
+        producer.produce(topic, value(number), partition=0, callback=lambda error, _: results.append(error))
+    assert producer.flush(TIMEOUT_SECONDS) == 0, f"timed out: producing to {topic}"
+    return {error.code() for error in results if error}
+
+
+def check_records(bootstrap, topic, numbers):
+    """Partition 0 has exactly these records, each with its number as its offset."""
+    settings = {**CLIENT, "bootstrap.servers": bootstrap, "group.id": "none", "enable.auto.commit": False,
+                "enable.partition.eof": True, "check.crcs": True, "fetch.wait.max.ms": 50}
+    found = []
+    with Consumer(settings) as consumer:
+        consumer.assign([confluent_kafka.TopicPartition(topic, 0, confluent_kafka.OFFSET_BEGINNING)])
+
+        def is_at_end():
+            messages = consumer.consume(10000, 0.05)
+            found.extend((it.offset(), it.value()) for it in messages if not it.error())
+            return any(it.error() and it.error().code() == KafkaError._PARTITION_EOF for it in messages)
+        until(f"the end of {topic}", is_at_end)
+    offsets = [offset for offset, _ in found]
+    assert found == [(it, value(it)) for it in numbers], f"{topic}: {offsets[:1]} to {offsets[-1:]}"
+
+
+class Operated(Cluster):
+    """A cluster with clients. Its methods are about partition 0 of a topic."""
+
+    def attempt(self, *words):
+        """Runs a command that may fail."""
+        return subprocess.run([self.thalweg, *words], capture_output=True, text=True, timeout=300)
+
+    def admin(self):
+        return contextlib.closing(kafka.KafkaAdminClient(bootstrap_servers=self.bootstrap()))
+
+    def produce(self, topic, numbers):
+        assert not (errors := send(self.bootstrap(), topic, numbers)), errors
+
+    def check(self, topic, numbers):
+        check_records(self.bootstrap(), topic, numbers)
+
+    def eventually(self, *words, node=None):
+        """Repeats a query that fails while a leader or a coordinator is missing."""
+        def look():
+            with contextlib.suppress(AssertionError):
+                return [self.ask(*words, node=node)]
+        return until(" ".join(words), look)[0]
+
+    def partition(self, topic):
+        return self.eventually("topic", "describe", topic)["partitions"][0]
+
+    def reassign(self, topic, replicas):
+        partition = kafka.TopicPartition(topic, 0)
+        with self.admin() as admin:
+            assert admin.alter_partition_reassignments({partition: replicas}) == {partition: None}
+
+    def place(self, topic, replicas):
+        """Moves the partition to these nodes, and makes the first its leader."""
+        self.reassign(topic, replicas)
+
+        def is_moved():
+            found = self.partition(topic)
+            return found["replicas"] == replicas and sorted(found["in_sync"]) == sorted(replicas)
+        until(f"{topic} to be on {replicas}", is_moved)
+        self.elect(topic, replicas[0])
+
+    def elect(self, topic, preferred):
+        with self.admin() as admin:
+            admin.elect_leaders(0, {topic: [0]})
+        until(f"node {preferred} to lead {topic}", lambda: self.partition(topic)["leader"] == preferred)
+
+    def create(self, topic, *settings, on=None):
+        self.ask("topic", "create", topic, *(f"--set={it}" for it in settings))
+        if on:
+            self.place(topic, on)
+
+    def await_fencing(self):
+        """Waits until exactly the running nodes are up, and one of them is the controller."""
+        def is_settled():
+            status = self.status()
+            return status and status["controller"] in self.running and all(
+                (it["state"] == "up") == (it["id"] in self.running) for it in status["nodes"])
+        until(f"only nodes {sorted(self.running)} to be up", is_settled)
+
+    @contextlib.contextmanager
+    def without(self, node):
+        """Kills a node, and waits until it is fenced. Afterwards the cluster is healthy again."""
+        self.stop(node)
+        self.await_fencing()
+        yield
+        self.start(node)
+        self.healthy()
+
+
+def with_authentication(cluster):
+    """Leaders stay where they are put, and each node has a second listener that requires a login."""
+    cluster.common += ["cluster.prefer_leaders=false", "security.authorization=true",
+                       'security.super_users=["User:ANONYMOUS"]', "listeners.1.authentication=true"]
+    cluster.logins = {node: free_address() for node in cluster.own}
+    for node, address in cluster.logins.items():
+        cluster.own[node].append(f"listeners.1.address={address}")
+    cluster.form()
+
+
+def users_and_acls_work_on_all_nodes_and_survive_the_controller(cluster):
+    origin, password = cluster.healthy()["controller"], cluster.folder / "password"
+    password.write_text("not-a-secret")
+    cluster.create("allowed")
+    cluster.create("forbidden")
+    cluster.ask("user", "create", "alice", "--new-password-file", str(password), node=origin)
+    cluster.ask("acl", "add", "alice", "--allow", "write", "--topic", "allowed", node=origin)
+    cluster.healthy()
+    login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-512",
+             "sasl.username": "alice", "sasl.password": "not-a-secret"}
+
+    def check():
+        for address in map(cluster.logins.get, cluster.running):
+            words = "topic", "list", "--broker", address, "--password-file", str(password), "--user"
+            assert [it["topic"] for it in cluster.run(*words, "alice")] == ["allowed"]
+            assert cluster.attempt(*words, "bob").returncode != 0
+        assert not send(address, "allowed", [0], login)
+        assert send(address, "forbidden", [0], login) == {KafkaError.TOPIC_AUTHORIZATION_FAILED}
+    check()
+    with cluster.without(origin):
+        check()
+
+
+def committed_offsets_survive_the_coordinator(cluster):
+    cluster.create("consumed")
+    cluster.produce("consumed", range(10))
+    settings = {**CLIENT, "bootstrap.servers": cluster.bootstrap(), "group.id": "readers"}
+    with Consumer(settings) as consumer:
+        consumer.commit(offsets=[confluent_kafka.TopicPartition("consumed", 0, 7)], asynchronous=False)
+    admin = AdminClient({**CLIENT, "bootstrap.servers": cluster.bootstrap()})
+    coordinator = admin.describe_consumer_groups(["readers"])["readers"].result().coordinator.id
+    with cluster.without(coordinator), Consumer(settings) as consumer:
+        consumer.subscribe(["consumed"])
+        message = until("the group to resume", lambda: consumer.poll(0.1))
+        assert (message.offset(), message.value()) == (7, value(7))
+
+
+def a_node_that_is_not_the_controller_serves_admin_requests(cluster):
+    """Clients choose the node for a request themselves, so these are sent as bytes."""
+    controller = cluster.healthy()["controller"]
+    node = min(set(cluster.running) - {controller})
+
+    def string(text):
+        return struct.pack(">h", len(text)) + text.encode()
+
+    def request(key, version, body):
+        """`body` starts with the only element of the request's first array."""
+        header = struct.pack(">hhihi", key, version, 0, -1, 1)
+        [response] = wire.ask(cluster.addresses[node][0], header + body)
+        return response
+
+    def topics():
+        listed = cluster.run("topic", "list", "--broker", cluster.addresses[controller][0])
+        return {it["topic"]: it["partitions"] for it in listed}
+    request(METADATA, 4, string("automatic") + b"\1")
+    until("the automatic topic", lambda: "automatic" in topics())
+    assert len(cluster.partition("automatic")["replicas"]) == 3
+    name, success = string("manual"), struct.pack(">hh", 0, -1)
+    creation = struct.pack(">ihiii?", 1, 3, 0, 0, 60000, False)
+    assert name + success in request(CREATE_TOPICS, 2, name + creation)
+    assert name + success in request(CREATE_PARTITIONS, 0, name + struct.pack(">iii?", 2, -1, 60000, False))
+    setting = struct.pack(">i", 1) + string("retention.ms") + string("123456789")
+    assert success + b"\2" + name in request(ALTER_CONFIGS, 0, b"\2" + name + setting + b"\0")
+    described = cluster.ask("topic", "describe", "manual", node=controller)
+    assert len(described["partitions"]) == 2 and "123456789" in str(described["settings"])
+    assert request(DELETE_TOPICS, 1, name + struct.pack(">i", 60000)).endswith(name + b"\0\0")
+    assert "manual" not in topics()
+
+
+def too_few_replicas_refuse_acks_all(cluster):
+    cluster.create("strict", "min.insync.replicas=3", on=[1, 2, 3])
+    cluster.produce("strict", range(10))
+    with cluster.without(3):
+        once = {"enable.idempotence": False, "retries": 0}
+        assert send(cluster.bootstrap(), "strict", [99], once) == {KafkaError.NOT_ENOUGH_REPLICAS}
+    cluster.produce("strict", range(10, 20))
+    cluster.check("strict", range(20))
+
+
+def deleted_records_stay_deleted_after_a_failover_and_an_election(cluster):
+    cluster.create("trimmed", on=[2, 3, 1])
+    cluster.produce("trimmed", range(100))
+    with cluster.admin() as admin:
+        admin.delete_records({kafka.TopicPartition("trimmed", 0): 40})
+    with cluster.without(2):
+        cluster.check("trimmed", range(40, 100))
+    assert cluster.partition("trimmed")["leader"] != 2
+    cluster.elect("trimmed", 2)
+    cluster.check("trimmed", range(40, 100))
+
+
+def a_reassignment_is_listed_cancelled_and_completed(cluster):
+    def throttle(rate):
+        cluster.ask("cluster", "rebalance", "--topic", "empty", "--throttle", rate)
+
+    def listed():
+        with cluster.admin() as admin:
+            found = admin.list_partition_reassignments()
+        return {it.topic: (move["adding_replicas"], move["removing_replicas"]) for it, move in found.items()}
+    cluster.create("empty")
+    cluster.create("moved", on=[1, 2])
+    cluster.produce("moved", range(3000))
+    throttle("1KiB")
+    cluster.reassign("moved", [3, 2])
+    assert until("the move to be listed", listed) == {"moved": ([3], [1])}
+    cluster.reassign("moved", None)
+    until("the move to be cancelled", lambda: not listed())
+    assert cluster.partition("moved")["replicas"] == [1, 2]
+    throttle("100MiB")
+    cluster.place("moved", [3, 2])
+    assert not listed()
+    cluster.check("moved", range(3000))
+
+
+def a_throttled_move_is_no_faster_than_its_rate(cluster):
+    count, rate = 4000, 512 << 10
+    cluster.ask("topic", "create", "slow", "--replication-factor", "1")
+    cluster.produce("slow", range(count))
+    start = time.monotonic()
+    cluster.ask("cluster", "rebalance", "--topic", "slow", "--replication-factor", "2", f"--throttle={rate}")
+    took, implied = time.monotonic() - start, count * len(value(0)) / rate
+    assert took > implied / 2, f"the move took {took:.1f} s, and its rate implies {implied:.1f} s"
+    assert len(cluster.partition("slow")["in_sync"]) == 2
+    cluster.ask("cluster", "rebalance", "--topic", "slow", "--throttle=100MiB")
+
+
+def free_dev_port():
+    """A first port whose companions are free too. It is below the range that the kernel hands out."""
+    port = random.randrange(10000, 30000)
+    with contextlib.suppress(OSError):
+        for offset in (0, 100, 200, 552):
+            for node in range(3):
+                socket.create_server(("127.0.0.1", port + offset + node)).close()
+        return port
+
+
+def cluster_dev_serves_and_ends_with_its_children(cluster):
+    port, log = until("free ports", free_dev_port), cluster.folder / "dev.log"
+    command = [cluster.thalweg, "cluster", "dev", "--nodes", "3", "--port", str(port)]
+    with log.open("wb") as out:
+        dev = subprocess.Popen(command, cwd=cluster.folder, stdout=out, stderr=out, start_new_session=True)
+    try:
+        until("the cluster", lambda: dev.poll() is not None or "is ready" in log.read_text())
+        assert dev.poll() is None, log.read_text()
+        [status] = cluster.run("cluster", "status", "--broker", f"127.0.0.1:{port}")
+        assert [it["state"] for it in status["nodes"]] == ["up"] * 3
+        assert not send(f"127.0.0.1:{port + 1}", "greetings", range(10))
+        check_records(f"127.0.0.1:{port + 2}", "greetings", range(10))
+        dev.send_signal(signal.SIGINT)
+        assert dev.wait(TIMEOUT_SECONDS) == 0, log.read_text()
+    finally:
+        has_survivors = False
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(dev.pid, signal.SIGKILL)
+            has_survivors = True
+    assert not has_survivors, "a node has outlived `cluster dev`"
+
+
+#: Whether the nodes use TLS, what sets the cluster up, and its tests. The slowest suites come first.
+SUITES = [
+    (False, with_authentication, [
+        users_and_acls_work_on_all_nodes_and_survive_the_controller,
+        committed_offsets_survive_the_coordinator,
+        a_node_that_is_not_the_controller_serves_admin_requests,
+        too_few_replicas_refuse_acks_all,
+        deleted_records_stay_deleted_after_a_failover_and_an_election,
+        a_reassignment_is_listed_cancelled_and_completed,
+        a_throttled_move_is_no_faster_than_its_rate,
+    ]),
+    *cluster_recovery.SUITES,
+    *cluster_peers.SUITES,
+    (False, None, [cluster_dev_serves_and_ends_with_its_children]),
+]
+
+
+def run_suite(thalweg, tls, set_up, tests):
+    """Returns how many tests have failed. The test after a failure gets a new cluster."""
+    failed, left = 0, list(tests)
+    while left:
+        folder = tempfile.mkdtemp(prefix=f"{left[0].__name__[:30]}-", dir=Path.cwd())
+        with Operated(thalweg, folder, tls=tls) as cluster:
+            try:
+                if set_up:
+                    set_up(cluster)
+                while left:
+                    left[0](cluster)
+                    assert all(it.poll() is None for it in cluster.running.values()), "a node has exited"
+                    for log in cluster.folder.rglob("node-*.log"):
+                        assert "panicked" not in log.read_text(), f"a panic in {log}"
+                    print(f"test {left.pop(0).__name__} ... ok\n", end="", flush=True)
+            except Exception:
+                failed += 1
+                details = f"{traceback.format_exc()}the nodes' logs are in {folder}\n"
+                print(f"test {left.pop(0).__name__} ... FAILED\n{details}", end="", flush=True)
+    return failed
+
+
+def main():
+    arguments = argparse.ArgumentParser(description=__doc__)
+    arguments.add_argument("--thalweg", required=True, type=os.path.abspath, help="the binary")
+    arguments.add_argument("--only", default="", metavar="TEXT", help="run the tests with this in their name")
+    asked = arguments.parse_args()
+    suites = [(*how, [it for it in tests if asked.only in it.__name__]) for *how, tests in SUITES]
+    if not (count := sum(len(tests) for *_, tests in suites)):
+        arguments.error(f"no test has {asked.only!r} in its name")
+    folder = tempfile.mkdtemp(prefix="thalweg-operations-")
+    os.chdir(folder)
+    with ThreadPoolExecutor(4) as threads:
+        failed = sum(threads.map(lambda suite: run_suite(asked.thalweg, *suite), suites))
+    print(f"test result: {'FAILED' if failed else 'ok'}. {count - failed} passed; {failed} failed; 0 ignored")
+    if failed:
+        sys.exit(1)
+    shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,280 @@
+"""Tests of migration, tiered storage and disaster recovery. cluster_operations.py runs them."""
+
+import hashlib
+import shutil
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+from nodes import TIMEOUT_SECONDS, until
+
+RELEASED = Path(__file__).resolve().parents[1] / "golden/released"
+#: The released data remembers its bucket by this name, so it is unpacked in the working directory.
+RELEASED_STORE = "file:///proc/self/cwd/bucket"
+
+
+def released_state(cluster):
+    """What the `check` script beside the archives prints, and each archive has in its file `expected`."""
+    def consume(*words):
+        command = ["kcat", "-q", "-b", cluster.bootstrap(), *words]
+        return subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=TIMEOUT_SECONDS).stdout
+
+    def records(topic):
+        lines = consume("-C", "-t", topic, "-o", "beginning", "-e", "-f", "%p %o %T %k %h %s\n")
+        return sorted(lines.splitlines(keepends=True), key=lambda it: [int(n) for n in it.split(None, 2)[:2]])
+
+    def digest(lines):
+        return f"{hashlib.sha256(b''.join(lines)).hexdigest()}  -"
+
+    def count(text, *words):
+        return sum(text in str(it) for it in cluster.run(*words, "--broker", cluster.bootstrap()))
+    plain, tiered = records("plain"), records("tiered")
+    latest = {line.split()[3]: line for line in records("compacted")}
+    [offset] = cluster.eventually("group", "describe", "readers")["offsets"]
+    return [f"plain {len(plain)} {digest(plain)}", f"tiered {len(tiered)} {digest(tiered)}",
+            f"compacted {digest(sorted(latest.values()))}", f"group {offset['committed']}",
+            f"user {count('alice', 'user', 'list')}, acl {count('alice', 'acl', 'list')}",
+            f"setting {count('123456789', 'topic', 'describe', 'compacted')}"]
+
+
+def released_data_becomes_a_cluster_and_its_copy_a_single_broker_again(cluster):
+    cluster.common += [f"store.url={RELEASED_STORE}", "tier.upload_age_max_ms=500",
+                       "security.authorization=true", 'security.super_users=["User:ANONYMOUS"]',
+                       "groups.offsets_retention_ms=3153600000000"]
+    archives = sorted(RELEASED.glob("*.tar.xz"))
+    assert archives
+    for archive in archives:
+        subprocess.run(["tar", "-xJf", archive, "broker-data", "bucket", "expected"], check=True)
+        expected = Path("expected").read_text().splitlines()
+        shutil.copytree("broker-data", cluster.data(1))
+        shutil.copytree("bucket", "bucket-copy")
+        cluster.form()
+        cluster.ask("cluster", "rebalance", "--replication-factor", "3")
+        cluster.healthy()
+        cluster.stop(1)
+        cluster.await_fencing()
+        assert (found := released_state(cluster)) == expected, found
+        cluster.produce("tiered", range(100))
+        await_upload(cluster, RELEASED_STORE, "tiered")
+
+        lose_all_disks(cluster)
+        shutil.move("broker-data", cluster.data(1))
+        cluster.own[1].append("cluster.enabled=false")
+        # The cluster has written to the bucket, so the way back needs a copy of that too.
+        assert "it is an older copy" in refusal(cluster, 1)
+        shutil.rmtree("bucket")
+        shutil.move("bucket-copy", "bucket")
+        cluster.start(1)
+        cluster.eventually("topic", "list")
+        assert (found := released_state(cluster)) == expected, found
+        cluster.produce("tiered", range(200))
+        await_upload(cluster, RELEASED_STORE, "tiered")
+        cluster.own[1].pop()
+        lose_all_disks(cluster)
+        shutil.rmtree("bucket")
+
+
+def refusal(cluster, node):
+    """Why a node does not start."""
+    cluster.start(node)
+    assert cluster.running[node].wait(TIMEOUT_SECONDS) != 0
+    del cluster.running[node]
+    return cluster.log(node).read_text().rpartition("error: ")[2]
+
+
+def lose_all_disks(cluster):
+    for node in list(cluster.running):
+        cluster.stop(node)
+    for folder in cluster.disks.glob("data-*"):
+        shutil.rmtree(folder)
+
+
+def named(partitions, topic):
+    return [it for it in partitions if it["partition"].startswith(f"topics/{topic}/")]
+
+
+def await_upload(cluster, store, topic):
+    end = cluster.partition(topic)["log_end"]
+
+    def uploaded():
+        [status] = cluster.run("tier", "status", "--from", store)
+        return [it["end"] for it in named(status["partitions"], topic)]
+    until(f"the upload of {topic} up to {end}", lambda: uploaded() == [end])
+
+
+def with_store(cluster):
+    (cluster.folder / "bucket").mkdir()
+    cluster.store = f"file://{cluster.folder}/bucket"
+    cluster.common += [f"store.url={cluster.store}", "tier.upload_age_max_ms=200"]
+    cluster.form()
+
+
+def create_uploaded(cluster, topic, replicas):
+    cluster.create(topic, "remote.storage.enable=true", on=replicas)
+    cluster.produce(topic, range(500))
+    await_upload(cluster, cluster.store, topic)
+
+
+def a_new_leader_goes_on_uploading(cluster):
+    """The old leader is also the controller, which maintains the remote manifest."""
+    controller = cluster.healthy()["controller"]
+    create_uploaded(cluster, "continued", [controller, *(set(cluster.running) - {controller})])
+    cluster.produce("continued", range(500, 600))
+    with cluster.without(controller):
+        cluster.produce("continued", range(600, 1000))
+        await_upload(cluster, cluster.store, "continued")
+        cluster.check("continued", range(1000))
+
+
+def a_new_replica_starts_where_the_store_ends(cluster):
+    create_uploaded(cluster, "joined", [1, 2])
+    # A running node learns of an upload with a delay. One that starts reads the remote manifest first.
+    cluster.stop(3, signal.SIGTERM)
+    cluster.start(3)
+    cluster.healthy()
+    cluster.place("joined", [3, 2])
+    cluster.produce("joined", range(500, 600))
+    cluster.check("joined", range(600))
+    with cluster.without(3):
+        [replica] = named(cluster.run("log", "list", "--data-dir", str(cluster.data(3))), "joined")
+        assert (replica["local_start"], replica["log_end"]) == (500, 600), replica
+
+
+def the_store_alone_restores_a_cluster(cluster):
+    topics = {f"restored-{node}": [node, node % 3 + 1] for node in cluster.running}
+    for topic, replicas in topics.items():
+        create_uploaded(cluster, topic, replicas)
+    end = cluster.healthy()["nodes"][0]["metadata_offset"]
+
+    def has_metadata():
+        [status] = cluster.run("tier", "status", "--from", cluster.store)
+        return any(it["partition"] == "broker/metadata" and it["end"] >= end for it in status["partitions"])
+    until("the upload of the metadata", has_metadata)
+    tiered = [it["topic"] for it in cluster.run("topic", "list", "--broker", cluster.bootstrap())]
+    ends = {topic: cluster.partition(topic)["log_end"] for topic in tiered}
+    for topic in tiered:
+        await_upload(cluster, cluster.store, topic)
+    lose_all_disks(cluster)
+    # The size of the WAL files is fixed when a directory is created.
+    config = cluster.folder / "recover.toml"
+    config.write_text("[engine]\nshards = 1\n[engine.wal]\nfile_bytes = 8388608\n")
+    cluster.run("recover", "--from", cluster.store, f"--config={config}", f"--data-dir={cluster.data(1)}")
+    cluster.init()
+    for topic, end in ends.items():
+        cluster.check(topic, range(end))
+    cluster.add(2)
+    cluster.produce("restored-2", range(500, 600))
+    await_upload(cluster, cluster.store, "restored-2")
+    cluster.check("restored-2", range(600))
+
+
+def a_lost_quorum_is_rebuilt_from_two_survivors(cluster):
+    """Nodes 3 and 4 are lost. Node 1 was down before that, so its metadata and its replicas are behind."""
+    cluster.form()
+    cluster.add(4)
+    cluster.healthy()
+    cluster.create("kept", on=[3, 2, 1])
+    cluster.create("stale", "min.insync.replicas=1", on=[3, 1])
+    cluster.produce("kept", range(50))
+    cluster.produce("stale", range(50))
+    cluster.stop(1, signal.SIGTERM)
+    cluster.await_fencing()
+    cluster.produce("kept", range(50, 100))
+    cluster.produce("stale", range(50, 100))
+    for node in (3, 4, 2):
+        cluster.stop(node)
+
+    cluster.run("cluster", "recover-quorum", "--yes", *cluster.settings(2))
+    cluster.start(2)
+    assert "start this node again to rejoin" in refusal(cluster, 1)
+    cluster.start(1)
+    cluster.await_fencing()
+    until("node 1 to catch up", lambda: sorted(cluster.partition("kept")["in_sync"]) == [1, 2])
+    cluster.produce("kept", range(100, 150))
+    cluster.check("kept", range(150))
+    assert until("the status", cluster.status)["offline"] >= 1
+    cluster.ask("cluster", "elect", "--unclean")
+    cluster.check("stale", range(50))
+    cluster.produce("stale", range(50, 60))
+    cluster.check("stale", range(60))
+    cluster.ask("cluster", "rebalance", "--replication-factor", "2")
+    cluster.ask("cluster", "remove-node", "3")
+    cluster.ask("cluster", "remove-node", "4")
+    assert [it["id"] for it in cluster.healthy()["nodes"]] == [1, 2]
+
+
+def with_early_sealing(cluster):
+    """Node 2 soon has its records in segments, while the others keep them in the WAL."""
+    cluster.own[2] += ["engine.segment.seal_age_max_ms=1000", "engine.segment.check_interval_ms=100"]
+    cluster.form()
+
+
+def corrupt(cluster, node, marker):
+    """Flips a bit of each copy of `marker` in the files of a stopped node."""
+    for path in cluster.data(node).glob("shard-*/*.log"):
+        path.write_bytes(path.read_bytes().replace(marker, bytes([marker[0] ^ 1]) + marker[1:]))
+    assert cluster.attempt("verify", "--data-dir", str(cluster.data(node))).returncode == 1
+
+
+def check_replica(cluster, node, topic, numbers):
+    """The node serves the records as the leader, from a directory that verifies."""
+    cluster.healthy()
+    cluster.elect(topic, node)
+    cluster.check(topic, numbers)
+    cluster.stop(node, signal.SIGTERM)
+    cluster.run("verify", "--data-dir", str(cluster.data(node)))
+    cluster.start(node)
+    cluster.healthy()
+
+
+def a_corrupt_segment_is_copied_again_when_the_leader_reads_it(cluster):
+    cluster.create("sealed", on=[2, 1, 3])
+    cluster.produce("sealed", range(200))
+
+    def is_sealed():
+        cluster.stop(2, signal.SIGTERM)
+        [replica] = named(cluster.run("log", "list", "--data-dir", str(cluster.data(2))), "sealed")
+        if not replica["segments"]:
+            cluster.start(2)
+            cluster.healthy()
+            time.sleep(2)
+        return replica["segments"]
+    time.sleep(2)
+    until("a segment on node 2", is_sealed)
+    corrupt(cluster, 2, b"record 000005 ")
+    cluster.start(2)
+    cluster.healthy()
+    cluster.elect("sealed", 2)
+    cluster.check("sealed", range(200))
+    check_replica(cluster, 2, "sealed", range(200))
+
+
+def a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory(cluster):
+    cluster.create("recent", on=[3, 1, 2])
+    cluster.produce("recent", range(200))
+    cluster.produce("recent", range(200, 300))
+    # A later write shows that the corrupt one was complete, and not torn by the kill.
+    cluster.produce("recent", range(300, 310))
+    with cluster.without(3):
+        corrupt(cluster, 3, b"record 000250 ")
+        assert "is corrupt" in refusal(cluster, 3)
+        cluster.run("repair", "--yes", "--data-dir", str(cluster.data(3)))
+        assert "cannot rejoin its cluster" in refusal(cluster, 3)
+        shutil.rmtree(cluster.data(3))
+    check_replica(cluster, 3, "recent", range(310))
+
+
+SUITES = [
+    (True, None, [released_data_becomes_a_cluster_and_its_copy_a_single_broker_again]),
+    (False, with_store, [
+        a_new_leader_goes_on_uploading,
+        a_new_replica_starts_where_the_store_ends,
+        the_store_alone_restores_a_cluster,
+    ]),
+    (False, None, [a_lost_quorum_is_rebuilt_from_two_survivors]),
+    (False, with_early_sealing, [
+        a_corrupt_segment_is_copied_again_when_the_leader_reads_it,
+        a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory,
+    ]),
+]
