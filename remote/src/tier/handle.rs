@@ -127,9 +127,16 @@ impl Tier {
         if is_unbound {
             self.catalog.update(|_| ());
         }
-        let (stored, _) = publish(&self.catalog, &self.reader, partition, false).await;
+        let (stored, _) = publish(&self.catalog, &self.reader, partition).await;
         self.shared.set_published(partition.id(), None);
         stored.end
+    }
+
+    /// How often this log has read a shared store's manifest and told its replicas their ranges. That happens
+    /// about once a second while the store responds.
+    #[must_use]
+    pub fn refreshes(&self) -> u64 {
+        self.shared.refreshes.load(std::sync::atomic::Ordering::Acquire)
     }
 
     fn on_threads(

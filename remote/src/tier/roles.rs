@@ -3,12 +3,14 @@
 //! Partitions have the same name on every node, but not the same id. Each node therefore gives the manifest's
 //! entries the ids of its own partitions, in memory.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use thalweg::{Offset, Partition};
+use thalweg::{Offset, Partition, Retention};
 use tokio::time::Instant;
 
 use super::error::TierError;
@@ -28,22 +30,25 @@ pub trait Roles: Send + Sync + 'static {
     /// Whether this node applies retention, merges objects and collects garbage.
     fn maintains(&self) -> bool;
 
+    /// The retention that these partitions have now. One that is left out loses no records.
+    fn retentions(&self, partitions: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>>;
+
     /// Those of the partitions that have certainly been deleted.
     fn deleted(&self, partitions: Vec<String>) -> BoxFuture<'_, Vec<String>>;
 }
 
-/// Tells a replica what the store has of it, and returns that and what it was told. A follower is told no
-/// more than its high watermark: it would take its records for committed, although they may differ.
+/// Tells a replica what the store has of it, and returns that and what it was told. It is told no more than
+/// its high watermark, or it would take records for committed that differ from those in the store. That holds
+/// for a leader too, which may have been deposed.
 pub(super) async fn publish(
     catalog: &SharedCatalog,
     reader: &Reader,
     partition: &Partition,
-    is_leader: bool,
 ) -> (Range<Offset>, Range<Offset>) {
     let stored =
         catalog.read().of_id(partition.id()).map_or(Offset(0)..Offset(0), |it| it.meta.start..it.end());
     let committed = partition.watermarks().await.map_or(Offset(0), |marks| marks.high_watermark());
-    let end = if is_leader { stored.end } else { stored.end.min(committed) };
+    let end = stored.end.min(committed);
     let told = stored.start.min(end)..end;
     let local_start = partition.set_remote_range(told.clone(), Arc::new(reader.clone())).await;
     if local_start.is_some_and(|local_start| local_start < told.start) {
@@ -56,15 +61,17 @@ pub(super) async fn publish(
 impl Worker {
     /// Begins a piece of work from a recent state of the manifest.
     pub(crate) async fn follow(&mut self, is_forced: bool) -> Result<(), TierError> {
-        let mut refreshed = Ok(false);
-        if is_forced || self.refreshed_at.elapsed() >= REFRESH_EVERY {
+        let (mut refreshed, is_due) = (Ok(false), is_forced || self.refreshed_at.elapsed() >= REFRESH_EVERY);
+        if is_due {
             refreshed = self.manifest.refresh().await;
             self.refreshed_at = Instant::now();
         }
         let epoch = self.manifest.catalog().read().epoch;
         self.manifest.planned_epoch = Some(epoch);
         self.publish_changed_ranges().await;
-        refreshed.map(drop)
+        refreshed?;
+        self.shared.refreshes.fetch_add(is_due.into(), Ordering::Release);
+        Ok(())
     }
 
     /// Reads the manifest again after planning. A replica may start where another node's upload ends, and
@@ -86,15 +93,14 @@ impl Worker {
             changed.filter_map(|it| self.log.partition(&it.meta.name).ok()).collect()
         };
         for partition in changed {
-            let is_leader = self.shared.uploads(partition.name());
-            let (_, told) = publish(self.manifest.catalog(), &self.reader, &partition, is_leader).await;
+            let (_, told) = publish(self.manifest.catalog(), &self.reader, &partition).await;
             self.shared.set_published(partition.id(), Some(told));
         }
     }
 
     /// Drops the entries of deleted partitions. A partition that this node lacks may well be on another.
     pub(crate) async fn drop_deleted(&mut self, roles: &dyn Roles) -> Result<(), TierError> {
-        let entries: std::collections::BTreeMap<_, _> = self
+        let entries: BTreeMap<_, _> = self
             .manifest
             .catalog()
             .read()

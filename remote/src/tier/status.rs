@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -94,11 +95,13 @@ pub(crate) struct Shared {
     counters: Mutex<Counters>,
     /// None unless the store is shared by a cluster.
     pub roles: Option<Arc<dyn Roles>>,
+    /// See [`Tier::refreshes`](super::Tier::refreshes).
+    pub refreshes: AtomicU64,
 }
 
 impl Shared {
     pub(crate) fn new(roles: Option<Arc<dyn Roles>>) -> Shared {
-        Shared { counters: Mutex::default(), roles }
+        Shared { counters: Mutex::default(), roles, refreshes: AtomicU64::new(0) }
     }
 
     /// Whether this log uploads the partition of that name.

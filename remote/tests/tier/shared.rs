@@ -1,10 +1,10 @@
 //! Logs that share one store, as the nodes of a cluster do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
-use thalweg::Offset;
+use thalweg::{LeaderEpoch, Offset, Record, Retention};
 use thalweg_remote::store::{Memory, ObjectStore};
 use thalweg_remote::tier::{Roles, Tier, TierConfig, read_catalog, verify};
 
@@ -14,15 +14,25 @@ use crate::world::{World, asked, new_folder, wait};
 struct Chosen {
     leads: Mutex<BTreeSet<&'static str>>,
     deleted: Mutex<Vec<String>>,
+    retention: Mutex<Retention>,
+    /// Runs once when the node plans an upload, which is after it has read the manifest.
+    while_planning: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 impl Roles for Chosen {
     fn leads(&self, partition: &str) -> bool {
-        self.leads.lock().unwrap().contains(partition)
+        let leads = self.leads.lock().unwrap().contains(partition);
+        let step = self.while_planning.lock().unwrap().take();
+        step.into_iter().for_each(|step| std::thread::spawn(step).join().unwrap());
+        leads
     }
 
     fn maintains(&self) -> bool {
         true
+    }
+
+    fn retentions(&self, partitions: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>> {
+        Box::pin(async { partitions.into_iter().map(|it| (it, *self.retention.lock().unwrap())).collect() })
     }
 
     fn deleted(&self, _: Vec<String>) -> BoxFuture<'_, Vec<String>> {
@@ -112,4 +122,53 @@ fn only_a_confirmed_deletion_drops_a_partition() {
         (stored_ends(&store), wait(async { Ok(store.list("segment/", "", 9).await?) }).unwrap()),
         (vec![], vec![])
     );
+}
+
+#[test]
+fn an_upload_that_another_node_overtakes_leaves_no_hole() {
+    let store: Arc<dyn ObjectStore> = Arc::new(Memory::default());
+    let [old, new] = [(); 2].map(|()| node(&store, asked(), &["a"], &["a"]));
+    for it in [&old, &new] {
+        it.world.fill("a", 0, 500);
+        it.world.flush();
+    }
+    old.world.fill("a", 500, 700);
+    new.world.fill("a", 500, 1500);
+    // The store then ends inside the first of the new leader's objects.
+    *new.roles.while_planning.lock().unwrap() = Some(Box::new(move || old.world.flush()));
+    new.world.until("the old leader's upload", |_| new.roles.while_planning.lock().unwrap().is_none());
+    new.world.flush();
+
+    let third = node(&store, asked(), &["a"], &["a"]);
+    third.world.partition("a").begin_at(Offset(1500)).wait().unwrap();
+    third.world.flush();
+    third.world.check("a", 0, 1500);
+}
+
+#[test]
+fn the_uploads_of_a_new_leader_commit_nothing_on_a_deposed_one() {
+    let store: Arc<dyn ObjectStore> = Arc::new(Memory::default());
+    let [old, new] = [(); 2].map(|()| node(&store, asked(), &["a"], &["a"]));
+    let replica = old.world.partition("a").to_replica().wait().unwrap();
+    replica.write(LeaderEpoch(1)).append(Record::new("never committed")).submit().wait().unwrap();
+    new.world.fill("a", 0, 100);
+    new.world.flush();
+    old.world.flush();
+    assert_eq!(replica.describe().wait().unwrap().high_watermark, Offset(0));
+}
+
+#[test]
+fn retention_follows_the_current_setting_and_not_what_a_leader_wrote() {
+    let store: Arc<dyn ObjectStore> = Arc::new(Memory::default());
+    let (leader, other) = (node(&store, asked(), &["a"], &["a"]), node(&store, asked(), &[], &[]));
+    let short = Retention { bytes_max: Some(1), age_max_ms: None };
+    leader.world.tier().retain(leader.world.partition("a").id(), short);
+    leader.world.fill("a", 0, 1000);
+    leader.world.flush();
+    let start = || wait(read_catalog(&*store)).unwrap().partitions[&0].meta.start;
+    other.world.run_maintenance();
+    assert_eq!(start(), Offset(0));
+    *other.roles.retention.lock().unwrap() = short;
+    other.world.run_maintenance();
+    assert!(start() > Offset(0));
 }

@@ -1,27 +1,39 @@
 //! Remote retention: drops the oldest runs of partitions that exceed their size or age limit.
 
+use std::borrow::Cow;
+
+use thalweg::Retention;
 use thalweg_io::wall_ms;
 
 use super::policy::retained_start;
 use crate::tier::error::TierError;
-use crate::tier::manifest::edit::Change;
+use crate::tier::manifest::catalog::PartitionEntry;
+use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::worker::Worker;
 
 impl Worker {
+    /// The entries of the partitions that exceed their retention, each with its new start.
+    fn expired(&self, retention: impl Fn(&TieredPartition) -> Option<Retention>) -> Vec<TieredPartition> {
+        let (catalog, now_ms) = (self.manifest.catalog().read(), wall_ms());
+        let advanced = |kept: &PartitionEntry| {
+            let mut kept = Cow::Borrowed(kept);
+            let retention = retention(&kept.meta)?;
+            if retention != kept.meta.retention {
+                kept.to_mut().meta.retention = retention;
+            }
+            let start = retained_start(&kept, 0, now_ms, |placed| catalog.newest_ms(placed));
+            (start > kept.meta.start).then(|| TieredPartition { start, ..kept.meta.clone() })
+        };
+        catalog.partitions.values().filter_map(advanced).collect()
+    }
+
     /// Advances the start of each partition that exceeds its retention, in the store and on disk.
     pub(crate) async fn enforce_retention(&mut self) -> Result<(), TierError> {
-        let mut changes = Vec::new();
-        let now_ms = wall_ms();
-        {
-            let catalog = self.manifest.catalog().read();
-            for kept in catalog.partitions.values() {
-                let start = retained_start(kept, 0, now_ms, |placed| catalog.newest_ms(placed));
-                if start > kept.meta.start {
-                    let mut meta = kept.meta.clone();
-                    meta.start = start;
-                    changes.push(meta);
-                }
-            }
+        let mut changes = self.expired(|meta| Some(meta.retention));
+        if let Some(roles) = self.shared.roles.clone().filter(|_| !changes.is_empty()) {
+            // The manifest has what a leader last wrote, and that leader may be behind or deposed.
+            let current = roles.retentions(changes.into_iter().map(|meta| meta.name).collect()).await;
+            changes = self.expired(|meta| current.get(&meta.name).copied());
         }
         if changes.is_empty() {
             return Ok(());

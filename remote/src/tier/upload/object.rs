@@ -58,7 +58,11 @@ pub(crate) async fn build_object(log: &Log, plan: &Plan, capacity: u64) -> Built
     for part in plan {
         // The partition may have been deleted and recreated since planning.
         let found = log.partition(&part.name).ok().filter(|found| found.id() == part.partition);
-        let Some(partition) = found else { continue };
+        let Some(partition) = found else {
+            // In a cluster it lives on, and a later part must not cover this one's offsets.
+            unfinished.push((part.partition, None));
+            continue;
+        };
         match add_part(&partition, part, &mut image).await {
             Ok(true) => {}
             Ok(false) => unfinished.push((part.partition, None)),

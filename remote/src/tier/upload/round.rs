@@ -75,8 +75,9 @@ impl Worker {
         let mut pipeline = self.start_uploads(plans, SegmentKind::Shared, Some(START_WITHIN));
         // Retry the first part of partitions that failed last time, but do not start their later parts.
         pipeline.blocked.clone_from(&self.unread);
+        let mut read_to = starts.iter().map(|(id, each)| (*id, each.from)).collect();
         while let Some(completed) = pipeline.next().await {
-            let changes = self.changes(&starts, &completed.uploaded).await;
+            let changes = self.changes(&starts, &mut read_to, &completed.uploaded).await;
             if !completed.uploaded.is_empty() && !changes.is_empty() {
                 pipeline.drive_while(self.manifest.commit(changes)).await?;
                 progressed = true;
@@ -84,6 +85,10 @@ impl Worker {
                 self.shared.uploaded(&completed.uploaded);
                 let runs = completed.uploaded.iter().flat_map(|uploaded| &uploaded.runs);
                 self.publish_ranges(runs.map(|run| run.partition).collect::<BTreeSet<_>>().into_iter()).await;
+            } else if !completed.uploaded.is_empty() && self.shared.roles.is_some() {
+                // Another node came first, so the next round starts where that one has ended.
+                self.publish_changed_ranges().await;
+                progressed = true;
             }
             failure = completed.failure.or(failure);
         }
@@ -115,10 +120,12 @@ impl Worker {
     }
 
     /// The manifest changes for new objects: new partitions, and each run that continues its partition. Other
-    /// runs belong to partitions that were trimmed or deleted meanwhile, and are left out.
+    /// runs are left out: their partitions were trimmed, deleted, or uploaded by another node meanwhile.
+    /// `read_to` has the end of each partition's previous run in this round, even if that was left out.
     async fn changes(
         &self,
         starts: &BTreeMap<PartitionId, UploadBacklog>,
+        read_to: &mut BTreeMap<PartitionId, Offset>,
         uploaded: &[Uploaded],
     ) -> Vec<Change> {
         let mut changes = Vec::new();
@@ -141,7 +148,8 @@ impl Worker {
             let mut taken = Vec::new();
             for run in runs {
                 let Some(known) = known.get_mut(&run.partition) else { continue };
-                if known.continues_with(run) {
+                let read_from = read_to.insert(run.partition, run.end_offset).unwrap_or(run.base_offset);
+                if known.continues_with(run, read_from) {
                     // Any offsets in between have no records: after a failed part, the pipeline leaves out
                     // all later runs.
                     let run = Run { base_offset: run.base_offset.min(known.end), ..*run };
@@ -186,8 +194,9 @@ struct RemoteEnd {
 
 impl RemoteEnd {
     /// Whether a run continues the partition. Only the first run may start before `end`, which a trim can put
-    /// inside a batch.
-    fn continues_with(&self, run: &Run) -> bool {
-        run.end_offset > self.end && (run.base_offset >= self.end || self.is_empty)
+    /// inside a batch. The offsets from `read_from` to the run are known to have no records; earlier ones may
+    /// have some.
+    fn continues_with(&self, run: &Run, read_from: Offset) -> bool {
+        (read_from..run.end_offset).contains(&self.end) && (run.base_offset >= self.end || self.is_empty)
     }
 }
