@@ -183,6 +183,11 @@ impl History {
         self.tier.retain(partition, retention);
     }
 
+    /// As [`Tier::refreshes`].
+    pub(crate) fn refreshes(&self) -> u64 {
+        self.tier.refreshes()
+    }
+
     /// Drops records below `to`, for good.
     ///
     /// # Errors

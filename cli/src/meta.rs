@@ -75,7 +75,7 @@ impl DumpArgs {
             return Ok(None);
         }
         let engine = open::open_read_only(config)?;
-        Ok(Some(thalweg_broker::cluster::read_metadata(&engine)?.1))
+        Ok(Some(thalweg_broker::cluster::read_metadata(&engine)?))
     }
 
     #[cfg(feature = "etcd")]

@@ -9,6 +9,8 @@
 
 pub mod config;
 pub mod controller;
+#[cfg(test)]
+mod golden;
 pub mod image;
 pub mod node;
 pub mod peer;

@@ -122,9 +122,8 @@ pub fn is_recovered_cluster(log: &Log) -> Result<bool, ClusterError> {
 ///
 /// # Errors
 /// [`ClusterError`].
-pub fn read_metadata(log: &Log) -> Result<(u64, Vec<(String, String)>), ClusterError> {
-    let metadata = Metadata::read(log)?;
-    Ok((metadata.end.0, shown(&metadata)))
+pub fn read_metadata(log: &Log) -> Result<Vec<(String, String)>, ClusterError> {
+    Ok(shown(&Metadata::read(log)?))
 }
 
 pub(crate) fn shown(metadata: &Metadata) -> Vec<(String, String)> {

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use thalweg::{CompactionTrigger, Offset, PartitionConfig, Replica};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{Host, METADATA, NodeError, Record};
-use thalweg_cluster::replication::{Leadership, Replicas};
+use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};
 use uuid::Uuid;
 
 use crate::broker::Broker;
@@ -44,13 +44,17 @@ impl BrokerHost {
         Ok(())
     }
 
+    /// Up to where DeleteRecords has trimmed a partition.
+    fn log_start(&self, key: PartitionKey) -> Option<u64> {
+        self.cluster().node.metadata().get(&partition_record_key(LOG_STARTS, key))
+    }
+
     fn lead_topic(&self, key: PartitionKey, leadership: Leadership) -> Option<TopicPartition> {
         let Cluster { node, replicas, .. } = self.cluster();
-        let marks = replicas.lock().get(&key)?.marks.clone();
+        let (marks, is_tiered) = replicas.lock().get(&key).map(|it| (it.marks.clone(), it.config.tiered))?;
         let noted: Option<ProducersSnapshot> = node.metadata().get(&partition_record_key(PRODUCERS, key));
         // As a follower it may have been behind when the records were deleted.
-        let start: Option<u64> = node.metadata().get(&partition_record_key(LOG_STARTS, key));
-        if let Some(start) = start.filter(|start| *start > marks.local_start().0) {
+        if let Some(start) = self.log_start(key).filter(|start| *start > marks.local_start().0) {
             let (host, leadership) = (self.clone(), leadership.clone());
             tokio::spawn(async move {
                 if leadership.committed(leadership.epoch_start()).await.is_ok() {
@@ -59,7 +63,10 @@ impl BrokerHost {
                 }
             });
         }
-        Some(TopicPartition::leading(Leader { key, leadership, node: node.clone() }, marks, noted.as_ref()))
+        // The refresh in progress may have begun before this replica was reset to its leader's start.
+        let refreshes_min = self.0.history.as_ref().filter(|_| is_tiered).map_or(0, |it| it.refreshes() + 2);
+        let leader = Leader { key, leadership, node: node.clone(), refreshes_min };
+        Some(TopicPartition::leading(leader, marks, noted.as_ref()))
     }
 
     /// Loads the groups of a partition, once all that earlier leaders wrote is committed.
@@ -67,7 +74,7 @@ impl BrokerHost {
         while leadership.committed(leadership.epoch_start()).await.is_ok() && !leadership.has_ended() {
             let Err(error) = self.load_groups(key, &leadership).await else { return };
             tracing::error!(partition = key.index, %error, "cannot load consumer groups; retrying");
-            if let JournalError::Read(thalweg::FetchError::Malformed { .. }) = error {
+            if matches!(&error, JournalError::Read(error) if is_corrupt(error)) {
                 self.cluster().node.report_corrupt(key);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -103,11 +110,9 @@ impl Replicas for BrokerHost {
                 replicas.lock().insert(key, Open { partition: partition.clone(), marks, config, trigger });
                 host.configure(key);
             }
-            let Some(config) = replicas.lock().get(&key).map(|open| open.config) else { return Offset(0) };
-            let Some(history) = &host.0.history else { return Offset(0) };
-            let remote_end = history.attach(&partition).await;
-            // Compaction needs all of a partition on disk.
-            if config.compact { Offset(0) } else { remote_end }
+            let deleted_to = Offset(host.log_start(key).unwrap_or(0));
+            let Some(history) = &host.0.history else { return deleted_to };
+            history.attach(&partition).await.max(deleted_to)
         })
     }
 }

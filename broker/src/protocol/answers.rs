@@ -44,6 +44,7 @@ pub(super) fn fields(key: ApiKey) -> Option<&'static [Field]> {
         ApiKey::OffsetCommit => OFFSET_COMMIT,
         ApiKey::OffsetFetch => OFFSET_FETCH,
         ApiKey::ElectLeaders => ELECT_LEADERS,
+        ApiKey::AlterPartitionReassignments => ALTER_PARTITION_REASSIGNMENTS,
         ApiKey::DescribeAcls => DESCRIBE_ACLS,
         ApiKey::CreateAcls => CREATE_ACLS,
         ApiKey::DeleteAcls => DELETE_ACLS,
@@ -389,4 +390,11 @@ const ELECT_LEADERS: &[Field] = &[
         "replica_election_results",
         &[text("topic"), list("partition_result", &[PARTITION, ERROR, MESSAGE])],
     ),
+];
+const ALTER_PARTITION_REASSIGNMENTS: &[Field] = &[
+    THROTTLE,
+    fixed("allow_replication_factor_change", 1).since(1),
+    ERROR,
+    MESSAGE,
+    list("responses", &[text("name"), list("partitions", &[PARTITION, ERROR, MESSAGE])]),
 ];

@@ -136,7 +136,7 @@ fn look_up(call: &Call, asked: &[FetchTopic]) -> (Vec<(StrBytes, Uuid, usize)>, 
         let (topic, before) = (find(call, &asked.topic, asked.topic_id), places.len());
         // Who names a partition a thousand times would wait there a thousand times.
         let is_new = |one: &&FetchPartition| named.insert((&asked.topic, asked.topic_id, one.partition));
-        places.extend(asked.partitions.iter().filter(is_new).map(|one| Place::new(&topic, one)));
+        places.extend(asked.partitions.iter().filter(is_new).map(|one| Place::new(call, &topic, one)));
         topics.push((asked.topic.0.clone(), asked.topic_id, places.len() - before));
     }
     (topics, places)
@@ -219,12 +219,15 @@ async fn grow(places: &mut [Place], budget: &mut Budget, deadline: Instant) -> u
 }
 
 impl Place {
-    fn new(topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition) -> Place {
+    fn new(call: &Call, topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition) -> Place {
         let found = topic.as_ref().map_err(|error| *error).and_then(|topic| {
             let partition = topic.led(asked.partition)?;
             partition.check_epoch(asked.current_leader_epoch)?;
             match (partition.log_start()..=partition.fetch_end()).contains(&asked.fetch_offset) {
                 true => Ok(partition.clone()),
+                false if !partition.knows_log_start(call.broker.history.as_deref()) => {
+                    Err(ResponseError::NotLeaderOrFollower)
+                }
                 false => Err(ResponseError::OffsetOutOfRange),
             }
         });

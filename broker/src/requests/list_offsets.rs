@@ -60,7 +60,9 @@ async fn find(
     }
     let partition = call.partition(topic, asked.partition_index)?;
     partition.check_epoch(asked.current_leader_epoch)?;
-    if !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) && !partition.has_watermark().await? {
+    let has_start = asked.timestamp == LATEST || partition.knows_log_start(call.broker.history.as_deref());
+    let needs_end = !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL);
+    if !has_start || (needs_end && !partition.has_watermark().await?) {
         return Err(if call.version >= 5 {
             ResponseError::OffsetNotAvailable
         } else {

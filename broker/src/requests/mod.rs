@@ -16,7 +16,6 @@ mod describe_log_dirs;
 mod dispatch;
 mod elect_leaders;
 mod fetch;
-mod first_batches;
 mod init_producer_id;
 mod list_offsets;
 mod metadata;
@@ -24,6 +23,7 @@ mod offset_for_leader_epoch;
 mod produce;
 mod reassignments;
 mod refusal;
+mod refused_batches;
 mod room;
 
 use std::collections::HashSet;
@@ -39,7 +39,7 @@ pub(crate) use refusal::Refusal;
 
 use crate::broker::Broker;
 use crate::cluster::Endpoint;
-use crate::requests::first_batches::FirstBatches;
+use crate::requests::refused_batches::RefusedBatches;
 use crate::security::Access;
 use crate::server::alarm::SharedAlarm;
 use crate::session::Session;
@@ -51,7 +51,7 @@ pub(crate) struct Caller {
     pub session: Session,
     pub access: Access,
     alarm: SharedAlarm,
-    first_batches: FirstBatches,
+    refused_batches: RefusedBatches,
 }
 
 /// A request's surroundings: its [`Caller`], and its version.
@@ -68,7 +68,7 @@ impl Caller {
             session,
             access,
             alarm: SharedAlarm::new(),
-            first_batches: FirstBatches::default(),
+            refused_batches: RefusedBatches::default(),
         })
     }
 }

@@ -97,19 +97,17 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
             .push(ProducedTopic { name: data.name.clone(), partitions: partitions.collect() });
         for (at, part) in data.partition_data.iter().enumerate() {
             let (place, bytes) = ((topic_at, at), part.records.clone().unwrap_or_default());
-            let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
-                let mut partition = topic.led(part.index);
-                if call.broker.cluster.is_some() {
-                    partition = partition.and_then(|it| {
-                        if request.acks == -1 { it.check_replicas().map(|()| it) } else { Ok(it) }
-                    });
-                    partition = call.first_batches.keep_order((topic.id, part.index), &bytes, partition);
+            let mut found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
+                let partition = topic.led(part.index).map_err(Refusal::of)?;
+                if request.acks == -1 {
+                    partition.check_replicas().map_err(Refusal::of)?;
                 }
-                let partition = partition.map_err(Refusal::of)?;
-                check_features(call, &bytes)?;
                 Ok((partition, topic.policy()))
             });
-            match found {
+            if call.broker.cluster.is_some() {
+                found = call.refused_batches.keep_order((&data.name, part.index), &bytes, found);
+            }
+            match found.and_then(|found| check_features(call, &bytes).map(|()| found)) {
                 Ok((partition, policy)) => producing.add(place, partition, bytes, policy, &mut budget),
                 Err(refusal) => producing.refuse(place, refusal),
             }

@@ -6,9 +6,10 @@ use kafka_protocol::ResponseError;
 use thalweg::{BatchView, FetchError, LeaderEpoch, Offset, Watermarks};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::Node;
-use thalweg_cluster::replication::Leadership;
+use thalweg_cluster::replication::{Leadership, is_corrupt};
 
 use crate::errors;
+use crate::history::History;
 use crate::producers::ProducersSnapshot;
 use crate::topics::TopicPartition;
 
@@ -21,6 +22,8 @@ pub(crate) struct Leader {
     pub key: PartitionKey,
     pub leadership: Leadership,
     pub node: Node,
+    /// The refreshes of the remote manifest after which the node knows what the object store has.
+    pub refreshes_min: u64,
 }
 
 impl TopicPartition {
@@ -31,7 +34,12 @@ impl TopicPartition {
         noted: Option<&ProducersSnapshot>,
     ) -> TopicPartition {
         let log = leader.leadership.partition().clone();
-        let mut partition = TopicPartition::found(leader.key.index.cast_signed(), log, marks, noted);
+        // After an unclean election, the snapshot may describe records that this log never had.
+        let usable = noted.filter(|noted| noted.end_offset <= marks.log_end().0);
+        let mut partition = TopicPartition::found(leader.key.index.cast_signed(), log, marks, usable);
+        if usable.is_none() && noted.is_some() {
+            partition.request_note();
+        }
         partition.leader = Some(leader);
         partition
     }
@@ -66,6 +74,15 @@ impl TopicPartition {
         let Some(leader) = &self.leader else { return Ok(true) };
         let committing = self.committed(leader.leadership.epoch_start().0);
         tokio::time::timeout(WATERMARK_TIMEOUT, committing).await.map_or(Ok(false), |it| it.map(|()| true))
+    }
+
+    /// Whether the log start is certain. With an old remote manifest, a new leader does not know that the
+    /// object store has the records before its disk's, and a consumer that was told so would skip them.
+    pub(crate) fn knows_log_start(&self, history: Option<&History>) -> bool {
+        let is_current = |(leader, history): (&Leader, &History)| history.refreshes() >= leader.refreshes_min;
+        self.log_start() == 0
+            || self.log_start() < self.local_start()
+            || self.leader.as_ref().zip(history).is_none_or(is_current)
     }
 
     /// The highest offset that a consumer may ask for. A new leader's high watermark is behind at first.
@@ -127,7 +144,7 @@ impl TopicPartition {
             FetchError::NoSuchPartition(_) | FetchError::BeyondEnd { .. } => {
                 ResponseError::NotLeaderOrFollower
             }
-            FetchError::Malformed { .. } if node.assignment(*key).is_some_and(|it| it.isr.len() > 1) => {
+            _ if is_corrupt(error) && node.assignment(*key).is_some_and(|it| it.isr.len() > 1) => {
                 tracing::error!(%error, "a replica is corrupt; it will be copied again from another node");
                 node.report_corrupt(*key);
                 ResponseError::NotLeaderOrFollower

@@ -21,7 +21,7 @@ pub(crate) use definitions::{DEFINITIONS, Definition};
 pub use definitions::{Kind, SETTINGS, Setting, all_settings, defaultable_settings};
 pub(crate) use epochs::LeaderEpochs;
 pub(crate) use leader::Leader;
-pub(crate) use name::{check as check_name, of_replica, replica_name};
+pub(crate) use name::{TOPIC_BYTES_MAX, check as check_name, of_replica, replica_name};
 pub use partition::{Appending, Guarded, Placed, TopicPartition, now_ms};
 pub(crate) use replicated::Followed;
 pub(crate) use settings::{Defaults, Source};

@@ -259,6 +259,11 @@ impl TopicPartition {
         }
     }
 
+    /// Makes the next snapshot of the producers due.
+    pub(super) fn request_note(&self) {
+        self.unnoted_bytes.fetch_add(NOTED_EVERY_BYTES, Ordering::Relaxed);
+    }
+
     /// What is to be noted of the producers, if it is time.
     pub(crate) fn take_note(&self, even_if_early: bool) -> Option<ProducersSnapshot> {
         let unnoted = self.unnoted_bytes.load(Ordering::Relaxed);

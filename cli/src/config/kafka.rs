@@ -69,7 +69,9 @@ pub(super) fn equivalent(name: &str) -> Option<Equivalent> {
     find(&SETTINGS)
         .map(Equivalent::Setting)
         .or_else(|| find(&TOPIC_DEFAULTS).or_else(topic_setting).map(Equivalent::Topic))
-        .or(cluster.then_some(Equivalent::Nothing("this broker is a single node")))
+        .or(cluster.then_some(Equivalent::Nothing(
+            "a cluster is set up with `thalweg cluster` and the table [cluster]",
+        )))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use thalweg::{FetchError, FetchOptions, Offset};
+use thalweg::{FetchOptions, Offset};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -21,7 +21,7 @@ use crate::node::messages::{Lane, Proposal, Reply};
 use crate::node::records::{BARRIER_KEY, Record, THROTTLE_KEY};
 use crate::node::{Host, METADATA, METADATA_NAME, Node, NodeError, duties};
 use crate::quorum::state::Command;
-use crate::replication::{Frame, Leadership, Output, Replicator, Standing};
+use crate::replication::{Frame, Leadership, Output, Replicator, Standing, is_corrupt};
 
 /// Events that are taken before the replicators act and other tasks get a turn.
 const EVENTS_AT_ONCE: usize = 256;
@@ -330,7 +330,7 @@ pub(super) async fn read_metadata(node: Node) -> Result<(), NodeError> {
                 let _ = node.0.events.send(Event::Records(std::mem::take(&mut records), next)).await;
             }
         };
-        if let FetchError::Malformed { .. } = error {
+        if is_corrupt(&error) {
             return Err(NodeError::Metadata(format!("{error}; empty the data directory to copy it again")));
         }
         sleep(RETRY_AFTER).await;

@@ -78,8 +78,14 @@ fn resize_internal(image: &Image) -> Vec<Request> {
     if internal.all(|(_, it)| it.final_replicas().len() == wanted && it.final_replicas().iter().all(stays)) {
         return Vec::new();
     }
-    // Without enough live nodes, a later tick tries again.
-    let moves = plan_moves(image, |key| (key.topic < PartitionKey::INTERNAL_TOPICS).then_some(wanted));
+    let is_internal = |key: PartitionKey| key.topic < PartitionKey::INTERNAL_TOPICS;
+    let moves = plan_moves(image, |key| is_internal(key).then_some(wanted)).or_else(|_| {
+        // Too few nodes are alive. Those take over from a node that is being removed; the rest can wait.
+        let mut live = image.clone();
+        live.nodes.retain(|id, node| !node.is_fenced && stays(id));
+        let must_move = |key| is_internal(key) && !image.partitions[&key].final_replicas().iter().all(stays);
+        plan_moves(&live, |key| must_move(key).then_some(live.nodes.len().clamp(1, wanted)))
+    });
     moves.into_iter().flatten().map(|(key, target)| Request::Reassign(key, target)).collect()
 }
 

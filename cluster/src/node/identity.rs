@@ -96,3 +96,8 @@ impl Identity {
         write().map_err(|error| unusable(&path, error))
     }
 }
+
+#[test]
+fn the_golden_identities_are_read_and_written() {
+    crate::golden::check_json::<Identity>(include_str!("../../golden/identity.jsonl"));
+}

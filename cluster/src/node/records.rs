@@ -217,3 +217,12 @@ pub(super) fn members(values: &BTreeMap<String, Bytes>) -> BTreeMap<NodeId, Memb
     };
     with_prefix(values, MEMBERS).filter_map(parse).collect()
 }
+
+#[test]
+fn the_golden_records_are_read_and_written() {
+    let lines = include_str!("../../golden/metadata.txt").lines().filter_map(|line| line.split_once(' '));
+    let records = Vec::from_iter(lines.map(|(key, value)| Record::new(key, Some(value.into()))));
+    let mut metadata = Metadata::default();
+    assert_eq!(metadata.apply(&records).unwrap().len(), 2);
+    assert_eq!((metadata.members().len(), Vec::from_iter(metadata.records())), (1, records));
+}

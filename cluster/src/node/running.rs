@@ -148,13 +148,28 @@ impl RunningNode {
         let (node, id) = (&self.node, self.node.id());
         let is_fit =
             |other| other != id && matches!(node.health(other), Health::Alive(beat, _) if !beat.is_leaving);
-        let voters = node.0.quorum.voters();
         // Without a majority nothing can be committed, and a lone node has no successor.
-        let fit = voters.iter().filter(|voter| is_fit(**voter)).count();
+        let is_possible = || {
+            let voters = node.0.quorum.voters();
+            let fit = voters.iter().filter(|voter| is_fit(**voter)).count();
+            fit > 0 && 2 * (fit + usize::from(voters.contains(&id))) > voters.len()
+        };
+        // The other nodes may be shutting down too.
+        let impossible = async {
+            while is_possible() {
+                sleep(TICK).await;
+            }
+        };
         node.0.is_stopping.store(true, Ordering::Relaxed);
-        if fit == 0 || 2 * (fit + usize::from(voters.contains(&id))) <= voters.len() {
-            return;
+        tokio::select! {
+            biased;
+            () = impossible => {}
+            () = self.resign(is_fit) => {}
         }
+    }
+
+    async fn resign(&self, is_fit: impl Fn(NodeId) -> bool) {
+        let (node, id) = (&self.node, self.node.id());
         let fence = || Ok::<_, ChangeError>((Proposal::of_requests(vec![Request::Fence(id)]), ()));
         let fenced = node.change(HANDOVER_TIMEOUT, fence).await.map(drop);
         let resigned =

@@ -159,3 +159,8 @@ async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Greeti
     }
     Ok(Ok(serde_json::from_slice(&payload).map_err(malformed)?))
 }
+
+#[test]
+fn the_golden_greetings_are_read_and_written() {
+    crate::golden::check_json::<Greeting>(include_str!("../../golden/greeting.jsonl"));
+}

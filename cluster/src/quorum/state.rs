@@ -204,6 +204,12 @@ mod tests {
     }
 
     #[test]
+    fn the_golden_commands_and_snapshot_are_read_and_written() {
+        crate::golden::check_json::<Command>(include_str!("../../golden/quorum_commands.jsonl"));
+        crate::golden::check_json::<QuorumState>(include_str!("../../golden/quorum_snapshot.jsonl"));
+    }
+
+    #[test]
     fn the_minimum_isr_follows_the_members_and_the_last_copy_stays() {
         let (mut state, seed) =
             (QuorumState::default(), Seed { members: BTreeMap::new(), epoch: LeaderEpoch(1) });

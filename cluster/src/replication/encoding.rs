@@ -85,7 +85,26 @@ mod tests {
 
     use super::*;
     use crate::image::PartitionKey;
-    use crate::replication::frame::Body;
+    use crate::replication::frame::{Body, Handshake};
+
+    #[test]
+    fn a_frame_has_the_documented_bytes() {
+        let (epoch, start, end) = (LeaderEpoch(3), Offset(5), Offset(300));
+        let handshake = Handshake { number: 1, log_start: start, log_end: end, epochs: vec![(epoch, start)] };
+        let bodies: [(Body, &[u8]); 5] = [
+            (Body::Handshake(handshake), &[0, 1, 5, 0xac, 2, 1, 3, 5]),
+            (Body::Gap { start, end, epoch }, &[2, 5, 0xac, 2, 3]),
+            (Body::Reset(start), &[3, 5]),
+            (Body::Commit(start), &[4, 5]),
+            (Body::Ack { handshake: 1, flushed: start }, &[5, 1, 5]),
+        ];
+        let (from, to) = (Address { node: 1, incarnation: 7 }, Address { node: 2, incarnation: 8 });
+        for (body, bytes) in bodies {
+            let frame =
+                Frame { from, to, messages: vec![Message { key: PartitionKey::new(9, 6), epoch, body }] };
+            assert_eq!(frame.encode(&[]), [[&[2, 7, 4, 8, 9, 6, 3], bytes].concat()]);
+        }
+    }
 
     #[test]
     fn a_long_frame_is_split_and_no_prefix_of_a_part_panics() {

@@ -18,10 +18,18 @@ mod stream;
 
 use std::time::Duration;
 
+use thalweg::FetchError;
+
 pub use frame::Frame;
 pub use leadership::{Leadership, NotLeader};
 pub use replicator::{Output, Replicator, Standing};
 pub use setup::Replicas;
+
+/// Whether a read has failed because of what the local disk has, so that another replica may do better.
+#[must_use]
+pub fn is_corrupt(error: &FetchError) -> bool {
+    matches!(error, FetchError::Storage { .. } | FetchError::Malformed { .. })
+}
 
 /// The settings of a [`Replicator`].
 #[derive(Clone, Debug)]

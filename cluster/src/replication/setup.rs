@@ -22,7 +22,8 @@ pub trait Replicas: Send + Sync + 'static {
     fn locate(&self, key: PartitionKey) -> (String, PartitionConfig);
 
     /// Is called whenever a replica is opened for a new role. Returns the offset up to which the partition is
-    /// in an object store: an empty follower starts there, and no leader ends before it.
+    /// in an object store or was deleted. No leader ends before it, and an empty follower starts there,
+    /// unless the partition is compacted.
     fn opened(&self, _key: PartitionKey, _replica: &Replica) -> BoxFuture<'static, Offset> {
         Box::pin(async { Offset(0) })
     }
@@ -59,12 +60,18 @@ impl Local {
     /// Opens the replica of a leader. After an unclean election it may end before the object store does, and
     /// must not give out those offsets again.
     pub(super) async fn lead(&self, epoch: LeaderEpoch) -> Prepared {
-        let (replica, own, remote_end) = self.open(epoch).await?;
-        if own.log_end >= remote_end {
-            return Ok((replica, own));
+        let (mut replica, mut own, remote_end) = self.open(epoch).await?;
+        while own.log_end < remote_end {
+            let span = u32::try_from(remote_end.0 - own.log_end.0).unwrap_or(u32::MAX);
+            // Compaction needs all of a partition on disk.
+            let write = match self.config.compact {
+                true => replica.write(epoch).append_gap(own.log_end, epoch, span),
+                false => replica.write(epoch).reset(remote_end),
+            };
+            write.submit().await?;
+            (replica, own) = describe(replica).await?;
         }
-        replica.write(epoch).reset(remote_end).submit().await?;
-        describe(replica).await
+        Ok((replica, own))
     }
 
     pub(super) async fn delete(&self) -> Result<(), ReplicaError> {
@@ -75,10 +82,15 @@ impl Local {
     }
 
     /// Opens the replica, and removes what its leader does not have (KIP-101, KIP-279).
-    pub(super) async fn reconcile(&self, epoch: LeaderEpoch, leader: &Handshake) -> Prepared {
+    pub(super) async fn reconcile(
+        &self,
+        epoch: LeaderEpoch,
+        leader: &Handshake,
+        is_in_sync: bool,
+    ) -> Prepared {
         let (replica, own, remote_end) = self.open(epoch).await?;
-        let skips_ahead = own.log_end == Offset(0) && leader.log_start < remote_end;
-        let write = match reconciliation(&own, leader) {
+        let skips_ahead = own.log_end == Offset(0) && leader.log_start < remote_end && !self.config.compact;
+        let write = match reconciliation(&own, leader, is_in_sync) {
             _ if skips_ahead && remote_end <= leader.log_end => replica.write(epoch).reset(remote_end),
             _ if planted(Planted::DivergenceKept) => return Ok((replica, own)),
             Reconciliation::Keep => return Ok((replica, own)),
@@ -114,14 +126,16 @@ enum Reconciliation {
     Rebuild,
 }
 
-fn reconciliation(own: &ReplicaInfo, leader: &Handshake) -> Reconciliation {
+fn reconciliation(own: &ReplicaInfo, leader: &Handshake, is_in_sync: bool) -> Reconciliation {
     // Before this, one of the two logs has nothing to compare, and its epochs may be missing or too long.
     let floor = own.log_start.max(leader.log_start);
     let end = common_end(own, leader).max(floor);
+    // Only committed records are trimmed, and a member of the ISR has all of those.
+    let has_trimmed_records = is_in_sync && own.log_end >= floor;
     if end < own.high_watermark || end > leader.log_end {
         // Only an unclean election takes back committed records.
         Reconciliation::Rebuild
-    } else if end == floor && (own.log_start, own.log_end) != (floor, floor) {
+    } else if end == floor && (own.log_start, own.log_end) != (floor, floor) && !has_trimmed_records {
         Reconciliation::Reset(floor)
     } else if end < own.log_end {
         Reconciliation::Truncate(end)

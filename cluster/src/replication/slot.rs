@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use thalweg::{FetchError, LeaderEpoch};
+use thalweg::LeaderEpoch;
 
 use crate::controller::Request;
 use crate::image::PartitionKey;
 use crate::replication::context::{Completion, Context};
 use crate::replication::follower::{Follower, Need};
+use crate::replication::is_corrupt;
 use crate::replication::leader::Leader;
 use crate::replication::setup::Local;
 
@@ -79,7 +80,7 @@ impl Slot {
             (Completion::Ends(ends), Role::Leader(leader)) => leader.learn_ends(ends),
             (Completion::Read { follower, from, result }, Role::Leader(leader)) => {
                 leader.finish_read(context, follower, from, &result);
-                if matches!(result, Err(FetchError::Malformed { .. })) && self.corrupt_since.is_none() {
+                if result.as_ref().is_err_and(is_corrupt) && self.corrupt_since.is_none() {
                     self.discard(context);
                 }
             }
@@ -125,10 +126,11 @@ impl Slot {
     /// Returns whether the role needed anything.
     fn start_preparing(&mut self, context: &mut Context, local: impl FnOnce() -> Local) -> bool {
         let (key, epoch) = (self.key, self.epoch);
+        let is_in_sync =
+            context.image.partitions.get(&key).is_some_and(|it| it.isr.contains(&context.own.node));
         let need = match &mut self.role {
             Role::Elected => None,
             Role::Follower(follower) if follower.need.is_some() => {
-                let is_in_sync = context.image.partitions[&key].isr.contains(&context.own.node);
                 let is_discarded = self.corrupt_since.take_if(|_| !is_in_sync).is_some();
                 follower.need.take().map(|need| if is_discarded { Need::Rebuild(None) } else { need })
             }
@@ -143,7 +145,7 @@ impl Slot {
         context.spawn(key, epoch, async move {
             Completion::Prepared(Box::new(match need {
                 None => local.lead(epoch).await,
-                Some(Need::Reconcile(leader)) => local.reconcile(epoch, &leader).await,
+                Some(Need::Reconcile(leader)) => local.reconcile(epoch, &leader, is_in_sync).await,
                 Some(Need::Rebuild(first)) => local.rebuild(epoch, first).await,
             }))
         });

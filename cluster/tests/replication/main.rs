@@ -93,6 +93,7 @@ fn planted_bugs_are_caught() {
         (AckBeforeFlush, 2),
         (LeaderFlushIgnored, 2),
         (DivergenceKept, 0),
+        (GapDropsPrefix, 0),
     ];
     for (bug, first) in bugs {
         plant(Some(bug));

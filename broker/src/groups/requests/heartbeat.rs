@@ -18,6 +18,8 @@ impl Groups {
             });
             beat.unwrap_or(Err(ResponseError::UnknownMemberId))
         });
+        // As in Kafka: some clients give up on this error in a heartbeat.
+        let result = if result == Err(ResponseError::CoordinatorLoadInProgress) { Ok(()) } else { result };
         HeartbeatResponse::default().with_error_code(code(result))
     }
 }
