@@ -2,91 +2,25 @@
 
     target/clients/venv/bin/python3 tests/clients/cluster.py --thalweg BINARY [--rounds N]
 
-Each step ends with every acknowledged record read by the group, and all replicas in sync.
+Each step ends with every acknowledged record read by the group, all replicas in sync, and the same metadata
+on all nodes.
 """
 
 import argparse
-import json
+import random
 import shutil
 import signal
-import socket
-import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from disk import Disk
+from network import Network
+from nodes import TIMEOUT_SECONDS, Cluster, until
 
-TOPIC, PARTITIONS, TIMEOUT_SECONDS = "orders", 3, 120
-
-
-def until(what, look):
-    end = time.monotonic() + TIMEOUT_SECONDS
-    while not (found := look()):
-        assert time.monotonic() < end, f"timed out: {what}"
-        time.sleep(0.05)
-    return found
-
-
-class Cluster:
-    def __init__(self, thalweg, folder):
-        self.thalweg, self.folder, self.running = thalweg, folder, {}
-        probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(12)]
-        addresses = iter([f"127.0.0.1:{probe.getsockname()[1]}" for probe in probes])
-        self.addresses = {node: [next(addresses) for _ in range(3)] for node in (1, 2, 3, 4)}
-        for probe in probes:
-            probe.close()
-        self.run("cluster", "certs", "1,2,3,4", "--out", str(folder))
-
-    def run(self, *words):
-        done = subprocess.run([self.thalweg, "--json", *words], capture_output=True, text=True, timeout=300)
-        assert done.returncode == 0, f"{words}: {done.stderr}"
-        return [json.loads(line) for line in done.stdout.splitlines()]
-
-    def settings(self, node):
-        kafka, wal, raft = self.addresses[node]
-        given = [f"node_id={node}", f"listeners.0.address={kafka}", f"cluster.wal_address={wal}",
-                 f"cluster.raft_address={raft}", "cluster.enabled=true", "admin.enabled=false",
-                 f"cluster.tls.ca={self.folder}/ca.pem", f"cluster.tls.key={self.folder}/node-{node}.key",
-                 f"cluster.tls.certificate={self.folder}/node-{node}.pem", "engine.shards=1",
-                 "engine.threads.pin=false", "engine.threads.poll_us=0", "engine.wal.file_bytes=8MiB"]
-        return ["--data-dir", str(self.folder / f"data-{node}"), *(f"--set={one}" for one in given)]
-
-    def start(self, node):
-        with open(self.folder / f"node-{node}.log", "ab") as log:
-            command = [self.thalweg, "serve", *self.settings(node)]
-            self.running[node] = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def stop(self, node, how=signal.SIGKILL):
-        process = self.running.pop(node)
-        process.send_signal(how)
-        code = process.wait(TIMEOUT_SECONDS)
-        assert how == signal.SIGKILL or code == 0, f"node {node} exited with {code}"
-
-    def ask(self, *words, node=None):
-        return self.run(*words, "--broker", self.addresses[node or max(self.running)][0])[0]
-
-    def status(self, node=None):
-        try:
-            return self.ask("cluster", "status", "--timeout", "5s", node=node)
-        except AssertionError:
-            return None
-
-    def healthy(self):
-        """The status, once every running node is up, votes, and has the same metadata as the others."""
-        def look():
-            status = self.status()
-            if not status or status["under_replicated"] or status["offline"] or status["moving"]:
-                return None
-            states = {(it["state"], it["is_voter"], it["metadata_digest"]) for it in status["nodes"]}
-            return len(states) == 1 and states.pop()[:2] == ("up", True) and status
-        return until("a healthy cluster", look)
-
-    def add(self, node):
-        self.start(node)
-        kafka, wal, raft = self.addresses[node]
-        self.ask("cluster", "add-node", str(node), "--kafka", kafka, "--wal", wal, "--raft", raft, node=1)
+TOPIC, PARTITIONS, MANY_TOPICS = "orders", 3, 1000
 
 
 class Load:
@@ -94,7 +28,8 @@ class Load:
         self.common = {"bootstrap.servers": ",".join(it[0] for it in cluster.addresses.values()),
                        "socket.timeout.ms": 5000, "reconnect.backoff.max.ms": 500, "log_level": 0,
                        "topic.metadata.refresh.interval.ms": 1000}
-        self.producer = Producer({**self.common, "enable.idempotence": True, "request.timeout.ms": 4000})
+        self.producer = Producer({**self.common, "enable.idempotence": True, "request.timeout.ms": 4000,
+                                  "linger.ms": 0})
         self.consumer = Consumer({**self.common, "group.id": "readers", "auto.offset.reset": "earliest",
                                   "session.timeout.ms": 6000, "auto.commit.interval.ms": 500})
         self.consumer.subscribe([TOPIC])
@@ -110,6 +45,12 @@ class Load:
         for number in range(self.sent, self.sent + count):
             self.producer.produce(TOPIC, str(number), partition=number % PARTITIONS, callback=self.delivered)
         self.sent += count
+
+    def stream(self):
+        """Keeps records in flight for a moment, so that the fault that follows hits some of them."""
+        for _ in range(random.randrange(5, 30)):
+            self.send(30)
+            self.producer.poll(0.002)
 
     def is_complete(self):
         self.producer.poll(0)
@@ -137,48 +78,98 @@ class Load:
         assert all(int(value) == offset * PARTITIONS + index for (index, offset), value in found.items())
 
 
-def leader(cluster):
-    return cluster.ask("topic", "describe", TOPIC)["partitions"][0]["leader"]
+class Faults:
+    def __init__(self, cluster, network, disk):
+        self.cluster, self.network, self.disk, self.load = cluster, network, disk, Load(cluster)
 
+    def leader(self):
+        return self.cluster.leader(TOPIC)
 
-def restart(cluster, load, node, how=signal.SIGKILL, wipe=False):
-    cluster.stop(node, how)
-    load.check()
-    if wipe:
-        shutil.rmtree(cluster.folder / f"data-{node}")
-    cluster.start(node)
+    def controller(self):
+        return self.cluster.healthy()["controller"]
 
+    def restart(self, node, how=signal.SIGKILL, wipe=False):
+        self.load.stream()
+        self.cluster.stop(node, how)
+        self.load.check()
+        if wipe:
+            shutil.rmtree(self.cluster.data(node))
+        self.cluster.start(node)
 
-def pause(cluster, load):
-    process = cluster.running[leader(cluster)]
-    process.send_signal(signal.SIGSTOP)
-    load.check()
-    process.send_signal(signal.SIGCONT)
+    def pause(self, node):
+        self.load.stream()
+        self.cluster.running[node].send_signal(signal.SIGSTOP)
+        self.load.check()
+        self.cluster.running[node].send_signal(signal.SIGCONT)
 
+    def isolate(self, node, sends=False, receives=False):
+        """Clients still reach the node."""
+        others = [other for other in self.cluster.running if other != node]
+        self.load.stream()
+        self.network.blocked = ({(node, other) for other in others if not sends}
+                                | {(other, node) for other in others if not receives})
 
-def kill_all(cluster, _):
-    nodes = list(cluster.running)
-    for node in nodes:
-        cluster.running[node].kill()
-    for node in nodes:
-        cluster.stop(node)
-        cluster.start(node)
+        def is_fenced():
+            status = self.cluster.status(others[0])
+            return status and any(it["id"] == node and it["state"] != "up" for it in status["nodes"])
+        until("the node to be fenced", is_fenced)
+        self.load.check()
+        self.network.blocked = set()
 
+    def cut_power(self):
+        nodes = list(self.cluster.running)
+        self.load.stream()
+        if self.disk.is_mounted:
+            self.disk.cut_power()
+        for node in nodes:
+            self.cluster.running[node].kill()
+        for node in nodes:
+            self.cluster.stop(node)
+        if self.disk.is_mounted:
+            self.disk.restore_power()
+        for node in nodes:
+            self.cluster.start(node)
 
-def replace_node(cluster, _):
-    cluster.add(4)
-    cluster.ask("cluster", "remove-node", "1")
-    assert cluster.running[1].wait(TIMEOUT_SECONDS) != 0, "a removed node exits with an error"
-    del cluster.running[1]
+    def replace_node(self):
+        self.load.stream()
+        self.cluster.add(4)
+        self.load.stream()
+        self.cluster.ask("cluster", "remove-node", "1")
+        assert self.cluster.running[1].wait(TIMEOUT_SECONDS) != 0, "a removed node exits with an error"
+        del self.cluster.running[1]
+
+    def create_topics_and_restart_all(self):
+        first, *others = self.cluster.running
+        self.cluster.stop(first, signal.SIGTERM)
+        admin = AdminClient({**self.load.common, "bootstrap.servers": self.cluster.bootstrap(),
+                             "socket.timeout.ms": 60_000})
+        names = {f"topic-{number}" for number in range(MANY_TOPICS)}
+        for name in names:
+            admin.create_topics([NewTopic(name, 1, 3)])[name].result(TIMEOUT_SECONDS)
+        self.cluster.start(first)
+        for node in others:
+            self.cluster.healthy()
+            self.restart(node, signal.SIGTERM)
+        self.cluster.healthy()
+        for node in self.cluster.running:
+            listed = self.cluster.run("topic", "list", "--broker", self.cluster.addresses[node][0])
+            assert names <= {it["topic"] for it in listed}, f"node {node} lacks topics"
 
 
 FAULTS = {
-    "kill -9 of the leader": lambda cluster, load: restart(cluster, load, leader(cluster)),
-    "kill -9 of the controller": lambda nodes, load: restart(nodes, load, nodes.healthy()["controller"]),
-    "SIGSTOP of the leader": pause,
-    "a wiped disk": lambda cluster, load: restart(cluster, load, leader(cluster), wipe=True),
-    "kill -9 of all nodes": kill_all,
-    "a controlled shutdown": lambda cluster, load: restart(cluster, load, leader(cluster), signal.SIGTERM),
+    "kill -9 of the leader": lambda it: it.restart(it.leader()),
+    "kill -9 of the controller": lambda it: it.restart(it.controller()),
+    "SIGSTOP of the leader": lambda it: it.pause(it.leader()),
+    "the leader is cut off": lambda it: it.isolate(it.leader()),
+    "a wiped disk": lambda it: it.restart(it.leader(), wipe=True),
+    "the leader can only send": lambda it: it.isolate(it.leader(), sends=True),
+    "a power cut of all nodes": Faults.cut_power,
+    "the controller can only receive": lambda it: it.isolate(it.controller(), receives=True),
+    "a controlled shutdown": lambda it: it.restart(it.leader(), signal.SIGTERM),
+}
+FINAL_STEPS = {
+    "a node is added and the first removed": Faults.replace_node,
+    "1,000 topics while a node is down, then a rolling restart": Faults.create_topics_and_restart_all,
 }
 
 
@@ -187,34 +178,30 @@ def check_logs(cluster):
     logs = []
     for node in list(cluster.running):
         cluster.stop(node)
-        directory = ["--data-dir", str(cluster.folder / f"data-{node}")]
+        directory = ["--data-dir", str(cluster.data(node))]
         listed = [it["partition"] for it in cluster.run("log", "list", *directory)]
         names = [name for name in listed if TOPIC in name]
         logs.append([cluster.run("log", "read", name, *directory) for name in sorted(names)])
     assert len(logs[0]) == PARTITIONS and all(logs[0]) and all(log == logs[0] for log in logs)
 
 
-def run(cluster, rounds):
-    cluster.run("cluster", "init", *cluster.settings(1))
-    cluster.start(1)
-    until("the first node", cluster.status)
-    cluster.add(2)
-    cluster.add(3)
-    cluster.healthy()
+def run(cluster, disk, rounds):
+    network = Network(cluster)
+    cluster.form()
     cluster.ask("topic", "create", TOPIC, "--partitions", str(PARTITIONS))
-    load = Load(cluster)
-    load.check()
-    steps = [list(FAULTS.items())[number % len(FAULTS)] for number in range(rounds)]
-    for name, step in [*steps, ("a node is added and the first removed", replace_node)]:
-        load.send()
-        step(cluster, load)
-        load.check()
+    faults = Faults(cluster, network, disk)
+    faults.load.check()
+    steps = [list(FAULTS.items())[number % len(FAULTS)] for number in range(rounds)] + [*FINAL_STEPS.items()]
+    for name, step in steps:
+        step(faults)
+        faults.load.check()
         cluster.healthy()
         print(f"test {name} ... ok", flush=True)
-    load.check_order()
-    load.consumer.close()
+    faults.load.check_order()
+    faults.load.consumer.close()
     check_logs(cluster)
-    print(f"test result: ok. {rounds + 1} passed; 0 failed; 0 ignored")
+    print(f"{faults.load.sent} records were acknowledged, and read once and in order")
+    print(f"test result: ok. {len(steps)} passed; 0 failed; 0 ignored")
 
 
 def main():
@@ -224,12 +211,11 @@ def main():
     asked = arguments.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="thalweg-cluster-"))
     print(f"the nodes' logs are in {folder}", file=sys.stderr)
-    cluster = Cluster(asked.thalweg, folder)
-    try:
-        run(cluster, asked.rounds)
-    finally:
-        for node in list(cluster.running):
-            cluster.stop(node)
+    with Disk(folder) as disk, Cluster(asked.thalweg, folder) as cluster:
+        if not disk.is_mounted:
+            print("!! NOT RUN: power cuts of a cluster (they need root, mkfs.ext4 and a loop device)")
+        cluster.disks = disk.path
+        run(cluster, disk, asked.rounds)
     shutil.rmtree(folder)
 
 
