@@ -2,6 +2,7 @@
 """Runs every Kafka client through the same features, against a broker that it starts and kills itself.
 
     tests/clients/certify.py --thalweg target/release/thalweg [--java] [--only kafkajs] [--write PAGE]
+    tests/clients/certify.py --thalweg target/release/thalweg --cluster
 
 Prints a matrix of client and feature, and what went wrong. Ends with 1 if anything did. The clients are
 installed by `tests/clients/install`, in the versions that stand there.
@@ -21,7 +22,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from suite import FEATURES, Driver, Unsupported
+from replicated import certify_on_cluster
+from suite import CLUSTER_FEATURES, FEATURES, Driver, Unsupported
 
 HERE = Path(__file__).resolve().parent
 START_SECONDS = 60
@@ -168,10 +170,10 @@ def cell(end):
     return shown[kind]
 
 
-def table(results):
+def table(results, features=FEATURES):
     heads = list(results)
     lines = ["| | " + " | ".join(heads) + " |", "|---|" + "---|" * len(heads)]
-    for feature in FEATURES:
+    for feature in features:
         cells = [cell(results[client].get(feature, "")) for client in heads]
         lines.append(f"| {feature} | {' | '.join(cells)} |")
     return "\n".join(lines)
@@ -184,20 +186,26 @@ def main():
     home = HERE.parent.parent / "target/clients"
     arguments.add_argument("--home", type=Path, default=home, help="where the clients are")
     arguments.add_argument("--java", action="store_true", help="also the Java client: see install --java")
+    arguments.add_argument("--cluster", action="store_true", help="against a cluster of three nodes")
     arguments.add_argument("--only", default="", help="only clients whose name has this")
     arguments.add_argument("--feature", default="", help="only features whose name has this")
     arguments.add_argument("--write", type=Path, help="a page whose matrix is replaced")
     asked = arguments.parse_args()
     if asked.write and (asked.only or asked.feature):
         arguments.error("--write takes the whole matrix: leave --only and --feature out")
+    if asked.write and asked.cluster:
+        arguments.error("--write takes the matrix of a single broker: leave --cluster out")
     folder = Path(tempfile.mkdtemp(prefix="thalweg-clients-"))
     known = clients(asked.home, asked.java)
     control = next(iter(known.values()))
-    with ThreadPoolExecutor(TOGETHER) as pool:
-        running = {client: pool.submit(certify, client, command, folder, asked, control)
-                   for client, command in known.items() if asked.only in client}
-        results = {client: run.result() for client, run in running.items()}
-    print(f"\n{table(results)}\n")
+    if asked.cluster:
+        results = certify_on_cluster(known, folder, asked, control, (USER, PASSWORD))
+    else:
+        with ThreadPoolExecutor(TOGETHER) as pool:
+            running = {client: pool.submit(certify, client, command, folder, asked, control)
+                       for client, command in known.items() if asked.only in client}
+            results = {client: run.result() for client, run in running.items()}
+    print(f"\n{table(results, CLUSTER_FEATURES if asked.cluster else FEATURES)}\n")
     every = [end for of_client in results.values() for end in of_client.values()]
     ends = Counter(re.split("[:,]", end)[0] for end in every)
     result = "FAILED" if ends["failed"] else "ok"

@@ -276,6 +276,25 @@ def resume_after_kill(client, broker, topic):
     client("leave")
 
 
+def resume_after_failover(client, broker, topic):
+    """A group resumes while the node that was its coordinator and its partition's leader stays down."""
+    topic, group = broker.topic_and_group_on_victim(topic)
+    client("produce", topic=topic, records=numbered(10))
+    client("join", group=group, topic=topic)
+    same(len(client("poll", count=10, seconds=60)), 10)
+    client("commit")
+    broker.fail_over(topic, group)
+    client("produce", topic=topic, records=[{"value": "after", "partition": 0}])
+    same(values(client("poll", count=1, seconds=60)), ["after"])
+    client("commit")
+    client("leave")
+    # A new member has no position in memory: it gets the offset from the new coordinator.
+    client("produce", topic=topic, records=[{"value": "last", "partition": 0}])
+    client("join", group=group, topic=topic)
+    same(values(client("poll", count=1, seconds=60)), ["last"])
+    client("leave")
+
+
 def until(look, wanted, other):
     """Looks until it finds what is wanted, doing something else in between."""
     found, end = None, time.monotonic() + 40
@@ -309,3 +328,4 @@ FEATURES = {
     "group: static member": static_member_comes_back,
     "resume after kill -9": resume_after_kill,
 }
+CLUSTER_FEATURES = {**FEATURES, "resume after a failover": resume_after_failover}

@@ -17,8 +17,9 @@ class Confluent:
         self.admin = AdminClient(self.common)
         self.member = None
 
-    def create(self, topic, partitions=1, config=None):
-        made = self.admin.create_topics([NewTopic(topic, partitions, -1, config=config or {})])
+    def create(self, topic, partitions=1, config=None, replicas=None):
+        placement = {"replica_assignment": [replicas] * partitions} if replicas else {}
+        made = self.admin.create_topics([NewTopic(topic, partitions, -1, config=config or {}, **placement)])
         made[topic].result(30)
 
     def topics(self):

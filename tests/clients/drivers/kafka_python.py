@@ -1,7 +1,9 @@
 """kafka-python, in Python throughout."""
 
 import sys
+import threading
 import time
+from contextlib import contextmanager
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
@@ -14,6 +16,7 @@ class KafkaPython:
     def __init__(self, broker):
         self.common = {"bootstrap_servers": broker, **python_login()}
         self.member = self.connected = None
+        self.poller, self.in_command = None, threading.Event()
 
     @property
     def admin(self):
@@ -75,22 +78,52 @@ class KafkaPython:
         return records
 
     def join(self, group, topic, instance=None, start="earliest", pattern=False):
+        self.stop_polling()
         self.member = KafkaConsumer(
             **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
             enable_auto_commit=False, session_timeout_ms=6000, heartbeat_interval_ms=500)
         self.member.subscribe(**({"pattern": topic} if pattern else {"topics": [topic]}))
 
+    def stop_polling(self):
+        self.in_command.set()
+        if self.poller:
+            self.poller.join()
+
+    @contextmanager
+    def polled_afterwards(self):
+        """Keeps polling until the next command, or until there are records, which are left for that command.
+
+        kafka-python discards an assignment that arrives between two polls, and joins again. Two members that
+        poll only in turn can rebalance for ever.
+        """
+        def keep_polling():
+            batches = {}
+            while not batches and not self.in_command.is_set():
+                batches = self.member.poll(100)
+            for where, batch in batches.items():
+                self.member.seek(where, batch[0].offset)
+
+        self.stop_polling()
+        yield
+        self.in_command.clear()
+        self.poller = threading.Thread(target=keep_polling, daemon=True)
+        self.poller.start()
+
     def poll(self, count, seconds=20):
-        return take(self.member, count, seconds)
+        with self.polled_afterwards():
+            return take(self.member, count, seconds)
 
     def assigned(self):
-        self.member.poll(100)
-        return sorted(place.partition for place in self.member.assignment())
+        with self.polled_afterwards():
+            self.member.poll(100)
+            return sorted(place.partition for place in self.member.assignment())
 
     def commit(self):
+        self.stop_polling()
         self.member.commit()
 
     def leave(self):
+        self.stop_polling()
         self.member.close()
 
 

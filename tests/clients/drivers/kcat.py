@@ -19,7 +19,7 @@ LIMITS = ["-X", "message.max.bytes=2000000"]
 
 class Kcat:
     def __init__(self, broker):
-        self.command = ["kcat", "-b", broker]
+        self.command = ["kcat", "-b", broker, "-m", "25"]  # it waits only 5 s for metadata by default
         self.command += [part for item in librdkafka_login().items() for part in ("-X", "=".join(item))]
         self.process = None
 

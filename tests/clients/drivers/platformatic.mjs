@@ -4,7 +4,8 @@ import { broker, filled, Inbox, load, sasl, serve, text, Unsupported } from "../
 
 const { Admin, ConfigResourceTypes, Consumer, IncrementalAlterConfigOperationTypes, ListOffsetTimestamps,
   Producer, compressionsAlgorithms } = await load("@platformatic/kafka");
-const common = { clientId: "certify", bootstrapBrokers: [broker], ...(sasl && { sasl }) };
+// The default of three retries, a second apart, can end before a cluster has restarted.
+const common = { clientId: "certify", bootstrapBrokers: [broker], retries: 30, ...(sasl && { sasl }) };
 const reading = { autocommit: false, maxWaitTime: 100 };
 const admin = new Admin(common);
 
