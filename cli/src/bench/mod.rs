@@ -1,5 +1,6 @@
 //! `thalweg bench`: what an append, a read and a restart cost here, against the device in one run.
 
+mod cluster;
 mod produce;
 mod producer;
 
@@ -75,6 +76,8 @@ enum BenchCommand {
     },
     /// Measure the throughput and latency of producing to running brokers
     Produce(Box<produce::ProduceArgs>),
+    /// Start three brokers on this machine, and measure replication, metadata changes and failover
+    Cluster(cluster::ClusterArgs),
     /// Internal: fill a WAL as specified on stdin and wait to be killed, for the `recover` benchmark
     #[command(hide = true)]
     FillWal { dir: PathBuf },
@@ -87,6 +90,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
     match &args.command {
         Some(BenchCommand::Compare { before, after }) => return compare(global, before, after),
         Some(BenchCommand::Produce(args)) => return produce::run(global, args),
+        Some(BenchCommand::Cluster(args)) => return cluster::run(global, args),
         Some(BenchCommand::FillWal { dir }) => {
             recover::load(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);

@@ -12,10 +12,9 @@ use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use serde::Serialize;
 use thalweg_broker::client::{Cluster, To};
-use tokio::task::JoinSet;
 
 use crate::Global;
-use crate::bench::producer::{Measured, Producer};
+use crate::bench::producer::{Load, Measured};
 use crate::broker::{BrokerArgs, CHANGE_MS, Checked, Connector, topics};
 use crate::errors::WithHint;
 use crate::output::{Out, warn};
@@ -191,22 +190,15 @@ impl ProduceArgs {
         Ok(())
     }
 
-    /// Connects all producers, and then runs them.
     async fn measure(&self, connector: &Connector) -> anyhow::Result<Measured> {
-        let (count, value) = (self.connections(), bytes::Bytes::from(vec![b'x'; self.message_size as usize]));
-        let mut producers = Vec::new();
-        for index in 0..count {
-            let values = vec![value.clone(); ((self.concurrency + index) / count) as usize];
-            producers.push(Producer::connect(connector, &self.topic, self.acks as i16, values, index).await?);
-        }
-        let (start, time) = (Instant::now(), Duration::from_secs_f64(self.duration));
-        let mut running: JoinSet<_> = producers.into_iter().map(|each| each.run(start + time)).collect();
-        let mut total = Measured::new();
-        while let Some(measured) = running.join_next().await {
-            total.add(&measured??)?;
-        }
-        total.loaded.time = start.elapsed();
-        Ok(total)
+        let load = Load {
+            concurrency: self.concurrency,
+            connections: self.connections(),
+            message_bytes: self.message_size as usize,
+            acks: self.acks as i16,
+            time: Duration::from_secs_f64(self.duration),
+        };
+        load.run(connector, &self.topic).await
     }
 }
 

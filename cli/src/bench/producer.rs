@@ -1,9 +1,9 @@
-//! One connection's share of `thalweg bench produce`: it sends a batch to each partition in turn, and follows
-//! the leaders when they move.
+//! The producers of the benchmarks against brokers. Each connection sends a batch to each partition in turn,
+//! and follows the leaders when they move.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
@@ -11,6 +11,7 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use thalweg_bench::kafka::batch_of;
 use thalweg_bench::load::{Loaded, histogram, note};
 use thalweg_broker::client::{ClientError, Cluster, To};
+use tokio::task::JoinSet;
 
 use crate::broker::{CHANGE_MS, Checked, Connector, topics};
 
@@ -34,6 +35,43 @@ impl Measured {
         self.retries += other.retries;
         Ok(self.loaded.latency.add(&other.loaded.latency)?)
     }
+}
+
+/// A closed loop of producers.
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    /// Records in flight, over all connections.
+    pub(super) concurrency: u32,
+    pub(super) connections: u32,
+    pub(super) message_bytes: usize,
+    pub(super) acks: i16,
+    pub(super) time: Duration,
+}
+
+impl Load {
+    /// Connects all producers, and then runs them.
+    pub(super) async fn run(self, connector: &Connector, topic: &str) -> anyhow::Result<Measured> {
+        let (value, mut producers) = (Bytes::from(vec![b'x'; self.message_bytes]), Vec::new());
+        for index in 0..self.connections {
+            let values = vec![value.clone(); ((self.concurrency + index) / self.connections) as usize];
+            producers.push(Producer::connect(connector, topic, self.acks, values, index).await?);
+        }
+        let start = Instant::now();
+        let mut running: JoinSet<_> = producers.into_iter().map(|each| each.run(start + self.time)).collect();
+        let mut total = Measured::new();
+        while let Some(measured) = running.join_next().await {
+            total.add(&measured??)?;
+        }
+        total.loaded.time = start.elapsed();
+        Ok(total)
+    }
+}
+
+/// Writes one record with `acks=all` to the topic's first partition, without a retry.
+pub(super) async fn produce_one(cluster: Cluster, topic: MetadataResponseTopic) -> anyhow::Result<()> {
+    let batch = batch_of(vec![Bytes::from_static(b"x")]).map_err(|error| anyhow!(error))?;
+    ensure!(!topic.partitions.is_empty(), "the topic has no partitions yet");
+    Route { cluster, topic }.produce(0, &batch, -1).await
 }
 
 /// Connections, and the leaders that the brokers reported when those were made.
@@ -72,7 +110,7 @@ impl Route {
     }
 }
 
-pub(super) struct Producer {
+struct Producer {
     connector: Connector,
     topic: String,
     acks: i16,
@@ -84,7 +122,7 @@ pub(super) struct Producer {
 
 impl Producer {
     /// Each batch will hold `values`. Producers with different `index` start at different partitions.
-    pub(super) async fn connect(
+    async fn connect(
         connector: &Connector,
         topic: &str,
         acks: i16,
@@ -96,7 +134,7 @@ impl Producer {
         Ok(Producer { connector, topic, acks, values, turn: index as usize, route })
     }
 
-    pub(super) async fn run(mut self, end: Instant) -> anyhow::Result<Measured> {
+    async fn run(mut self, end: Instant) -> anyhow::Result<Measured> {
         let mut measured = Measured::new();
         while Instant::now() < end {
             let batch = batch_of(self.values.clone()).map_err(|error| anyhow!(error))?;

@@ -50,6 +50,11 @@ impl Brokers {
 pub(crate) struct Connector(Brokers, Settings);
 
 impl Connector {
+    /// For a broker without TLS or a login.
+    pub(crate) fn plain(address: &str) -> anyhow::Result<Connector> {
+        Ok(Connector(Brokers(address::brokers(address).map_err(anyhow::Error::msg)?), Settings::default()))
+    }
+
     pub(crate) async fn connect(&self) -> Result<Cluster, ClientError> {
         self.0.connect(self.1.clone(), |_| ()).await
     }

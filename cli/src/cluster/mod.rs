@@ -3,6 +3,7 @@
 mod certs;
 mod dev;
 mod directory;
+pub(crate) mod local;
 mod members;
 mod remote;
 mod status;
@@ -10,7 +11,7 @@ mod status;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-pub(crate) use remote::describe;
+pub(crate) use remote::{describe, status as read_status};
 
 use crate::Global;
 use crate::broker::BrokerArgs;

@@ -31,7 +31,7 @@ pub(crate) async fn describe(
         .collect())
 }
 
-pub(super) async fn status(cluster: &mut Cluster) -> anyhow::Result<ClusterStatus> {
+pub(crate) async fn status(cluster: &mut Cluster) -> anyhow::Result<ClusterStatus> {
     let (_, json) =
         describe(cluster, "status").await?.pop().context("the broker's response has no status")?;
     Ok(serde_json::from_str(&json)?)

@@ -1,0 +1,148 @@
+//! `thalweg bench cluster`: three brokers on this machine, beside a single one.
+
+mod failover;
+mod metadata;
+mod requests;
+
+use std::io::Write;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use serde::Serialize;
+use thalweg_bench::suite::Folder;
+use thalweg_cluster::node::Member;
+
+use crate::Global;
+use crate::bench::producer::Load;
+use crate::broker::Connector;
+use crate::cluster::local::{LocalCluster, LocalNode};
+use crate::interrupt::Interrupt;
+use crate::output::Out;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct ClusterArgs {
+    /// Run small, short trials: too noisy to quote
+    #[arg(long)]
+    quick: bool,
+    /// Measure on the device of this directory; the benchmark removes its files afterwards
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    on: PathBuf,
+}
+
+/// How large the trials are.
+#[derive(Clone, Copy)]
+struct Scale {
+    /// Of a throughput trial. Other trials take a sixth of it.
+    time: Duration,
+    /// Topics, and the partitions of a wide topic. Ten times as many are idle.
+    many: usize,
+    /// Of each kind of failover.
+    rounds: usize,
+}
+
+const FULL: Scale = Scale { time: Duration::from_secs(30), many: 1000, rounds: 5 };
+const QUICK: Scale = Scale { time: Duration::from_millis(600), many: 20, rounds: 1 };
+
+#[derive(Serialize)]
+struct Figure<'a> {
+    name: &'a str,
+    value: f64,
+    unit: &'a str,
+}
+
+/// Prints each figure as it is measured.
+struct Report {
+    out: Out,
+    is_json: bool,
+}
+
+impl Report {
+    fn add(&mut self, name: &str, value: f64, unit: &str) -> anyhow::Result<()> {
+        let decimals = if value < 100.0 { 2 } else { 0 };
+        match self.is_json {
+            true => self.out.json(&Figure { name, value, unit })?,
+            false => self.out.line(format_args!("{name:<64} {value:>9.decimals$} {unit}"))?,
+        }
+        Ok(self.out.flush()?)
+    }
+
+    /// The median, and the slowest of a hundred.
+    fn add_times(&mut self, name: &str, mut times: Vec<Duration>) -> anyhow::Result<()> {
+        times.sort_unstable();
+        let tail = if times.len() < 100 { "max" } else { "p99" };
+        for (label, rank) in [("p50", times.len() / 2), (tail, times.len() * 99 / 100)] {
+            self.add(&format!("{name}, {label}"), times[rank].as_secs_f64() * 1e3, "ms")?;
+        }
+        Ok(())
+    }
+}
+
+/// Brokers on free ports, which are not running yet.
+fn brokers(global: &Global, folder: PathBuf, count: usize) -> anyhow::Result<LocalCluster> {
+    let probes = (0..3 * count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
+    let node = |probes: &[TcpListener]| {
+        let address = |index: usize| probes[index].local_addr().map(|address| address.to_string());
+        let settings = vec![format!("cluster.enabled={}", count > 1), "admin.enabled=false".to_owned()];
+        anyhow::Ok(LocalNode { member: Member::new(address(0)?, address(1)?, address(2)?), settings })
+    };
+    let nodes = probes.chunks(3).map(node).collect::<anyhow::Result<_>>()?;
+    Ok(LocalCluster::new(folder, global.config.clone(), nodes))
+}
+
+/// Produces to a new topic. Returns the records per second and the median latency, ms.
+async fn produce(brokers: &mut LocalCluster, partitions: usize, load: Load) -> anyhow::Result<(f64, f64)> {
+    let (mut client, topic) = (brokers.connect(1).await?, "load");
+    requests::create_topic(&mut client, topic, partitions).await?;
+    let loaded = load.run(&Connector::plain(brokers.address(1))?, topic).await?.loaded;
+    requests::delete_topic(&mut client, topic).await?;
+    Ok((loaded.per_s(), loaded.latency.value_at_quantile(0.5) as f64 / 1e6))
+}
+
+async fn measure(global: &Global, folder: &Path, scale: Scale, report: &mut Report) -> anyhow::Result<()> {
+    let full = Load { concurrency: 128, connections: 8, message_bytes: 1024, acks: -1, time: scale.time };
+    let one = Load { concurrency: 1, connections: 1, time: scale.time / 6, ..full };
+    let mut single = brokers(global, folder.join("single"), 1)?;
+    single.start(1)?;
+    let (alone_per_s, _) = produce(&mut single, 3, Load { time: one.time, ..full }).await?;
+    report.add("single broker, 128 in flight, 3 partitions", alone_per_s, "records/s")?;
+    let (_, alone_ms) = produce(&mut single, 1, one).await?;
+    report.add("single broker, 1 in flight, p50", alone_ms, "ms")?;
+    drop(single);
+
+    let cluster = &mut brokers(global, folder.join("cluster"), 3)?;
+    cluster.assemble().await?;
+    let (_, one_ms) = produce(cluster, 1, one).await?;
+    report.add("1 in flight, p50", one_ms, "ms")?;
+    report.add("  against the single broker", one_ms / alone_ms, "x")?;
+    let (narrow_per_s, _) = produce(cluster, 3, full).await?;
+    report.add("128 in flight, 3 partitions", narrow_per_s, "records/s")?;
+    let (wide_per_s, _) = produce(cluster, scale.many, full).await?;
+    report.add(&format!("128 in flight, {} partitions", scale.many), wide_per_s, "records/s")?;
+    report.add("  against 3 partitions", wide_per_s / narrow_per_s, "x")?;
+    failover::measure(cluster, scale, report).await?;
+    failover::measure_idle(cluster, scale, report).await?;
+    metadata::measure(cluster, scale, report).await
+}
+
+pub(super) fn run(global: &Global, args: &ClusterArgs) -> anyhow::Result<ExitCode> {
+    let folder = Folder::below(&args.on).map_err(|error| anyhow!(error))?;
+    let mut report = Report { out: Out::new()?, is_json: global.json };
+    // The brokers must be stopped before their directories are removed.
+    let interrupt = Interrupt::install_patient()?;
+    let interrupted = async {
+        while !interrupt.is_set() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let run = async {
+        tokio::select! {
+            () = interrupted => Ok(()),
+            done = measure(global, folder.path(), if args.quick { QUICK } else { FULL }, &mut report) => done,
+        }
+    };
+    let done = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run);
+    if interrupt.is_set() { Ok(interrupt.exit_code()) } else { done.map(|()| ExitCode::SUCCESS) }
+}
