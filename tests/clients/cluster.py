@@ -10,10 +10,12 @@ import argparse
 import random
 import shutil
 import signal
+import struct
 import sys
 import tempfile
 from pathlib import Path
 
+import wire
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from disk import Disk
@@ -21,6 +23,15 @@ from network import Network
 from nodes import TIMEOUT_SECONDS, Cluster, until
 
 TOPIC, PARTITIONS, MANY_TOPICS = "orders", 3, 1000
+
+
+def describes(address, topic):
+    """Whether a node responds to a Metadata request for the topic, or closes the connection instead."""
+    request = struct.pack(">hhihih", wire.METADATA, 1, 0, -1, 1, len(topic)) + topic.encode()
+    try:
+        return bool(list(wire.ask(address, request)))
+    except (struct.error, ConnectionResetError):
+        return False
 
 
 class Load:
@@ -114,6 +125,8 @@ class Faults:
             return status and any(it["id"] == node and it["state"] != "up" for it in status["nodes"])
         until("the node to be fenced", is_fenced)
         self.load.check()
+        address = self.cluster.addresses[node][0]
+        until("the node to refuse to name leaders", lambda: not describes(address, TOPIC))
         self.network.blocked = set()
 
     def cut_power(self):

@@ -43,6 +43,15 @@ impl Shared {
         Partition::of(&self.partitions(), group).map(drop)
     }
 
+    /// What a member is told whose request was dropped while it waited: the group has moved, or the broker is
+    /// stopping.
+    pub(super) fn why_dropped(&self, group: &str) -> ResponseError {
+        match self.check_coordinator(group) {
+            Ok(()) => ResponseError::CoordinatorNotAvailable,
+            Err(_) => ResponseError::NotCoordinator,
+        }
+    }
+
     pub(super) fn journal(&self, group: &str) -> Result<Journal, ResponseError> {
         Partition::of(&self.partitions(), group).cloned()
     }

@@ -52,7 +52,6 @@ impl TopicPartition {
     /// Refuses a write with `acks=all` that could not be committed.
     pub(crate) fn check_replicas(&self) -> Result<(), ResponseError> {
         match &self.leader {
-            Some(leader) if leader.node.is_isolated() => Err(ResponseError::NotLeaderOrFollower),
             Some(leader) if !leader.leadership.has_enough_replicas() => Err(ResponseError::NotEnoughReplicas),
             _ => Ok(()),
         }

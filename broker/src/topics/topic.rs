@@ -68,7 +68,12 @@ impl Topic {
     /// The partition of this index, if this broker leads it.
     pub(crate) fn led(&self, index: i32) -> Result<&Arc<TopicPartition>, ResponseError> {
         let partition = self.partition(index).ok_or(ResponseError::UnknownTopicOrPartition)?;
-        if partition.is_led() { Ok(partition) } else { Err(ResponseError::NotLeaderOrFollower) }
+        let is_isolated = partition.leader.as_ref().is_some_and(|leader| leader.node.is_isolated());
+        if partition.is_led() && !is_isolated {
+            Ok(partition)
+        } else {
+            Err(ResponseError::NotLeaderOrFollower)
+        }
     }
 
     /// The partition of this index.

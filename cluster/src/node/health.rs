@@ -17,6 +17,7 @@ use crate::peer::link::Link;
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Heartbeats are sent every so many ticks.
 const HEARTBEAT_TICKS: u32 = 2;
+const WARN_EVERY_TICKS: u32 = 100;
 
 struct Peer {
     link: Arc<Link>,
@@ -27,8 +28,10 @@ struct Peer {
     last: Option<Heartbeat>,
     /// The heartbeat in flight, and its age.
     asked: Option<(oneshot::Receiver<Reply>, u32)>,
-    /// Why it can't be reached, as last logged.
+    /// Why it can't be reached.
     trouble: Option<String>,
+    /// Since that was last logged.
+    warned_ticks: u32,
 }
 
 pub(super) struct Peers {
@@ -64,7 +67,15 @@ impl Peers {
         for (node, member) in members {
             peers.entry(*node).or_insert_with(|| {
                 let link = Arc::new(start(*node, member.wal.clone()));
-                Peer { link, silent_ticks: 0, alive_ticks: 0, last: None, asked: None, trouble: None }
+                Peer {
+                    link,
+                    silent_ticks: 0,
+                    alive_ticks: 0,
+                    last: None,
+                    asked: None,
+                    trouble: None,
+                    warned_ticks: 0,
+                }
             });
         }
     }
@@ -85,10 +96,14 @@ impl Peers {
         }
     }
 
-    /// Logs why a peer can't be reached, once for each reason.
+    /// Records why a peer can't be reached. It logs that at once, and then every 10 s.
     pub(super) fn failed(&self, node: NodeId, reason: String) {
-        if let Some(peer) = self.lock().get_mut(&node).filter(|peer| peer.trouble.as_ref() != Some(&reason)) {
-            tracing::warn!(node, address = peer.link.address(), reason, "cannot connect to a node; retrying");
+        if let Some(peer) = self.lock().get_mut(&node) {
+            if peer.trouble.is_none() || peer.warned_ticks >= WARN_EVERY_TICKS {
+                let address = peer.link.address();
+                tracing::warn!(node, address, reason, "cannot connect to a node; retrying");
+                peer.warned_ticks = 0;
+            }
             peer.trouble = Some(reason);
         }
     }
@@ -101,6 +116,7 @@ impl Peers {
     pub(super) fn tick(&self) {
         for peer in self.lock().values_mut() {
             peer.silent_ticks = peer.silent_ticks.saturating_add(1);
+            peer.warned_ticks = peer.warned_ticks.saturating_add(1);
             peer.alive_ticks =
                 if peer.silent_ticks < self.timeout_ticks { peer.alive_ticks.saturating_add(1) } else { 0 };
             match peer.asked.take().map(|(mut reply, age)| (reply.try_recv(), reply, age)) {

@@ -36,12 +36,11 @@ impl Groups {
             let (error, member_id) = (ResponseError::UnknownMemberId, StrBytes::default());
             return refused(version, Refused { error, member_id });
         }
-        let member_id = owned(&request.member_id);
+        let (member_id, group) = (owned(&request.member_id), owned(&request.group_id));
         let answer = match self.join(session, access, version, request) {
-            // Without an answer the broker is stopping.
-            Ok(wait) => wait.await.unwrap_or_else(|_| {
-                Err(Refused { error: ResponseError::CoordinatorNotAvailable, member_id })
-            }),
+            Ok(wait) => wait
+                .await
+                .unwrap_or_else(|_| Err(Refused { error: self.shared.why_dropped(&group), member_id })),
             Err(error @ ResponseError::GroupAuthorizationFailed) => {
                 Err(Refused { error, member_id: StrBytes::default() })
             }

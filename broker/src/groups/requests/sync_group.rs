@@ -12,9 +12,11 @@ impl Groups {
     /// A member asks for its part; the leader brings everybody's. This takes until the leader has, and its
     /// assignment is durable.
     pub async fn sync_group(&self, access: &Access, request: SyncGroupRequest) -> SyncGroupResponse {
+        let group = request.group_id.to_string();
         let answer = match self.sync(access, request) {
-            // Without an answer the broker is stopping.
-            Ok(wait) => wait.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
+            Ok(wait) => wait.await.unwrap_or_else(|_| Err(self.shared.why_dropped(&group))),
+            // As in Kafka: older clients do not expect that error here.
+            Err(ResponseError::CoordinatorLoadInProgress) => Err(ResponseError::RebalanceInProgress),
             Err(error) => Err(error),
         };
         match answer {
