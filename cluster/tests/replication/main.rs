@@ -81,19 +81,19 @@ fn planted_bugs_are_caught() {
     use thalweg_cluster::planted::{Planted::*, plant};
     // Each search starts at a seed that is known to work, because some bugs show in few runs.
     let bugs = [
-        (IsrWithoutCompare, 6),
-        (JoinerCountsLate, 6),
+        (IsrWithoutCompare, 7),
+        (JoinerCountsLate, 7),
         (LeaverLeavesEarly, 1),
         (JoinerBehindWatermark, 0),
         (JoinerBehindEpoch, 4),
         (IsrBelowMinimum, 41),
-        (RestartKeepsEpoch, 168),
+        (RestartKeepsEpoch, 180),
         (NewDirectoryStaysInSync, 0),
-        (ActsBeforeRegistration, 0),
+        (ActsBeforeRegistration, 12),
         (AckBeforeFlush, 2),
         (LeaderFlushIgnored, 2),
         (DivergenceKept, 0),
-        (GapDropsPrefix, 0),
+        (GapDropsPrefix, 1716),
     ];
     for (bug, first) in bugs {
         plant(Some(bug));

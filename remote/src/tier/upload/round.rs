@@ -94,6 +94,10 @@ impl Worker {
         }
         self.unread.clone_from(pipeline.unread());
         turns[..pipeline.taken()].iter().for_each(|(shard, last)| self.last_turns[*shard] = *last);
+        self.conclude(progressed, failure)
+    }
+
+    fn conclude(&self, progressed: bool, failure: Option<TierError>) -> Result<Round, TierError> {
         match failure {
             Some(failure) if progressed => {
                 // Record the failure last: a successful upload clears it, which would hide a failing store.
@@ -102,7 +106,7 @@ impl Worker {
             }
             Some(TierError::Unread(error)) => {
                 self.shared.failed(&error);
-                Ok(Round::Unreadable(error, pipeline.unread().clone()))
+                Ok(Round::Unreadable(error, self.unread.clone()))
             }
             Some(failure) => Err(failure),
             None if progressed => Ok(Round::Progressed),
