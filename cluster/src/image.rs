@@ -92,13 +92,17 @@ pub struct Assignment {
     pub target: Option<Vec<NodeId>>,
     /// During a reassignment, the replicas that it has added.
     pub adding: Vec<NodeId>,
+    /// The epoch that the last unclean election began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unclean_epoch: Option<LeaderEpoch>,
 }
 
 impl Assignment {
     /// A new partition on these replicas, of which `isr` are alive. The first of those leads.
     pub(crate) fn new(replicas: Vec<NodeId>, isr: Vec<NodeId>, min_isr: usize) -> Assignment {
         let (leader, epoch) = (isr.first().copied(), LeaderEpoch(1));
-        Assignment { replicas, isr, min_isr, leader, epoch, version: 0, target: None, adding: Vec::new() }
+        let (target, adding, unclean_epoch) = (None, Vec::new(), None);
+        Assignment { replicas, isr, min_isr, leader, epoch, version: 0, target, adding, unclean_epoch }
     }
 
     /// The ISR does not shrink below this, except when a member loses its disk. Replicas that are being added

@@ -288,6 +288,7 @@ impl Controller {
         let alive = alive.min_by_key(|node| assignment.adding.contains(node));
         assignment.isr = vec![*alive.ok_or(Refusal::NoCandidate(key))?];
         self.settle(&mut assignment);
+        assignment.unclean_epoch = Some(assignment.epoch);
         Ok(vec![next_version(key, assignment)])
     }
 }

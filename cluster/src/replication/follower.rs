@@ -119,6 +119,11 @@ impl Follower {
         });
     }
 
+    /// Whether the leader may know how far this follower's log reaches.
+    pub(super) fn has_responded(&self) -> bool {
+        self.generation > 0
+    }
+
     pub(super) fn prepared(&mut self, replica: Replica, info: &ReplicaInfo) {
         let (end, high_watermark) = (info.log_end, info.high_watermark);
         self.copy = Some(Copy { replica, end, flushed: end, high_watermark });

@@ -35,6 +35,15 @@ impl<F: Fn(PartitionKey) -> (String, PartitionConfig) + Send + Sync + 'static> R
     }
 }
 
+/// What the metadata says about the records that a follower has.
+#[derive(Clone, Copy)]
+pub(super) enum Trust {
+    InSync,
+    OutOfSync,
+    /// It is out of sync, and this epoch began with an unclean election.
+    AfterUncleanElection(LeaderEpoch),
+}
+
 /// Where a partition's replica is on this node.
 pub(super) struct Local {
     pub log: Log,
@@ -82,15 +91,16 @@ impl Local {
     }
 
     /// Opens the replica, and removes what its leader does not have (KIP-101, KIP-279).
-    pub(super) async fn reconcile(
-        &self,
-        epoch: LeaderEpoch,
-        leader: &Handshake,
-        is_in_sync: bool,
-    ) -> Prepared {
+    pub(super) async fn reconcile(&self, epoch: LeaderEpoch, leader: &Handshake, trust: Trust) -> Prepared {
         let (replica, own, remote_end) = self.open(epoch).await?;
+        // An unclean leader may lack both a record that compaction removed and the one that replaced it.
+        let last_epoch = own.epochs.last().map_or(LeaderEpoch(0), |(epoch, _)| *epoch);
+        let is_outdated = matches!(trust, Trust::AfterUncleanElection(unclean) if last_epoch < unclean);
+        if is_outdated && self.config.compact && own.log_end > Offset(0) {
+            return self.rebuild(epoch, None).await;
+        }
         let skips_ahead = own.log_end == Offset(0) && leader.log_start < remote_end && !self.config.compact;
-        let write = match reconciliation(&own, leader, is_in_sync) {
+        let write = match reconciliation(&own, leader, matches!(trust, Trust::InSync)) {
             _ if skips_ahead && remote_end <= leader.log_end => replica.write(epoch).reset(remote_end),
             _ if planted(Planted::DivergenceKept) => return Ok((replica, own)),
             Reconciliation::Keep => return Ok((replica, own)),

@@ -10,7 +10,7 @@ use crate::replication::context::{Completion, Context};
 use crate::replication::follower::{Follower, Need};
 use crate::replication::is_corrupt;
 use crate::replication::leader::Leader;
-use crate::replication::setup::Local;
+use crate::replication::setup::{Local, Trust};
 
 pub(super) enum Role {
     /// The node leads once its replica is prepared.
@@ -126,8 +126,14 @@ impl Slot {
     /// Returns whether the role needed anything.
     fn start_preparing(&mut self, context: &mut Context, local: impl FnOnce() -> Local) -> bool {
         let (key, epoch) = (self.key, self.epoch);
-        let is_in_sync =
-            context.image.partitions.get(&key).is_some_and(|it| it.isr.contains(&context.own.node));
+        let assignment = context.image.partitions.get(&key);
+        let is_in_sync = assignment.is_some_and(|it| it.isr.contains(&context.own.node));
+        let is_new = matches!(&self.role, Role::Follower(follower) if !follower.has_responded());
+        let trust = match assignment.and_then(|it| it.unclean_epoch) {
+            _ if is_in_sync => Trust::InSync,
+            Some(unclean) if is_new => Trust::AfterUncleanElection(unclean),
+            _ => Trust::OutOfSync,
+        };
         let need = match &mut self.role {
             Role::Elected => None,
             Role::Follower(follower) if follower.need.is_some() => {
@@ -145,7 +151,7 @@ impl Slot {
         context.spawn(key, epoch, async move {
             Completion::Prepared(Box::new(match need {
                 None => local.lead(epoch).await,
-                Some(Need::Reconcile(leader)) => local.reconcile(epoch, &leader, is_in_sync).await,
+                Some(Need::Reconcile(leader)) => local.reconcile(epoch, &leader, trust).await,
                 Some(Need::Rebuild(first)) => local.rebuild(epoch, first).await,
             }))
         });

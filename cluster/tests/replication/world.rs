@@ -210,11 +210,13 @@ impl World {
             self.decide(Request::Unfence(index as NodeId));
         }
         let (deadline, quiet_from) = (self.now + RECOVERY_TICKS, self.now + 50);
-        while self.now < quiet_from || !self.is_in_sync() {
-            assert!(self.now < deadline, "the ISRs do not recover: {:?}", self.partitions());
-            self.tick();
-        }
-        for (key, assignment) in self.partitions() {
+        for (key, _) in self.partitions() {
+            // A request that was still on its way may have changed a leader since the last partition.
+            while self.now < quiet_from || !self.is_in_sync() {
+                assert!(self.now < deadline, "the ISRs do not recover: {:?}", self.partitions());
+                self.tick();
+            }
+            let assignment = self.controller.image().partitions[&key].clone();
             // This also replaces a high watermark that the faults have lost.
             let before = self.history.acks;
             self.append(assignment.leader.unwrap() as usize, key).expect("the leader takes a write");
