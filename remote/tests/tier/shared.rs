@@ -61,6 +61,13 @@ fn node(store: &Arc<dyn ObjectStore>, config: TierConfig, names: &[&str], leads:
     Node { world, roles, _dir: dir }
 }
 
+/// Gives both nodes the same batches, as replicas have. The engine joins appends that are in flight together.
+fn fill_alike(nodes: [&Node; 2], offsets: std::ops::Range<u64>) {
+    for base in offsets.step_by(10) {
+        nodes.iter().for_each(|it| it.world.fill("a", base, base + 10));
+    }
+}
+
 fn stored_ends(store: &Arc<dyn ObjectStore>) -> Vec<(String, u64)> {
     let catalog = wait(read_catalog(&**store)).unwrap();
     assert_eq!(wait(verify(store, &catalog, drop)).unwrap(), []);
@@ -79,8 +86,8 @@ fn a_new_leader_continues_the_uploads_and_a_new_node_reads_them() {
     old.world.flush();
     // The deposed leader still takes itself for one.
     new.roles.leads.lock().unwrap().insert("a");
-    old.world.fill("a", 500, 700);
-    new.world.fill("a", 500, 1000);
+    fill_alike([&old, &new], 500..700);
+    new.world.fill("a", 700, 1000);
     std::thread::scope(|scope| _ = [&old, &new].map(|it| scope.spawn(|| it.world.flush())));
     assert_eq!(stored_ends(&store), [("a".into(), 1000)]);
 
@@ -132,8 +139,8 @@ fn an_upload_that_another_node_overtakes_leaves_no_hole() {
         it.world.fill("a", 0, 500);
         it.world.flush();
     }
-    old.world.fill("a", 500, 700);
-    new.world.fill("a", 500, 1500);
+    fill_alike([&old, &new], 500..700);
+    new.world.fill("a", 700, 1500);
     // The store then ends inside the first of the new leader's objects.
     *new.roles.while_planning.lock().unwrap() = Some(Box::new(move || old.world.flush()));
     new.world.until("the old leader's upload", |_| new.roles.while_planning.lock().unwrap().is_none());
@@ -171,4 +178,15 @@ fn retention_follows_the_current_setting_and_not_what_a_leader_wrote() {
     *other.roles.retention.lock().unwrap() = short;
     other.world.run_maintenance();
     assert!(start() > Offset(0));
+}
+
+#[test]
+fn a_store_that_ends_inside_a_batch_is_reported() {
+    let store: Arc<dyn ObjectStore> = Arc::new(Memory::default());
+    let (old, new) = (node(&store, asked(), &["a"], &["a"]), node(&store, asked(), &["a"], &["a"]));
+    old.world.fill("a", 0, 10);
+    old.world.flush();
+    new.world.partition("a").append(vec![Record::new("another log"); 15]).wait().unwrap();
+    let error = wait(new.world.tier().flush()).unwrap_err().to_string();
+    assert!(error.contains("begin at offset 0, but the previous ones end at 10"), "{error}");
 }

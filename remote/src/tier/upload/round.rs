@@ -12,7 +12,7 @@ use super::backlog::measure;
 use super::object::{ObjectIdentity, Uploaded};
 use super::plan::{Plan, is_due, last_turn, plan};
 use crate::tier::error::TierError;
-use crate::tier::manifest::catalog::PartitionEntry;
+use crate::tier::manifest::catalog::{Conflict, PartitionEntry};
 use crate::tier::manifest::edit::{Change, TieredPartition, TieredRun};
 use crate::tier::worker::Worker;
 
@@ -86,15 +86,32 @@ impl Worker {
                 let runs = completed.uploaded.iter().flat_map(|uploaded| &uploaded.runs);
                 self.publish_ranges(runs.map(|run| run.partition).collect::<BTreeSet<_>>().into_iter()).await;
             } else if !completed.uploaded.is_empty() && self.shared.roles.is_some() {
-                // Another node came first, so the next round starts where that one has ended.
+                // If another node came first, the next round starts where that one has ended.
                 self.publish_changed_ranges().await;
-                progressed = true;
+                failure = self.misaligned(&starts, &completed.uploaded).or(failure);
+                progressed |= failure.is_none();
             }
             failure = completed.failure.or(failure);
         }
         self.unread.clone_from(pipeline.unread());
         turns[..pipeline.taken()].iter().for_each(|(shard, last)| self.last_turns[*shard] = *last);
         self.conclude(progressed, failure)
+    }
+
+    /// An error if the store ends inside a batch, so that no upload can continue it. The replicas of a
+    /// partition have the same batches, unless an unclean election has made them differ.
+    fn misaligned(
+        &self,
+        starts: &BTreeMap<PartitionId, UploadBacklog>,
+        uploaded: &[Uploaded],
+    ) -> Option<TierError> {
+        let catalog = self.manifest.catalog().read();
+        let mut runs = uploaded.iter().flat_map(|it| it.runs.iter().map(|run| (it.object.file, run)));
+        runs.find_map(|(file, run)| {
+            let (start, end) = (starts.get(&run.partition)?, catalog.of_id(run.partition)?.end());
+            let (name, base) = (start.name.to_string(), run.base_offset);
+            (start.from == end && base < end).then(|| Conflict::Seam { name, file, base, end }.into())
+        })
     }
 
     fn conclude(&self, progressed: bool, failure: Option<TierError>) -> Result<Round, TierError> {
