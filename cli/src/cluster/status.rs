@@ -16,7 +16,8 @@ pub(super) fn show(global: &Global, status: &ClusterStatus) -> anyhow::Result<()
     let ClusterStatus { cluster_id, partitions, under_replicated, offline, moving, .. } = status;
     out.line(format_args!("cluster     {cluster_id}"))?;
     out.line(format_args!(
-        "partitions  {partitions}; {under_replicated} under-replicated, {offline} offline, {moving} moving"
+        "partitions  {partitions}; with the internal ones: {under_replicated} under-replicated, \
+         {offline} offline, {moving} moving"
     ))?;
     out.line("")?;
     let row = |node: &NodeStatus| {

@@ -174,7 +174,7 @@ function cluster(status) {
     node.id === status.controller ? "controller" : node.is_voter ? "voter" : "learner",
   ]];
   list("nodes", status.nodes.map((node) => ({ ...node, name: `Node ${node.id}` })), cells, details);
-  by("cluster-note").textContent = `${some(status.partitions, "partition", "partitions")}; `
+  by("cluster-note").textContent = `${some(status.partitions, "partition", "partitions")}. With the internal ones: `
     + `${count(status.under_replicated)} under-replicated, ${count(status.offline)} offline, `
     + `${count(status.moving)} moving. Lag, topics and groups are those that this node leads.`;
 }
