@@ -27,9 +27,8 @@ TOPIC, PARTITIONS, MANY_TOPICS = "orders", 3, 1000
 
 def describes(address, topic):
     """Whether a node responds to a Metadata request for the topic, or closes the connection instead."""
-    request = struct.pack(">hhihih", wire.METADATA, 1, 0, -1, 1, len(topic)) + topic.encode()
     try:
-        return bool(list(wire.ask(address, request)))
+        return bool(wire.metadata(address, topic))
     except (struct.error, ConnectionResetError):
         return False
 

@@ -13,6 +13,16 @@ use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
 };
 
+/// Whether a node that is cut off from its cluster is asked for leaders. It must close the connection:
+/// clients keep asking the same broker for as long as it responds, however outdated its response is.
+pub(super) fn needs_another_node(call: &Call, request: &RequestKind) -> bool {
+    let asks_for_leaders = match request {
+        RequestKind::Metadata(request) => request.topics.as_ref().is_none_or(|topics| !topics.is_empty()),
+        request => matches!(request, RequestKind::FindCoordinator(_)),
+    };
+    asks_for_leaders && call.broker.cluster.as_ref().is_some_and(|it| it.node.is_isolated())
+}
+
 /// The response to any request but those that a connection treats in a way of their own: produce, fetch, and
 /// saying who one is. None for a request that is not served.
 pub(crate) async fn answer(call: &Call, request: RequestKind) -> Option<ResponseKind> {

@@ -58,14 +58,6 @@ pub(super) fn only_looks(request: &RequestKind) -> bool {
     }
 }
 
-/// Clients keep asking the same broker for as long as it responds, however outdated its response is.
-fn asks_for_leaders(request: &RequestKind) -> bool {
-    match request {
-        RequestKind::Metadata(request) => request.topics.as_ref().is_none_or(|topics| !topics.is_empty()),
-        request => matches!(request, RequestKind::FindCoordinator(_)),
-    }
-}
-
 /// Answers a request when there is room for the answer. `frame` is all of it, as it came.
 pub(super) async fn answer(
     call: &Call,
@@ -75,7 +67,7 @@ pub(super) async fn answer(
     frame: Bytes,
     timed: Timed,
 ) -> Answer {
-    if call.broker.cluster.as_ref().is_some_and(|it| it.node.is_isolated()) && asks_for_leaders(&request) {
+    if dispatch::needs_another_node(call, &request) {
         let reason = "this node is cut off from its cluster, so the client must ask another";
         return Answer { close: Some(reason.to_owned()), ..Answer::default() };
     }

@@ -81,9 +81,11 @@ fn resize_internal(image: &Image) -> Vec<Request> {
     let is_internal = |key: PartitionKey| key.topic < PartitionKey::INTERNAL_TOPICS;
     let moves = plan_moves(image, |key| is_internal(key).then_some(wanted)).or_else(|_| {
         // Too few nodes are alive. Those take over from a node that is being removed; the rest can wait.
-        let mut live = image.clone();
+        let internal = image.partitions.iter().take_while(|(key, _)| is_internal(**key));
+        let partitions = internal.map(|(key, it)| (*key, it.clone())).collect();
+        let mut live = Image { nodes: image.nodes.clone(), partitions };
         live.nodes.retain(|id, node| !node.is_fenced && stays(id));
-        let must_move = |key| is_internal(key) && !image.partitions[&key].final_replicas().iter().all(stays);
+        let must_move = |key| !image.partitions[&key].final_replicas().iter().all(stays);
         plan_moves(&live, |key| must_move(key).then_some(live.nodes.len().clamp(1, wanted)))
     });
     moves.into_iter().flatten().map(|(key, target)| Request::Reassign(key, target)).collect()
