@@ -10,6 +10,7 @@
 //! | [`UringBackend`] | our own io_uring: the default |
 //! | [`BlockingBackend`] | `pwritev2`/`fdatasync` on the shard's thread: where io_uring is forbidden |
 //! | `GlommioBackend` | inside a glommio executor (feature `glommio`) |
+//! | [`MemoryBackend`] | files in memory, for a log that an object store makes durable |
 //! | [`sim::SimBackend`] | a deterministic disk in memory, with everything a power cut may do to it |
 //!
 //! [`Reactor`] turns a backend into futures and [`boot`] chooses a backend for this host.
@@ -26,6 +27,7 @@ pub mod device;
 pub mod extents;
 #[cfg(feature = "glommio")]
 pub mod glommio;
+mod in_memory;
 pub mod lock;
 pub mod memory;
 mod owner;
@@ -57,6 +59,7 @@ pub use backend::{
 };
 pub use blocking::BlockingBackend;
 pub use device::{Device, WriteCache};
+pub use in_memory::MemoryBackend;
 pub use lock::DirLock;
 pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
 pub use reactor::{Bell, Pending, Reactor};

@@ -5,7 +5,7 @@ mod contract;
 use std::time::Duration;
 
 use contract::{Case, parking, polling};
-use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, UringBackend};
+use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, MemoryBackend, UringBackend};
 
 fn uring_dsync(case: Case<UringBackend>) {
     parking(case, |root| UringBackend::open(root, CommitStrategy::Dsync));
@@ -43,6 +43,11 @@ fn blocking_blocking(case: Case<BlockingBackend>) {
     parking(case, |root| BlockingBackend::open(root, CommitStrategy::Blocking));
 }
 
+fn in_memory(case: Case<MemoryBackend>) {
+    parking(case, |_| MemoryBackend::new());
+}
+
+contract!(in_memory);
 contract!(uring_dsync);
 contract!(uring_write_then_sync);
 contract!(uring_hybrid);
@@ -56,6 +61,7 @@ contract!(blocking_blocking);
 mod real_time {
     use super::*;
 
+    contract!(@real_time in_memory);
     contract!(@real_time uring_dsync);
     contract!(@real_time uring_write_then_sync);
     contract!(@real_time uring_hybrid);

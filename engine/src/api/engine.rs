@@ -6,9 +6,10 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use thalweg_io::boot::{self, Chosen};
+use thalweg_io::boot::{self, BackendKind, Chosen};
 use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pin};
 
+use crate::api::in_memory;
 use crate::api::log::Log;
 use crate::api::partition::ShardLink;
 use crate::config::Config;
@@ -53,7 +54,7 @@ pub struct Engine {
     chosen: Chosen,
     commit: CommitChoice,
     // Last: let go of when the threads have ended.
-    _lock: Arc<DirLock>,
+    _lock: Option<Arc<DirLock>>,
 }
 
 struct Starting {
@@ -84,6 +85,24 @@ impl Engine {
     /// As [`open`](Self::open); [`OpenError::Io`] if there is no data directory.
     pub fn open_read_only(config: Config) -> Result<Engine, OpenError> {
         Engine::open_as(config, OpenMode::Read)
+    }
+
+    /// Opens an empty log of one shard in memory, and touches no file. **Nothing in it survives the
+    /// process**, whatever its tickets say. It is the buffer of the diskless mode in `thalweg-remote`.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn open_in_memory(mut config: Config) -> Result<Engine, OpenError> {
+        // There is no device to poll.
+        (config.shards, config.threads.poll_us) = (Some(1), 0);
+        config.validate()?;
+        let config = Arc::new(config);
+        let (thread, opened) = in_memory::start(&config)?;
+        let log = make_log(&config, std::slice::from_ref(&opened), next_joint(&[]))?;
+        let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
+        let (strategy, why) = (CommitStrategy::Blocking, "the log is in memory".to_owned());
+        let commit = CommitChoice { strategy, polls: false, why, profile: None };
+        Ok(Engine { log, threads: vec![thread], reports: vec![opened.report], chosen, commit, _lock: None })
     }
 
     fn open_as(mut config: Config, mode: OpenMode) -> Result<Engine, OpenError> {
@@ -162,7 +181,7 @@ impl Engine {
                 let reports = opened.into_iter().map(|opened| opened.report).collect();
                 settled.store(&config.data_dir);
                 let (threads, commit) = (threads.collect(), settled.choice);
-                Ok(Engine { log, threads, reports, chosen, commit, _lock: lock })
+                Ok(Engine { log, threads, reports, chosen, commit, _lock: Some(lock) })
             }
             Err(error) => {
                 // Shards that are open already hold the directory.

@@ -3,6 +3,7 @@
 pub(crate) mod engine;
 pub(crate) mod feed;
 pub(crate) mod fetching;
+mod in_memory;
 pub(crate) mod log;
 pub(crate) mod owned;
 pub(crate) mod partition;

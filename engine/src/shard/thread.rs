@@ -162,7 +162,7 @@ pub(crate) async fn finish_open<B: Backend>(
 }
 
 /// Turns until the engine is closed.
-fn live<B: Backend>(mut shard: Shard<B>) {
+pub(crate) fn live<B: Backend>(mut shard: Shard<B>) {
     loop {
         // Before the turn, which takes the step that winding down asks a task for: a shard that does
         // not poll would sleep on it until a timer of its own.

@@ -1,0 +1,39 @@
+//! Starts the one shard of an engine that has no directory.
+
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+use thalweg_io::{MemoryBackend, Reactor};
+
+use crate::config::Config;
+use crate::ids::ShardId;
+use crate::recovery::open::{OpenError, superblock};
+use crate::recovery::recover::{Recovering, ShardPlace};
+use crate::scheduler::Device;
+use crate::shard::thread::{Opened, finish_open, live};
+use crate::shard::turn::Shard;
+
+const SHARD: ShardId = ShardId(0);
+
+pub(super) fn start(config: &Arc<Config>) -> Result<(JoinHandle<()>, Opened), OpenError> {
+    let ((report, reported), for_thread) = (mpsc::channel(), config.clone());
+    let run = move || match open(&for_thread) {
+        Ok((shard, opened)) => report.send(Ok(opened)).map_or((), |()| live(shard)),
+        Err(error) => drop(report.send(Err(error))),
+    };
+    let spawned = std::thread::Builder::new().name("thalweg-memory".to_owned()).spawn(run);
+    let thread = spawned.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
+    Ok((thread, reported.recv().map_err(|_| OpenError::Thread { shard: SHARD })??))
+}
+
+fn open(config: &Arc<Config>) -> Result<(Shard<MemoryBackend>, Opened), OpenError> {
+    let backend = MemoryBackend::new();
+    let reactor =
+        Reactor::new(backend.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?);
+    let failed = |source| OpenError::Shard { shard: SHARD, source };
+    reactor.block_on(async {
+        let place = ShardPlace::new(SHARD, superblock(&reactor, config).await?);
+        let recovering = Recovering::read(&reactor, place, config.clone()).await.map_err(failed)?;
+        finish_open(&reactor, recovering, None, Device::new(), config).await.map_err(failed)
+    })
+}
