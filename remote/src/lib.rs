@@ -1,11 +1,14 @@
-//! Remote storage for the log: object stores, tiered storage and leases.
+//! Remote storage for the log: object stores, tiered storage, storage modes and leases.
 
 #![forbid(unsafe_code)]
 
 mod backoff;
 pub mod leases;
 mod memory;
+pub mod modes;
 pub mod store;
 mod stretches;
+mod threads;
 mod throttle;
 pub mod tier;
+mod wal;

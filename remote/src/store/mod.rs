@@ -10,6 +10,7 @@ mod listing;
 mod memory;
 mod multipart;
 mod name;
+mod prefixed;
 mod race;
 #[cfg(feature = "remote")]
 mod remote;
@@ -31,6 +32,7 @@ pub use self::memory::Memory;
 pub(crate) use self::multipart::parts_of;
 pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
+pub(crate) use self::prefixed::Prefixed;
 pub use self::race::{RaceReport, race};
 #[cfg(feature = "etcd")]
 pub(crate) use self::retrying::StatsRecorder;

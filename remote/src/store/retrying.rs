@@ -5,6 +5,7 @@ mod stats;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ pub struct RetryingStore {
     config: RetryConfig,
     permits: Semaphore,
     recorder: StatsRecorder<Operation>,
+    /// Sent and received.
+    bytes: [AtomicU64; 2],
     warnings: LogThrottle,
     /// Objects that were just created, and until when the store may fail to show them.
     recently_created: Mutex<BTreeMap<String, Instant>>,
@@ -66,7 +69,14 @@ impl RetryingStore {
         config.validate()?;
         let permits = Semaphore::new(config.requests_max as usize);
         let (recorder, warnings) = (StatsRecorder::default(), LogThrottle::default());
-        Ok(Self { store, config, permits, recorder, warnings, recently_created: Mutex::default() })
+        let (bytes, recently_created) = Default::default();
+        Ok(Self { store, config, permits, recorder, bytes, warnings, recently_created })
+    }
+
+    /// The store that it wraps.
+    #[must_use]
+    pub fn inner(&self) -> Arc<dyn ObjectStore> {
+        self.store.clone()
     }
 
     /// Latencies, failures and retries since the store was opened.
@@ -74,6 +84,17 @@ impl RetryingStore {
     pub fn stats(&self) -> StoreStats {
         let under_way = self.config.requests_max - self.permits.available_permits() as u32;
         StoreStats { operations: self.recorder.operations(), under_way }
+    }
+
+    /// The bytes of objects that were sent and received since the store was opened.
+    #[must_use]
+    pub fn bytes(&self) -> [u64; 2] {
+        self.bytes.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
+    fn received(&self, bytes: Bytes) -> Bytes {
+        self.bytes[1].fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        bytes
     }
 
     /// The former name of [`stats`](Self::stats).
@@ -191,6 +212,7 @@ impl ObjectStore for RetryingStore {
                 Box::pin(async move {
                     // Check before a retry, to avoid uploading an object that already exists.
                     if is_first || store.info(name).await?.is_none() {
+                        self.bytes[0].fetch_add(bytes.len() as u64, Ordering::Relaxed);
                         let created = store.create(name, bytes.clone()).await?;
                         if is_first || created == Created::Yes {
                             return Ok(created);
@@ -209,7 +231,8 @@ impl ObjectStore for RetryingStore {
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(self.retry(Request { operation: Operation::Get, name, bytes: None }, move |_| {
             Box::pin(async move {
-                self.store.get(name).await.map_err(|error| self.allow_for_visibility_lag(error))
+                let read = self.store.get(name).await.map(|bytes| self.received(bytes));
+                read.map_err(|error| self.allow_for_visibility_lag(error))
             })
         }))
     }
@@ -235,7 +258,8 @@ impl ObjectStore for RetryingStore {
         Box::pin(self.retry(Request { operation: Operation::GetRange, name, bytes }, move |_| {
             let range = range.clone();
             Box::pin(async move {
-                self.store.get_range(name, range).await.map_err(|error| self.allow_for_visibility_lag(error))
+                let read = self.store.get_range(name, range).await.map(|bytes| self.received(bytes));
+                read.map_err(|error| self.allow_for_visibility_lag(error))
             })
         }))
     }

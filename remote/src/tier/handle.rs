@@ -1,11 +1,11 @@
 //! The public handle, which starts, controls and stops tiered storage for one log.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
-use thalweg::{Log, Offset, Partition, PartitionId, Retention};
-use tokio::runtime::{Builder, Handle, Runtime};
+use thalweg::{LeaderEpoch, Log, Offset, Partition, PartitionId, Retention};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -14,12 +14,14 @@ use super::error::TierError;
 use super::manifest::lease::{LeaseTerms, UploadLease};
 use super::manifest::log::{ManifestLog, SharedCatalog};
 use super::read::limit::ReadLimit;
+use super::read::ranges;
 use super::read::reader::Reader;
 use super::roles::{Roles, publish};
 use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
 use super::worker::{Command, Job, Worker};
-use crate::store::ObjectStore;
+use crate::store::{ObjectStore, StoreError};
+use crate::threads::Threads;
 
 /// Commands that may wait for the worker.
 const COMMANDS_MAX: usize = 64;
@@ -139,6 +141,52 @@ impl Tier {
         self.shared.refreshes.load(std::sync::atomic::Ordering::Acquire)
     }
 
+    /// As [`start_shared`](Self::start_shared), but on the caller's runtime and clock.
+    #[cfg(test)]
+    pub(crate) async fn start_shared_within(
+        log: &Log,
+        store: Arc<dyn ObjectStore>,
+        config: TierConfig,
+        roles: Arc<dyn Roles>,
+    ) -> Result<Tier, StartError> {
+        let copy = Arc::new(crate::store::Memory::default());
+        Tier::begin(log.clone(), store, copy, config, Ownership::Shared(0, roles)).await
+    }
+
+    /// Reads the manifest again. It fails if another owner has taken the store.
+    pub(crate) async fn refresh(&self) -> Result<(), TierError> {
+        self.submit(Job::Refresh).await
+    }
+
+    /// Where each partition ends in the store, by name.
+    pub(crate) fn ends(&self) -> BTreeMap<String, Offset> {
+        self.catalog.read().partitions.values().map(|it| (it.meta.name.clone(), it.end())).collect()
+    }
+
+    /// Where each of a partition's runs ends.
+    pub(crate) fn run_ends(&self, partition: PartitionId) -> Vec<Offset> {
+        let catalog = self.catalog.read();
+        catalog.of_id(partition).iter().flat_map(|it| &it.runs).map(|it| it.run.end_offset).collect()
+    }
+
+    /// The leader epoch of the stored batch that ends at `end`, if there is one.
+    pub(crate) async fn epoch_before(
+        &self,
+        partition: PartitionId,
+        end: Offset,
+    ) -> Result<Option<LeaderEpoch>, StoreError> {
+        let found = {
+            let (catalog, last) = (self.catalog.read(), Offset(end.0.saturating_sub(1)));
+            let placed = catalog.locate(partition, thalweg::RemoteFrom::Offset(last));
+            placed.and_then(|placed| Some((placed.run, catalog.objects.get(&placed.file)?.meta)))
+        };
+        let Some((run, object)) = found else { return Ok(None) };
+        let index = ranges::index(&*self.store, &object, &run).await?;
+        let entry = Vec::from_iter(index.into_iter().find(|entry| entry.end_offset >= end));
+        let batches = ranges::batches(&*self.store, object.file, run.partition, &entry).await?;
+        Ok(batches.iter().find(|batch| batch.end_offset() == end).map(|batch| batch.header().leader_epoch))
+    }
+
     fn on_threads(
         log: &Log,
         starting: impl Future<Output = Result<Tier, StartError>> + Send + 'static,
@@ -151,7 +199,7 @@ impl Tier {
             .enable_all()
             .build()
             .map_err(StartError::Threads)?;
-        let (runtime, threads) = (runtime.handle().clone(), Threads(Some(runtime)));
+        let (runtime, threads) = (runtime.handle().clone(), Threads::new(runtime));
         Ok(Tier { _threads: Some(threads), ..run_on(&runtime, starting)? })
     }
 
@@ -314,20 +362,6 @@ impl Tier {
         match (sent, replied.await) {
             (Ok(()), Ok(done)) => done,
             _ => Err(TierError::Stopped),
-        }
-    }
-}
-
-/// Shuts the runtime down on drop. An interrupted upload leaves an unreferenced object.
-struct Threads(Option<Runtime>);
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        match self.0.take() {
-            // Blocking is not allowed inside the caller's runtime.
-            Some(runtime) if Handle::try_current().is_ok() => runtime.shutdown_background(),
-            Some(runtime) => runtime.shutdown_timeout(Duration::from_secs(1)),
-            None => {}
         }
     }
 }

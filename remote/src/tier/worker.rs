@@ -35,6 +35,8 @@ pub(crate) enum Job {
     Trim(PartitionId, Offset),
     /// Upload all flushed records, even if they are not due.
     Flush,
+    /// Read the manifest again, and check that this log may write it.
+    Refresh,
     /// Run the periodic maintenance jobs now.
     Maintenance,
     /// Merge small objects into as few as possible.
@@ -281,6 +283,11 @@ impl Worker {
         match job {
             Job::Trim(id, to) => self.trim(id, to).await,
             Job::Flush => self.flush().await,
+            Job::Refresh if self.shared.roles.is_some() => Ok(()),
+            Job::Refresh => {
+                self.take_ownership().await?;
+                self.manifest.check_owner().await
+            }
             Job::Maintenance => self.run_maintenance().await,
             Job::CompactObjects => self.compact_objects().await,
             Job::SingleObjects => self.make_singles().await,

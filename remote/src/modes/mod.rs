@@ -1,0 +1,28 @@
+//! Storage modes: each partition chooses where its records are committed.
+//!
+//! | Mode | [`WalBackend`] | [`SegmentBackend`] | [`BufferStrategy`] |
+//! |---|---|---|---|
+//! | local | the disk | the disk | [`WriteThrough`] |
+//! | hybrid | the disk, then the object WAL | the disk and the object store | [`Batching`] |
+//! | diskless | the object WAL | the object store | [`BatchingWithRing`] |
+//!
+//! Programs use [`ObjectLog`]. [`Storage`] is the factory below it, which the broker uses directly.
+
+mod components;
+mod mode;
+mod object_log;
+mod pending;
+mod registry;
+mod storage;
+mod table;
+
+pub use components::{Components, Durability, LocalSegments, SegmentBackend, WalBackend};
+pub use mode::{PartitionOptions, StorageMode};
+pub use object_log::{ObjectLog, ObjectLogConfig, ObjectPartition};
+pub use pending::Pending;
+pub use storage::{ModeStats, Storage, StorageConfig};
+pub use table::Table;
+
+pub use crate::wal::{
+    Batching, BatchingWithRing, BufferStrategy, WalError, WalLimits, WalPartition, WalStats, WriteThrough,
+};

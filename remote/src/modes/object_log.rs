@@ -1,0 +1,348 @@
+//! A log in an object store, for programs that embed it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use thalweg::{Batch, Config, Engine, Offset, ReadFrom, Reader, Retention};
+use tokio::runtime::Handle;
+
+use super::{
+    Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig, StorageMode, Table,
+};
+use crate::store::{ObjectStore, RetryConfig};
+use crate::tier::TierConfig;
+use crate::wal::{WalError, WalLimits};
+
+/// Its own folders keep a log apart from a broker that has the same store.
+const FOLDERS: [&str; 2] = ["embedded/hybrid", "embedded/diskless"];
+/// The partition that lists the others. They have an id after a slash in their names.
+const PARTITIONS: &str = "partitions";
+const KEYS: &str = "partition/";
+const NAME_BYTES_MAX: usize = 200;
+
+/// The settings of an [`ObjectLog`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ObjectLogConfig {
+    /// The directory of local and hybrid partitions. Default: none, which allows only diskless ones.
+    pub data_dir: Option<PathBuf>,
+    /// The engine's settings, other than its directory.
+    pub engine: Config,
+    /// Timeouts and retries of requests to the store.
+    pub requests: RetryConfig,
+    /// How WAL objects are merged into segments, and how those are cached.
+    pub tier: TierConfig,
+    /// The bounds of memory and of recovery.
+    pub limits: WalLimits,
+    /// How long an append or another change waits for the store. Default: 30 s.
+    pub timeout: Duration,
+}
+
+impl Default for ObjectLogConfig {
+    fn default() -> ObjectLogConfig {
+        let (engine, requests, tier, limits) = Default::default();
+        ObjectLogConfig { data_dir: None, engine, requests, tier, limits, timeout: Duration::from_secs(30) }
+    }
+}
+
+/// A partition's entry in the table.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    /// Tells its records from those of a deleted partition of the same name.
+    id: u64,
+    mode: StorageMode,
+    retention: Retention,
+}
+
+impl Entry {
+    fn stored_name(&self, name: &str) -> String {
+        format!("{name}/{:016x}", self.id)
+    }
+}
+
+struct Known {
+    entry: Entry,
+    open: Option<ObjectPartition>,
+}
+
+struct Inner {
+    table: Table,
+    partitions: Mutex<BTreeMap<String, Known>>,
+    /// One partition is opened or deleted at a time.
+    changing: tokio::sync::Mutex<()>,
+    timeout: Duration,
+}
+
+/// A log whose partitions commit to an object store, each in its own [`StorageMode`].
+///
+/// One process writes a log at a time: opening it fences the previous one. It works on its own threads, and
+/// needs no async runtime. Dropping it ends it as a crash would, and keeps all that was acknowledged.
+///
+/// ```
+/// use std::sync::Arc;
+/// use thalweg::ReadFrom;
+/// use thalweg_remote::modes::{ObjectLog, ObjectLogConfig, PartitionOptions, StorageMode};
+///
+/// let bucket = Arc::new(thalweg_remote::store::Memory::default());
+/// let diskless = PartitionOptions::new(StorageMode::Diskless);
+///
+/// let log = ObjectLog::open(bucket.clone(), ObjectLogConfig::default())?;
+/// log.partition("orders", diskless).wait()?.append("order 1").wait()?;
+/// drop(log);
+///
+/// let log = ObjectLog::open(bucket, ObjectLogConfig::default())?;
+/// let orders = log.partition("orders", diskless).wait()?;
+/// assert_eq!(orders.read(ReadFrom::Earliest).to_end().records().count(), 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct ObjectLog {
+    inner: Arc<Inner>,
+    runtime: Handle,
+    storage: Arc<Storage>,
+    /// Last: it is closed after all that uses it.
+    disk: Option<Engine>,
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, WalError>>) -> Result<T, WalError> {
+    tokio::time::timeout(limit, work).await.unwrap_or(Err(WalError::Timeout))
+}
+
+impl ObjectLog {
+    /// Opens the log in `store`, or starts one there. It blocks while it fences the previous writer and reads
+    /// the list of partitions. The log adds its own retries to `store`.
+    ///
+    /// # Errors
+    /// [`WalError`].
+    pub fn open(store: Arc<dyn ObjectStore>, config: ObjectLogConfig) -> Result<ObjectLog, WalError> {
+        let ObjectLogConfig { data_dir, engine, requests, tier, limits, timeout } = config;
+        let disk = data_dir.map(|data_dir| Engine::open(Config { data_dir, ..engine.clone() })).transpose();
+        let disk = disk.map_err(|error| WalError::Invalid(error.to_string()))?;
+        let storage = Arc::new(Storage::new(StorageConfig {
+            folders: FOLDERS.map(str::to_owned),
+            disk: disk.as_ref().map(|engine| engine.log().clone()),
+            requests,
+            tier,
+            limits,
+            engine,
+            ..StorageConfig::new(store)
+        }));
+        let (runtime, opener) = (storage.runtime()?.clone(), storage.clone());
+        let table = Pending::spawn(&runtime, async move { Table::open(&opener, PARTITIONS).await }).wait()?;
+        let mut partitions = BTreeMap::new();
+        for (key, value) in table.values() {
+            let entry = serde_json::from_slice::<Entry>(&value).ok().zip(key.strip_prefix(KEYS));
+            let unknown = || WalError::Invalid(format!("the log's key {key:?} is from a newer version"));
+            let (entry, name) = entry.ok_or_else(unknown)?;
+            let options =
+                PartitionOptions { retention: entry.retention, ..PartitionOptions::new(entry.mode) };
+            storage.register(&entry.stored_name(name), &options);
+            partitions.insert(name.to_owned(), Known { entry, open: None });
+        }
+        storage.set_complete();
+        let inner = Inner { table, partitions: partitions.into(), changing: Default::default(), timeout };
+        let log = ObjectLog { inner: Arc::new(inner), runtime, storage, disk };
+        log.open_all().wait().map(|()| log)
+    }
+
+    /// WAL objects are merged only from open partitions.
+    fn open_all(&self) -> Pending<()> {
+        let (inner, storage, has_disk) = (self.inner.clone(), self.storage.clone(), self.disk.is_some());
+        Pending::spawn(&self.runtime, async move {
+            let all =
+                Vec::from_iter(inner.partitions().iter().map(|(name, it)| (name.clone(), it.entry.clone())));
+            let usable = all.iter().filter(|(_, entry)| has_disk || entry.mode == StorageMode::Diskless);
+            let (inner, storage) = (&inner, &storage);
+            let opening = Vec::from_iter(usable.map(|(name, entry)| async move {
+                let options =
+                    PartitionOptions { retention: entry.retention, ..PartitionOptions::new(entry.mode) };
+                inner.open(storage, name, entry.clone(), &options).await
+            }));
+            try_join_all(opening).await.map(drop)
+        })
+    }
+
+    /// Opens a partition, and creates it if it does not exist. The options apply from now on.
+    ///
+    /// # Errors
+    /// [`WalError::Invalid`] if it exists in another mode, and others.
+    pub fn partition(&self, name: &str, options: PartitionOptions) -> Pending<ObjectPartition> {
+        let (inner, storage, name) = (self.inner.clone(), self.storage.clone(), name.to_owned());
+        let has_disk = self.disk.is_some();
+        let opening = async move {
+            let _changing = inner.changing.lock().await;
+            let before = inner.partitions().get(&name).map(|it| (it.entry.clone(), it.open.clone()));
+            check(&name, &options, before.as_ref().map(|(entry, _)| entry), has_disk)?;
+            let id =
+                before.as_ref().map_or_else(|| uuid::Uuid::new_v4().as_u64_pair().1, |(entry, _)| entry.id);
+            let entry = Entry { id, mode: options.mode, retention: options.retention };
+            if before.as_ref().is_none_or(|(before, _)| *before != entry) {
+                let value = serde_json::to_vec(&entry).expect("an entry serializes to JSON");
+                inner.table.write(vec![(format!("{KEYS}{name}"), Some(value.into()))]).await?;
+            }
+            storage.register(&entry.stored_name(&name), &options);
+            let open = before.and_then(|(_, open)| open);
+            inner.partitions().insert(name.clone(), Known { entry: entry.clone(), open: open.clone() });
+            match open.and_then(|open| Some((open.components.object_wal.clone()?, open))) {
+                Some((wal, open)) => storage.configure(&wal, &options).await.map(|()| open),
+                None => inner.open(&storage, &name, entry, &options).await,
+            }
+        };
+        Pending::spawn(&self.runtime, within(self.inner.timeout, opening))
+    }
+
+    /// The names of all partitions, with their modes.
+    #[must_use]
+    pub fn partitions(&self) -> Vec<(String, StorageMode)> {
+        self.inner.partitions().iter().map(|(name, known)| (name.clone(), known.entry.mode)).collect()
+    }
+
+    /// Deletes a partition with its records, if it exists.
+    pub fn delete(&self, name: &str) -> Pending<()> {
+        let (inner, storage, name) = (self.inner.clone(), self.storage.clone(), name.to_owned());
+        let deleting = async move {
+            let _changing = inner.changing.lock().await;
+            if inner.partitions().contains_key(&name) {
+                inner.table.write(vec![(format!("{KEYS}{name}"), None)]).await?;
+            }
+            let Some(Known { entry, open }) = inner.partitions().remove(&name) else { return Ok(()) };
+            let wal = open.and_then(|open| open.components.object_wal);
+            storage.delete(&entry.stored_name(&name), entry.mode, wal.as_ref()).await
+        };
+        Pending::spawn(&self.runtime, within(self.inner.timeout, deleting))
+    }
+
+    /// The counters of the modes that are in use.
+    #[must_use]
+    pub fn stats(&self) -> Vec<ModeStats> {
+        self.storage.stats()
+    }
+
+    /// Commits all appends, and merges the WAL objects so that the next start is quick. It blocks.
+    ///
+    /// # Errors
+    /// [`WalError`]: appends that were not acknowledged may be lost.
+    pub fn close(self) -> Result<(), WalError> {
+        let (inner, storage) = (self.inner.clone(), self.storage.clone());
+        let closing = async move {
+            let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
+            let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
+            flushed.into_iter().collect::<Result<(), _>>()?;
+            storage.merge().await
+        };
+        Pending::spawn(&self.runtime, within(self.inner.timeout, closing)).wait()
+    }
+}
+
+fn check(
+    name: &str,
+    options: &PartitionOptions,
+    before: Option<&Entry>,
+    has_disk: bool,
+) -> Result<(), WalError> {
+    let (mode, existing) = (options.mode, before.map(|entry| entry.mode));
+    Err(WalError::Invalid(
+        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+            format!(
+                "a partition's name must have 1 to {NAME_BYTES_MAX} bytes and no control characters: {name:?}"
+            )
+        } else if let Some(existing) = existing.filter(|existing| *existing != mode) {
+            format!("partition {name:?} is {existing}, and its mode cannot change to {mode}")
+        } else if mode != StorageMode::Diskless && !has_disk {
+            format!("partition {name:?} cannot be {mode}: set the log's data_dir")
+        } else if options.disk.compact {
+            format!("partition {name:?} cannot be compacted: use the engine directly for that")
+        } else {
+            return Ok(());
+        },
+    ))
+}
+
+impl Inner {
+    fn partitions(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
+        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn open(
+        &self,
+        storage: &Storage,
+        name: &str,
+        entry: Entry,
+        options: &PartitionOptions,
+    ) -> Result<ObjectPartition, WalError> {
+        let components = storage.open(&entry.stored_name(name), options).await?;
+        let open = ObjectPartition { components, runtime: Handle::current(), timeout: self.timeout };
+        self.partitions().insert(name.to_owned(), Known { entry, open: Some(open.clone()) });
+        Ok(open)
+    }
+}
+
+/// A partition of an [`ObjectLog`]. Cheap to clone. It works until its log is closed.
+#[derive(Clone)]
+pub struct ObjectPartition {
+    components: Components,
+    runtime: Handle,
+    timeout: Duration,
+}
+
+impl std::fmt::Debug for ObjectPartition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ObjectPartition").field(&self.components.wal.partition().name()).finish()
+    }
+}
+
+impl ObjectPartition {
+    fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, WalError>> + Send + 'static,
+    ) -> Pending<T> {
+        Pending::spawn(&self.runtime, within(self.timeout, work))
+    }
+
+    /// Appends a record or a batch, in the order of the calls. It resolves to the offsets when they are
+    /// committed. Keep many in flight: they share an object.
+    ///
+    /// # Errors
+    /// [`WalError::Full`] if too many are in flight: wait until the partition is [`ready`](Self::ready). After
+    /// [`WalError::Timeout`] or [`WalError::Fenced`], the records may or may not be committed.
+    pub fn append(&self, batch: impl Into<Batch>) -> Pending<Range<Offset>> {
+        self.append_until(batch, Durability::Committed)
+    }
+
+    /// As [`append`](Self::append), with a choice of what to wait for.
+    pub fn append_until(&self, batch: impl Into<Batch>, until: Durability) -> Pending<Range<Offset>> {
+        self.run(self.components.wal.append(batch.into(), until))
+    }
+
+    /// Resolves when the buffer has room, or when the store has stalled and appends fail at once.
+    pub fn ready(&self) -> Pending<()> {
+        let wal = self.components.wal.clone();
+        self.run(async move {
+            wal.ready().await;
+            Ok(())
+        })
+    }
+
+    /// Commits the earlier appends without waiting for their batch timeout.
+    pub fn flush(&self) -> Pending<()> {
+        let wal = self.components.wal.clone();
+        self.run(async move { wal.flush().await })
+    }
+
+    /// Reads committed records, from the engine or from the store.
+    #[must_use]
+    pub fn read(&self, from: ReadFrom) -> Reader {
+        self.components.wal.partition().read(from)
+    }
+
+    /// Removes the records below `to`, for good.
+    pub fn trim(&self, to: Offset) -> Pending<()> {
+        let Components { wal, segments, .. } = self.components.clone();
+        self.run(async move { segments.trim(wal.partition(), to).await })
+    }
+}

@@ -1,0 +1,58 @@
+//! The result of an [`ObjectLog`](super::ObjectLog)'s operation, for async and for blocking programs.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use crate::wal::WalError;
+
+/// An operation that has started. Await it in any runtime, or [`wait`](Self::wait) for it. Dropping it only
+/// forgets the result.
+#[must_use = "the operation has succeeded only when this resolves without an error"]
+#[derive(Debug)]
+pub struct Pending<T>(JoinHandle<Result<T, WalError>>);
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+impl<T: Send + 'static> Pending<T> {
+    pub(super) fn spawn(
+        on: &Handle,
+        work: impl Future<Output = Result<T, WalError>> + Send + 'static,
+    ) -> Self {
+        Pending(on.spawn(work))
+    }
+
+    /// Blocks until it has ended.
+    ///
+    /// # Errors
+    /// Those of the operation.
+    pub fn wait(mut self) -> Result<T, WalError> {
+        let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+        loop {
+            // Inside a tokio task, an exhausted budget would keep the result from ever being seen.
+            let mut polled = tokio::task::unconstrained(&mut self);
+            match Pin::new(&mut polled).poll(&mut Context::from_waker(&waker)) {
+                Poll::Ready(result) => return result,
+                Poll::Pending => std::thread::park(),
+            }
+        }
+    }
+}
+
+impl<T> Future for Pending<T> {
+    type Output = Result<T, WalError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(context).map(|joined| joined.unwrap_or(Err(WalError::Closed)))
+    }
+}

@@ -1,0 +1,419 @@
+//! The factory that opens partitions in their mode. It starts what a mode needs when that is first used.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+use thalweg::{Config, Engine, LeaderEpoch, Log, Offset};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::task::spawn_blocking;
+
+use super::components::{Components, LocalSegments};
+use super::registry::Registry;
+use super::{PartitionOptions, StorageMode};
+use crate::store::{Memory, ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats};
+use crate::threads::Threads;
+use crate::tier::{Roles, StartError, Tier, TierConfig, TierStatus};
+use crate::wal::{Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
+
+/// Threads for the WALs' uploads. Unlike those of tiered storage they keep their priority, because producers
+/// wait for them.
+const THREADS: usize = 2;
+/// Partitions whose last records are read into the cache at once.
+const WARMING_MAX: usize = 4;
+/// The owner in the manifests that [`Storage`] starts. The WAL's claims keep other processes out.
+const MANIFEST_OWNER: u128 = 1;
+
+/// What a [`Storage`] works with.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct StorageConfig {
+    /// The object store, without retries.
+    pub store: Arc<dyn ObjectStore>,
+    /// Each WAL and each tier that the storage starts has its own request slots.
+    pub requests: RetryConfig,
+    /// For the tiers that it starts.
+    pub tier: TierConfig,
+    /// For each WAL.
+    pub limits: WalLimits,
+    /// The folders of the store for hybrid and for diskless partitions. Default: its root, and `diskless`.
+    pub folders: [String; 2],
+    /// The log of local and hybrid partitions, if there is a disk.
+    pub disk: Option<Log>,
+    /// That log's tiered storage in the first folder, if the caller runs it.
+    pub disk_tier: Option<Arc<Tier>>,
+    /// The engine in memory takes its limits and batch format from here.
+    pub engine: Config,
+    /// The log of diskless partitions, if the caller has [opened it](Storage::open_memory_engine).
+    pub memory: Option<Log>,
+    /// For a node of a cluster. Otherwise this process takes the store over, and is its only writer.
+    pub roles: Option<Arc<dyn Roles>>,
+}
+
+impl StorageConfig {
+    /// The defaults, without a disk.
+    #[must_use]
+    pub fn new(store: Arc<dyn ObjectStore>) -> StorageConfig {
+        let (requests, tier, limits, engine) = Default::default();
+        let (folders, disk, disk_tier) = ([String::new(), "diskless".to_owned()], None, None);
+        StorageConfig {
+            store,
+            requests,
+            tier,
+            limits,
+            folders,
+            disk,
+            disk_tier,
+            engine,
+            memory: None,
+            roles: None,
+        }
+    }
+}
+
+/// The counters of one mode.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ModeStats {
+    /// Hybrid or diskless.
+    pub mode: StorageMode,
+    /// Its object WAL.
+    pub wal: WalStats,
+    /// The WAL's requests.
+    pub wal_requests: StoreStats,
+    /// The bytes that the WAL has sent and received.
+    pub wal_bytes: [u64; 2],
+    /// The tier that merges its WAL objects.
+    pub tier: TierStatus,
+    /// That tier's requests and bytes, unless the caller runs it.
+    pub tier_requests: Option<(StoreStats, [u64; 2])>,
+}
+
+/// The WAL of one mode, and the log that it commits.
+struct Started {
+    wal: Arc<Wal>,
+    log: Log,
+    wal_requests: Arc<RetryingStore>,
+    tier_requests: Option<Arc<RetryingStore>>,
+}
+
+#[derive(Default)]
+struct Mode {
+    registry: Arc<Registry>,
+    started: OnceCell<Started>,
+}
+
+struct Inner {
+    config: StorageConfig,
+    /// Hybrid, then diskless.
+    modes: [Mode; 2],
+    warming: Arc<Semaphore>,
+    memory: OnceCell<Engine>,
+}
+
+/// Opens partitions in any storage mode. Its futures need a tokio runtime. Dropping it stops the WALs as a
+/// crash would.
+pub struct Storage {
+    inner: Arc<Inner>,
+    threads: OnceLock<Result<(Handle, Threads), WalError>>,
+}
+
+fn invalid(error: impl ToString) -> WalError {
+    WalError::Invalid(error.to_string())
+}
+
+fn index(mode: StorageMode) -> usize {
+    usize::from(mode == StorageMode::Diskless)
+}
+
+impl Storage {
+    /// Starts nothing yet, and sends no request.
+    #[must_use]
+    pub fn new(config: StorageConfig) -> Storage {
+        let (modes, warming) = (Default::default(), Arc::new(Semaphore::new(WARMING_MAX)));
+        let inner = Arc::new(Inner { config, modes, warming, memory: OnceCell::new() });
+        Storage { inner, threads: OnceLock::new() }
+    }
+
+    /// Opens an engine for diskless partitions, with the limits and the batch format of `like`.
+    ///
+    /// # Errors
+    /// [`thalweg::OpenError`].
+    pub fn open_memory_engine(like: &Config) -> Result<Engine, thalweg::OpenError> {
+        let mut config =
+            Config { limits: like.limits.clone(), opaque: like.opaque.clone(), ..Config::default() };
+        // Its files are as fast as its cache, and the ring drops its segments in order.
+        (config.group.in_flight_max, config.segment.seal_files_max) = (1, 1);
+        (config.segment.run_bytes_min, config.segment.live_percent_min) = (0, 0);
+        config.cache.bytes = config.cache_bytes_min().max(16 << 20);
+        config.wal.file_bytes =
+            (u64::from(like.limits.batch_bytes_max) + (4 << 20)).next_multiple_of(1 << 20);
+        Engine::open_in_memory(config)
+    }
+
+    pub(super) fn batch_bytes_max(&self) -> u32 {
+        self.inner.config.engine.limits.batch_bytes_max
+    }
+
+    pub(super) fn runtime(&self) -> Result<&Handle, WalError> {
+        let start = || {
+            let built = Builder::new_multi_thread()
+                .worker_threads(THREADS)
+                .thread_name("thalweg-wal")
+                .enable_all()
+                .build();
+            let runtime =
+                built.map_err(|error| invalid(format!("cannot start the WAL's threads: {error}")))?;
+            Ok((runtime.handle().clone(), Threads::new(runtime)))
+        };
+        self.threads.get_or_init(start).as_ref().map(|(handle, _)| handle).map_err(WalError::clone)
+    }
+
+    /// Starts the WAL of a mode, unless it runs or the mode is local.
+    ///
+    /// # Errors
+    /// [`WalError`]. A later call tries again.
+    pub async fn start(&self, mode: StorageMode) -> Result<(), WalError> {
+        if mode == StorageMode::Local { Ok(()) } else { self.started(mode).await.map(drop) }
+    }
+
+    async fn started(&self, mode: StorageMode) -> Result<&Started, WalError> {
+        let (cell, inner) = (&self.inner.modes[index(mode)].started, self.inner.clone());
+        if !cell.initialized() {
+            // The WAL's tasks and connections belong to the runtime that starts it.
+            let starting = self.runtime()?.spawn(async move {
+                inner.modes[index(mode)].started.get_or_try_init(|| inner.start(mode)).await.map(drop)
+            });
+            starting.await.map_err(|_| WalError::Closed)??;
+        }
+        cell.get().ok_or(WalError::Closed)
+    }
+
+    /// Says that a partition exists. An exclusive owner does so for each before it opens it, and then calls
+    /// [`set_complete`](Self::set_complete).
+    pub fn register(&self, name: &str, options: &PartitionOptions) {
+        if options.mode != StorageMode::Local && self.inner.config.roles.is_none() {
+            self.inner.modes[index(options.mode)]
+                .registry
+                .partitions()
+                .insert(name.into(), options.retention);
+        }
+    }
+
+    /// From now on, the records of partitions that are not registered are deleted from the store.
+    pub fn set_complete(&self) {
+        self.inner.modes.iter().for_each(|mode| mode.registry.is_complete.store(true, Ordering::Release));
+    }
+
+    /// Opens or creates a partition, with the components of its mode. A deleted partition's name must not be
+    /// used again.
+    ///
+    /// # Errors
+    /// [`WalError`].
+    pub async fn open(&self, name: &str, options: &PartitionOptions) -> Result<Components, WalError> {
+        let buffer = options.buffer();
+        if options.mode != StorageMode::Local {
+            let wal = self.attach(name, options, None).await?;
+            let (segments, object_wal) = (wal.tier().clone(), Some(wal.clone()));
+            return Ok(Components { wal: Arc::new(wal), segments, buffer, object_wal });
+        }
+        let partition = open_or_create(self.inner.disk()?, name, options).await?;
+        Ok(Components {
+            wal: Arc::new(partition),
+            segments: Arc::new(LocalSegments),
+            buffer,
+            object_wal: None,
+        })
+    }
+
+    /// Opens or creates a hybrid or diskless partition, and takes it over from its earlier writers. In a
+    /// cluster, `epoch` must be its leader epoch. Without one, each start of the process is a new epoch.
+    ///
+    /// # Errors
+    /// [`WalError::Fenced`] if another process has a later epoch, and others.
+    pub async fn attach(
+        &self,
+        name: &str,
+        options: &PartitionOptions,
+        epoch: Option<LeaderEpoch>,
+    ) -> Result<WalPartition, WalError> {
+        let Started { wal, log, .. } = self.started(options.mode).await?;
+        let replica = open_or_create(log, name, options).await?.to_replica().await?;
+        wal.tier().retain(replica.partition().id(), options.retention);
+        let (epoch, is_on_disk) = (epoch.unwrap_or(wal.generation()), options.mode == StorageMode::Hybrid);
+        let partition = wal.attach(replica, epoch, options.buffer(), is_on_disk).await?;
+        self.warm(&partition);
+        Ok(partition)
+    }
+
+    /// Reads the last merged records into the cache, unless the engine has them: consumers resume there.
+    fn warm(&self, partition: &WalPartition) {
+        let (marks, log) = (partition.watermarks(), partition.partition().clone());
+        if let Ok(runtime) = self.runtime()
+            && marks.log_start() < marks.local_start()
+            && partition.merged_end() == Some(marks.local_start())
+        {
+            let (warming, last) = (self.inner.warming.clone(), Offset(marks.local_start().0 - 1));
+            runtime.spawn(async move {
+                let _permit = warming.acquire().await;
+                drop(log.fetch(last, thalweg::FetchOptions::default()).await);
+            });
+        }
+    }
+
+    /// Changes the options of an open partition, other than its mode.
+    ///
+    /// # Errors
+    /// [`WalError::Engine`].
+    pub async fn configure(
+        &self,
+        partition: &WalPartition,
+        options: &PartitionOptions,
+    ) -> Result<(), WalError> {
+        partition.set_buffer(options.buffer());
+        partition.tier().retain(partition.partition().id(), options.retention);
+        Ok(partition.partition().configure(options.in_engine()).await.map(drop)?)
+    }
+
+    /// Deletes a partition. Its records leave the store in the background.
+    ///
+    /// # Errors
+    /// [`WalError::Engine`].
+    pub async fn delete(
+        &self,
+        name: &str,
+        mode: StorageMode,
+        open: Option<&WalPartition>,
+    ) -> Result<(), WalError> {
+        open.into_iter().for_each(Wal::discard);
+        self.inner.modes[index(mode)].registry.partitions().remove(name);
+        self.drop_local_copy(name, mode).await
+    }
+
+    /// Removes a partition from the engine, because another node has taken it over.
+    ///
+    /// # Errors
+    /// [`WalError::Engine`].
+    pub async fn drop_local_copy(&self, name: &str, mode: StorageMode) -> Result<(), WalError> {
+        let log = match mode {
+            StorageMode::Diskless => self.inner.modes[index(mode)].started.get().map(|it| &it.log),
+            _ => self.inner.config.disk.as_ref(),
+        };
+        if let Some(Ok(deleting)) = log.map(|log| log.start_delete(name)) {
+            deleting.await?;
+        }
+        Ok(())
+    }
+
+    /// Merges all committed records into segments, so that the next start has less to read.
+    ///
+    /// # Errors
+    /// [`WalError`]. Nothing is lost.
+    pub async fn merge(&self) -> Result<(), WalError> {
+        for started in self.inner.modes.iter().filter_map(|mode| mode.started.get()) {
+            started.wal.tier().flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Resolves when another process has taken over the WAL of a mode that has started.
+    pub async fn fenced(&self, mode: StorageMode) {
+        match self.inner.modes[index(mode)].started.get() {
+            Some(started) => started.wal.fenced().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The counters of the modes that have started.
+    #[must_use]
+    pub fn stats(&self) -> Vec<ModeStats> {
+        let stats = |mode: StorageMode| {
+            let Started { wal, wal_requests, tier_requests, .. } =
+                self.inner.modes[index(mode)].started.get()?;
+            Some(ModeStats {
+                mode,
+                wal: wal.stats(),
+                wal_requests: wal_requests.stats(),
+                wal_bytes: wal_requests.bytes(),
+                tier: wal.tier().status(),
+                tier_requests: tier_requests.as_ref().map(|store| (store.stats(), store.bytes())),
+            })
+        };
+        [StorageMode::Hybrid, StorageMode::Diskless].into_iter().filter_map(stats).collect()
+    }
+}
+
+async fn open_or_create(
+    log: &Log,
+    name: &str,
+    options: &PartitionOptions,
+) -> Result<thalweg::Partition, WalError> {
+    let config = options.in_engine();
+    let Ok(partition) = log.partition(name) else { return Ok(log.start_create(name, config).await?) };
+    if partition.describe().await.is_some_and(|info| info.config != config) {
+        partition.configure(config).await?;
+    }
+    Ok(partition)
+}
+
+impl Inner {
+    fn disk(&self) -> Result<&Log, WalError> {
+        self.config.disk.as_ref().ok_or_else(|| invalid("local and hybrid partitions need a data directory"))
+    }
+
+    async fn memory(&self) -> Result<&Log, WalError> {
+        if let Some(log) = &self.config.memory {
+            return Ok(log);
+        }
+        let like = self.config.engine.clone();
+        let open = || async {
+            let opening = spawn_blocking(move || Storage::open_memory_engine(&like));
+            opening.await.map_err(|_| WalError::Closed)?.map_err(invalid)
+        };
+        Ok(self.memory.get_or_try_init(open).await?.log())
+    }
+
+    /// The folder of a mode, with request slots of its own.
+    fn store(&self, mode: StorageMode) -> Result<(Arc<RetryingStore>, Arc<dyn ObjectStore>), WalError> {
+        let store = RetryingStore::new(self.config.store.clone(), self.config.requests.clone());
+        let store = Arc::new(store.map_err(invalid)?);
+        Ok((store.clone(), Prefixed::wrap(store, &self.config.folders[index(mode)])))
+    }
+
+    async fn start(&self, mode: StorageMode) -> Result<Started, WalError> {
+        let (config, registry) = (&self.config, &self.modes[index(mode)].registry);
+        let roles = config.roles.clone().unwrap_or_else(|| registry.clone());
+        // A directory whose store has been recovered elsewhere must not take it back.
+        if let Some(tier) = &config.disk_tier {
+            tier.refresh().await?;
+        }
+        let log = if mode == StorageMode::Hybrid { self.disk()? } else { self.memory().await? }.clone();
+        let (tier, tier_requests) = match config.disk_tier.clone().filter(|_| mode == StorageMode::Hybrid) {
+            Some(tier) => (tier, None),
+            None => {
+                let (requests, store) = self.store(mode)?;
+                (start_tier(log.clone(), store, config.tier.clone(), roles.clone()).await?, Some(requests))
+            }
+        };
+        let ownership = if config.roles.is_some() { Ownership::Shared } else { Ownership::Exclusive };
+        let (wal_requests, store) = self.store(mode)?;
+        let wal = Arc::new(Wal::open(store, tier, roles, ownership, config.limits).await?);
+        registry.wal.get_or_init(|| Arc::downgrade(&wal));
+        Ok(Started { wal, log, wal_requests, tier_requests })
+    }
+}
+
+async fn start_tier(
+    log: Log,
+    store: Arc<dyn ObjectStore>,
+    config: TierConfig,
+    roles: Arc<dyn Roles>,
+) -> Result<Arc<Tier>, WalError> {
+    let copy = Arc::new(Memory::default());
+    match spawn_blocking(move || Tier::start_shared(&log, store, copy, config, MANIFEST_OWNER, roles)).await {
+        Ok(Ok(tier)) => Ok(Arc::new(tier)),
+        Ok(Err(StartError::Tier(error))) => Err(error.into()),
+        Ok(Err(error)) => Err(invalid(error)),
+        Err(_) => Err(WalError::Closed),
+    }
+}

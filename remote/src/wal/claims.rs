@@ -1,0 +1,152 @@
+//! Claims: which streams may hold records of which partition, and in which epoch.
+//!
+//! A claim is deleted only when a later one supersedes it or its partitions are gone, so a process with an
+//! outdated epoch always finds one that refuses it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use thalweg::LeaderEpoch;
+
+use super::WalError;
+use super::fence::{download, until_consistent};
+use super::format::{CLAIMS, Claimed, StreamId, decode_claim, encode_claim};
+use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
+
+/// No partition has this name. An exclusive owner claims it, for all of them.
+const ALL: &str = "";
+/// A stream with this many claims is replaced, to keep the listing short.
+const CLAIMS_PER_STREAM_MAX: u32 = 64;
+
+pub(super) struct Claims {
+    /// The stream that this process writes.
+    own: StreamId,
+    /// Claims that it has made for that stream.
+    made: u32,
+    /// That of an exclusive owner's claim.
+    generation: Option<LeaderEpoch>,
+    /// By object name, as of the last listing.
+    known: BTreeMap<String, (StreamId, Claimed)>,
+}
+
+/// A stream of another process, or an earlier one of this.
+pub(super) struct OtherStream {
+    pub id: StreamId,
+    /// The objects of its claims.
+    pub objects: Vec<String>,
+    /// The partitions for which it has the latest claim.
+    pub current: Vec<String>,
+}
+
+impl Claims {
+    pub(super) fn new(own: StreamId) -> Claims {
+        Claims { own, made: 0, generation: None, known: BTreeMap::new() }
+    }
+
+    pub(super) fn own(&self) -> StreamId {
+        self.own
+    }
+
+    pub(super) fn has_too_many(&self) -> bool {
+        self.made > CLAIMS_PER_STREAM_MAX
+    }
+
+    /// Moves on to a new stream, which has no claim yet.
+    pub(super) fn next_stream(&mut self) {
+        (self.own.number, self.made) = (self.own.number + 1, 0);
+    }
+
+    pub(super) async fn refresh(&mut self, store: &dyn ObjectStore) -> Result<(), StoreError> {
+        let known = &self.known;
+        let list = || async move {
+            let listed = store.list(CLAIMS, "", usize::MAX).await?.into_iter().map(|info| info.name);
+            let listed =
+                BTreeMap::from_iter(listed.filter_map(|it| Some((it.clone(), StreamId::of_claim(&it)?))));
+            let new =
+                Vec::from_iter(listed.clone().into_iter().filter(|(name, _)| !known.contains_key(name)));
+            let reads = stream::iter(new).map(|(name, id)| async move {
+                download(store, &name, None, decode_claim).await.map(|claimed| (name, (id, claimed)))
+            });
+            Ok(Some((listed, reads.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<Vec<_>>().await?)))
+        };
+        let (listed, new) = until_consistent(store, CLAIMS, list).await?;
+        self.known.retain(|name, _| listed.contains_key(name));
+        self.known.extend(new);
+        Ok(())
+    }
+
+    /// Claims partitions for the own stream, and then reads the claims of all others.
+    pub(super) async fn claim(
+        &mut self,
+        store: &dyn ObjectStore,
+        claimed: Claimed,
+    ) -> Result<(), StoreError> {
+        let name = self.own.claim(self.made);
+        self.made += 1;
+        // Only this process uses the name, so an object that exists is this claim.
+        store.create(&name, encode_claim(&claimed)).await?;
+        self.known.insert(name, (self.own, claimed));
+        self.refresh(store).await
+    }
+
+    /// Claims all partitions in the next generation, and returns that.
+    pub(super) async fn claim_all(&mut self, store: &dyn ObjectStore) -> Result<LeaderEpoch, WalError> {
+        self.refresh(store).await?;
+        let generation = LeaderEpoch(self.on(ALL).map(|(_, epoch)| epoch.0).max().unwrap_or(0) + 1);
+        self.claim(store, Claimed::from([(ALL.to_owned(), generation)])).await?;
+        self.generation = Some(generation);
+        if self.refuses(ALL, generation) { Err(WalError::Fenced) } else { Ok(generation) }
+    }
+
+    fn on<'a>(&'a self, partition: &'a str) -> impl Iterator<Item = (StreamId, LeaderEpoch)> + 'a {
+        self.known.values().filter_map(move |(id, claimed)| Some((*id, *claimed.get(partition)?)))
+    }
+
+    /// Whether a new claim loses. Two processes with one epoch both lose if they see each other.
+    pub(super) fn refuses(&self, partition: &str, epoch: LeaderEpoch) -> bool {
+        self.on(partition)
+            .any(|(id, other)| other > epoch || (other == epoch && id.writer != self.own.writer))
+    }
+
+    /// Whether a claim that had won has lost since.
+    pub(super) fn is_superseded(&self, partition: &str, epoch: LeaderEpoch) -> bool {
+        self.on(partition).any(|(_, other)| other > epoch)
+    }
+
+    /// Whether another process has claimed the store since this exclusive owner did.
+    pub(super) fn has_successor(&self) -> bool {
+        self.successors().next().is_some()
+    }
+
+    fn successors(&self) -> impl Iterator<Item = StreamId> {
+        self.on(ALL).filter(|(_, other)| self.generation.is_some_and(|own| *other > own)).map(|(id, _)| id)
+    }
+
+    /// The streams that may hold records of a partition from before `epoch`. The own one may be among them.
+    pub(super) fn predecessors(&self, partition: &str, epoch: LeaderEpoch) -> BTreeSet<StreamId> {
+        let earlier = self.on(partition).filter(|(_, other)| *other < epoch);
+        earlier.chain(self.on(ALL)).map(|(id, _)| id).collect()
+    }
+
+    /// All streams but the own one and those of successors, which an outdated process must not fence.
+    pub(super) fn other_streams(&self) -> BTreeSet<StreamId> {
+        let spared = Vec::from_iter(self.successors().chain([self.own]));
+        self.known.values().map(|(id, _)| *id).filter(|id| !spared.contains(id)).collect()
+    }
+
+    pub(super) fn describe_others(&self) -> Vec<OtherStream> {
+        let mut latest = BTreeMap::new();
+        for (id, claimed) in self.known.values() {
+            for (partition, epoch) in claimed.iter().filter(|(partition, _)| *partition != ALL) {
+                let known = latest.entry(partition).or_insert((*epoch, *id));
+                *known = (*epoch, *id).max(*known);
+            }
+        }
+        let describe = |id: StreamId| OtherStream {
+            id,
+            objects: self.known.iter().filter(|(_, it)| it.0 == id).map(|(name, _)| name.clone()).collect(),
+            current: latest.iter().filter(|(_, it)| it.1 == id).map(|(name, _)| (*name).clone()).collect(),
+        };
+        self.other_streams().into_iter().map(describe).collect()
+    }
+}

@@ -1,0 +1,113 @@
+//! The tasks that have WAL objects merged, and delete them afterwards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::{sleep, timeout};
+
+use super::WalError;
+use super::claims::OtherStream;
+use super::fence::list;
+use super::handle::{Ownership, Shared};
+use super::planted::{Planted, planted};
+use crate::store::StoreError;
+
+/// How often the claims are listed. An idle exclusive owner learns of its successor this way.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// The writer needs this long to notice a merge.
+const MERGE_PAUSE: Duration = Duration::from_millis(100);
+/// Leaves most of the store's request slots to uploads.
+const DELETES_AT_ONCE: usize = 8;
+
+async fn delete(wal: &Shared, names: Vec<String>) -> Result<(), StoreError> {
+    let names = stream::iter(names).map(Ok);
+    names.try_for_each_concurrent(DELETES_AT_ONCE, |name| async move { wal.store.delete(&name).await }).await
+}
+
+pub(super) async fn merge_on_request(wal: Arc<Shared>) {
+    loop {
+        wal.wake_merger.notified().await;
+        // Tiered storage logs its failures, and the writer asks again.
+        let _ = wal.tier.flush().await;
+        sleep(MERGE_PAUSE).await;
+    }
+}
+
+/// Deletes the merged objects of the own stream. Only a stored floor counts: it tells a successor that the
+/// gap is no place for a fence.
+pub(super) async fn delete_below_floor(wal: Arc<Shared>) {
+    let mut floors = wal.floor.subscribe();
+    let (mut stream, mut deleted) = (floors.borrow().0, 0);
+    loop {
+        let (current, floor) = *floors.borrow_and_update();
+        if current != std::mem::replace(&mut stream, current) {
+            deleted = 0;
+        }
+        match delete(&wal, (deleted..floor).map(|at| stream.object(at)).collect()).await {
+            Ok(()) => {
+                deleted = floor;
+                let _ = floors.changed().await;
+            }
+            Err(error) => {
+                wal.warn("delete merged objects", &error);
+                sleep(CHECK_EVERY).await;
+            }
+        }
+    }
+}
+
+pub(super) async fn delete_ended_streams(wal: Arc<Shared>) {
+    loop {
+        if timeout(CHECK_EVERY, wal.wake_cleanup.notified()).await.is_ok() {
+            // Partitions are taken over in bursts, and merging must not delay the next takeover.
+            sleep(CHECK_EVERY / 10).await;
+            let _ = wal.tier.flush().await;
+        }
+        match delete_streams(&wal).await {
+            Ok(()) => {}
+            Err(WalError::Fenced) => return,
+            Err(error) => wal.warn("delete the objects of earlier writers", &error),
+        }
+    }
+}
+
+async fn delete_streams(wal: &Shared) -> Result<(), WalError> {
+    wal.check_owner().await?;
+    let (own, others) = {
+        let claims = wal.claims.lock().await;
+        wal.fenced_streams.retain(|id| *id == claims.own() || claims.other_streams().contains(id));
+        (claims.own(), claims.describe_others())
+    };
+    let mut outcome = Ok(());
+    for other in others {
+        // One node is enough for a stream that no node has had to read.
+        let is_duty = wal.fenced_streams.contains(other.id) || other.id.writer == own.writer;
+        if is_duty || wal.roles.maintains() {
+            outcome = outcome.and(delete_stream(wal, other).await);
+        }
+    }
+    outcome
+}
+
+/// Deletes a stream, except for its fences, if its claims are superseded and its records are merged.
+async fn delete_stream(wal: &Shared, other: OtherStream) -> Result<(), WalError> {
+    let are_deleted = |names: Vec<String>| async {
+        let count = names.len();
+        count == 0 || wal.roles.deleted(names).await.len() == count
+    };
+    if wal.ownership == Ownership::Shared && !are_deleted(other.current).await {
+        return Ok(());
+    }
+    let (contents, merged) = (wal.fenced_streams.fence(&*wal.store, other.id).await?, wal.tier.ends());
+    let unmerged = contents.iter().filter(|(name, batches)| {
+        merged.get(*name).copied() < batches.iter().map(|batch| batch.header.end_offset()).max()
+    });
+    let unmerged = Vec::from_iter(unmerged.map(|(name, _)| name.clone()));
+    if planted(Planted::DeletesUnmerged) || are_deleted(unmerged).await {
+        let [objects, _fences] = list(&*wal.store, other.id).await?;
+        delete(wal, objects.into_iter().map(|at| other.id.object(at)).collect()).await?;
+        delete(wal, other.objects).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! Errors of the object WAL.
+
+use std::sync::Arc;
+
+use thalweg::{ControlError, FetchError, Offset, ReplicaError};
+
+use crate::store::StoreError;
+use crate::tier::TierError;
+
+/// Why an operation on a hybrid or diskless partition failed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WalError {
+    /// Too many records wait for the object store. Nothing was appended; retry later.
+    #[error("the write buffer is full, because the object store is slow or unreachable; retry later")]
+    Full,
+    /// The store has not confirmed the records in time. They may still be committed.
+    #[error("the object store has not confirmed the write in time; it may still be committed")]
+    Timeout,
+    /// Another process has taken over. Records that were not committed may or may not be there.
+    #[error("fenced: another process has taken over the log in this object store")]
+    Fenced,
+    /// The partition was closed or deleted.
+    #[error("the partition is closed")]
+    Closed,
+    /// A request to the object store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// Tiered storage failed.
+    #[error(transparent)]
+    Tier(Arc<TierError>),
+    /// Committed records are in neither a segment nor a WAL object.
+    #[error("{partition}: offsets {from} to {to} are missing from the object store; were objects deleted?")]
+    Missing {
+        /// The partition's name.
+        partition: String,
+        /// The first missing offset.
+        from: Offset,
+        /// The next offset that the store has.
+        to: Offset,
+    },
+    /// The engine refused a write.
+    #[error(transparent)]
+    Engine(#[from] ReplicaError),
+    /// Records could not be read.
+    #[error(transparent)]
+    Read(#[from] FetchError),
+    /// A setting or a request cannot work, or a resource of the process is not available.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl From<TierError> for WalError {
+    fn from(error: TierError) -> WalError {
+        match error {
+            TierError::Store(error) => WalError::Store(error),
+            TierError::Fenced { .. } => WalError::Fenced,
+            error => WalError::Tier(Arc::new(error)),
+        }
+    }
+}
+
+impl From<ControlError> for WalError {
+    fn from(error: ControlError) -> WalError {
+        WalError::Engine(error.into())
+    }
+}

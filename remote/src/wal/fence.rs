@@ -1,0 +1,165 @@
+//! Ends another writer's stream, and reads the records that it has committed.
+//!
+//! A writer commits in order and stops at the first object that is not its own. A fence is therefore final,
+//! and is never deleted: a writer may have been paused for any time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::format::{
+    HEADER_BYTES, Progress, StoredBatch, StreamId, decode_progress, decode_records, encode_fence,
+};
+use super::planted::{Planted, planted};
+use crate::backoff::Backoff;
+use crate::store::{CONCURRENT_REQUESTS, Created, Failure, ObjectStore, Operation, StoreError};
+
+/// Listings of one prefix before the attempt fails.
+const ROUNDS_MAX: u32 = 12;
+const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
+/// Reads of an object before it counts as corrupt: the bytes may have been corrupted in transit.
+const READS_MAX: u32 = 3;
+/// The most fences that are created at once.
+const WINDOW_MAX: u64 = 256;
+
+/// The batches in a stream that are not known to be merged, by partition.
+pub(super) type Contents = BTreeMap<String, Vec<StoredBatch>>;
+
+fn error(store: &dyn ObjectStore, name: &str, failure: Failure, reason: String) -> StoreError {
+    let (store, name) = (store.url().to_owned(), name.to_owned());
+    StoreError { store, operation: Operation::Get, name, failure, reason }
+}
+
+/// Reads an object, or a range of it, and decodes that.
+pub(super) async fn download<T>(
+    store: &dyn ObjectStore,
+    name: &str,
+    range: Option<Range<u64>>,
+    decode: impl Fn(&Bytes) -> Result<T, String>,
+) -> Result<T, StoreError> {
+    let mut reason = String::new();
+    for _ in 0..READS_MAX {
+        let reading = range.clone().map_or_else(|| store.get(name), |range| store.get_range(name, range));
+        match decode(&reading.await?) {
+            Ok(decoded) => return Ok(decoded),
+            Err(wrong) => reason = wrong,
+        }
+    }
+    Err(error(store, name, Failure::Damaged, reason))
+}
+
+/// Repeats a step that lists a prefix, until it has a result. An object that is listed but not found was
+/// either deleted or is not visible yet, and only another listing tells which.
+pub(super) async fn until_consistent<T, F: Future<Output = Result<Option<T>, StoreError>>>(
+    store: &dyn ObjectStore,
+    prefix: &str,
+    step: impl Fn() -> F,
+) -> Result<T, StoreError> {
+    for round in 1..=ROUNDS_MAX {
+        match step().await {
+            Ok(Some(result)) => return Ok(result),
+            Ok(None) => {}
+            Err(error) if error.failure == Failure::NotFound => {
+                tokio::time::sleep(BACKOFF.delay(round)).await
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Err(error(store, prefix, Failure::Other, "the objects keep changing while they are read".to_owned()))
+}
+
+/// The objects of a stream: those with records, and the fences.
+pub(super) async fn list(store: &dyn ObjectStore, id: StreamId) -> Result<[BTreeSet<u64>; 2], StoreError> {
+    let (prefix, mut found) = (id.prefix(), [BTreeSet::new(), BTreeSet::new()]);
+    for info in store.list(&prefix, "", usize::MAX).await? {
+        let sequence = info.name.strip_prefix(&prefix).and_then(|digits| digits.parse::<u64>().ok());
+        found[usize::from(info.bytes == HEADER_BYTES as u64)].extend(sequence);
+    }
+    Ok(found)
+}
+
+/// Fences a stream, and returns the objects that count. A listing must follow the fence: the writer may
+/// have passed that place and deleted its object there, and then its last object says so.
+async fn find_end(store: &dyn ObjectStore, id: StreamId) -> Result<Vec<u64>, StoreError> {
+    let window = &Mutex::new(1);
+    let step = || async move {
+        let [objects, fences] = list(store, id).await?;
+        let progress = match objects.last() {
+            Some(last) => {
+                let header = Some(0..HEADER_BYTES as u64);
+                download(store, &id.object(*last), header, |bytes| decode_progress(bytes)).await?
+            }
+            None => Progress::default(),
+        };
+        let end = (progress.confirmed..u64::MAX).find(|at| !objects.contains(at)).unwrap_or(u64::MAX);
+        if fences.contains(&end) || planted(Planted::SuccessorDoesNotFence) {
+            return Ok(Some(objects.range(progress.floor.min(end)..end).copied().collect()));
+        }
+        let names = Vec::from_iter((end..end.saturating_add(*lock(window))).map(|at| id.object(at)));
+        let created = try_join_all(names.iter().map(|name| store.create(name, encode_fence()))).await?;
+        // A busy writer has several objects in flight, and outruns a single fence.
+        if !created.contains(&Created::Yes) {
+            let window = &mut *lock(window);
+            *window = WINDOW_MAX.min(8 * *window);
+        }
+        Ok(None)
+    };
+    until_consistent(store, &id.prefix(), step).await
+}
+
+async fn fence(store: &dyn ObjectStore, id: StreamId) -> Result<Contents, StoreError> {
+    let step = || async move {
+        let reads = stream::iter(find_end(store, id).await?)
+            .map(|at| async move { download(store, &id.object(at), None, decode_records).await });
+        let objects: Vec<_> = reads.buffered(CONCURRENT_REQUESTS).try_collect().await?;
+        let mut contents = Contents::new();
+        for (partition, batches) in objects.into_iter().flatten() {
+            contents.entry(partition).or_default().extend(batches);
+        }
+        Ok(Some(contents))
+    };
+    until_consistent(store, &id.prefix(), step).await
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The streams that this process has fenced, kept until they are deleted from the store.
+#[derive(Default)]
+pub(super) struct FencedStreams(Mutex<BTreeMap<StreamId, Arc<Contents>>>);
+
+impl FencedStreams {
+    pub(super) fn contains(&self, id: StreamId) -> bool {
+        lock(&self.0).contains_key(&id)
+    }
+
+    pub(super) fn retain(&self, is_kept: impl Fn(&StreamId) -> bool) {
+        lock(&self.0).retain(|id, _| is_kept(id));
+    }
+
+    pub(super) async fn fence(
+        &self,
+        store: &dyn ObjectStore,
+        id: StreamId,
+    ) -> Result<Arc<Contents>, StoreError> {
+        if let Some(known) = lock(&self.0).get(&id) {
+            return Ok(known.clone());
+        }
+        let contents = Arc::new(fence(store, id).await?);
+        lock(&self.0).insert(id, contents.clone());
+        Ok(contents)
+    }
+
+    pub(super) async fn fence_all(
+        &self,
+        store: &dyn ObjectStore,
+        streams: BTreeSet<StreamId>,
+    ) -> Result<Vec<Arc<Contents>>, StoreError> {
+        try_join_all(streams.into_iter().map(|id| self.fence(store, id))).await
+    }
+}

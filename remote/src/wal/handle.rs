@@ -1,0 +1,245 @@
+//! Starts the object WAL, and holds what its tasks share.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use thalweg::{LeaderEpoch, Replica};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use super::buffer::Buffer;
+use super::claims::Claims;
+use super::fence::FencedStreams;
+use super::format::StreamId;
+use super::partition::{Attached, Attachment};
+use super::writer::Writer;
+use super::{BufferStrategy, WalError, WalPartition, cleanup, takeover};
+use crate::store::ObjectStore;
+use crate::throttle::LogThrottle;
+use crate::tier::{Roles, Tier};
+
+/// The bounds of an object WAL's memory, and of the time to recover it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WalLimits {
+    /// Records that are not committed, bytes. Beyond it appends wait, and then fail. Default: 64 MiB.
+    pub buffer_bytes_max: u64,
+    /// Objects whose records are not in segments yet. Merging starts at a quarter, and flushes stop at the
+    /// bound. Default: 256.
+    pub unmerged_objects_max: usize,
+    /// The same bound in bytes. Default: 128 MiB.
+    pub unmerged_bytes_max: u64,
+}
+
+impl Default for WalLimits {
+    fn default() -> WalLimits {
+        WalLimits { buffer_bytes_max: 64 << 20, unmerged_objects_max: 256, unmerged_bytes_max: 128 << 20 }
+    }
+}
+
+/// The counters of an object WAL since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WalStats {
+    /// Bytes of records that are not committed yet.
+    pub buffer_bytes: u64,
+    /// Objects that were committed.
+    pub flushes: u64,
+    /// Appends that were refused because the buffer was full.
+    pub overflows: u64,
+    /// Uploads that were sent again because they were slow.
+    pub hedges: u64,
+    /// Objects whose records are not in segments yet.
+    pub unmerged_objects: u64,
+    /// Reads that the engine served.
+    pub cache_hits: u64,
+    /// Reads that went to tiered storage.
+    pub cache_misses: u64,
+}
+
+/// Who else writes to the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ownership {
+    /// Nobody. The process takes all partitions over at its start, and stops when it is fenced.
+    Exclusive,
+    /// The nodes of a cluster. The one with the highest epoch owns a partition.
+    Shared,
+}
+
+pub(super) struct Shared {
+    pub store: Arc<dyn ObjectStore>,
+    pub tier: Arc<Tier>,
+    pub roles: Arc<dyn Roles>,
+    pub limits: WalLimits,
+    pub ownership: Ownership,
+    pub claims: tokio::sync::Mutex<Claims>,
+    pub fenced_streams: FencedStreams,
+    attached: Mutex<BTreeMap<u64, Arc<Attached>>>,
+    buffer: Mutex<Buffer>,
+    stats: Mutex<WalStats>,
+    pub wake_writer: Notify,
+    /// The buffer has more room.
+    pub released: Notify,
+    pub wake_merger: Notify,
+    pub wake_cleanup: Notify,
+    /// The writer's stream, and the floor that it has recorded there.
+    pub floor: watch::Sender<(StreamId, u64)>,
+    /// An exclusive owner has lost the store.
+    pub is_fenced: watch::Sender<bool>,
+    warnings: LogThrottle,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shared {
+    pub(super) fn attached(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Attached>>> {
+        lock(&self.attached)
+    }
+
+    pub(super) fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        lock(&self.buffer)
+    }
+
+    pub(super) fn count(&self, change: impl FnOnce(&mut WalStats)) {
+        change(&mut lock(&self.stats));
+    }
+
+    pub(super) fn warn(&self, what: &str, error: &dyn std::error::Error) {
+        if self.warnings.allows() {
+            tracing::warn!(%error, "the object WAL cannot {what}; retrying");
+        }
+    }
+
+    pub(super) fn set_fenced(&self) {
+        if !self.is_fenced.send_replace(true) {
+            tracing::error!(store = self.store.url(), "another process has taken over the object WAL");
+        }
+        self.attached().values().for_each(|partition| partition.end(WalError::Fenced));
+    }
+
+    /// Reads the claims again, and checks that an exclusive owner has no successor.
+    pub(super) async fn check_owner(&self) -> Result<(), WalError> {
+        let mut claims = self.claims.lock().await;
+        claims.refresh(&*self.store).await?;
+        if claims.has_successor() {
+            self.set_fenced();
+        }
+        if *self.is_fenced.borrow() { Err(WalError::Fenced) } else { Ok(()) }
+    }
+}
+
+/// An object WAL with its tasks. Dropping it stops them as a crash would.
+pub(crate) struct Wal {
+    shared: Arc<Shared>,
+    generation: LeaderEpoch,
+    takeovers: mpsc::UnboundedSender<takeover::Request>,
+    attachments: AtomicU64,
+    _tasks: JoinSet<()>,
+}
+
+impl Wal {
+    /// Starts a WAL whose records `tier` merges. An exclusive one first fences all earlier writers.
+    pub(crate) async fn open(
+        store: Arc<dyn ObjectStore>,
+        tier: Arc<Tier>,
+        roles: Arc<dyn Roles>,
+        ownership: Ownership,
+        limits: WalLimits,
+    ) -> Result<Wal, WalError> {
+        let stream = StreamId { writer: fastrand::u64(..), number: 0 };
+        let (mut claims, fenced_streams) = (Claims::new(stream), FencedStreams::default());
+        let mut generation = LeaderEpoch(0);
+        if ownership == Ownership::Exclusive {
+            generation = claims.claim_all(&*store).await?;
+            fenced_streams.fence_all(&*store, claims.other_streams()).await?;
+        }
+        let shared = Arc::new(Shared {
+            store,
+            tier,
+            roles,
+            limits,
+            ownership,
+            claims: claims.into(),
+            fenced_streams,
+            attached: Mutex::default(),
+            buffer: Mutex::default(),
+            stats: Mutex::default(),
+            wake_writer: Notify::new(),
+            released: Notify::new(),
+            wake_merger: Notify::new(),
+            wake_cleanup: Notify::new(),
+            floor: watch::Sender::new((stream, 0)),
+            is_fenced: watch::Sender::new(false),
+            warnings: LogThrottle::default(),
+        });
+        let ((takeovers, requests), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
+        tasks.spawn(Writer::new(shared.clone(), stream).run());
+        tasks.spawn(takeover::run(shared.clone(), requests));
+        tasks.spawn(cleanup::merge_on_request(shared.clone()));
+        tasks.spawn(cleanup::delete_below_floor(shared.clone()));
+        tasks.spawn(cleanup::delete_ended_streams(shared.clone()));
+        Ok(Wal { shared, generation, takeovers, attachments: AtomicU64::new(0), _tasks: tasks })
+    }
+
+    pub(crate) fn tier(&self) -> &Arc<Tier> {
+        &self.shared.tier
+    }
+
+    /// Counts the starts of an exclusive WAL.
+    pub(crate) fn generation(&self) -> LeaderEpoch {
+        self.generation
+    }
+
+    /// Takes a partition over: its replica then has every committed record, and no earlier writer can add
+    /// one.
+    pub(crate) async fn attach(
+        &self,
+        replica: Replica,
+        epoch: LeaderEpoch,
+        strategy: Arc<dyn BufferStrategy>,
+        is_on_disk: bool,
+    ) -> Result<WalPartition, WalError> {
+        let watermarks = replica.partition().watermarks().await.ok_or(WalError::Closed)?;
+        let id = self.attachments.fetch_add(1, Ordering::Relaxed);
+        let partition = Arc::new(Attached::new(id, replica, epoch, strategy));
+        self.shared.attached().insert(id, partition.clone());
+        let attachment = Arc::new(Attachment { wal: self.shared.clone(), partition: partition.clone() });
+        if *self.shared.is_fenced.borrow() {
+            return Err(WalError::Fenced);
+        }
+        let (reply, replied) = oneshot::channel();
+        let _ = self.takeovers.send((partition, reply));
+        let epoch_start = replied.await.unwrap_or(Err(WalError::Closed))?;
+        Ok(WalPartition { attachment, epoch_start, watermarks, is_on_disk })
+    }
+
+    /// Ends a partition whose records nobody needs any more.
+    pub(crate) fn discard(partition: &WalPartition) {
+        partition.attachment.partition.is_deleted.store(true, Ordering::Relaxed);
+        partition.attachment.partition.end(WalError::Closed);
+    }
+
+    /// Checks that an exclusive owner has no successor.
+    pub(crate) async fn check_owner(&self) -> Result<(), WalError> {
+        self.shared.check_owner().await
+    }
+
+    /// Resolves when an exclusive owner has found that it has a successor.
+    pub(crate) async fn fenced(&self) {
+        let _ = self.shared.is_fenced.subscribe().wait_for(|is_fenced| *is_fenced).await;
+    }
+
+    pub(crate) fn stats(&self) -> WalStats {
+        let buffer_bytes = self.shared.buffer().bytes;
+        WalStats { buffer_bytes, ..*lock(&self.shared.stats) }
+    }
+}
+
+impl Drop for Wal {
+    fn drop(&mut self) {
+        self.shared.attached().values().for_each(|partition| partition.end(WalError::Closed));
+    }
+}

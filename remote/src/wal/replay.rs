@@ -1,0 +1,99 @@
+//! Brings a replica to the end of what earlier writers have committed.
+
+use std::sync::Arc;
+
+use thalweg::{BatchView, LeaderEpoch, Offset, ReplicaError, ReplicaInfo};
+use tokio::time::Instant;
+
+use super::WalError;
+use super::fence::Contents;
+use super::format::StoredBatch;
+use super::handle::Shared;
+use super::partition::Attached;
+use super::planted::{Planted, planted};
+
+/// The batches that continue the segments, which end at `merged`. A batch that was sent twice counts once.
+fn chain<'a>(
+    name: &str,
+    merged: Offset,
+    streams: &'a [Arc<Contents>],
+) -> Result<Vec<&'a StoredBatch>, WalError> {
+    let mut all = Vec::from_iter(streams.iter().filter_map(|contents| contents.get(name)).flatten());
+    all.sort_by_key(|batch| batch.header.base_offset);
+    let (mut chain, mut end) = (Vec::new(), merged);
+    for batch in all {
+        if batch.header.base_offset == end {
+            end = batch.header.end_offset();
+            chain.push(batch);
+        } else if batch.header.end_offset() > end {
+            return Err(WalError::Missing {
+                partition: name.to_owned(),
+                from: end,
+                to: batch.header.base_offset,
+            });
+        }
+    }
+    Ok(chain)
+}
+
+/// Whether the replica has all committed records, which end at `end` in the epoch `last`. Two logs with the
+/// same epoch at one offset are equal up to there.
+fn extends(own: &ReplicaInfo, end: Offset, last: Option<LeaderEpoch>) -> bool {
+    let own_epoch = own.epochs.iter().rfind(|(_, start)| *start < end).map_or(LeaderEpoch(0), |it| it.0);
+    own.log_end >= end && (last == Some(own_epoch) || planted(Planted::DivergenceKept))
+}
+
+/// Returns the end of the log. A hybrid replica keeps records that are only on its disk, unless another
+/// writer has used their offsets.
+pub(super) async fn replay(
+    wal: &Shared,
+    partition: &Arc<Attached>,
+    streams: &[Arc<Contents>],
+) -> Result<Offset, WalError> {
+    let (replica, epoch) = (&partition.replica, partition.epoch);
+    let merged = wal.tier.attach(replica.partition()).await;
+    let chain = chain(partition.name(), merged, streams)?;
+    let end = chain.last().map_or(merged, |batch| batch.header.end_offset());
+    partition.flushed_end().await?;
+    let own = replica.describe().await.ok_or(WalError::Closed)?;
+    let last = match chain.last() {
+        Some(batch) => Some(batch.header.leader_epoch),
+        None if own.high_watermark < end && end <= own.log_end => {
+            wal.tier.epoch_before(replica.partition().id(), end).await?
+        }
+        None => None,
+    };
+    if own.high_watermark < end && !extends(&own, end, last) {
+        let (write, start) = (replica.write(epoch), own.high_watermark.max(merged));
+        let write = if start > own.high_watermark { write.reset(start) } else { write.truncate(start) };
+        write.submit().await?;
+        let missing = &chain[chain.partition_point(|batch| batch.header.base_offset < start)..];
+        append(partition, missing).await?;
+    }
+    let committed = replica.set_high_watermark(end).await.ok_or(WalError::Closed)?;
+    // A replica is told of no more than its high watermark.
+    wal.tier.attach(replica.partition()).await;
+    partition.set_sent(committed);
+    partition.commit(committed);
+    let log_end = partition.flushed_end().await?;
+    if log_end > committed {
+        wal.buffer().add(partition, 0, Instant::now());
+        wal.wake_writer.notify_one();
+    }
+    Ok(log_end)
+}
+
+async fn append(partition: &Attached, batches: &[&StoredBatch]) -> Result<(), ReplicaError> {
+    const IN_FLIGHT_MAX: usize = 256;
+    for some in batches.chunks(IN_FLIGHT_MAX) {
+        let mut tickets = Vec::with_capacity(some.len());
+        for batch in some {
+            let batch = BatchView::read(&batch.bytes).map_err(|it| ReplicaError::Invalid(it.to_string()))?;
+            tickets.push(partition.replica.write(partition.epoch).append_copy(&batch).submit());
+        }
+        for ticket in tickets {
+            ticket.await?;
+        }
+    }
+    Ok(())
+}

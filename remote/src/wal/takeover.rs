@@ -1,0 +1,62 @@
+//! Takes partitions over from their earlier writers. Those that are attached at about the same time share
+//! the requests to the store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use thalweg::Offset;
+use tokio::sync::{mpsc, oneshot};
+
+use super::WalError;
+use super::fence::Contents;
+use super::handle::{Ownership, Shared};
+use super::partition::Attached;
+use super::replay::replay;
+
+/// A partition, and who waits for the end of its log.
+pub(super) type Request = (Arc<Attached>, oneshot::Sender<Result<Offset, WalError>>);
+
+pub(super) async fn run(wal: Arc<Shared>, mut requests: mpsc::UnboundedReceiver<Request>) {
+    let mut batch = Vec::new();
+    while requests.recv_many(&mut batch, usize::MAX).await > 0 {
+        let fenced = fence_predecessors(&wal, &batch).await;
+        let (wal, fenced) = (&wal, &fenced);
+        let replays = batch.drain(..).map(|(partition, reply)| async move {
+            let replayed = match (partition.ended(), fenced) {
+                (Some(error), _) => Err(error),
+                (None, Err(error)) => Err(error.clone()),
+                (None, Ok(streams)) => replay(wal, &partition, streams).await,
+            };
+            drop(reply.send(replayed));
+        });
+        join_all(replays).await;
+        if fenced.as_ref().is_ok_and(|streams| !streams.is_empty()) {
+            wal.wake_cleanup.notify_one();
+        }
+    }
+}
+
+/// Claims the partitions and ends those that lose. Returns what the earlier writers of the others have
+/// committed.
+async fn fence_predecessors(wal: &Shared, batch: &[Request]) -> Result<Vec<Arc<Contents>>, WalError> {
+    let partitions = || batch.iter().map(|(partition, _)| partition).filter(|it| it.ended().is_none());
+    let (mut claims, mut streams) = (wal.claims.lock().await, BTreeSet::new());
+    if wal.ownership == Ownership::Exclusive {
+        streams = claims.other_streams();
+    } else if partitions().next().is_some() {
+        let claimed = partitions().map(|it| (it.name().to_owned(), it.epoch)).collect();
+        claims.claim(&*wal.store, claimed).await?;
+        for partition in partitions() {
+            match claims.refuses(partition.name(), partition.epoch) {
+                true => partition.end(WalError::Fenced),
+                false => streams.extend(claims.predecessors(partition.name(), partition.epoch)),
+            }
+        }
+    }
+    drop(claims);
+    let contents = wal.fenced_streams.fence_all(&*wal.store, streams).await?;
+    // After the streams: what has been deleted from them is in the manifest.
+    wal.tier.refresh().await?;
+    Ok(contents)
+}

@@ -1,0 +1,102 @@
+//! The committed objects whose records tiered storage has not uploaded yet, and the ring of records that
+//! stay in memory afterwards.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use thalweg::Offset;
+
+use super::partition::Attached;
+use crate::tier::Tier;
+
+/// What a run costs in the ring besides its bytes, which bounds the number of entries.
+const RING_ENTRY_BYTES: u64 = 256;
+
+/// One partition's part of an object.
+pub(super) struct Run {
+    pub partition: Arc<Attached>,
+    pub end: Offset,
+}
+
+pub(super) struct Object {
+    /// None for one of an earlier stream, which is deleted as a whole.
+    pub sequence: Option<u64>,
+    pub bytes: u64,
+    pub runs: Vec<Run>,
+}
+
+#[derive(Default)]
+pub(super) struct Unmerged {
+    objects: VecDeque<Object>,
+    bytes: u64,
+    /// Bytes that have been merged since the start.
+    position: u64,
+    /// By the position at which a run leaves the ring, and its partition.
+    ring: BTreeMap<(u64, u64), Run>,
+}
+
+impl Unmerged {
+    pub(super) fn push(&mut self, object: Object) {
+        self.bytes += object.bytes;
+        self.objects.push_back(object);
+    }
+
+    /// The number of objects and their bytes.
+    pub(super) fn size(&self) -> (usize, u64) {
+        (self.objects.len(), self.bytes)
+    }
+
+    /// The first object of the present stream that must not be deleted.
+    pub(super) fn first_sequence(&self) -> Option<u64> {
+        self.objects.iter().find_map(|object| object.sequence)
+    }
+
+    pub(super) fn end_stream(&mut self) {
+        self.objects.iter_mut().for_each(|object| object.sequence = None);
+    }
+
+    /// Whether the oldest object waits for a partition that this process no longer uploads.
+    pub(super) fn waits_for_ended(&self) -> bool {
+        self.objects.front().is_some_and(|it| it.runs.iter().any(|run| run.partition.ended().is_some()))
+    }
+
+    /// Drops the oldest objects as far as they are merged. Returns whether any of them had records.
+    pub(super) fn advance(&mut self, tier: &Tier) -> bool {
+        let (mut merged, mut had_records) = (BTreeMap::new(), false);
+        while let Some(object) = self.objects.front_mut() {
+            let is_earlier = object.sequence.is_none();
+            let is_merged = |run: &mut Run| {
+                let range = tier.remote_range(run.partition.replica.partition().id());
+                range.is_some_and(|range| range.end >= run.end)
+                    || run.partition.is_deleted.load(Ordering::Relaxed)
+                    || (is_earlier && run.partition.ended().is_some())
+            };
+            let before = object.runs.len();
+            merged.extend(object.runs.extract_if(.., is_merged).map(|run| (run.partition.id, run)));
+            if !object.runs.is_empty() {
+                break;
+            }
+            (self.bytes, self.position) = (self.bytes - object.bytes, self.position + object.bytes);
+            had_records |= before > 0;
+            self.objects.pop_front();
+        }
+        self.turn_ring(merged);
+        had_records
+    }
+
+    fn turn_ring(&mut self, merged: BTreeMap<u64, Run>) {
+        for (id, run) in merged {
+            if let Some(ring_bytes) = run.partition.strategy().ring_bytes() {
+                self.position += RING_ENTRY_BYTES;
+                self.ring.insert((self.position.saturating_add(ring_bytes), id), run);
+            }
+        }
+        while let Some(first) = self.ring.first_entry().filter(|first| first.key().0 <= self.position) {
+            let Run { partition, end } = first.remove();
+            if partition.ended().is_none() {
+                tokio::spawn(partition.replica.partition().trim(end));
+            }
+        }
+    }
+}
