@@ -95,14 +95,29 @@ pub struct Assignment {
     /// The epoch that the last unclean election began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// Whether its records are committed outside the cluster, in an object store. Its followers are standbys
+    /// that store nothing, so every live one is in the ISR, and the [`Host`](crate::node::Host) opens it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_external: bool,
 }
 
 impl Assignment {
     /// A new partition on these replicas, of which `isr` are alive. The first of those leads.
     pub(crate) fn new(replicas: Vec<NodeId>, isr: Vec<NodeId>, min_isr: usize) -> Assignment {
         let (leader, epoch) = (isr.first().copied(), LeaderEpoch(1));
-        let (target, adding, unclean_epoch) = (None, Vec::new(), None);
-        Assignment { replicas, isr, min_isr, leader, epoch, version: 0, target, adding, unclean_epoch }
+        let (target, adding, unclean_epoch, is_external) = (None, Vec::new(), None, false);
+        Assignment {
+            replicas,
+            isr,
+            min_isr,
+            leader,
+            epoch,
+            version: 0,
+            target,
+            adding,
+            unclean_epoch,
+            is_external,
+        }
     }
 
     /// The ISR does not shrink below this, except when a member loses its disk. Replicas that are being added
@@ -110,7 +125,7 @@ impl Assignment {
     #[must_use]
     pub fn isr_len_min(&self) -> usize {
         let settled = self.replicas.len().saturating_sub(self.adding.len()).max(1);
-        if planted(Planted::IsrBelowMinimum) { 1 } else { self.min_isr.clamp(1, settled) }
+        if self.is_external || planted(Planted::IsrBelowMinimum) { 1 } else { self.min_isr.clamp(1, settled) }
     }
 
     /// The replicas that it has once a reassignment in progress is complete.

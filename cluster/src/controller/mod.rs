@@ -54,6 +54,11 @@ impl Controller {
             Request::AddPartitions { topic, first, replicas, replication_factor, min_isr } => {
                 self.add_partitions(PartitionKey::new(topic, first), replicas, replication_factor, min_isr)
             }
+            Request::AddExternalPartitions { topic, first, replicas, replication_factor } => {
+                let added =
+                    self.add_partitions(PartitionKey::new(topic, first), replicas, replication_factor, 1);
+                added.map(|changes| changes.into_iter().map(as_external).collect())
+            }
             Request::DeleteTopic(topic) => {
                 Ok(self.keys(topic).map(|key| Change::Partition(key, None)).collect())
             }
@@ -124,6 +129,9 @@ impl Controller {
     /// Completes a reassignment that is ready, and replaces a leader that can't lead.
     fn settle(&self, assignment: &mut Assignment) {
         let (isr, is_alive) = (&mut assignment.isr, |node: &NodeId| self.image.is_alive(*node));
+        if assignment.is_external {
+            *isr = assignment.replicas.iter().copied().filter(is_alive).collect();
+        }
         let is_ready = |target: &mut Vec<NodeId>| {
             target.iter().all(|node| isr.contains(node)) && target.iter().any(is_alive)
         };
@@ -297,6 +305,13 @@ fn set_leader(assignment: &mut Assignment, leader: Option<NodeId>) {
     if assignment.leader != leader {
         (assignment.leader, assignment.epoch) = (leader, LeaderEpoch(assignment.epoch.0 + 1));
     }
+}
+
+fn as_external(mut change: Change) -> Change {
+    if let Change::Partition(_, Some(assignment)) = &mut change {
+        assignment.is_external = true;
+    }
+    change
 }
 
 fn next_version(key: PartitionKey, assignment: Assignment) -> Change {

@@ -72,6 +72,18 @@ pub enum Request {
     SetDraining(NodeId, bool),
     /// Forgets a node that has no replicas.
     RemoveNode(NodeId),
+    /// As [`AddPartitions`](Self::AddPartitions), for partitions that are
+    /// [external](crate::image::Assignment::is_external).
+    AddExternalPartitions {
+        /// The topic's id.
+        topic: u128,
+        /// The number of partitions that it has.
+        first: u32,
+        /// The nodes that may lead each new partition. An empty list leaves the choice to the controller.
+        replicas: Vec<Vec<NodeId>>,
+        /// The number of nodes that the controller chooses.
+        replication_factor: usize,
+    },
 }
 
 /// Why the controller changed nothing.

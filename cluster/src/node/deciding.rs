@@ -64,7 +64,8 @@ impl Deciding {
     fn check_size(&self, proposal: &Proposal) -> Result<(), String> {
         let partitions = proposal.requests.iter().map(|request| match request {
             Request::CreateTopic { partitions, .. } => *partitions as usize,
-            Request::AddPartitions { first, replicas, .. } => *first as usize + replicas.len(),
+            Request::AddPartitions { first, replicas, .. }
+            | Request::AddExternalPartitions { first, replicas, .. } => *first as usize + replicas.len(),
             _ => 0,
         });
         let bytes = partitions.sum::<usize>() * ASSIGNMENT_BYTES

@@ -215,8 +215,12 @@ impl Driver {
     fn settle(&mut self) {
         while let Some((end, keys)) = self.unsettled.front_mut() {
             let is_done = |key: &mut PartitionKey| {
-                let leader = self.data.image().partitions.get(key).and_then(|it| it.leader);
-                leader != Some(self.node.id()) || self.data.leadership(*key).is_some()
+                let led =
+                    self.data.image().partitions.get(key).filter(|it| it.leader == Some(self.node.id()));
+                led.is_none_or(|it| match it.is_external {
+                    true => self.host.leads_external(*key),
+                    false => self.data.leadership(*key).is_some(),
+                })
             };
             while keys.pop_if(is_done).is_some() {}
             if !keys.is_empty() {

@@ -1,6 +1,6 @@
 //! Changes to the directory of a node that is not running. Each can be repeated after a crash.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use thalweg::{LeaderEpoch, Log};
@@ -22,6 +22,7 @@ const BATCH_BYTES: usize = 512 << 10;
 pub struct Founding {
     data_dir: PathBuf,
     identity: Identity,
+    external: BTreeSet<u128>,
 }
 
 impl Founding {
@@ -37,7 +38,12 @@ impl Founding {
         let cluster = ClusterId { id: cluster_id.to_owned(), founder: log.identity(), generation: 0 };
         let identity = Identity { node, cluster, stage: Stage::Incomplete };
         identity.save(data_dir)?;
-        Ok(Founding { data_dir: data_dir.to_owned(), identity })
+        Ok(Founding { data_dir: data_dir.to_owned(), identity, external: BTreeSet::new() })
+    }
+
+    /// Makes the partitions of a topic [external](Assignment::is_external).
+    pub fn set_external(&mut self, topic: u128) {
+        self.external.insert(topic);
     }
 
     /// Assigns all partitions to this node, and appends the broker's `records`. Each partition comes with its
@@ -59,9 +65,11 @@ impl Founding {
         for (key, min_isr, seen) in partitions {
             let restored = before.image.partitions.get(key).map_or(0, |it| it.epoch.0 + EPOCH_LEAP);
             let epoch = LeaderEpoch(seen.0.max(restored) + 1);
-            image
-                .partitions
-                .insert(*key, Assignment { epoch, ..Assignment::new(vec![id], vec![id], *min_isr) });
+            let is_external = self.external.contains(&key.topic);
+            image.partitions.insert(
+                *key,
+                Assignment { epoch, is_external, ..Assignment::new(vec![id], vec![id], *min_isr) },
+            );
         }
         let mut all = vec![Record::json(FORMAT_KEY.into(), Some(&FORMAT))];
         all.extend(before.image.changes_to(&image).iter().map(Record::of).chain(records));

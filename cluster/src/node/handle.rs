@@ -39,6 +39,12 @@ pub trait Host: Replicas {
 
     /// The node has started or stopped to lead these partitions.
     fn lead(&self, changes: Vec<(PartitionKey, Option<Leadership>)>);
+
+    /// Whether it serves an [external](Assignment::is_external) partition that this node is to lead. It
+    /// learns of those from [`apply`](Self::apply) and [`registered`](Self::registered).
+    fn leads_external(&self, _key: PartitionKey) -> bool {
+        true
+    }
 }
 
 /// A node of a cluster. Cheap to clone.

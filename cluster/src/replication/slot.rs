@@ -49,7 +49,8 @@ impl Slot {
     /// Takes the role that the metadata gives this node.
     pub(super) fn follow_metadata(&mut self, context: &mut Context) {
         let own = context.own.node;
-        let assigned = context.image.partitions.get(&self.key).filter(|it| it.replicas.contains(&own));
+        let assigned = context.image.partitions.get(&self.key);
+        let assigned = assigned.filter(|it| it.replicas.contains(&own) && !it.is_external);
         let (epoch, role) = match assigned {
             None if matches!(self.role, Role::Removed | Role::Deleted) => return,
             None => (self.epoch, Role::Removed),
