@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thalweg::{Engine, Log, OpaqueFormat, OpenError};
 use thalweg_cluster::node::{Node, RunningNode, is_node};
+use thalweg_remote::modes::StorageMode;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use uuid::Uuid;
@@ -19,16 +20,18 @@ use crate::groups::Groups;
 use crate::history::{History, HistoryError};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::metrics::Metrics;
+use crate::modes::Modes;
 use crate::producers::PRODUCERS_IN_ALL_MAX;
 use crate::security::{Security, SecurityError};
 use crate::server::outgoing::Outgoing;
 use crate::server::{Bound, ListenError, Stop};
-use crate::topics::{Catalog, Settings, SettingsError, TopicError};
+use crate::topics::{Catalog, MODE, Settings, SettingsError, TopicError};
 
 /// How often it is looked whether there is something to note of idempotent producers.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
 /// How long connections have to take their last answers.
 const GOODBYE_MAX: Duration = Duration::from_secs(10);
+const NO_STORE: &str = "needs an object store, and the broker has none: set store.url";
 /// The cluster's id in the metadata log.
 const CLUSTER: &str = "cluster";
 
@@ -91,6 +94,8 @@ pub struct Broker {
     pub(crate) validators: Arc<Semaphore>,
     /// Held by who asks shards how large partitions are, and keeps what they said until they have said all.
     pub(crate) measuring: Mutex<()>,
+    /// Hybrid and diskless topics. None without an object store.
+    pub(crate) modes: Option<Arc<Modes>>,
     /// None on a single broker.
     pub(crate) cluster: Option<Cluster>,
 }
@@ -100,6 +105,7 @@ pub(crate) struct Parts {
     pub cluster_id: String,
     pub topics: Catalog,
     pub history: Option<Arc<History>>,
+    pub modes: Option<Arc<Modes>>,
     pub groups: Groups,
     pub security: Arc<Security>,
     pub producer_ids: ProducerIds,
@@ -112,17 +118,24 @@ struct ClusterRecord {
 }
 
 impl Broker {
-    fn open(
+    pub(crate) fn open(
         config: BrokerConfig,
         defaults: Settings,
         log: &Log,
+        (journal, mut found): (Journal, Found),
         history: Option<Arc<History>>,
+        modes: Option<Arc<Modes>>,
     ) -> Result<Broker, BrokerError> {
-        let (journal, mut found) = Journal::open(log)?;
         let (cluster_id, new_id) = cluster_id(&mut found)?;
-        new_id.into_iter().try_for_each(|change| journal.write_now(vec![change]))?;
-        let topics =
-            Catalog::open_with(log, journal.clone(), &mut found, config.topics.partitions_max, defaults)?;
+        tokio::runtime::Handle::current().block_on(journal.write(new_id.into_iter().collect()))?;
+        let topics = Catalog::open_with(
+            log,
+            journal.clone(),
+            &mut found,
+            config.topics.partitions_max,
+            defaults,
+            modes.clone(),
+        )?;
         let topics = topics.with_history(history.clone())?;
         let groups = Groups::open(journal.clone(), &mut found, config.groups)?;
         let clearing =
@@ -135,12 +148,13 @@ impl Broker {
             let reason = "unknown to this version".to_owned();
             return Err(JournalError::Malformed { key: key.to_owned(), reason }.into());
         }
-        let parts = Parts { cluster_id, topics, history, groups, security, producer_ids, cluster: None };
+        let parts =
+            Parts { cluster_id, topics, history, modes, groups, security, producer_ids, cluster: None };
         Ok(Broker::new(config, log, parts))
     }
 
     pub(crate) fn new(config: BrokerConfig, log: &Log, parts: Parts) -> Broker {
-        let Parts { cluster_id, topics, history, groups, security, producer_ids, cluster } = parts;
+        let Parts { cluster_id, topics, history, modes, groups, security, producer_ids, cluster } = parts;
         let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
         let request_memory = Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS)));
         let answers_bytes = config.limits.answers_bytes_max / 4;
@@ -163,6 +177,7 @@ impl Broker {
             answers,
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             measuring: Mutex::default(),
+            modes,
             cluster,
         }
     }
@@ -172,7 +187,12 @@ impl Broker {
     /// # Errors
     /// [`SettingsError`].
     pub fn check_settings(&self, settings: &Settings) -> Result<(), SettingsError> {
-        if settings.is_tiered() && self.history.is_none() {
+        let refuse_mode = |rule| Err(SettingsError::new(MODE, settings.mode().name(), rule));
+        if settings.commits_to_store() && self.modes.is_none() {
+            return refuse_mode(NO_STORE);
+        } else if self.is_stateless() && settings.has_own(MODE) && settings.mode() != StorageMode::Diskless {
+            return refuse_mode("must be diskless: the broker is stateless, and has no disk");
+        } else if settings.is_tiered() && self.modes.is_none() {
             return Err(SettingsError {
                 key: "remote.storage.enable".into(),
                 value: "true".into(),
@@ -180,6 +200,16 @@ impl Broker {
             });
         }
         check_message_size(&self.config, settings)
+    }
+
+    /// The settings that a new topic gets, if it can have them.
+    pub(crate) fn settings_of_new_topic(&self, given: Settings) -> Result<Settings, SettingsError> {
+        let settings = self.topics.with_defaults(given).for_new_topic()?;
+        if self.is_stateless() && settings.compacts() {
+            let rule = "a compacted topic needs a disk, and the broker is stateless";
+            return Err(SettingsError::new("cleanup.policy", settings.value("cleanup.policy"), rule));
+        }
+        self.check_settings(&settings).and(settings.check_together()).map(|()| settings)
     }
 
     /// Deletes a topic, and all that is kept for it.
@@ -233,10 +263,15 @@ pub(crate) fn cluster_id(found: &mut Found) -> Result<(String, Option<Change>), 
     Ok((id.clone(), Some(Change::put(CLUSTER, &ClusterRecord { id }))))
 }
 
+pub(crate) fn engine_config(config: &BrokerConfig) -> thalweg::Config {
+    thalweg::Config {
+        opaque: Some(OpaqueFormat::new(KafkaRecords)),
+        ..fit_batch_limit(config.engine.clone())
+    }
+}
+
 pub(crate) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
-    let mut engine = fit_batch_limit(config.engine.clone());
-    engine.opaque = Some(OpaqueFormat::new(KafkaRecords));
-    Ok(Engine::open(engine)?)
+    Ok(Engine::open(engine_config(config))?)
 }
 
 /// Runs a step of the start that blocks.
@@ -260,6 +295,9 @@ impl Ports {
         config.engine = fit_batch_limit(config.engine.clone());
         check_message_size(config, defaults).map_err(TopicError::from)?;
         defaults.check_together().map_err(TopicError::from)?;
+        if defaults.commits_to_store() && config.store.url.is_none() {
+            return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), NO_STORE).into());
+        }
         let mut listeners = Vec::new();
         for listener in &config.listeners {
             listeners.push(Bound::bind(listener).await?);
@@ -303,10 +341,19 @@ impl Running {
         let opening = blocking(move || {
             let engine = open_engine(&config)?;
             let history = History::start(engine.log(), &config)?;
-            Ok((Broker::open(config, defaults, &engine, history)?, engine))
+            let modes = history.as_ref().map(|history| history.modes(&config, &engine, None));
+            Ok((Broker::open(config, defaults, &engine, Journal::open(&engine)?, history, modes)?, engine))
         });
         let (broker, engine) = opening.await?;
-        Ok(Running::new(Arc::new(broker), engine, ports, None))
+        Ok(Running::single(broker, engine, ports).await)
+    }
+
+    pub(crate) async fn single(broker: Broker, engine: Engine, ports: Ports) -> Running {
+        let broker = Arc::new(broker);
+        if let Some(modes) = &broker.modes {
+            modes.start_single(&broker).await;
+        }
+        Running::new(broker, engine, ports, None)
     }
 
     pub(crate) fn new(
@@ -353,7 +400,8 @@ impl Running {
     /// [has failed](Node::failed).
     ///
     /// # Errors
-    /// [`BrokerError::Close`] if the engine had stopped by itself.
+    /// [`BrokerError::Close`] if the engine had stopped by itself. [`BrokerError::Config`] if another
+    /// stateless broker has taken over the store.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
         let Running { broker, engine, listeners, mut admin, node } = self;
         let (stopping, stopped) = watch::channel(false);
@@ -361,11 +409,12 @@ impl Running {
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
+        let mut fenced = None;
         let has_failed = match &node {
             Some(node) => tokio::select! { () = stop => false, _ = node.node().failed() => true },
             None => {
-                stop.await;
-                false
+                fenced = tokio::select! { () = stop => None, error = broker.fenced() => Some(error) };
+                fenced.is_some()
             }
         };
         if let Some(admin) = &admin {
@@ -385,10 +434,14 @@ impl Running {
         }
         tasks.shutdown().await;
         noting.abort();
+        let is_last_owner = node.is_none() && !has_failed;
         if let Some(node) = node {
             node.stop().await;
-        } else if let Err(error) = broker.note_producers(true).await {
+        } else if is_last_owner && let Err(error) = broker.note_producers(true).await {
             tracing::warn!(%error, "could not snapshot the producer state; the next startup will rebuild it");
+        }
+        if let Some(modes) = &broker.modes {
+            modes.close(is_last_owner).await;
         }
         if let Some(admin) = admin {
             admin.end().await;
@@ -396,7 +449,7 @@ impl Running {
         drop(broker);
         let closing = tokio::task::spawn_blocking(move || engine.close());
         match closing.await {
-            Ok(closed) => Ok(closed?),
+            Ok(closed) => fenced.map_or(Ok(closed?), Err),
             Err(ended) => Err(gave_up(ended)),
         }
     }

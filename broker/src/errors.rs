@@ -3,6 +3,8 @@
 use kafka_protocol::ResponseError;
 use thalweg::{AppendError, ControlError, FetchError, ReplicaError};
 
+use thalweg_remote::modes::WalError;
+
 use crate::metadata::JournalError;
 
 /// What a client is told when an append failed. Never success, and only errors that its library retries
@@ -26,6 +28,15 @@ pub(crate) fn of_replica(error: &ReplicaError) -> ResponseError {
             ResponseError::NotLeaderOrFollower
         }
         ReplicaError::Append(error) => of_append(error),
+        _ => ResponseError::KafkaStorageError,
+    }
+}
+
+/// What a client is told when the object WAL has failed. Clients retry all of these.
+pub(crate) fn of_wal(error: &WalError) -> ResponseError {
+    match error {
+        WalError::Fenced | WalError::Closed => ResponseError::NotLeaderOrFollower,
+        WalError::Timeout => ResponseError::RequestTimedOut,
         _ => ResponseError::KafkaStorageError,
     }
 }

@@ -9,13 +9,16 @@ use std::time::Duration;
 use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
 #[cfg(feature = "etcd")]
 use thalweg_remote::leases::{Etcd, EtcdOptions};
+use thalweg_remote::modes::{Storage, StorageConfig};
 use thalweg_remote::store::{
     self, Folder, ObjectStore, OperationStats, RetryingStore, StoreOptions, StoreStats,
 };
 use thalweg_remote::tier::{Roles, StartError, Tier, TierConfig, TierError, TierStatus};
 
+use crate::broker::engine_config;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Journal, JournalError, PARTITION, ProducerIds};
+use crate::modes::Modes;
 
 /// The copy of the history's catalog, below the data directory.
 const COPY: &str = "history";
@@ -72,11 +75,24 @@ impl Places {
     }
 }
 
-/// The store that `store.url` names, with retries; none if it is not set.
-fn open_store(config: &BrokerConfig) -> Result<Option<Arc<RetryingStore>>, ConfigError> {
+/// The store that `store.url` names; none if it is not set.
+pub(crate) fn open_raw_store(config: &BrokerConfig) -> Result<Option<Arc<dyn ObjectStore>>, ConfigError> {
     let Some(url) = &config.store.url else { return Ok(None) };
-    let refused = |rule: String| ConfigError::new("store.url", url, rule);
-    let store = store::open(url, &StoreOptions::default()).map_err(|error| refused(error.to_string()))?;
+    let opened = store::open(url, &StoreOptions::default());
+    opened.map(Some).map_err(|error| ConfigError::new("store.url", url, error.to_string()))
+}
+
+/// What hybrid and diskless topics take from the broker's settings.
+pub(crate) fn storage_config(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> StorageConfig {
+    let mut storage = StorageConfig::new(store);
+    (storage.requests, storage.tier) = (config.store.requests.clone(), config.tier.clone());
+    storage.engine = engine_config(config);
+    storage
+}
+
+/// The same store with retries.
+fn open_store(config: &BrokerConfig) -> Result<Option<Arc<RetryingStore>>, ConfigError> {
+    let Some(store) = open_raw_store(config)? else { return Ok(None) };
     let retrying = RetryingStore::new(store, config.store.requests.clone());
     let retrying = retrying.map_err(|error| {
         ConfigError::new(format!("store.requests.{}", error.key), error.value, error.rule)
@@ -97,7 +113,7 @@ pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
 
 /// The history of an open log.
 pub struct History {
-    tier: Tier,
+    tier: Arc<Tier>,
     store: Arc<RetryingStore>,
     #[cfg(feature = "etcd")]
     etcd: Option<Etcd>,
@@ -115,7 +131,7 @@ pub(crate) struct RemoteStats {
 impl History {
     fn new(tier: Tier, store: Arc<RetryingStore>) -> History {
         History {
-            tier,
+            tier: Arc::new(tier),
             store,
             #[cfg(feature = "etcd")]
             etcd: None,
@@ -157,6 +173,24 @@ impl History {
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
         let tier = Tier::start_shared(log, store.clone(), copy, settings, owner, roles)?;
         Ok(Some(Arc::new(History::new(tier, store))))
+    }
+
+    /// Hybrid and diskless topics in the same store. `roles` are those of a cluster's node.
+    pub(crate) fn modes(
+        &self,
+        config: &BrokerConfig,
+        log: &Log,
+        roles: Option<Arc<dyn Roles>>,
+    ) -> Arc<Modes> {
+        let mut storage = storage_config(config, self.store.inner());
+        (storage.disk, storage.disk_tier, storage.roles) =
+            (Some(log.clone()), Some(self.tier.clone()), roles);
+        Modes::new(Storage::new(storage))
+    }
+
+    /// See [`Tier::flush`].
+    pub(crate) async fn flush(&self) -> Result<(), TierError> {
+        self.tier.flush().await
     }
 
     /// See [`Tier::attach`].

@@ -19,6 +19,7 @@ pub mod groups;
 pub mod history;
 pub mod metadata;
 pub mod metrics;
+mod modes;
 pub mod producers;
 pub mod protocol;
 mod requests;

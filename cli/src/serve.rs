@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use anyhow::ensure;
 use clap::Args;
 use serde::Serialize;
 use thalweg_broker::broker::Running;
@@ -21,6 +22,18 @@ pub(crate) struct ServeArgs {
     /// Validate the configuration and exit without starting the broker
     #[arg(long)]
     check_config: bool,
+    /// Write no file: keep all topics diskless, and the broker's metadata in the object store too
+    #[arg(long)]
+    stateless: bool,
+    /// Use the object store of --tiering-bucket; another way to give store.url
+    #[arg(long, requires = "tiering_bucket")]
+    tiering_enabled: bool,
+    /// The name of an S3 bucket, a store's URL, or the absolute path of a folder
+    #[arg(long, value_name = "BUCKET", requires = "tiering_enabled")]
+    tiering_bucket: Option<String>,
+    /// The region of that S3 bucket
+    #[arg(long, value_name = "REGION", requires = "tiering_bucket")]
+    tiering_region: Option<String>,
     #[command(flatten)]
     config: ConfigArgs,
 }
@@ -34,12 +47,22 @@ struct Ready {
     backend: String,
     commit: String,
     why: String,
+    stateless: bool,
 }
 
 pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let mut settings = args.config.clone();
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
+    let url = args.tiering_bucket.as_ref().map(|bucket| store_url(bucket, args.tiering_region.as_deref()));
+    settings.set.extend(url.transpose()?.map(|url| format!("store.url={url}")));
     let Effective { config, topic_defaults, io_policy, cluster, .. } = load(global, &settings)?;
+    if args.stateless {
+        ensure!(
+            !cluster.enabled,
+            "--stateless is for a single broker: the nodes of a cluster keep its metadata on disk"
+        );
+        ensure!(config.store.url.is_some(), "--stateless needs an object store: set store.url");
+    }
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
         return Ok(ExitCode::SUCCESS);
@@ -48,7 +71,12 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     runtime.block_on(async {
         // Taken over first: who asks for an end while the log opens gets a clean one.
         let mut asked = Box::pin(stop()?);
-        let running = if cluster.enabled || is_node(&config.engine.data_dir) {
+        let running = if args.stateless {
+            tokio::select! {
+                running = Running::start_stateless(config, topic_defaults) => running?,
+                () = &mut asked => return Ok(()),
+            }
+        } else if cluster.enabled || is_node(&config.engine.data_dir) {
             tokio::select! {
                 running = Running::start_in_cluster(config, topic_defaults, cluster) => running?,
                 // A node may wait for its cluster indefinitely.
@@ -67,6 +95,20 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         anyhow::Ok(())
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The `store.url` that the tiering flags stand for.
+fn store_url(bucket: &str, region: Option<&str>) -> anyhow::Result<String> {
+    let url = match bucket {
+        _ if bucket.contains("://") => bucket.to_owned(),
+        _ if bucket.starts_with('/') => format!("file://{bucket}"),
+        _ => format!("s3://{bucket}"),
+    };
+    let Some(region) = region else { return Ok(url) };
+    ensure!(url.starts_with("s3://"), "--tiering-region is only for an S3 bucket");
+    let is_name = region.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it));
+    ensure!(is_name, "--tiering-region {region:?} is not a region's name, such as eu-west-1");
+    Ok(format!("{url}{}region={region}", if url.contains('?') { '&' } else { '?' }))
 }
 
 /// Resolves when somebody asks for an end, with Ctrl-C or SIGTERM.
@@ -94,6 +136,7 @@ impl Ready {
             backend: format!("{}{reason}", chosen.kind),
             commit: engine.commit().strategy.to_string(),
             why: engine.commit().why.clone(),
+            stateless: running.broker().is_stateless(),
         }
     }
 }
@@ -109,8 +152,12 @@ fn say(global: &Global, ready: &Ready) -> anyhow::Result<()> {
         if let Some(admin) = &ready.admin {
             out.line(format_args!("  admin      {admin}"))?;
         }
-        out.line(format_args!("  data       {}", ready.data_dir))?;
-        out.line(format_args!("  disk       {}, {}: {}", ready.backend, ready.commit, ready.why))?;
+        if ready.stateless {
+            out.line("  data       in the object store only")?;
+        } else {
+            out.line(format_args!("  data       {}", ready.data_dir))?;
+            out.line(format_args!("  disk       {}, {}: {}", ready.backend, ready.commit, ready.why))?;
+        }
         out.paragraph("Try it:")?;
         out.line(format_args!("  echo hello | kcat -b {first} -t greetings -P"))?;
         out.line(format_args!("  kcat -b {first} -t greetings -C -e"))?;

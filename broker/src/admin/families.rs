@@ -8,7 +8,7 @@ use thalweg_remote::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::survey::{GroupFigures, Survey, TopicFigures};
-use crate::admin::{cluster, remote};
+use crate::admin::{cluster, modes, remote};
 use crate::metrics::{ANSWER_BOUNDS_NS, ApiFigures, Metrics};
 
 /// Series of one metric at most. Beyond that partitions are added up by topic, and topics by group: a
@@ -27,6 +27,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(groups(&survey.groups));
     families.extend(survey.history.as_ref().map(history).into_iter().flatten());
     families.extend(survey.remote.iter().flat_map(remote::families));
+    families.extend(modes::families(&survey.modes));
     families.extend(survey.cluster.iter().flat_map(cluster::families));
     families
 }
@@ -231,10 +232,11 @@ fn traffic(metrics: &Metrics) -> Vec<Family> {
 fn topics(topics: &[TopicFigures]) -> Vec<Family> {
     let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
     let apart = count <= SERIES_MAX;
-    let mut logs = Vec::new();
+    let (mut logs, mode) = (Vec::new(), |topic: &TopicFigures| ("mode", topic.mode.to_string()));
     for topic in topics.iter().take(SERIES_MAX) {
-        let labels =
-            |partition: String| vec![("topic", topic.name.as_ref().to_owned()), ("partition", partition)];
+        let labels = |partition: String| {
+            vec![("topic", topic.name.as_ref().to_owned()), ("partition", partition), mode(topic)]
+        };
         let ends = topic.partitions.iter().map(|one| (one.index, one.log_start as u64, one.log_end as u64));
         if apart {
             logs.extend(ends.map(|(index, start, end)| (labels(index.to_string()), start, end)));
@@ -244,7 +246,7 @@ fn topics(topics: &[TopicFigures]) -> Vec<Family> {
         }
     }
     let sizes = topics.iter().take(SERIES_MAX).filter_map(|topic| {
-        let labels = vec![("topic", topic.name.as_ref().to_owned())];
+        let labels = vec![("topic", topic.name.as_ref().to_owned()), mode(topic)];
         Some((labels, topic.bytes()?))
     });
     let starts = logs.iter().map(|(labels, start, _)| (labels.clone(), *start));
@@ -333,7 +335,11 @@ mod tests {
 
     fn topic(name: &str, partitions: i32) -> TopicFigures {
         let partition = |index| PartitionFigures { index, log_start: 1, log_end: 10, bytes: None };
-        TopicFigures { name: name.into(), partitions: (0..partitions).map(partition).collect() }
+        TopicFigures {
+            name: name.into(),
+            mode: Default::default(),
+            partitions: (0..partitions).map(partition).collect(),
+        }
     }
 
     fn series(families: &[Family], name: &str) -> Vec<String> {

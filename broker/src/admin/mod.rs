@@ -8,6 +8,7 @@ mod families;
 mod guard;
 mod health;
 mod latencies;
+mod modes;
 mod overview;
 mod page;
 mod remote;

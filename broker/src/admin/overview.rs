@@ -50,6 +50,7 @@ struct Rows<T> {
 #[derive(Serialize)]
 struct TopicRow {
     name: String,
+    mode: &'static str,
     partition_count: usize,
     records: u64,
     bytes: Option<u64>,
@@ -126,6 +127,7 @@ impl TopicRow {
     fn of(topic: &TopicFigures) -> TopicRow {
         TopicRow {
             name: topic.name.to_string(),
+            mode: topic.mode.name(),
             partition_count: topic.partitions.len(),
             records: topic.partitions.iter().map(PartitionFigures::records).sum(),
             bytes: topic.bytes(),

@@ -13,7 +13,7 @@ use crate::history::RemoteStats;
 const BOUNDS_MS: [u64; 14] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000];
 
 /// The name and help text of the latency, the retries and the errors.
-type Names = [(&'static str, &'static str); 3];
+pub(super) type Names = [(&'static str, &'static str); 3];
 
 const STORE: Names = [
     ("store_request_duration", "Latency of successful object store requests."),
@@ -27,23 +27,27 @@ const ETCD: Names = [
 ];
 
 pub(super) fn families(stats: &RemoteStats) -> Vec<Family> {
-    let store = stats.store.operations.iter().map(|(operation, figures)| (operation.label(), figures));
+    let labels = |operation: &str| vec![("operation", operation.to_owned())];
+    let store =
+        stats.store.operations.iter().map(|(operation, figures)| (labels(operation.label()), figures));
     let mut families = of(STORE, &store.collect::<Vec<_>>());
     let in_flight = one(stats.store.under_way.into());
     families.push(gauge("store_requests_in_flight", "Object store requests in flight.", None, in_flight));
     if let Some(etcd) = &stats.etcd {
-        families.extend(of(ETCD, &etcd.iter().map(|(name, figures)| (*name, figures)).collect::<Vec<_>>()));
+        families.extend(of(
+            ETCD,
+            &etcd.iter().map(|(name, figures)| (labels(name), figures)).collect::<Vec<_>>(),
+        ));
     }
     families
 }
 
-fn of([latency, retries, errors]: Names, operations: &[(&str, &OperationStats)]) -> Vec<Family> {
-    let labels = |operation: &str| -> Labels { vec![("operation", operation.to_owned())] };
-    let latencies = operations.iter().map(|(name, figures)| (labels(name), times(&figures.latency_us)));
-    let retried = operations.iter().map(|(name, figures)| (labels(name), figures.retries));
-    let failed = operations.iter().flat_map(|(name, figures)| {
+pub(super) fn of([latency, retries, errors]: Names, operations: &[(Labels, &OperationStats)]) -> Vec<Family> {
+    let latencies = operations.iter().map(|(labels, figures)| (labels.clone(), times(&figures.latency_us)));
+    let retried = operations.iter().map(|(labels, figures)| (labels.clone(), figures.retries));
+    let failed = operations.iter().flat_map(|(labels, figures)| {
         figures.failures.iter().map(move |(failure, count)| {
-            ([labels(name), vec![("error", failure.label().to_owned())]].concat(), *count)
+            ([labels.clone(), vec![("error", failure.label().to_owned())]].concat(), *count)
         })
     });
     vec![

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use thalweg::{PartitionInfo, ShardStats, Ticket};
+use thalweg_remote::modes::{ModeStats, StorageMode};
 use thalweg_remote::tier::TierStatus;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -30,12 +31,14 @@ pub(super) struct Survey {
     pub groups: Vec<GroupFigures>,
     pub history: Option<TierStatus>,
     pub remote: Option<RemoteStats>,
+    pub modes: Vec<ModeStats>,
     pub cluster: Option<ClusterFigures>,
 }
 
 #[derive(Debug)]
 pub(super) struct TopicFigures {
     pub name: Arc<str>,
+    pub mode: StorageMode,
     /// Those that this broker leads.
     pub partitions: Vec<PartitionFigures>,
 }
@@ -130,7 +133,8 @@ impl Survey {
         let history = broker.history.as_ref().map(|history| history.status());
         let remote = broker.history.as_ref().map(|history| history.remote_stats());
         let cluster = ClusterFigures::of(broker, deadline).await;
-        Survey { shards, topics, groups, history, remote, cluster }
+        let modes = broker.modes.as_ref().map(|modes| modes.storage.stats()).unwrap_or_default();
+        Survey { shards, topics, groups, history, remote, modes, cluster }
     }
 }
 
@@ -155,10 +159,10 @@ async fn topics(topics: &[Arc<Topic>], deadline: Instant) -> Vec<TopicFigures> {
                 index: partition.index,
                 log_start: partition.log_start(),
                 log_end: partition.high_watermark(),
-                bytes: info.map(|info| info.bytes),
+                bytes: info.map(|info| if partition.is_in_memory() { 0 } else { info.bytes }),
             });
         }
-        figures.push(TopicFigures { name: topic.name.clone(), partitions });
+        figures.push(TopicFigures { name: topic.name.clone(), mode: topic.settings.mode(), partitions });
     }
     figures
 }

@@ -39,11 +39,12 @@ pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result
         Journal::open(&engine).map_err(BrokerError::from)?;
     }
     let (id, new_id) = cluster_id(&mut found).map_err(BrokerError::from)?;
-    let founding = Founding::begin(&engine, &config.engine.data_dir, config.node_id, &id)?;
+    let mut founding = Founding::begin(&engine, &config.engine.data_dir, config.node_id, &id)?;
     let mut changes =
         Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut found).map_err(BrokerError::from)?));
     changes.extend(move_groups(&engine, &mut found).map_err(BrokerError::from)?);
-    let partitions = partitions(&mut found, with_cluster_defaults(defaults)).map_err(BrokerError::from)?;
+    let partitions =
+        partitions(&mut found, with_cluster_defaults(defaults), &mut founding).map_err(BrokerError::from)?;
     founding.finish(&engine, member, &partitions, changes.into_iter().map(Record::from).collect())?;
     close(engine).map(|()| id)
 }
@@ -80,13 +81,17 @@ fn move_groups(log: &Log, found: &mut Found) -> Result<Vec<Change>, JournalError
 fn partitions(
     found: &mut Found,
     file: Settings,
+    founding: &mut Founding,
 ) -> Result<Vec<(PartitionKey, usize, LeaderEpoch)>, JournalError> {
     let defaults = Arc::new(stored_defaults(found, file)?);
     let epochs: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
     let mut all = Vec::from_iter(
         (0..GROUP_PARTITIONS as u32).map(|index| (PartitionKey::new(GROUPS, index), 2, LeaderEpoch(0))),
     );
-    for (_, TopicRecord { id, partitions, settings, .. }) in found.take(KEYS)? {
+    for (_, TopicRecord { id, partitions, settings, in_store, .. }) in found.take(KEYS)? {
+        if in_store {
+            founding.set_external(id.as_u128());
+        }
         let (min_isr, epochs) = (settings.with_defaults(&defaults).min_isr(), epochs.get(&id.to_string()));
         all.extend((0..partitions).map(|index| {
             let epoch = epochs.and_then(|all| all.get(index as usize)).map_or(0, LeaderEpochs::current);

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -13,10 +14,10 @@ use uuid::Uuid;
 
 use crate::broker::Broker;
 use crate::cluster::replicas::{Open, Wanted};
-use crate::cluster::{Cluster, GROUPS, GROUPS_PREFIX, LOG_STARTS, partition_record_key};
+use crate::cluster::{Cluster, GROUPS, GROUPS_PREFIX, LOG_STARTS, key_of, partition_record_key};
 use crate::metadata::{Journal, JournalError};
-use crate::producers::ProducersSnapshot;
-use crate::topics::{Followed, Leader, PRODUCERS, TopicPartition, of_replica};
+use crate::modes::Role;
+use crate::topics::{Commit, Followed, Topic, TopicPartition, of_replica};
 
 #[derive(Clone)]
 pub(super) struct BrokerHost(pub Arc<Broker>);
@@ -50,9 +51,8 @@ impl BrokerHost {
     }
 
     fn lead_topic(&self, key: PartitionKey, leadership: Leadership) -> Option<TopicPartition> {
-        let Cluster { node, replicas, .. } = self.cluster();
+        let replicas = &self.cluster().replicas;
         let (marks, is_tiered) = replicas.lock().get(&key).map(|it| (it.marks.clone(), it.config.tiered))?;
-        let noted: Option<ProducersSnapshot> = node.metadata().get(&partition_record_key(PRODUCERS, key));
         // As a follower it may have been behind when the records were deleted.
         if let Some(start) = self.log_start(key).filter(|start| *start > marks.local_start().0) {
             let (host, leadership) = (self.clone(), leadership.clone());
@@ -65,8 +65,31 @@ impl BrokerHost {
         }
         // The refresh in progress may have begun before this replica was reset to its leader's start.
         let refreshes_min = self.0.history.as_ref().filter(|_| is_tiered).map_or(0, |it| it.refreshes() + 2);
-        let leader = Leader { key, leadership, node: node.clone(), refreshes_min };
-        Some(TopicPartition::leading(leader, marks, noted.as_ref()))
+        Some(self.cluster().leading(key, Commit::Replicas(leadership), marks, refreshes_min))
+    }
+
+    /// Tells a hybrid or diskless partition this node's role and its settings. Replication ignores those.
+    fn follow_external(&self, key: PartitionKey) {
+        let Cluster { node, is_registered, .. } = self.cluster();
+        let Some(modes) = self.0.modes.as_ref().filter(|_| is_registered.load(Ordering::Relaxed)) else {
+            return;
+        };
+        let Some(assignment) = node.assignment(key) else { return modes.delete(key) };
+        let role = match assignment.leader {
+            _ if !assignment.is_external => return,
+            Some(leader) if leader == node.id() => Role::Leader(assignment.epoch),
+            None if assignment.replicas.contains(&node.id()) => Role::Waiting,
+            _ => Role::Standby,
+        };
+        if let Some(topic) = self.0.topics.topic_by_id(Uuid::from_u128(key.topic)) {
+            modes.set_role(&topic, key.index.cast_signed(), role);
+        }
+    }
+
+    fn follow_external_topic(&self, topic: &Topic) {
+        if topic.settings.commits_to_store() {
+            topic.partitions.iter().for_each(|it| self.follow_external(key_of(topic, it.index)));
+        }
     }
 
     /// Loads the groups of a partition, once all that earlier leaders wrote is committed.
@@ -129,6 +152,7 @@ impl Host for BrokerHost {
             }
         }
         for key in partitions {
+            self.follow_external(*key);
             match *key == METADATA || node.assignment(*key).is_some_and(|it| it.replicas.contains(&node.id()))
             {
                 true => self.configure(*key),
@@ -140,6 +164,8 @@ impl Host for BrokerHost {
             .iter()
             .flat_map(|id| replicas.of_topic(id.as_u128()))
             .for_each(|key| self.configure(key));
+        let configured = followed.configured.iter().filter_map(|id| self.0.topics.topic_by_id(*id));
+        configured.for_each(|topic| self.follow_external_topic(&topic));
         for name in followed.deleted {
             // Queued now, so that it precedes any commit to a new topic of the same name.
             tokio::spawn(self.0.groups.start_forgetting(&name));
@@ -161,6 +187,12 @@ impl Host for BrokerHost {
                 broker.log.start_delete(name).into_iter().for_each(|deleting| drop(tokio::spawn(deleting)));
             }
         }
+        self.cluster().is_registered.store(true, Ordering::Relaxed);
+        broker.topics.topics().iter().for_each(|topic| self.follow_external_topic(topic));
+    }
+
+    fn leads_external(&self, key: PartitionKey) -> bool {
+        self.0.modes.as_ref().is_none_or(|modes| modes.is_open(key))
     }
 
     fn lead(&self, changes: Vec<(PartitionKey, Option<Leadership>)>) {

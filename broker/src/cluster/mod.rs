@@ -13,7 +13,9 @@ mod start;
 mod topics;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
+use thalweg::Watermarks;
 use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
 
@@ -26,7 +28,8 @@ pub(crate) use topics::{NewPartitions, refusal_of};
 use crate::cluster::replicas::Replicas;
 use crate::cluster::roles::Led;
 use crate::groups::partition_of;
-use crate::topics::Topic;
+use crate::producers::ProducersSnapshot;
+use crate::topics::{Commit, Leader, PRODUCERS, Topic, TopicPartition};
 
 /// The topic id of the group partitions, and the start of their names in the engine.
 const GROUPS: u128 = 2;
@@ -39,6 +42,8 @@ pub(crate) struct Cluster {
     pub node: Node,
     pub replicas: Replicas,
     led: Arc<Led>,
+    /// Whether the node's metadata is no older than its start.
+    is_registered: AtomicBool,
 }
 
 /// A live node, as the clients of one listener reach it.
@@ -60,6 +65,25 @@ fn partition_record_key(prefix: &str, key: PartitionKey) -> String {
 }
 
 impl Cluster {
+    /// A partition that this node has started to lead, with the last snapshot of its producers.
+    pub(crate) fn leading(
+        &self,
+        key: PartitionKey,
+        commit: Commit,
+        marks: Watermarks,
+        refreshes_min: u64,
+    ) -> TopicPartition {
+        let noted: Option<ProducersSnapshot> =
+            self.node.metadata().get(&partition_record_key(PRODUCERS, key));
+        let partition = TopicPartition::leading(key.index.cast_signed(), commit, marks, noted.as_ref());
+        partition.in_cluster(Leader { key, node: self.node.clone(), refreshes_min })
+    }
+
+    /// Tells tiered storage the name of a replica that this node leads now, or that it does not lead it.
+    pub(crate) fn set_led(&self, key: PartitionKey, name: Option<Arc<str>>) {
+        self.led.set(key, name);
+    }
+
     /// The live nodes, each by the listener that has the same position as the one that advertises `own` here.
     pub(crate) fn endpoints(&self, image: &Image, own: &(String, u16)) -> Vec<Endpoint> {
         let listeners = image.nodes.get(&self.node.id()).map(|node| &node.registration.listeners);

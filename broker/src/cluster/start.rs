@@ -81,16 +81,25 @@ fn open(
     node: Node,
 ) -> Result<Arc<Broker>, BrokerError> {
     let (led, journal) = (Arc::new(Led::default()), Journal::of_cluster(node.clone()));
+    let history = History::start_shared(engine, &config, node.founder(), led.clone())?;
+    let modes = history.as_ref().map(|history| history.modes(&config, engine, Some(led.clone())));
     let parts = Parts {
         cluster_id: node.cluster_id().to_owned(),
         topics: Catalog::of_cluster(engine, config.topics.partitions_max, with_cluster_defaults(defaults)),
-        history: History::start_shared(engine, &config, node.founder(), led.clone())?,
+        history,
+        modes,
         groups: Groups::with_partitions(config.groups, GROUP_PARTITIONS),
         security: Security::of_cluster(&config.security, journal.clone())?,
         producer_ids: ProducerIds::open(journal, &mut Found::default())?,
-        cluster: Some(Cluster { node, replicas: Default::default(), led: led.clone() }),
+        cluster: Some(Cluster {
+            node,
+            replicas: Default::default(),
+            led: led.clone(),
+            is_registered: false.into(),
+        }),
     };
     let broker = Arc::new(Broker::new(config, engine, parts));
     led.broker.get_or_init(|| Arc::downgrade(&broker));
+    broker.modes.iter().for_each(|modes| modes.serve(&broker));
     Ok(broker)
 }

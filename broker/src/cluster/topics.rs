@@ -90,15 +90,11 @@ impl Draft<'_> {
         let present =
             self.cluster.node.assignment(PartitionKey::new(topic, 0)).map(|it| it.final_replicas().len());
         let min_isr = record.settings.clone().with_defaults(&self.defaults(catalog)).min_isr();
-        self.proposal.requests.push(Request::AddPartitions {
-            topic,
-            first,
-            replicas: new.replicas.clone(),
-            replication_factor: new
-                .replication_factor
-                .or(present)
-                .unwrap_or(self.cluster.default_replication_factor()),
-            min_isr,
+        let (replicas, factor) = (new.replicas.clone(), new.replication_factor.or(present));
+        let replication_factor = factor.unwrap_or(self.cluster.default_replication_factor());
+        self.proposal.requests.push(match record.in_store {
+            true => Request::AddExternalPartitions { topic, first, replicas, replication_factor },
+            false => Request::AddPartitions { topic, first, replicas, replication_factor, min_isr },
         });
         record.partitions += new.replicas.len() as u32;
     }
@@ -146,7 +142,7 @@ impl Cluster {
             if draft.topic(name).is_ok() {
                 return Err(TopicError::Exists(name.to_owned()).into());
             }
-            let mut record = TopicRecord { id, partitions: 0, settings: settings.clone(), named_by_id: true };
+            let mut record = TopicRecord { named_by_id: true, ..TopicRecord::new(id, 0, settings) };
             draft.add_partitions(catalog, &mut record, new);
             draft.put_topic(name, &record);
             Ok(())
@@ -201,9 +197,7 @@ impl Cluster {
         let build = |draft: &mut Draft<'_>| {
             let (mut record, defaults) = (draft.topic(name)?, draft.defaults(catalog));
             let before = record.settings.with_defaults(&defaults);
-            record.settings = change(&before)?.with_defaults(&defaults);
-            record.settings.check_together()?;
-            record.settings.check_after(&before)?;
+            record.settings = change(&before)?.with_defaults(&defaults).replacing(&before)?;
             if record.settings.min_isr() != before.min_isr() {
                 draft
                     .proposal

@@ -13,6 +13,7 @@ use thalweg::{
 };
 use thalweg_cluster::node::{self, ChangeError, Node, Proposal};
 use thalweg_cluster::replication::Leadership;
+use thalweg_remote::modes::{Table, WalError};
 
 /// Name of the engine's partition that holds it.
 pub const PARTITION: &str = "broker/metadata";
@@ -85,6 +86,8 @@ enum Target {
     Led(Leadership, Node),
     /// The metadata log of a cluster. Every node applies the changes from there, this one too.
     Cluster(Node),
+    /// That of a stateless broker, in the object store.
+    Table(Table),
     /// Refuses every write.
     Closed,
 }
@@ -137,6 +140,11 @@ impl Journal {
         Journal(Target::Cluster(node))
     }
 
+    pub(crate) fn of_table(table: Table) -> (Journal, Found) {
+        let found = Found(table.values());
+        (Journal(Target::Table(table)), found)
+    }
+
     pub(crate) fn closed() -> Journal {
         Journal(Target::Closed)
     }
@@ -172,6 +180,16 @@ impl Journal {
                 let proposal = Proposal::of_records(changes.into_iter().map(Into::into).collect());
                 let changed = node.change(REPLICATION_TIMEOUT, || Ok((proposal.clone(), ()))).await;
                 return changed.map(drop).map_err(unconfirmed);
+            }
+            Target::Table(table) => {
+                let written = table.write(changes.into_iter().map(|it| (it.key, it.value)).collect()).await;
+                return written.map_err(|error| match error {
+                    WalError::Engine(thalweg::ReplicaError::Append(error)) => error.into(),
+                    error => {
+                        tracing::warn!(%error, "could not write the metadata to the object store");
+                        AppendError::Closed.into()
+                    }
+                });
             }
             Target::Closed => return Err(AppendError::Closed.into()),
         };

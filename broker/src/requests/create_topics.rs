@@ -55,10 +55,7 @@ async fn create(
         .configs
         .iter()
         .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
-    let settings = Settings::new(given)?;
-    call.broker.check_settings(&settings)?;
-    let settings = topics.with_defaults(settings);
-    settings.check_together()?;
+    let settings = call.broker.settings_of_new_topic(Settings::new(given)?)?;
     let new = partitions_of(call, topic)?;
     let result = CreatableTopicResult::default().with_error_message(None);
     let result = if call.access.allows(Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
@@ -143,7 +140,7 @@ fn partitions_of(call: &Call, topic: &CreatableTopic) -> Result<NewPartitions, R
 
 fn describe(settings: &Settings) -> Vec<CreatableTopicConfigs> {
     let one = |setting: &'static Definition| {
-        let (source, value) = settings.sources(setting).next()?;
+        let (source, value) = settings.sources_of_topic(setting).next()?;
         let config = CreatableTopicConfigs::default().with_name(setting.name.into());
         Some(config.with_value(Some(value.to_owned().into())).with_config_source(source as i8))
     };

@@ -50,7 +50,12 @@ async fn delete(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Res
     if !(0..=end).contains(&to) {
         return Err(ResponseError::OffsetOutOfRange);
     }
-    if to > partition.log_start() {
+    if let Some(wal) = partition.in_store().filter(|_| to > partition.log_start()) {
+        wal.trim(Offset(to as u64)).await.map_err(|error| {
+            tracing::warn!(topic, %error, "could not delete records from the object store");
+            errors::of_wal(&error)
+        })?;
+    } else if to > partition.log_start() {
         if let Some(cluster) = &call.broker.cluster {
             let key = key_of(&known, asked.partition_index);
             cluster.set_log_start(topic, key, to as u64).await.map_err(|refusal| refusal.error())?;

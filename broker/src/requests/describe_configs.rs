@@ -59,7 +59,7 @@ fn describe(
             let topic = call.broker.topics.topic(name);
             let topic = topic.ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))?;
             let one = |setting: &'static Definition| {
-                entry(request, setting, setting.name, topic.settings.sources(setting))
+                entry(request, setting, setting.name, topic.settings.sources_of_topic(setting))
             };
             return Ok(DEFINITIONS.iter().filter_map(one).collect());
         }

@@ -39,15 +39,18 @@ pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> Desc
                 continue;
             }
             let replica = match &call.broker.cluster {
-                Some(cluster) => cluster.replicas.partition(key_of(&topic, partition.index)),
-                None => Some(partition.log().clone()),
+                Some(cluster) if !partition.is_led() => {
+                    cluster.replicas.partition(key_of(&topic, partition.index))
+                }
+                _ => partition.is_led().then(|| partition.log().clone()),
             };
             let Some(replica) = replica else { continue };
             let Some(info) = replica.describe().await else { continue };
+            let bytes = if partition.is_in_memory() { 0 } else { info.bytes };
             partitions.push(
                 DescribeLogDirsPartition::default()
                     .with_partition_index(partition.index)
-                    .with_partition_size(info.bytes as i64),
+                    .with_partition_size(bytes as i64),
             );
         }
         let name = TopicName(topic.name.to_string().into());

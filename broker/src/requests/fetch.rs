@@ -256,7 +256,7 @@ impl Place {
         let Some(partition) = &self.partition else { return (self, None) };
         let bytes_max = self.bytes_max.min(u32::try_from(most).unwrap_or(u32::MAX)).max(1);
         let options = FetchOptions { bytes_max, wait, ..FetchOptions::default() };
-        if !(wait && partition.is_replicated()) {
+        if !(wait && partition.commits_later()) {
             let read = partition.log().fetch(self.next, options).await;
             return (self, Some(read));
         }
@@ -284,6 +284,9 @@ impl Place {
             }
             None => return 0,
         };
+        if let Some(wal) = partition.in_store().filter(|_| !fetched.batches.is_empty()) {
+            wal.count_read(!self.is_away());
+        }
         self.next = fetched.next;
         let before = budget.taken;
         // An empty batch stands for records that another replica has compacted.

@@ -74,7 +74,10 @@ async fn find(
         EARLIEST => Ok(Some((partition.log_start(), -1))),
         EARLIEST_LOCAL => Ok(Some((partition.local_start(), -1))),
         LATEST_TIERED => {
-            let end = call.broker.history.as_ref().and_then(|history| history.end(partition.log().id()));
+            let end = match partition.in_store() {
+                Some(wal) => wal.merged_end(),
+                None => call.broker.history.as_ref().and_then(|history| history.end(partition.log().id())),
+            };
             Ok(end.filter(|end| end.0 > 0).map(|end| (end.0 as i64 - 1, -1)))
         }
         MAX_TIMESTAMP => latest_time(&partition).await,

@@ -110,7 +110,8 @@ async fn make(call: &Call, name: &str, may_create: bool) -> Result<Arc<Topic>, R
     }
     let new =
         NewPartitions { replicas: vec![Vec::new(); defaults.partitions as usize], replication_factor: None };
-    match create_topics::make(call, name, Settings::default(), &new, false).await {
+    let settings = call.broker.settings_of_new_topic(Settings::default());
+    match async { create_topics::make(call, name, settings?, &new, false).await }.await {
         // If it exists, another client was faster.
         Err(refusal) if refusal.error() != ResponseError::TopicAlreadyExists => {
             tracing::warn!(topic = name, error = %refusal, "could not auto-create a topic");

@@ -41,8 +41,9 @@ pub(crate) struct Producing {
     pending: Vec<Pending>,
     ack: Ack,
     deadline: Instant,
-    /// With `acks=all`, when to stop waiting for the other replicas.
-    commit_by: Option<Instant>,
+    acks: i16,
+    /// When to stop waiting for the other replicas or for the object store.
+    commit_by: Instant,
 }
 
 /// A batch whose outcome is not in the response yet.
@@ -52,15 +53,15 @@ struct Pending {
     append_time: bool,
     load: Load,
     state: State,
-    /// The partition, if the response has to wait for its other replicas.
-    replicated: Option<Arc<TopicPartition>>,
+    /// The partition, if the response has to wait for its commit.
+    committing: Option<Arc<TopicPartition>>,
 }
 
 /// The rare states are boxed, to keep the common ones small.
 enum State {
     InFlight(Guarded),
     Done(Result<Placed, ResponseError>),
-    /// It has to wait for the partition's producer state, or for an earlier attempt of the same batch.
+    /// It has to wait for the partition's producer state, for an earlier attempt of the same batch, or for room in the write buffer.
     Blocked(Box<(Arc<TopicPartition>, Validated)>),
     /// It is over the request's `INLINE_BUDGET`.
     Unvalidated(Box<(Arc<TopicPartition>, Bytes, Policy)>),
@@ -79,7 +80,8 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         pending: Vec::with_capacity(1),
         ack: if request.acks == 0 { Ack::Accepted } else { Ack::Flushed },
         deadline: now + timeout.max(TIMEOUT_MIN),
-        commit_by: (request.acks == -1).then(|| now + timeout.max(COMMIT_TIMEOUT_MIN)),
+        acks: request.acks,
+        commit_by: now + timeout.max(COMMIT_TIMEOUT_MIN),
     };
     let mut budget = Some(INLINE_BUDGET);
     for (topic_at, data) in request.topic_data.iter().enumerate() {
@@ -187,7 +189,7 @@ impl Producing {
                     append_time: false,
                     load: Load::default(),
                     state,
-                    replicated: None,
+                    committing: None,
                 });
             }
         }
@@ -212,8 +214,8 @@ impl Producing {
             Appending::Done(done) => State::Done(done),
             Appending::Waiting => State::Blocked(Box::new((partition.clone(), batch))),
         };
-        let replicated = (self.commit_by.is_some() && partition.is_replicated()).then(|| partition.clone());
-        self.pending.push(Pending { place, append_time: policy.append_time, load, state, replicated });
+        let committing = partition.waits_for_commit(self.acks).then(|| partition.clone());
+        self.pending.push(Pending { place, append_time: policy.append_time, load, state, committing });
     }
 
     fn produced(&mut self, place: (usize, usize)) -> &mut ProducedPartition {
@@ -277,9 +279,9 @@ impl Producing {
             };
             let mut placed = placed.unwrap_or(Err(ResponseError::RequestTimedOut));
             // A duplicate waits too: its original may not be committed yet.
-            if let (Ok(at), Some(partition), Some(deadline)) = (placed, &one.replicated, self.commit_by) {
+            if let (Ok(at), Some(partition)) = (placed, &one.committing) {
                 let committing = Box::pin(partition.committed(at.base_offset + one.load.records));
-                let committed = call.alarm.until(deadline, committing).await;
+                let committed = call.alarm.until(self.commit_by, committing).await;
                 placed = committed.unwrap_or(Err(ResponseError::RequestTimedOut)).map(|()| at);
             }
             match placed {

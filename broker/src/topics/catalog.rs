@@ -9,13 +9,15 @@ use serde::{Deserialize, Serialize};
 use thalweg::{AppendError, ControlError, Log, Partition, Watermarks};
 use uuid::Uuid;
 
+use crate::cluster::key_of;
 use crate::errors;
 use crate::history::History;
 use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::modes::{Modes, STORE_TIMEOUT};
 use crate::producers::ProducersSnapshot;
 use crate::topics::configure::stored_defaults;
 use crate::topics::settings::Defaults;
-use crate::topics::{LeaderEpochs, Settings, SettingsError, Topic, TopicPartition, name};
+use crate::topics::{LeaderEpochs, MODE, Settings, SettingsError, Topic, TopicPartition, name};
 
 /// What keys of topics begin with in the metadata log.
 pub(crate) const KEYS: &str = "topic/";
@@ -37,6 +39,18 @@ pub(crate) struct TopicRecord {
     /// deleted topic of the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub named_by_id: bool,
+    /// Whether it is hybrid or diskless. Builds without those modes refuse this field, and would otherwise
+    /// take the topic for a local one that has lost its records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_store: bool,
+}
+
+impl TopicRecord {
+    pub(crate) fn new(id: Uuid, partitions: u32, settings: &Settings) -> TopicRecord {
+        // The store may still have records of a deleted topic of the same name.
+        let in_store = settings.commits_to_store();
+        TopicRecord { id, partitions, settings: settings.clone(), named_by_id: in_store, in_store }
+    }
 }
 
 /// Why a topic was not made, changed or deleted.
@@ -62,7 +76,9 @@ pub enum TopicError {
         rule: String,
     },
     /// It has records in an object store, and none is set.
-    #[error("topic {0:?} has records in tiered storage (remote.storage.enable): set store.url to that store")]
+    #[error(
+        "topic {0:?} has records in an object store (remote.storage.enable or storage.mode): set store.url to that store"
+    )]
     NoStore(String),
     /// A setting was refused.
     #[error(transparent)]
@@ -116,6 +132,8 @@ pub struct Catalog {
     begun_anew: HashSet<String>,
     /// Where topics with `remote.storage.enable` go, if anywhere.
     history: Option<Arc<History>>,
+    /// Opens the hybrid and diskless partitions of a single broker.
+    modes: Option<Arc<Modes>>,
     /// One change at a time.
     pub(super) changing: tokio::sync::Mutex<()>,
 }
@@ -131,7 +149,7 @@ impl Catalog {
         found: &mut Found,
         partitions_max: u32,
     ) -> Result<Catalog, TopicError> {
-        Catalog::open_with(log, journal, found, partitions_max, Settings::default())
+        Catalog::open_with(log, journal, found, partitions_max, Settings::default(), None)
     }
 
     /// As [`open`](Self::open), with the topic defaults of the broker's configuration.
@@ -141,28 +159,28 @@ impl Catalog {
         found: &mut Found,
         partitions_max: u32,
         defaults: Settings,
+        modes: Option<Arc<Modes>>,
     ) -> Result<Catalog, TopicError> {
         // Before any partition is configured: Kafka's default retention could delete what these keep.
         let defaults = Arc::new(stored_defaults(found, defaults)?);
         let epochs: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
         let records: Vec<(String, TopicRecord)> = found.take(KEYS)?;
-        let counts: HashMap<_, _> =
-            records.iter().map(|(name, record)| (name.as_str(), record.partitions as i32)).collect();
-        for partition in log.partitions() {
-            let Some((topic, index)) = name::of_engine(partition.name()) else { continue };
-            if counts.get(topic).is_none_or(|count| !(0..*count).contains(&index)) {
-                tracing::info!(
-                    partition = partition.name(),
-                    "removing a leftover partition that belongs to no topic"
-                );
-                log.delete(partition.name())?;
-            }
-        }
+        remove_leftovers(log, &records)?;
         let noted: HashMap<String, ProducersSnapshot> = found.take(PRODUCERS)?.into_iter().collect();
         let (mut known, mut begun_anew) = (Known { defaults, ..Known::default() }, HashSet::new());
         for (name, record) in records {
             let TopicRecord { id, partitions, settings, .. } = record;
             let settings = settings.with_defaults(&known.defaults);
+            if settings.commits_to_store() {
+                let topic = Topic::new(name.into(), id, settings, unopened(0..partitions as i32));
+                for index in 0..partitions as i32 {
+                    if let Some((modes, noted)) = modes.as_ref().zip(noted.get(&format!("{id}/{index}"))) {
+                        modes.remember(key_of(&topic, index), noted.clone());
+                    }
+                }
+                known.put(Arc::new(topic));
+                continue;
+            }
             let is_there = |index| log.partition(&name::in_engine(&name, index)).is_ok();
             if !(0..partitions as i32).any(is_there) {
                 begun_anew.insert(name.clone());
@@ -180,7 +198,16 @@ impl Catalog {
             known.put(Arc::new(Topic::new(name.into(), id, settings, partitions)));
         }
         let (known, changing) = (RwLock::new(known), tokio::sync::Mutex::new(()));
-        Ok(Catalog { log: log.clone(), journal, partitions_max, known, begun_anew, history: None, changing })
+        Ok(Catalog {
+            log: log.clone(),
+            journal,
+            partitions_max,
+            known,
+            begun_anew,
+            history: None,
+            modes,
+            changing,
+        })
     }
 
     /// The topics of a cluster, which follow its metadata log. The methods that change topics fail on it.
@@ -195,6 +222,7 @@ impl Catalog {
             }),
             begun_anew: HashSet::new(),
             history: None,
+            modes: None,
             changing: tokio::sync::Mutex::new(()),
         }
     }
@@ -213,7 +241,7 @@ impl Catalog {
     pub fn with_history(mut self, history: Option<Arc<History>>) -> Result<Catalog, TopicError> {
         self.history = history;
         for topic in self.topics() {
-            if topic.settings.is_tiered() && self.history.is_none() {
+            if topic.settings.is_tiered() && self.history.is_none() && self.modes.is_none() {
                 return Err(TopicError::NoStore(topic.name.to_string()));
             }
             self.tell_history(&topic);
@@ -223,7 +251,9 @@ impl Catalog {
 
     /// Says how much of a topic is kept in all.
     fn tell_history(&self, topic: &Topic) {
-        if let Some(history) = self.history.as_ref().filter(|_| topic.settings.is_tiered()) {
+        if let Some(history) = self.history.as_ref().filter(|_| topic.settings.is_tiered())
+            && !topic.settings.commits_to_store()
+        {
             let retention = topic.settings.retention();
             topic.partitions.iter().for_each(|one| history.retain(one.log().id(), retention));
         }
@@ -287,13 +317,38 @@ impl Catalog {
         partitions: i32,
         settings: Settings,
     ) -> Result<Arc<Topic>, TopicError> {
-        let _one_at_a_time = self.changing.lock().await;
+        let settings = self.with_defaults(settings).for_new_topic()?;
+        if settings.commits_to_store() && self.modes.is_none() {
+            return Err(TopicError::NoStore(name.to_owned()));
+        }
+        let one_at_a_time = self.changing.lock().await;
         self.check_new(name, partitions)?;
-        let settings = self.with_defaults(settings);
         let made = self.make_partitions(name, 0..partitions, &settings).await?;
         let topic = Arc::new(Topic::new(name.into(), Uuid::new_v4(), settings, made));
         self.store(&topic).await?;
-        Ok(topic)
+        drop(one_at_a_time);
+        self.wait_for_store(&topic).await?;
+        Ok(self.topic_by_id(topic.id).unwrap_or(topic))
+    }
+
+    /// Waits until a hybrid or diskless topic is known to the store and is open. Without its metadata there,
+    /// a lost disk would lose its records too.
+    async fn wait_for_store(&self, topic: &Topic) -> Result<(), TopicError> {
+        let Some(modes) = self.modes.as_ref().filter(|_| topic.settings.commits_to_store()) else {
+            return Ok(());
+        };
+        let uploaded = async {
+            while let Some(history) = &self.history
+                && history.flush().await.is_err()
+            {
+                tokio::time::sleep(STORE_TIMEOUT / 10).await;
+            }
+        };
+        let waiting = futures_util::future::join(uploaded, modes.opened(topic));
+        tokio::time::timeout(STORE_TIMEOUT, waiting).await.map(drop).map_err(|_| {
+            let rule = "the object store does not respond; the topic exists, and is available when it does";
+            SettingsError::new(MODE, topic.settings.mode().name(), rule).into()
+        })
     }
 
     /// Gives a topic more partitions, `wanted` in all.
@@ -301,7 +356,7 @@ impl Catalog {
     /// # Errors
     /// [`TopicError`]; fewer than it has can't be.
     pub async fn grow(&self, name: &str, wanted: i32, only_check: bool) -> Result<(), TopicError> {
-        let _one_at_a_time = self.changing.lock().await;
+        let one_at_a_time = self.changing.lock().await;
         let topic = self.topic(name).ok_or_else(|| TopicError::Unknown(name.to_owned()))?;
         let has = topic.partitions.len();
         self.check_count(name, wanted, has + 1)?;
@@ -310,8 +365,10 @@ impl Catalog {
         }
         let more = self.make_partitions(name, has as i32..wanted, &topic.settings).await?;
         let partitions = topic.partitions.iter().cloned().chain(more).collect();
-        let grown = Topic::new(topic.name.clone(), topic.id, topic.settings.clone(), partitions);
-        self.store(&Arc::new(grown)).await
+        let grown = Arc::new(Topic::new(topic.name.clone(), topic.id, topic.settings.clone(), partitions));
+        self.store(&grown).await?;
+        drop(one_at_a_time);
+        self.wait_for_store(&grown).await
     }
 
     /// Deletes a topic with its records.
@@ -321,7 +378,7 @@ impl Catalog {
     pub async fn delete(&self, name: &str) -> Result<(), TopicError> {
         let _one_at_a_time = self.changing.lock().await;
         let topic = self.topic(name).ok_or_else(|| TopicError::Unknown(name.to_owned()))?;
-        let noted = topic.partitions.iter().filter(|partition| partition.is_noted());
+        let noted = topic.partitions.iter().filter(|it| it.is_noted() || !it.is_led());
         let noted = noted.map(|partition| Change::delete(producers_key(&topic, partition)));
         let gone = Change::delete(format!("{KEYS}{name}"));
         let has_epochs = topic.partitions.iter().any(|partition| partition.epochs.current() > 0);
@@ -331,6 +388,11 @@ impl Catalog {
             let mut known = self.write();
             known.by_name.remove(name);
             known.names.remove(&topic.id);
+        }
+        for (modes, partition) in
+            self.modes.iter().flat_map(|it| std::iter::repeat(it).zip(&topic.partitions))
+        {
+            modes.delete(key_of(&topic, partition.index));
         }
         self.remove_partitions(name, 0..topic.partitions.len() as i32).await;
         Ok(())
@@ -359,8 +421,7 @@ impl Catalog {
 
     /// Notes a topic in the metadata log, then shows it to everybody.
     pub(super) async fn store(&self, topic: &Arc<Topic>) -> Result<(), TopicError> {
-        let (id, partitions) = (topic.id, topic.partitions.len() as u32);
-        let record = TopicRecord { id, partitions, settings: topic.settings.clone(), named_by_id: false };
+        let record = TopicRecord::new(topic.id, topic.partitions.len() as u32, &topic.settings);
         self.journal.write(vec![Change::put(format!("{KEYS}{}", topic.name), &record)]).await?;
         self.show(topic);
         Ok(())
@@ -369,7 +430,18 @@ impl Catalog {
     /// Makes a new version of a topic visible to requests and to tiered storage.
     pub(super) fn show(&self, topic: &Arc<Topic>) {
         self.tell_history(topic);
-        self.write().put(topic.clone());
+        let Some(modes) = self.modes.as_ref().filter(|_| topic.settings.commits_to_store()) else {
+            return self.write().put(topic.clone());
+        };
+        {
+            // Partitions may have been opened since this version was made.
+            let mut known = self.write();
+            let mut partitions =
+                known.by_name.get(&topic.name).map(|it| it.partitions.clone()).unwrap_or_default();
+            partitions.extend(topic.partitions.iter().skip(partitions.len()).cloned());
+            known.put(Arc::new(Topic::new(topic.name.clone(), topic.id, topic.settings.clone(), partitions)));
+        }
+        modes.lead(topic);
     }
 
     async fn make_partitions(
@@ -378,6 +450,9 @@ impl Catalog {
         indexes: std::ops::Range<i32>,
         settings: &Settings,
     ) -> Result<Vec<Arc<TopicPartition>>, TopicError> {
+        if settings.commits_to_store() {
+            return Ok(unopened(indexes));
+        }
         let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
         // What an attempt that failed may have left.
         self.remove_partitions(topic, indexes.clone()).await;
@@ -421,6 +496,11 @@ impl Catalog {
 pub(crate) async fn raise_leader_epochs(log: &Log, found: &mut Found) -> Result<(), JournalError> {
     let mut stored: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
     for (topic, record) in found.take::<TopicRecord>(KEYS)? {
+        found.put(Change::put(format!("{KEYS}{topic}"), &record));
+        // The store has all that consumers have seen of such a topic.
+        if record.in_store {
+            continue;
+        }
         let mut all = stored.remove(&record.id.to_string()).unwrap_or_default();
         all.resize(record.partitions as usize, LeaderEpochs::default());
         for (index, epochs) in (0..).zip(&mut all) {
@@ -432,7 +512,26 @@ pub(crate) async fn raise_leader_epochs(log: &Log, found: &mut Found) -> Result<
             epochs.raise(info.map_or(0, |info| info.log_end.0 as i64));
         }
         found.put(Change::put(format!("{EPOCHS}{}", record.id), &all));
-        found.put(Change::put(format!("{KEYS}{topic}"), &record));
+    }
+    Ok(())
+}
+
+fn unopened(indexes: std::ops::Range<i32>) -> Vec<Arc<TopicPartition>> {
+    indexes.map(|index| Arc::new(TopicPartition::elsewhere(index))).collect()
+}
+
+fn remove_leftovers(log: &Log, records: &[(String, TopicRecord)]) -> Result<(), ControlError> {
+    let records: HashMap<_, _> = records.iter().map(|(name, record)| (name.as_str(), record)).collect();
+    for partition in log.partitions() {
+        let Some((topic, index, id)) = name::of_replica(partition.name()) else { continue };
+        let owns = |it: &&TopicRecord| index < it.partitions && id == it.named_by_id.then_some(it.id);
+        if !records.get(topic).is_some_and(owns) {
+            tracing::info!(
+                partition = partition.name(),
+                "removing a leftover partition that belongs to no topic"
+            );
+            log.delete(partition.name())?;
+        }
     }
     Ok(())
 }

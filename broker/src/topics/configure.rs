@@ -63,9 +63,7 @@ impl Catalog {
     ) -> Result<(), TopicError> {
         let _one_at_a_time = self.changing.lock().await;
         let topic = self.topic(name).ok_or_else(|| TopicError::Unknown(name.to_owned()))?;
-        let settings = self.with_defaults(change(&topic.settings)?);
-        settings.check_together()?;
-        settings.check_after(&topic.settings)?;
+        let settings = self.with_defaults(change(&topic.settings)?).replacing(&topic.settings)?;
         if only_check || settings == topic.settings {
             return Ok(());
         }
@@ -111,6 +109,10 @@ impl Catalog {
 
 /// Tells the engine of a topic's new settings. After a crash in between, the next start does.
 async fn apply(before: &Topic, topic: &Topic) -> Result<(), TopicError> {
+    // Showing such a topic has told its partitions' tasks.
+    if topic.settings.commits_to_store() {
+        return Ok(());
+    }
     let (config, trigger) = (topic.settings.of_partition(), topic.settings.compaction_trigger());
     let logs = || topic.partitions.iter().map(|partition| partition.log());
     if trigger != before.settings.compaction_trigger() {

@@ -180,10 +180,21 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         "no effect: remote.storage.enable=false stops uploads"),
     define("remote.log.delete.on.disable", Boolean, "false", "",
         "no effect: only retention and deletion remove records from the object store"),
+    define("remote.storage.batch.size", Int(1, 32 << 20), "1048576", "log.remote.storage.batch.size",
+        "hybrid and diskless: bytes at which buffered records are uploaded"),
+    define("remote.storage.batch.timeout.ms", Int(0, 10_000), "100", "log.remote.storage.batch.timeout.ms",
+        "hybrid and diskless: longest time that a record is buffered before its upload"),
+    define("remote.storage.read.cache.size", Long(0), "104857600", "log.remote.storage.read.cache.size",
+        "diskless: bytes of recent records that stay in memory; 0 keeps none once they are in a segment"),
+    define("remote.storage.upload.parallelism", Int(1, 16), "4", "log.remote.storage.upload.parallelism",
+        "hybrid and diskless: uploads of buffered records that may be in flight"),
     define("segment.index.bytes", Int(4, i32::MAX), "10485760", "log.index.size.max.bytes",
         "no effect: the engine sizes its own indexes"),
     define("segment.jitter.ms", Long(0), "0", "log.roll.jitter.ms",
         "no effect: all partitions of a shard are sealed together"),
+    define("storage.mode", OneOf(&["local", "hybrid", "diskless"]), "local", "log.storage.mode",
+        "where records are committed: on the replicas' disks, on the leader's and in the object store, or \
+         only there"),
 ];
 
 impl Definition {

@@ -1,4 +1,4 @@
-//! What differs for a partition that is replicated: commits, leader epochs, and the end of its leadership.
+//! What differs for a partition that is replicated or is in an object store: commits, leader epochs, and the end of its leadership.
 
 use std::time::Duration;
 
@@ -6,12 +6,13 @@ use kafka_protocol::ResponseError;
 use thalweg::{BatchView, FetchError, LeaderEpoch, Offset, Watermarks};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::Node;
-use thalweg_cluster::replication::{Leadership, is_corrupt};
+use thalweg_cluster::replication::is_corrupt;
+use thalweg_remote::modes::WalPartition;
 
 use crate::errors;
 use crate::history::History;
 use crate::producers::ProducersSnapshot;
-use crate::topics::TopicPartition;
+use crate::topics::{Commit, TopicPartition};
 
 /// How long an offset query waits for a new leader to learn the high watermark.
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,7 +21,6 @@ const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub key: PartitionKey,
-    pub leadership: Leadership,
     pub node: Node,
     /// The refreshes of the remote manifest after which the node knows what the object store has.
     pub refreshes_min: u64,
@@ -29,49 +29,81 @@ pub(crate) struct Leader {
 impl TopicPartition {
     /// A partition that this node has started to lead. Its producers are `noted`, and the log has the rest.
     pub(crate) fn leading(
-        leader: Leader,
+        index: i32,
+        commit: Commit,
         marks: Watermarks,
         noted: Option<&ProducersSnapshot>,
     ) -> TopicPartition {
-        let log = leader.leadership.partition().clone();
+        let log = commit.replica().partition().clone();
         // After an unclean election, the snapshot may describe records that this log never had.
         let usable = noted.filter(|noted| noted.end_offset <= marks.log_end().0);
-        let mut partition = TopicPartition::found(leader.key.index.cast_signed(), log, marks, usable);
+        let mut partition = TopicPartition::found(index, log, marks, usable);
         if usable.is_none() && noted.is_some() {
             partition.request_note();
         }
-        partition.leader = Some(leader);
+        partition.commit = Some(commit);
         partition
     }
 
-    /// Whether records need other nodes to be committed.
-    pub(crate) fn is_replicated(&self) -> bool {
-        self.leader.is_some()
+    pub(crate) fn in_cluster(mut self, leader: Leader) -> TopicPartition {
+        self.leader = Some(leader);
+        self
+    }
+
+    /// Its object WAL, if it is hybrid or diskless.
+    pub(crate) fn in_store(&self) -> Option<&WalPartition> {
+        if let Some(Commit::Store(wal)) = &self.commit { Some(wal) } else { None }
+    }
+
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.in_store().is_some_and(|wal| !wal.is_on_disk())
+    }
+
+    /// What commits it, if its batches carry their leader epochs, as in a cluster.
+    fn with_epochs(&self) -> Option<&Commit> {
+        self.commit.as_ref().filter(|_| self.leader.is_some())
+    }
+
+    /// Whether records need other nodes or the object store to be committed.
+    pub(crate) fn commits_later(&self) -> bool {
+        self.commit.is_some()
+    }
+
+    /// Whether a producer with these `acks` waits for the commit. Memory alone is not worth an acknowledgement.
+    pub(crate) fn waits_for_commit(&self, acks: i16) -> bool {
+        (acks == -1 && self.commits_later()) || (acks == 1 && self.is_in_memory())
     }
 
     /// Refuses a write with `acks=all` that could not be committed.
     pub(crate) fn check_replicas(&self) -> Result<(), ResponseError> {
-        match &self.leader {
-            Some(leader) if !leader.leadership.has_enough_replicas() => Err(ResponseError::NotEnoughReplicas),
+        match &self.commit {
+            Some(Commit::Replicas(leadership)) if !leadership.has_enough_replicas() => {
+                Err(ResponseError::NotEnoughReplicas)
+            }
             _ => Ok(()),
         }
     }
 
-    /// Resolves when the flushed records before `end` are on every in-sync replica. It has no timeout.
+    /// Resolves when the flushed records before `end` are committed. It has no timeout.
     pub(crate) async fn committed(&self, end: u64) -> Result<(), ResponseError> {
-        let Some(Leader { leadership, node, .. }) = &self.leader else { return Ok(()) };
-        let is_committed = tokio::select! {
-            biased;
-            committed = leadership.committed(Offset(end)) => committed.is_ok(),
-            () = node.isolated() => false,
+        let Some(commit) = &self.commit else { return Ok(()) };
+        let is_committed = match &self.leader {
+            Some(Leader { node, .. }) => tokio::select! {
+                biased;
+                is_committed = commit.committed(Offset(end)) => is_committed,
+                () = node.isolated() => false,
+            },
+            None => commit.committed(Offset(end)).await,
         };
         if is_committed { Ok(()) } else { Err(ResponseError::NotLeaderOrFollower) }
     }
 
     /// Waits until the high watermark is no lower than what an earlier leader has reported (KIP-207).
     pub(crate) async fn has_watermark(&self) -> Result<bool, ResponseError> {
-        let Some(leader) = &self.leader else { return Ok(true) };
-        let committing = self.committed(leader.leadership.epoch_start().0);
+        let Some(commit) = self.commit.as_ref().filter(|it| it.high_watermark().is_none()) else {
+            return Ok(true);
+        };
+        let committing = self.committed(commit.epoch_start().0);
         tokio::time::timeout(WATERMARK_TIMEOUT, committing).await.map_or(Ok(false), |it| it.map(|()| true))
     }
 
@@ -91,8 +123,8 @@ impl TopicPartition {
 
     /// Fences a client whose metadata has another epoch. A negative one means that it does not know any.
     pub(crate) fn check_epoch(&self, client_epoch: i32) -> Result<(), ResponseError> {
-        let Some(leader) = &self.leader else { return self.epochs.check(client_epoch) };
-        match u32::try_from(client_epoch).map(|epoch| epoch.cmp(&leader.leadership.epoch().0)) {
+        let Some(commit) = self.with_epochs() else { return self.epochs.check(client_epoch) };
+        match u32::try_from(client_epoch).map(|epoch| epoch.cmp(&commit.epoch().0)) {
             Ok(std::cmp::Ordering::Less) => Err(ResponseError::FencedLeaderEpoch),
             Ok(std::cmp::Ordering::Greater) => Err(ResponseError::UnknownLeaderEpoch),
             _ => Ok(()),
@@ -109,7 +141,7 @@ impl TopicPartition {
 
     /// The epoch in which the record at `offset` was appended, or will be.
     pub(crate) async fn epoch_of(&self, offset: i64) -> i32 {
-        let Some(Leader { leadership, .. }) = &self.leader else { return self.epochs.of_offset(offset) };
+        let Some(leadership) = self.with_epochs() else { return self.epochs.of_offset(offset) };
         if offset >= leadership.epoch_start().0 as i64 {
             return leadership.epoch().0.cast_signed();
         }
@@ -122,7 +154,7 @@ impl TopicPartition {
 
     /// The latest epoch in the log that is not after `epoch`, and its end. None if `epoch` has not begun.
     pub(crate) async fn end_of_epoch(&self, epoch: i32) -> Result<Option<(i32, i64)>, ResponseError> {
-        let Some(Leader { leadership, .. }) = &self.leader else {
+        let Some(leadership) = self.with_epochs() else {
             return Ok(self.epochs.end_of(epoch, self.high_watermark()).map(|end| (epoch, end)));
         };
         let info = leadership.replica().describe().await.ok_or(ResponseError::NotLeaderOrFollower)?;
@@ -143,6 +175,7 @@ impl TopicPartition {
             FetchError::NoSuchPartition(_) | FetchError::BeyondEnd { .. } => {
                 ResponseError::NotLeaderOrFollower
             }
+            _ if self.in_store().is_some() => errors::of_fetch(error),
             _ if is_corrupt(error) && node.assignment(*key).is_some_and(|it| it.isr.len() > 1) => {
                 tracing::error!(%error, "a replica is corrupt; it will be copied again from another node");
                 node.report_corrupt(*key);

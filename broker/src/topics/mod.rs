@@ -1,6 +1,7 @@
 //! Topics: names, settings and partitions, each partition one of the engine's.
 
 mod catalog;
+mod commit;
 mod configure;
 mod definitions;
 mod epochs;
@@ -16,6 +17,7 @@ mod topic;
 
 pub use catalog::{Catalog, TopicError};
 pub(crate) use catalog::{EPOCHS, KEYS, PRODUCERS, TopicRecord, raise_leader_epochs};
+pub(crate) use commit::Commit;
 pub(crate) use configure::{Scope, stored_defaults};
 pub(crate) use definitions::{DEFINITIONS, Definition};
 pub use definitions::{Kind, SETTINGS, Setting, all_settings, defaultable_settings};
@@ -24,6 +26,6 @@ pub(crate) use leader::Leader;
 pub(crate) use name::{TOPIC_BYTES_MAX, check as check_name, of_replica, replica_name};
 pub use partition::{Appending, Guarded, Placed, TopicPartition, now_ms};
 pub(crate) use replicated::Followed;
-pub(crate) use settings::{Defaults, Source};
+pub(crate) use settings::{Defaults, MODE, Source};
 pub use settings::{Settings, SettingsError, TimestampType};
 pub use topic::{Rules, Topic};

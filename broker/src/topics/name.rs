@@ -43,12 +43,6 @@ pub(crate) fn of_replica(name: &str) -> Option<(&str, u32, Option<Uuid>)> {
     }
 }
 
-/// The topic and index that a name of the engine's stands for; none if it is not a topic's.
-pub(crate) fn of_engine(name: &str) -> Option<(&str, i32)> {
-    let (topic, index) = name.strip_prefix(PREFIX)?.rsplit_once('/')?;
-    Some((topic, index.parse().ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,11 +59,11 @@ mod tests {
 
     #[test]
     fn the_engines_names_lead_back_to_topics() {
-        assert_eq!(of_engine(&in_engine("orders", 12)), Some(("orders", 12)));
+        assert_eq!(of_replica(&in_engine("orders", 12)), Some(("orders", 12, None)));
         for id in [None, Some(Uuid::new_v4())] {
             assert_eq!(of_replica(&replica_name("a.b", 12, id)), Some(("a.b", 12, id)));
         }
-        assert_eq!(of_engine("orders/12"), None);
-        assert_eq!(of_engine("topics/orders"), None);
+        assert_eq!(of_replica("orders/12"), None);
+        assert_eq!(of_replica("topics/orders"), None);
     }
 }

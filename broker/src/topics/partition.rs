@@ -1,9 +1,10 @@
 //! A topic's partition: one of the engine's, and what idempotent producers did there.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -11,16 +12,24 @@ use thalweg::{
     Ack, AppendOptions, AppendResult, Batch, FetchError, FetchOptions, Offset, Partition, ReadFrom,
     Watermarks, WriteResult,
 };
+use thalweg_remote::modes::WalPartition;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batch::{self, BatchHeader};
 use crate::errors;
 use crate::producers::{Producers, ProducersSnapshot, Verdict};
-use crate::topics::{Leader, LeaderEpochs};
+use crate::topics::{Commit, Leader, LeaderEpochs};
 
 /// Bytes appended to a partition after which its producers are noted again: so much is read at most to know
 /// them after a crash.
 const NOTED_EVERY_BYTES: u64 = 32 << 20;
+
+/// The same bound in time for a hybrid or diskless partition, ms. Its next leader reads from the object store,
+/// where each few seconds are another object.
+const NOTED_EVERY_MS: i64 = 30_000;
+
+/// An append that waits looks again after this long: the buffer that was full may have room by now.
+const RECHECK_AFTER: Duration = Duration::from_millis(100);
 
 /// A partition of a topic.
 #[derive(Debug)]
@@ -29,6 +38,8 @@ pub struct TopicPartition {
     pub index: i32,
     /// None in a cluster while another node leads it.
     local: Option<(Partition, Watermarks)>,
+    /// None if the local flush commits a record.
+    pub(super) commit: Option<Commit>,
     /// None on a single broker.
     pub(super) leader: Option<Leader>,
     /// Those of a single broker.
@@ -40,6 +51,8 @@ pub struct TopicPartition {
     ended: Notify,
     /// Bytes since the producers were noted.
     unnoted_bytes: AtomicU64,
+    /// When they were last noted, or the partition was opened.
+    noted_ms: AtomicI64,
     /// Whether the metadata log has something about its producers.
     noted: AtomicBool,
 }
@@ -82,12 +95,14 @@ impl TopicPartition {
         TopicPartition {
             index,
             local: None,
+            commit: None,
             leader: None,
             epochs: LeaderEpochs::default(),
             producers: Mutex::default(),
             known: OnceCell::new(),
             ended: Notify::new(),
             unnoted_bytes: AtomicU64::new(0),
+            noted_ms: AtomicI64::new(now_ms()),
             noted: AtomicBool::new(false),
         }
     }
@@ -128,7 +143,7 @@ impl TopicPartition {
     #[must_use]
     pub fn high_watermark(&self) -> i64 {
         // The engine learns of a commit a moment after the producer.
-        let committed = self.leader.as_ref().and_then(|leader| leader.leadership.high_watermark());
+        let committed = self.commit.as_ref().and_then(Commit::high_watermark);
         self.mark(Watermarks::high_watermark).max(committed.unwrap_or_default()).0 as i64
     }
 
@@ -168,8 +183,8 @@ impl TopicPartition {
     async fn replay(&self, mut next: Offset) -> Result<u64, ResponseError> {
         let mut bytes = 0;
         while next < self.mark(Watermarks::flushed) {
-            let fetching = match &self.leader {
-                Some(leader) => leader.leadership.replica().fetch(next, FetchOptions::default()),
+            let fetching = match &self.commit {
+                Some(commit) => commit.replica().fetch(next, FetchOptions::default()),
                 None => self.log().fetch(next, FetchOptions::default()),
             };
             let fetched = match fetching.await {
@@ -197,7 +212,7 @@ impl TopicPartition {
     /// Begins to append a checked batch. Where [`is_known`](Self::is_known) it is on its way when this
     /// returns, behind those that were before it. `now_ms` is the time, ms since the Unix epoch.
     pub fn append(self: &Arc<Self>, header: &BatchHeader, bytes: Bytes, ack: Ack, now_ms: i64) -> Appending {
-        if !self.is_known() {
+        if !self.is_known() || self.in_store().is_some_and(WalPartition::should_wait) {
             return Appending::Waiting;
         }
         // The engine gives offsets in the order in which appends arrive: the lock makes it that of sequences.
@@ -207,11 +222,10 @@ impl TopicPartition {
                 let max_timestamp_ms =
                     if header.max_timestamp_ms < 0 { now_ms } else { header.max_timestamp_ms };
                 let batch = Batch::Opaque { count: header.count.unsigned_abs(), max_timestamp_ms, bytes };
-                let ticket = match (&self.leader, place.expected_offset().map(Offset)) {
-                    (Some(leader), Some(offset)) => {
-                        Ticket::Replica(leader.leadership.append_at(offset, batch))
+                let ticket = match (&self.commit, place.expected_offset().map(Offset)) {
+                    (Some(commit), at) => {
+                        commit.append(batch, at).map_or_else(Ticket::Refused, Ticket::Replica)
                     }
-                    (Some(leader), None) => Ticket::Replica(leader.leadership.append(batch)),
                     (None, expected_offset) => {
                         Ticket::Plain(self.log().append_with(batch, AppendOptions { ack, expected_offset }))
                     }
@@ -247,6 +261,9 @@ impl TopicPartition {
     ) -> Result<Placed, ResponseError> {
         self.know().await?;
         loop {
+            if let Some(wal) = self.in_store() {
+                wal.room().await;
+            }
             // Asked for before the look, so that an end in between is not missed.
             let ended = self.ended.notified();
             // The response must carry the time that the batch was stamped with.
@@ -254,7 +271,8 @@ impl TopicPartition {
             match self.append(header, bytes.clone(), ack, now) {
                 Appending::UnderWay(under_way) => return under_way.await,
                 Appending::Done(done) => return done,
-                Appending::Waiting => ended.await,
+                Appending::Waiting if self.in_store().is_some_and(WalPartition::should_wait) => {}
+                Appending::Waiting => drop(tokio::time::timeout(RECHECK_AFTER, ended).await),
             }
         }
     }
@@ -267,9 +285,12 @@ impl TopicPartition {
     /// What is to be noted of the producers, if it is time.
     pub(crate) fn take_note(&self, even_if_early: bool) -> Option<ProducersSnapshot> {
         let unnoted = self.unnoted_bytes.load(Ordering::Relaxed);
-        if unnoted == 0 || (unnoted < NOTED_EVERY_BYTES && !even_if_early) || !self.is_known() {
+        let is_old =
+            || self.in_store().is_some() && now_ms() - self.noted_ms.load(Ordering::Relaxed) > NOTED_EVERY_MS;
+        if unnoted == 0 || !(unnoted >= NOTED_EVERY_BYTES || even_if_early || is_old()) || !self.is_known() {
             return None;
         }
+        self.noted_ms.store(now_ms(), Ordering::Relaxed);
         self.unnoted_bytes.store(0, Ordering::Relaxed);
         self.noted.store(true, Ordering::Relaxed);
         let mut producers = self.producers();
@@ -333,6 +354,7 @@ struct UnderWay {
 enum Ticket {
     Plain(thalweg::Ticket<AppendResult>),
     Replica(thalweg::Ticket<WriteResult>),
+    Refused(ResponseError),
 }
 
 /// Resolves to the base offset.
@@ -350,6 +372,7 @@ impl Future for Ticket {
                 let result = result.inspect_err(|error| failed(error));
                 result.map(|offsets| offsets[0].start).map_err(|error| errors::of_replica(&error))
             }),
+            Ticket::Refused(error) => Poll::Ready(Err(*error)),
         }
     }
 }

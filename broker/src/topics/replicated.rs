@@ -53,7 +53,7 @@ impl Catalog {
             }
             None => {}
         }
-        let Some(TopicRecord { id, partitions: count, settings, named_by_id }) = record else { return };
+        let Some(TopicRecord { id, partitions: count, settings, named_by_id, .. }) = record else { return };
         let added = partitions.len() as i32..count.cast_signed();
         partitions.extend(added.map(|index| Arc::new(TopicPartition::elsewhere(index))));
         let settings = settings.with_defaults(&known.defaults);

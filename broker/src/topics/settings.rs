@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use thalweg::{CompactionTrigger, PartitionConfig, Retention};
+use thalweg_remote::modes::{PartitionOptions, StorageMode};
 
 use crate::batch::Compression;
 use crate::topics::definitions::{DEFINITIONS, Definition, Setting};
@@ -37,6 +39,8 @@ impl SettingsError {
     }
 }
 
+/// A topic gets the broker's default for this setting when it is created, and then keeps it.
+pub(crate) const MODE: &str = "storage.mode";
 /// What stays on disk is what is kept in all.
 const AS_THE_WHOLE: i64 = -2;
 
@@ -128,6 +132,15 @@ impl Settings {
         self.given(definition.name).chain([(Source::Default, definition.default)])
     }
 
+    /// As [`sources`](Self::sources), for a topic that exists.
+    pub(crate) fn sources_of_topic(
+        &self,
+        definition: &'static Definition,
+    ) -> impl Iterator<Item = (Source, &str)> {
+        let applies = |source| definition.name != MODE || matches!(source, Source::Topic | Source::Default);
+        self.sources(definition).filter(move |(source, _)| applies(*source))
+    }
+
     /// The values that were set for the topic or as a default of the broker.
     fn given(&self, name: &'static str) -> impl Iterator<Item = (Source, &str)> {
         let defaults = self.defaults.iter().flat_map(|defaults| {
@@ -144,6 +157,11 @@ impl Settings {
     /// Whether a setting was set for the topic or as a default of the broker.
     pub(crate) fn is_given(&self, name: &'static str) -> bool {
         self.given(name).next().is_some()
+    }
+
+    /// Whether a setting was set for the topic itself.
+    pub(crate) fn has_own(&self, name: &str) -> bool {
+        self.own.contains_key(name)
     }
 
     /// The value that applies.
@@ -203,7 +221,62 @@ impl Settings {
     /// Whether only the last record of each key is kept.
     #[must_use]
     pub fn compacts(&self) -> bool {
-        self.value("cleanup.policy").split(',').any(|policy| policy.trim() == "compact")
+        self.mode() == StorageMode::Local && has_compact(self.value("cleanup.policy"))
+    }
+
+    /// Where records are committed.
+    #[must_use]
+    pub fn mode(&self) -> StorageMode {
+        self.own.get(MODE).and_then(|mode| mode.parse().ok()).unwrap_or_default()
+    }
+
+    /// Whether records are committed in the object store.
+    pub(crate) fn commits_to_store(&self) -> bool {
+        self.mode() != StorageMode::Local
+    }
+
+    /// The settings of a topic that is created now. A compacted one stays local unless it asks otherwise.
+    pub(crate) fn for_new_topic(mut self) -> Result<Settings, SettingsError> {
+        let (mode, compacts) = (self.value(MODE).to_owned(), has_compact(self.value("cleanup.policy")));
+        if compacts && self.commits_to_store() {
+            return Err(self.cannot_compact());
+        } else if !compacts && mode != StorageMode::Local.name() {
+            self.own.insert(MODE.to_owned(), mode);
+        }
+        Ok(self)
+    }
+
+    fn cannot_compact(&self) -> SettingsError {
+        let rule = format!("a {} topic cannot be compacted: that needs storage.mode=local", self.mode());
+        SettingsError::new("cleanup.policy", self.value("cleanup.policy"), rule)
+    }
+
+    /// These settings in place of a topic's `before`. If they leave the mode out, the topic keeps it.
+    pub(crate) fn replacing(mut self, before: &Settings) -> Result<Settings, SettingsError> {
+        if let Some(mode) = before.own.get(MODE) {
+            self.own.entry(MODE.to_owned()).or_insert_with(|| mode.clone());
+        }
+        if self.mode() != before.mode() {
+            let rule = format!("the mode of a {} topic cannot change: copy it to a new topic", before.mode());
+            return Err(SettingsError::new(MODE, self.mode().name(), rule));
+        }
+        if self.commits_to_store() && self.own.get("cleanup.policy").is_some_and(|it| has_compact(it)) {
+            return Err(self.cannot_compact());
+        }
+        self.check_together().and(self.check_after(before)).map(|()| self)
+    }
+
+    /// How a hybrid or diskless topic is stored.
+    pub(crate) fn storage(&self) -> PartitionOptions {
+        let (mut options, number) =
+            (PartitionOptions::new(self.mode()), |name| self.number(name).unsigned_abs());
+        (options.retention, options.disk) = (self.retention(), self.of_partition());
+        let batching = &mut options.buffering.batching;
+        batching.batch_bytes = number("remote.storage.batch.size");
+        batching.timeout = Duration::from_millis(number("remote.storage.batch.timeout.ms"));
+        batching.uploads_max = number("remote.storage.upload.parallelism") as usize;
+        options.buffering.ring_bytes = number("remote.storage.read.cache.size");
+        options
     }
 
     /// Whether retention and DeleteRecords may remove records.
@@ -224,7 +297,7 @@ impl Settings {
     /// Whether records go to the object store too.
     #[must_use]
     pub fn is_tiered(&self) -> bool {
-        self.value("remote.storage.enable") == "true"
+        self.commits_to_store() || self.value("remote.storage.enable") == "true"
     }
 
     /// Whether a topic that has had the settings `before` may have these.
@@ -297,6 +370,10 @@ impl Settings {
         let lag_ms = self.number("max.compaction.lag.ms");
         (self.compacts() && lag_ms < i64::MAX).then(|| lag_ms.unsigned_abs().div_ceil(2))
     }
+}
+
+fn has_compact(policies: &str) -> bool {
+    policies.split(',').any(|policy| policy.trim() == "compact")
 }
 
 fn find(key: &str) -> Result<&'static Definition, String> {

@@ -10,13 +10,14 @@ use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use serde::Serialize;
 use thalweg_broker::client::To;
+use thalweg_remote::modes::StorageMode;
 
 use crate::Global;
 use crate::broker::{BrokerArgs, CHANGE_MS, Checked, topics};
 use crate::errors::WithHint;
 use crate::output::Out;
 use crate::topic::settings;
-use crate::values::number;
+use crate::values::{duration, number, size};
 
 /// Arguments of `thalweg topic create`.
 #[derive(Debug, clap::Args)]
@@ -33,6 +34,15 @@ pub(crate) struct CreateArgs {
     /// A setting of the topic, such as retention.ms=7d or retention.bytes=10GiB
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse)]
     set: Vec<(String, String)>,
+    /// Where records are committed: local, hybrid or diskless [default: the broker's]
+    #[arg(long, value_name = "MODE")]
+    storage_mode: Option<StorageMode>,
+    /// For a hybrid or diskless topic, the bytes at which buffered records are uploaded [default: 1MiB]
+    #[arg(long, value_name = "SIZE", value_parser = size::bytes)]
+    remote_storage_batch_size: Option<u64>,
+    /// For a hybrid or diskless topic, the longest time that a record is buffered [default: 100]
+    #[arg(long, value_name = "MS", value_parser = |text: &str| duration::count_of(duration::MILLISECOND, text))]
+    remote_storage_batch_timeout_ms: Option<u64>,
     /// Succeed if the topic already exists, and leave it unchanged
     #[arg(long)]
     if_not_exists: bool,
@@ -48,6 +58,17 @@ struct Created<'a> {
 
 impl CreateArgs {
     fn request(&self) -> CreateTopicsRequest {
+        let flags = [
+            ("storage.mode", self.storage_mode.map(|mode| mode.to_string())),
+            ("remote.storage.batch.size", self.remote_storage_batch_size.map(|bytes| bytes.to_string())),
+            (
+                "remote.storage.batch.timeout.ms",
+                self.remote_storage_batch_timeout_ms.map(|ms| ms.to_string()),
+            ),
+        ];
+        let flags =
+            Vec::from_iter(flags.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
+        let set = self.set.iter().filter(|(key, _)| flags.iter().all(|(flag, _)| flag != key));
         let config = |(key, value): &(String, String)| {
             CreatableTopicConfig::default()
                 .with_name(StrBytes::from_string(key.clone()))
@@ -57,7 +78,7 @@ impl CreateArgs {
             .with_name(TopicName(StrBytes::from_string(self.name.clone())))
             .with_num_partitions(self.partitions.unwrap_or(-1))
             .with_replication_factor(self.replication_factor.unwrap_or(-1))
-            .with_configs(self.set.iter().map(config).collect());
+            .with_configs(set.chain(&flags).map(config).collect());
         CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_MS)
     }
 }

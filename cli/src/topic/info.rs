@@ -9,6 +9,7 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use serde::Serialize;
 use thalweg_broker::client::{ClientError, Cluster, To};
+use thalweg_remote::modes::StorageMode;
 
 use crate::Global;
 use crate::broker::{At, Place, offsets, partitions, topics};
@@ -24,6 +25,8 @@ pub(super) struct TopicInfo {
     partitions: Vec<PartitionInfo>,
     /// None if the broker does not tell them, or not us.
     settings: Option<Vec<Setting>>,
+    /// None for the same reason.
+    storage_mode: Option<StorageMode>,
 }
 
 #[derive(Debug, Serialize)]
@@ -78,6 +81,7 @@ impl TopicInfo {
             topic: name.to_owned(),
             id: topic.topic_id.to_string(),
             partitions: topic.partitions.into_iter().map(partition).collect(),
+            storage_mode: settings.as_ref().map(|all| all.iter().find_map(Setting::mode).unwrap_or_default()),
             settings,
         })
     }
@@ -92,6 +96,13 @@ impl TopicInfo {
         out.line(format_args!("topic       {}", self.topic))?;
         out.line(format_args!("id          {}", self.id))?;
         out.line(format_args!("partitions  {}", self.partitions.len()))?;
+        if let Some(mode) = self.storage_mode {
+            let ((first, rest), [wal, segments, buffer]) = (mode.name().split_at(1), mode.component_names());
+            out.paragraph(format_args!("Storage Mode: {}{rest}", first.to_uppercase()))?;
+            out.line(format_args!("  WAL backend      {wal}"))?;
+            out.line(format_args!("  segment backend  {segments}"))?;
+            out.line(format_args!("  buffer strategy  {buffer}"))?;
+        }
         out.line("")?;
         let or_unknown = |offset: Option<i64>| offset.map_or("-".to_owned(), |offset| offset.to_string());
         let row = |partition: &PartitionInfo| {

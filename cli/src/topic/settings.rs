@@ -6,6 +6,7 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::protocol::StrBytes;
 use serde::Serialize;
 use thalweg_broker::client::{ClientError, Cluster, To};
+use thalweg_remote::modes::StorageMode;
 
 use crate::broker::Checked;
 use crate::values::{boolean, duration, number, size};
@@ -27,7 +28,7 @@ pub(crate) fn parse(text: &str) -> Result<(String, String), String> {
             "-1".to_owned()
         }
         "ms" => duration::count_of(duration::MILLISECOND, value)?.to_string(),
-        "bytes" => size::bytes(value)?.to_string(),
+        "bytes" | "size" => size::bytes(value)?.to_string(),
         "messages" => number::integer(value)?.to_string(),
         "ratio" => number::real(value)?.to_string(),
         "enable" | "disable" | "preallocate" => boolean::parse(value)?.to_string(),
@@ -46,9 +47,15 @@ pub(super) struct Setting {
 }
 
 impl Setting {
+    /// The storage mode, if this sets it.
+    pub(super) fn mode(&self) -> Option<StorageMode> {
+        self.value.as_ref().filter(|_| self.key == "storage.mode")?.parse().ok()
+    }
+
     /// Whether it sends the topic's records to an object store.
     pub(super) fn is_tiering(&self) -> bool {
-        self.key == "remote.storage.enable" && self.value.as_deref() == Some("true")
+        (self.key == "remote.storage.enable" && self.value.as_deref() == Some("true"))
+            || self.mode() == Some(StorageMode::Hybrid)
     }
 }
 

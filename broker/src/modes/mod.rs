@@ -1,0 +1,153 @@
+//! Hybrid and diskless topics, whose records are committed in the object store.
+//!
+//! Each of their partitions has a task that opens it when this broker leads it, and closes it afterwards.
+//! Opening needs the store, so until then requests see a partition that is led elsewhere, and retry.
+
+mod partition;
+mod stateless;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use thalweg::LeaderEpoch;
+use thalweg_cluster::image::PartitionKey;
+use thalweg_remote::modes::{PartitionOptions, Storage, StorageMode};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::broker::Broker;
+use crate::cluster::key_of;
+use crate::modes::partition::{Control, Supervisor};
+use crate::producers::ProducersSnapshot;
+use crate::topics::{Topic, replica_name};
+
+/// How long a start, or the creation of a topic, waits for the object store.
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for WAL objects to be merged.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What this broker is to do with a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Leader(LeaderEpoch),
+    /// Nobody leads it. The local copy stays, because it may have records that the store lacks.
+    Waiting,
+    /// Another node leads it.
+    Standby,
+    Deleted,
+}
+
+type Wanted = (Role, PartitionOptions);
+
+/// A single broker keeps its leader epochs apart from its batches.
+const SINGLE: Role = Role::Leader(LeaderEpoch(0));
+
+#[derive(Default)]
+struct Partitions {
+    controls: HashMap<PartitionKey, Control>,
+    tasks: JoinSet<()>,
+}
+
+pub(crate) struct Modes {
+    pub storage: Storage,
+    /// Set when the broker exists.
+    broker: OnceLock<Weak<Broker>>,
+    partitions: Mutex<Partitions>,
+    /// The producer snapshots that a single broker has found at its start.
+    noted: Mutex<HashMap<PartitionKey, ProducersSnapshot>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Modes {
+    pub(crate) fn new(storage: Storage) -> Arc<Modes> {
+        let (broker, partitions, noted) = Default::default();
+        Arc::new(Modes { storage, broker, partitions, noted })
+    }
+
+    pub(crate) fn serve(&self, broker: &Arc<Broker>) {
+        self.broker.get_or_init(|| Arc::downgrade(broker));
+    }
+
+    pub(crate) fn remember(&self, key: PartitionKey, producers: ProducersSnapshot) {
+        lock(&self.noted).insert(key, producers);
+    }
+
+    /// Opens the partitions of a single broker. If the store is unreachable, local topics are served
+    /// meanwhile.
+    pub(crate) async fn start_single(self: &Arc<Self>, broker: &Arc<Broker>) {
+        self.serve(broker);
+        let topics = broker.topics.topics();
+        topics.iter().for_each(|topic| self.lead(topic));
+        self.storage.set_complete();
+        if timeout(STORE_TIMEOUT, join_all(topics.iter().map(|topic| self.opened(topic)))).await.is_err() {
+            tracing::warn!(
+                "hybrid and diskless topics are unavailable until they have been read from the store"
+            );
+        }
+    }
+
+    /// On a single broker, opens the partitions of a topic or applies its new settings.
+    pub(crate) fn lead(self: &Arc<Self>, topic: &Topic) {
+        (0..topic.partitions.len() as i32).for_each(|index| self.set_role(topic, index, SINGLE));
+    }
+
+    /// Does nothing for a local topic.
+    pub(crate) fn set_role(self: &Arc<Self>, topic: &Topic, index: i32, role: Role) {
+        let (options, key) = (topic.settings.storage(), key_of(topic, index));
+        let Some(broker) = self.broker.get().filter(|_| options.mode != StorageMode::Local) else { return };
+        let name = replica_name(&topic.name, key.index, Some(topic.id));
+        self.storage.register(&name, &options);
+        let Partitions { controls, tasks } = &mut *lock(&self.partitions);
+        while tasks.try_join_next().is_some() {}
+        let control = controls.entry(key).or_insert_with(|| {
+            let (wanted, epoch) = (watch::Sender::new((role, options)), watch::Sender::new(None));
+            let (modes, broker) = (self.clone(), broker.clone());
+            tasks
+                .spawn(Supervisor { modes, broker, key, name, epoch: epoch.clone() }.run(wanted.subscribe()));
+            Control { wanted, epoch }
+        });
+        control.wanted.send_if_modified(|before| std::mem::replace(before, (role, options)) != *before);
+    }
+
+    pub(crate) fn delete(&self, key: PartitionKey) {
+        lock(&self.noted).remove(&key);
+        if let Some(control) = lock(&self.partitions).controls.remove(&key) {
+            control.wanted.send_modify(|(role, _)| *role = Role::Deleted);
+        }
+    }
+
+    /// Whether requests are served for a partition that this broker is to lead.
+    pub(crate) fn is_open(&self, key: PartitionKey) -> bool {
+        let is_open = |it: &Control| it.epoch.borrow().map(Role::Leader) == Some(it.wanted.borrow().0);
+        lock(&self.partitions).controls.get(&key).is_some_and(is_open)
+    }
+
+    /// Resolves when the partitions of a single broker's topic are open, or deleted. It has no timeout.
+    pub(crate) async fn opened(&self, topic: &Topic) {
+        for partition in &topic.partitions {
+            let key = key_of(topic, partition.index);
+            let epoch = lock(&self.partitions).controls.get(&key).map(|control| control.epoch.subscribe());
+            if let Some(mut epoch) = epoch {
+                let _ = epoch.wait_for(Option::is_some).await;
+            }
+        }
+    }
+
+    /// Commits what is buffered, and ends the partitions' tasks.
+    pub(crate) async fn close(&self, merges: bool) {
+        let Partitions { controls, mut tasks } = std::mem::take(&mut *lock(&self.partitions));
+        drop(controls);
+        let closing = async { while tasks.join_next().await.is_some() {} };
+        let _ = timeout(STORE_TIMEOUT, closing).await;
+        if merges {
+            // This only shortens the next start.
+            let _ = timeout(MERGE_TIMEOUT, self.storage.merge()).await;
+        }
+    }
+}

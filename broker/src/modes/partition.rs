@@ -1,0 +1,124 @@
+//! The task that opens and closes one hybrid or diskless partition.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use thalweg::LeaderEpoch;
+use thalweg_cluster::image::PartitionKey;
+use thalweg_remote::modes::{PartitionOptions, WalError, WalPartition};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use crate::broker::Broker;
+use crate::modes::{Modes, Role, Wanted, lock};
+use crate::topics::{Commit, TopicPartition};
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Dropping it closes the partition and ends the task.
+pub(super) struct Control {
+    pub wanted: watch::Sender<Wanted>,
+    /// The epoch in which the partition is open.
+    pub epoch: watch::Sender<Option<LeaderEpoch>>,
+}
+
+pub(super) struct Supervisor {
+    pub modes: Arc<Modes>,
+    pub broker: Weak<Broker>,
+    pub key: PartitionKey,
+    pub name: String,
+    pub epoch: watch::Sender<Option<LeaderEpoch>>,
+}
+
+/// Resolves when the role is no longer `role`, or the broker stops.
+async fn replaced(wanted: &mut watch::Receiver<Wanted>, role: Role) {
+    let _ = wanted.wait_for(|(now, _)| *now != role).await;
+}
+
+impl Supervisor {
+    pub(super) async fn run(self, mut wanted: watch::Receiver<Wanted>) {
+        let (storage, mut has_warned) = (&self.modes.storage, false);
+        loop {
+            let (role, options) = *wanted.borrow_and_update();
+            let outcome = match role {
+                Role::Deleted => return drop(storage.delete(&self.name, options.mode, None).await),
+                _ if wanted.has_changed().is_err() => return,
+                Role::Leader(epoch) => self.lead(epoch, options, &mut wanted).await,
+                Role::Standby => storage.drop_local_copy(&self.name, options.mode).await,
+                Role::Waiting => Ok(()),
+            };
+            match outcome {
+                Ok(()) => replaced(&mut wanted, role).await,
+                // Only a new epoch can help.
+                Err(WalError::Fenced) => {
+                    tracing::info!(partition = self.name, "another process has taken over the partition");
+                    replaced(&mut wanted, role).await;
+                }
+                Err(error) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(partition = self.name, %error, "the partition is unavailable; retrying");
+                    }
+                    let _ = timeout(RETRY_AFTER, replaced(&mut wanted, role)).await;
+                    continue;
+                }
+            }
+            has_warned = false;
+        }
+    }
+
+    /// Serves the partition until its role changes or it fails.
+    async fn lead(
+        &self,
+        epoch: LeaderEpoch,
+        mut options: PartitionOptions,
+        wanted: &mut watch::Receiver<Wanted>,
+    ) -> Result<(), WalError> {
+        let (storage, role) = (&self.modes.storage, Role::Leader(epoch));
+        let partition = tokio::select! {
+            attached = storage.attach(&self.name, &options, Some(epoch)) => attached?,
+            () = replaced(wanted, role) => return Ok(()),
+        };
+        self.show(Some(&partition));
+        let outcome = loop {
+            let applied = (role, options);
+            let next = tokio::select! {
+                error = partition.ended() => break Err(error),
+                next = wanted.wait_for(|now| *now != applied) => next.map(|next| *next),
+            };
+            let Some((_, changed)) = next.ok().filter(|(now, _)| *now == role) else { break Ok(()) };
+            options = changed;
+            if let Err(error) = storage.configure(&partition, &options).await {
+                break Err(error);
+            }
+        };
+        self.show(None);
+        if wanted.borrow().0 == Role::Deleted {
+            return storage.delete(&self.name, options.mode, Some(&partition)).await;
+        }
+        // Producers that still wait learn the outcome, and retry with the next leader.
+        let _ = partition.close().await;
+        outcome
+    }
+
+    /// Makes the partition available to requests, or unavailable.
+    fn show(&self, open: Option<&WalPartition>) {
+        let (Some(broker), key) = (self.broker.upgrade(), self.key) else { return };
+        let (id, index) = (Uuid::from_u128(key.topic), key.index.cast_signed());
+        let partition = match (open.cloned(), &broker.cluster) {
+            (Some(wal), Some(cluster)) => {
+                cluster.leading(key, Commit::Store(wal.clone()), wal.watermarks().clone(), 0)
+            }
+            (Some(wal), None) => {
+                let (marks, noted) = (wal.watermarks().clone(), lock(&self.modes.noted).get(&key).cloned());
+                TopicPartition::leading(index, Commit::Store(wal), marks, noted.as_ref())
+            }
+            (None, _) => TopicPartition::elsewhere(index),
+        };
+        if let Some(cluster) = &broker.cluster {
+            cluster.set_led(key, open.map(|_| self.name.as_str().into()));
+        }
+        broker.topics.replace_partitions([(id, vec![partition])].into());
+        self.epoch.send_replace(open.map(WalPartition::epoch));
+    }
+}
