@@ -129,6 +129,7 @@ function topics(rows) {
     element("span", count(topic.partition_count)),
     element("span", count(topic.records)),
     element("span", bytes(topic.bytes)),
+    element("small", topic.mode, "mode soft"),
   ];
   const details = (topic) => {
     const lines = topic.partitions.map((one) => [
