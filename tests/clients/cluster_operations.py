@@ -321,12 +321,12 @@ SUITES = [
 ]
 
 
-def run_suite(thalweg, tls, set_up, tests):
+def run_suite(thalweg, tls, set_up, tests, make=Operated):
     """Returns how many tests have failed. The test after a failure gets a new cluster."""
     failed, left = 0, list(tests)
     while left:
         folder = tempfile.mkdtemp(prefix=f"{left[0].__name__[:30]}-", dir=Path.cwd())
-        with Operated(thalweg, folder, tls=tls) as cluster:
+        with make(thalweg, folder, tls=tls) as cluster:
             try:
                 if set_up:
                     set_up(cluster)

@@ -23,8 +23,8 @@ QUICK = {"log_level": 2, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms":
 class Producers:
     """Idempotent ones, each with numbers of its own in each partition."""
 
-    def __init__(self, address, topic):
-        self.address, self.topic = address, topic
+    def __init__(self, address, topic, settings=()):
+        self.address, self.topic, self.settings = address, topic, dict(settings)
         #: By producer and partition: the offset of each number.
         self.acknowledged = [[{} for _ in range(PARTITIONS)] for _ in range(PRODUCERS)]
         #: All together, and what went wrong.
@@ -36,7 +36,7 @@ class Producers:
     def produce(self, index):
         producer = Producer({**QUICK, "bootstrap.servers": self.address, "enable.idempotence": True, "acks": "all",
                              "linger.ms": 1, "batch.num.messages": 20, "queue.buffering.max.messages": 2000,
-                             "message.timeout.ms": 0})
+                             "message.timeout.ms": 0, **self.settings})
         numbers, choose = [0] * PARTITIONS, random.Random(index)
         while not self.ending.is_set():
             for _ in range(choose.randrange(40)):

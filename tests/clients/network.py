@@ -18,6 +18,8 @@ class Network:
 
     def __init__(self, cluster):
         self.cluster, self.blocked = cluster, set()
+        #: The bytes that have passed between all nodes.
+        self.bytes, self.lock = 0, threading.Lock()
         for node, (kafka, *for_nodes) in cluster.addresses.items():
             cluster.advertised[node] = [kafka, *(self.listen(node, address) for address in for_nodes)]
 
@@ -60,6 +62,8 @@ class Network:
                 data = source.recv(1 << 16)
                 while direction in self.blocked:
                     time.sleep(0.05)
+                with self.lock:
+                    self.bytes += len(data)
                 sink.sendall(data)
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
