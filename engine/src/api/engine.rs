@@ -97,7 +97,11 @@ impl Engine {
         (config.shards, config.threads.poll_us) = (Some(1), 0);
         config.validate()?;
         let config = Arc::new(config);
-        let (thread, opened) = in_memory::start(&config)?;
+        let ((report, reported), own) = (mpsc::channel(), config.clone());
+        let builder = std::thread::Builder::new().name("thalweg-memory".to_owned());
+        let spawned = builder.spawn(move || in_memory::run(&own, &report));
+        let thread = spawned.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
+        let opened = reported.recv().map_err(|_| OpenError::Thread { shard: ShardId(0) })??;
         let log = make_log(&config, std::slice::from_ref(&opened), next_joint(&[]))?;
         let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
         let (strategy, why) = (CommitStrategy::Blocking, "the log is in memory".to_owned());

@@ -1,7 +1,7 @@
 //! Starts the one shard of an engine that has no directory.
 
-use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
 
 use thalweg_io::{MemoryBackend, Reactor};
 
@@ -15,15 +15,12 @@ use crate::shard::turn::Shard;
 
 const SHARD: ShardId = ShardId(0);
 
-pub(super) fn start(config: &Arc<Config>) -> Result<(JoinHandle<()>, Opened), OpenError> {
-    let ((report, reported), for_thread) = (mpsc::channel(), config.clone());
-    let run = move || match open(&for_thread) {
+/// The life of the shard's thread.
+pub(super) fn run(config: &Arc<Config>, report: &Sender<Result<Opened, OpenError>>) {
+    match open(config) {
         Ok((shard, opened)) => report.send(Ok(opened)).map_or((), |()| live(shard)),
         Err(error) => drop(report.send(Err(error))),
-    };
-    let spawned = std::thread::Builder::new().name("thalweg-memory".to_owned()).spawn(run);
-    let thread = spawned.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
-    Ok((thread, reported.recv().map_err(|_| OpenError::Thread { shard: SHARD })??))
+    }
 }
 
 fn open(config: &Arc<Config>) -> Result<(Shard<MemoryBackend>, Opened), OpenError> {

@@ -188,12 +188,14 @@ impl ObjectLog {
             storage.register(&entry.stored_name(&name), &options);
             let open = before.and_then(|(_, open)| open);
             inner.partitions().insert(name.clone(), Known { entry: entry.clone(), open: open.clone() });
-            match open.and_then(|open| Some((open.components.object_wal.clone()?, open))) {
+            match open.and_then(|open| {
+                Some((open.components.object_wal.clone().filter(|wal| !wal.has_ended())?, open))
+            }) {
                 Some((wal, open)) => storage.configure(&wal, &options).await.map(|()| open),
                 None => inner.open(&storage, &name, entry, &options).await,
             }
         };
-        Pending::spawn(&self.runtime, within(self.inner.timeout, opening))
+        self.change(opening)
     }
 
     /// The names of all partitions, with their modes.
@@ -214,7 +216,15 @@ impl ObjectLog {
             let wal = open.and_then(|open| open.components.object_wal);
             storage.delete(&entry.stored_name(&name), entry.mode, wal.as_ref()).await
         };
-        Pending::spawn(&self.runtime, within(self.inner.timeout, deleting))
+        self.change(deleting)
+    }
+
+    /// A change goes on after its timeout: the table may commit it, and the log must then agree.
+    fn change<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, WalError>> + Send + 'static,
+    ) -> Pending<T> {
+        Pending::spawn(&self.runtime, within(self.inner.timeout, Pending::spawn(&self.runtime, work)))
     }
 
     /// The counters of the modes that are in use.
@@ -308,8 +318,8 @@ impl ObjectPartition {
     /// committed. Keep many in flight: they share an object.
     ///
     /// # Errors
-    /// [`WalError::Full`] if too many are in flight: wait until the partition is [`ready`](Self::ready). After
-    /// [`WalError::Timeout`] or [`WalError::Fenced`], the records may or may not be committed.
+    /// [`WalError::Full`] if too many are in flight: wait until the partition is [`ready`](Self::ready).
+    /// After [`WalError::Timeout`] or [`WalError::Fenced`], the records may or may not be committed.
     pub fn append(&self, batch: impl Into<Batch>) -> Pending<Range<Offset>> {
         self.append_until(batch, Durability::Committed)
     }

@@ -13,7 +13,7 @@ use super::registry::Registry;
 use super::{PartitionOptions, StorageMode};
 use crate::store::{Memory, ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats};
 use crate::threads::Threads;
-use crate::tier::{Roles, StartError, Tier, TierConfig, TierStatus};
+use crate::tier::{OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
 use crate::wal::{Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
 
 /// Threads for the WALs' uploads. Unlike those of tiered storage they keep their priority, because producers
@@ -21,8 +21,6 @@ use crate::wal::{Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
 const THREADS: usize = 2;
 /// Partitions whose last records are read into the cache at once.
 const WARMING_MAX: usize = 4;
-/// The owner in the manifests that [`Storage`] starts. The WAL's claims keep other processes out.
-const MANIFEST_OWNER: u128 = 1;
 
 /// What a [`Storage`] works with.
 #[derive(Clone)]
@@ -380,13 +378,21 @@ impl Inner {
         Ok((store.clone(), Prefixed::wrap(store, &self.config.folders[index(mode)])))
     }
 
+    /// A process that has lost one part of the store to a successor must not take another from it.
+    async fn check_owner(&self) -> Result<(), WalError> {
+        if let Some(tier) = &self.config.disk_tier {
+            tier.refresh().await?;
+        }
+        for started in self.modes.iter().filter_map(|mode| mode.started.get()) {
+            started.wal.check_owner().await?;
+        }
+        Ok(())
+    }
+
     async fn start(&self, mode: StorageMode) -> Result<Started, WalError> {
         let (config, registry) = (&self.config, &self.modes[index(mode)].registry);
         let roles = config.roles.clone().unwrap_or_else(|| registry.clone());
-        // A directory whose store has been recovered elsewhere must not take it back.
-        if let Some(tier) = &config.disk_tier {
-            tier.refresh().await?;
-        }
+        self.check_owner().await?;
         let log = if mode == StorageMode::Hybrid { self.disk()? } else { self.memory().await? }.clone();
         let (tier, tier_requests) = match config.disk_tier.clone().filter(|_| mode == StorageMode::Hybrid) {
             Some(tier) => (tier, None),
@@ -397,7 +403,8 @@ impl Inner {
         };
         let ownership = if config.roles.is_some() { Ownership::Shared } else { Ownership::Exclusive };
         let (wal_requests, store) = self.store(mode)?;
-        let wal = Arc::new(Wal::open(store, tier, roles, ownership, config.limits).await?);
+        let wal =
+            Arc::new(Wal::open(store, tier, roles, ownership, config.limits, self.check_owner()).await?);
         registry.wal.get_or_init(|| Arc::downgrade(&wal));
         Ok(Started { wal, log, wal_requests, tier_requests })
     }
@@ -410,7 +417,8 @@ async fn start_tier(
     roles: Arc<dyn Roles>,
 ) -> Result<Arc<Tier>, WalError> {
     let copy = Arc::new(Memory::default());
-    match spawn_blocking(move || Tier::start_shared(&log, store, copy, config, MANIFEST_OWNER, roles)).await {
+    match spawn_blocking(move || Tier::start_shared(&log, store, copy, config, OBJECT_WAL_OWNER, roles)).await
+    {
         Ok(Ok(tier)) => Ok(Arc::new(tier)),
         Ok(Err(StartError::Tier(error))) => Err(error.into()),
         Ok(Err(error)) => Err(invalid(error)),

@@ -16,7 +16,6 @@ use super::{PartitionOptions, Storage, StorageMode};
 use crate::store::CONCURRENT_REQUESTS;
 use crate::wal::{WalError, WalPartition};
 
-const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A checkpoint is due when the changes since the last one exceed both this and the table's size.
 const CHANGES_BYTES_MIN: usize = 1 << 20;
 /// It is also due when the records are in this many objects, each of which costs a start two requests.
@@ -98,10 +97,11 @@ impl Table {
     }
 
     /// Sets keys, or deletes those without a value: all of them or none. Writes take effect in the order in
-    /// which they are first polled.
+    /// which they are first polled. It has no timeout.
     ///
     /// # Errors
-    /// [`WalError`]. After [`WalError::Timeout`] or [`WalError::Fenced`] the changes may still take effect.
+    /// [`WalError`]. After [`WalError::Fenced`], or if the future is dropped, the changes may still take
+    /// effect.
     pub async fn write(&self, changes: Vec<(String, Option<Bytes>)>) -> Result<(), WalError> {
         let batch = Vec::from_iter(changes.iter().map(|(key, value)| record(key, value.as_ref())));
         let batch = Batch::from(batch);
@@ -118,8 +118,7 @@ impl Table {
             self.checkpoint_if_due(&mut state);
             ticket
         };
-        let committing = async { self.partition.committed(ticket.await?[0].end).await };
-        tokio::time::timeout(WRITE_TIMEOUT, committing).await.unwrap_or(Err(WalError::Timeout))
+        self.partition.committed(ticket.await?[0].end).await
     }
 
     fn checkpoint_if_due(&self, state: &mut State) {

@@ -158,6 +158,11 @@ impl Tier {
         self.submit(Job::Refresh).await
     }
 
+    /// The end of what a replica has been told that a shared store has.
+    pub(crate) fn published_end(&self, partition: PartitionId) -> Offset {
+        self.shared.published_end(partition)
+    }
+
     /// Where each partition ends in the store, by name.
     pub(crate) fn ends(&self) -> BTreeMap<String, Offset> {
         self.catalog.read().partitions.values().map(|it| (it.meta.name.clone(), it.end())).collect()

@@ -33,5 +33,6 @@ pub use manifest::lease::LeaseTerms;
 pub use manifest::{catalog, edit};
 pub use recovery::inspect::{CorruptObject, Held, read_catalog, verify};
 pub use recovery::recover::{RecoverError, Recovered, recover};
+pub(crate) use roles::OBJECT_WAL_OWNER;
 pub use roles::Roles;
 pub use status::TierStatus;

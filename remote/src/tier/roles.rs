@@ -22,6 +22,9 @@ use super::worker::Worker;
 /// How old a node's view of the manifest may get while it uploads nothing.
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
+/// The owner of a manifest that belongs to no data directory. An object WAL keeps other processes out of it.
+pub(crate) const OBJECT_WAL_OWNER: u128 = 1;
+
 /// What a node does with the store that it shares with others. Roles may overlap while they change hands.
 pub trait Roles: Send + Sync + 'static {
     /// Whether this node leads the partition of that name, and therefore uploads it.

@@ -113,6 +113,10 @@ impl Shared {
         self.lock().published.get(&partition) == Some(range)
     }
 
+    pub(crate) fn published_end(&self, partition: PartitionId) -> Offset {
+        self.lock().published.get(&partition).map_or(Offset(0), |range| range.end)
+    }
+
     pub(crate) fn set_published(&self, partition: PartitionId, range: Option<Range<Offset>>) {
         let published = &mut self.lock().published;
         match range {

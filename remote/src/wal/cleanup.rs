@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::WalError;
 use super::claims::OtherStream;
 use super::fence::list;
+use super::format::{MERGED, encode_fence};
 use super::handle::{Ownership, Shared};
 use super::planted::{Planted, planted};
 use crate::store::StoreError;
@@ -105,6 +106,7 @@ async fn delete_stream(wal: &Shared, other: OtherStream) -> Result<(), WalError>
     });
     let unmerged = Vec::from_iter(unmerged.map(|(name, _)| name.clone()));
     if planted(Planted::DeletesUnmerged) || are_deleted(unmerged).await {
+        wal.store.create(&other.id.object(MERGED), encode_fence()).await?;
         let [objects, _fences] = list(&*wal.store, other.id).await?;
         delete(wal, objects.into_iter().map(|at| other.id.object(at)).collect()).await?;
         delete(wal, other.objects).await?;

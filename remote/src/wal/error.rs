@@ -30,7 +30,7 @@ pub enum WalError {
     #[error(transparent)]
     Tier(Arc<TierError>),
     /// Committed records are in neither a segment nor a WAL object.
-    #[error("{partition}: offsets {from} to {to} are missing from the object store; were objects deleted?")]
+    #[error("{partition}: records are missing from the object store, from offset {from} until before {to}")]
     Missing {
         /// The partition's name.
         partition: String,

@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::format::{
-    HEADER_BYTES, Progress, StoredBatch, StreamId, decode_progress, decode_records, encode_fence,
+    HEADER_BYTES, MERGED, Progress, StoredBatch, StreamId, decode_progress, decode_records, encode_fence,
 };
 use super::planted::{Planted, planted};
 use crate::backoff::Backoff;
@@ -59,17 +59,20 @@ pub(super) async fn until_consistent<T, F: Future<Output = Result<Option<T>, Sto
     prefix: &str,
     step: impl Fn() -> F,
 ) -> Result<T, StoreError> {
+    let reason = "the objects keep changing while they are read".to_owned();
+    let mut last = error(store, prefix, Failure::Other, reason);
     for round in 1..=ROUNDS_MAX {
         match step().await {
             Ok(Some(result)) => return Ok(result),
             Ok(None) => {}
             Err(error) if error.failure == Failure::NotFound => {
-                tokio::time::sleep(BACKOFF.delay(round)).await
+                last = error;
+                tokio::time::sleep(BACKOFF.delay(round)).await;
             }
             Err(error) => return Err(error),
         }
     }
-    Err(error(store, prefix, Failure::Other, "the objects keep changing while they are read".to_owned()))
+    Err(last)
 }
 
 /// The objects of a stream: those with records, and the fences.
@@ -84,10 +87,13 @@ pub(super) async fn list(store: &dyn ObjectStore, id: StreamId) -> Result<[BTree
 
 /// Fences a stream, and returns the objects that count. A listing must follow the fence: the writer may
 /// have passed that place and deleted its object there, and then its last object says so.
-async fn find_end(store: &dyn ObjectStore, id: StreamId) -> Result<Vec<u64>, StoreError> {
+async fn find_end(store: &dyn ObjectStore, id: StreamId) -> Result<Range<u64>, StoreError> {
     let window = &Mutex::new(1);
     let step = || async move {
         let [objects, fences] = list(store, id).await?;
+        if fences.contains(&MERGED) {
+            return Ok(Some(0..0));
+        }
         let progress = match objects.last() {
             Some(last) => {
                 let header = Some(0..HEADER_BYTES as u64);
@@ -97,7 +103,7 @@ async fn find_end(store: &dyn ObjectStore, id: StreamId) -> Result<Vec<u64>, Sto
         };
         let end = (progress.confirmed..u64::MAX).find(|at| !objects.contains(at)).unwrap_or(u64::MAX);
         if fences.contains(&end) || planted(Planted::SuccessorDoesNotFence) {
-            return Ok(Some(objects.range(progress.floor.min(end)..end).copied().collect()));
+            return Ok(Some(progress.floor..end));
         }
         let names = Vec::from_iter((end..end.saturating_add(*lock(window))).map(|at| id.object(at)));
         let created = try_join_all(names.iter().map(|name| store.create(name, encode_fence()))).await?;

@@ -14,6 +14,8 @@ const MAGIC: &[u8; 4] = b"TWOW";
 const VERSION: u16 = 1;
 /// A fence is a header alone, so a listing tells it from other objects by its length.
 pub(super) const HEADER_BYTES: usize = 28;
+/// A fence with this number says that the whole stream is merged, so that any of its objects may be missing.
+pub(super) const MERGED: u64 = u64::MAX;
 const CHECKSUM_BYTES: usize = 4;
 
 /// A sequence of objects with one writer. A process starts another when it is fenced.

@@ -13,6 +13,7 @@ use super::claims::Claims;
 use super::fence::FencedStreams;
 use super::format::StreamId;
 use super::partition::{Attached, Attachment};
+use super::unmerged::Object;
 use super::writer::Writer;
 use super::{BufferStrategy, WalError, WalPartition, cleanup, takeover};
 use crate::store::ObjectStore;
@@ -77,6 +78,8 @@ pub(super) struct Shared {
     pub fenced_streams: FencedStreams,
     attached: Mutex<BTreeMap<u64, Arc<Attached>>>,
     buffer: Mutex<Buffer>,
+    /// What takeovers have replayed, until the writer tracks it with its own unmerged records.
+    replayed: Mutex<Object>,
     stats: Mutex<WalStats>,
     pub wake_writer: Notify,
     /// The buffer has more room.
@@ -101,6 +104,10 @@ impl Shared {
 
     pub(super) fn buffer(&self) -> MutexGuard<'_, Buffer> {
         lock(&self.buffer)
+    }
+
+    pub(super) fn replayed(&self) -> MutexGuard<'_, Object> {
+        lock(&self.replayed)
     }
 
     pub(super) fn count(&self, change: impl FnOnce(&mut WalStats)) {
@@ -141,19 +148,22 @@ pub(crate) struct Wal {
 }
 
 impl Wal {
-    /// Starts a WAL whose records `tier` merges. An exclusive one first fences all earlier writers.
+    /// Starts a WAL whose records `tier` merges. An exclusive one first fences all earlier writers, if
+    /// `may_own` succeeds after its claim: it may have been paused before that.
     pub(crate) async fn open(
         store: Arc<dyn ObjectStore>,
         tier: Arc<Tier>,
         roles: Arc<dyn Roles>,
         ownership: Ownership,
         limits: WalLimits,
+        may_own: impl Future<Output = Result<(), WalError>>,
     ) -> Result<Wal, WalError> {
         let stream = StreamId { writer: fastrand::u64(..), number: 0 };
         let (mut claims, fenced_streams) = (Claims::new(stream), FencedStreams::default());
         let mut generation = LeaderEpoch(0);
         if ownership == Ownership::Exclusive {
             generation = claims.claim_all(&*store).await?;
+            may_own.await?;
             fenced_streams.fence_all(&*store, claims.other_streams()).await?;
         }
         let shared = Arc::new(Shared {
@@ -166,6 +176,7 @@ impl Wal {
             fenced_streams,
             attached: Mutex::default(),
             buffer: Mutex::default(),
+            replayed: Mutex::default(),
             stats: Mutex::default(),
             wake_writer: Notify::new(),
             released: Notify::new(),
@@ -218,7 +229,6 @@ impl Wal {
 
     /// Ends a partition whose records nobody needs any more.
     pub(crate) fn discard(partition: &WalPartition) {
-        partition.attachment.partition.is_deleted.store(true, Ordering::Relaxed);
         partition.attachment.partition.end(WalError::Closed);
     }
 

@@ -32,8 +32,6 @@ pub(super) struct Attached {
     /// The end of what is in objects, stored or in flight.
     sent: AtomicU64,
     is_closing: AtomicBool,
-    /// Whether its records need not be merged any more.
-    pub is_deleted: AtomicBool,
 }
 
 impl Attached {
@@ -43,8 +41,8 @@ impl Attached {
         epoch: LeaderEpoch,
         strategy: Arc<dyn BufferStrategy>,
     ) -> Attached {
-        let (status, sent, is_closing, is_deleted) = Default::default();
-        Attached { id, replica, epoch, strategy: RwLock::new(strategy), status, sent, is_closing, is_deleted }
+        let (status, sent, is_closing) = Default::default();
+        Attached { id, replica, epoch, strategy: RwLock::new(strategy), status, sent, is_closing }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -268,6 +266,10 @@ impl WalPartition {
         self.wal().buffer().hurry(Instant::now());
         self.wal().wake_writer.notify_one();
         self.committed(end).await
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.state().ended().is_some()
     }
 
     /// Resolves when the partition takes no more appends, with the reason.

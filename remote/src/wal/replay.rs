@@ -11,6 +11,7 @@ use super::format::StoredBatch;
 use super::handle::Shared;
 use super::partition::Attached;
 use super::planted::{Planted, planted};
+use super::unmerged::Run;
 
 /// The batches that continue the segments, which end at `merged`. A batch that was sent twice counts once.
 fn chain<'a>(
@@ -78,8 +79,13 @@ pub(super) async fn replay(
     let log_end = partition.flushed_end().await?;
     if log_end > committed {
         wal.buffer().add(partition, 0, Instant::now());
-        wal.wake_writer.notify_one();
     }
+    if !chain.is_empty() {
+        let mut replayed = wal.replayed();
+        replayed.bytes += chain.iter().map(|batch| batch.bytes.len() as u64).sum::<u64>();
+        replayed.runs.push(Run { partition: partition.clone(), end });
+    }
+    wal.wake_writer.notify_one();
     Ok(log_end)
 }
 

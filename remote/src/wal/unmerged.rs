@@ -3,12 +3,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use thalweg::Offset;
 
+use super::handle::{Ownership, Shared};
 use super::partition::Attached;
-use crate::tier::Tier;
 
 /// What a run costs in the ring besides its bytes, which bounds the number of entries.
 const RING_ENTRY_BYTES: u64 = 256;
@@ -19,6 +18,7 @@ pub(super) struct Run {
     pub end: Offset,
 }
 
+#[derive(Default)]
 pub(super) struct Object {
     /// None for one of an earlier stream, which is deleted as a whole.
     pub sequence: Option<u64>,
@@ -47,6 +47,12 @@ impl Unmerged {
         (self.objects.len(), self.bytes)
     }
 
+    /// Whether [`advance`](Self::advance) may have something to do later.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.objects.is_empty()
+            || self.ring.first_key_value().is_some_and(|((at, _), _)| *at <= self.position)
+    }
+
     /// The first object of the present stream that must not be deleted.
     pub(super) fn first_sequence(&self) -> Option<u64> {
         self.objects.iter().find_map(|object| object.sequence)
@@ -62,15 +68,19 @@ impl Unmerged {
     }
 
     /// Drops the oldest objects as far as they are merged. Returns whether any of them had records.
-    pub(super) fn advance(&mut self, tier: &Tier) -> bool {
+    pub(super) fn advance(&mut self, wal: &Shared) -> bool {
         let (mut merged, mut had_records) = (BTreeMap::new(), false);
         while let Some(object) = self.objects.front_mut() {
             let is_earlier = object.sequence.is_none();
+            // An ended partition is left to its next leader, or has been deleted.
+            let is_given_up = |partition: &Attached| match wal.ownership {
+                Ownership::Shared => is_earlier,
+                Ownership::Exclusive => !wal.roles.leads(partition.name()),
+            };
             let is_merged = |run: &mut Run| {
-                let range = tier.remote_range(run.partition.replica.partition().id());
+                let range = wal.tier.remote_range(run.partition.replica.partition().id());
                 range.is_some_and(|range| range.end >= run.end)
-                    || run.partition.is_deleted.load(Ordering::Relaxed)
-                    || (is_earlier && run.partition.ended().is_some())
+                    || (run.partition.ended().is_some() && is_given_up(&run.partition))
             };
             let before = object.runs.len();
             merged.extend(object.runs.extract_if(.., is_merged).map(|run| (run.partition.id, run)));
@@ -81,11 +91,11 @@ impl Unmerged {
             had_records |= before > 0;
             self.objects.pop_front();
         }
-        self.turn_ring(merged);
+        self.turn_ring(wal, merged);
         had_records
     }
 
-    fn turn_ring(&mut self, merged: BTreeMap<u64, Run>) {
+    fn turn_ring(&mut self, wal: &Shared, merged: BTreeMap<u64, Run>) {
         for (id, run) in merged {
             if let Some(ring_bytes) = run.partition.strategy().ring_bytes() {
                 self.position += RING_ENTRY_BYTES;
@@ -93,10 +103,15 @@ impl Unmerged {
             }
         }
         while let Some(first) = self.ring.first_entry().filter(|first| first.key().0 <= self.position) {
-            let Run { partition, end } = first.remove();
+            let (Run { partition, end }, log) = (first.get(), first.get().partition.replica.partition());
             if partition.ended().is_none() {
-                tokio::spawn(partition.replica.partition().trim(end));
+                // Until the engine knows that the store has the records, readers would find them deleted.
+                if wal.tier.published_end(log.id()) < *end {
+                    break;
+                }
+                tokio::spawn(log.trim(*end));
             }
+            first.remove();
         }
     }
 }

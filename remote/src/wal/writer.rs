@@ -81,7 +81,7 @@ impl Writer {
                 self.flush().await;
                 continue;
             }
-            let check_at = (self.unmerged.size().0 > 0).then(|| now + CHECK_EVERY);
+            let check_at = self.unmerged.is_waiting().then(|| now + CHECK_EVERY);
             let wake_at = due_at.into_iter().chain(check_at).min();
             tokio::select! {
                 biased;
@@ -129,7 +129,11 @@ impl Writer {
     }
 
     fn check_merged(&mut self) {
-        if self.unmerged.advance(&self.wal.tier) {
+        let replayed = std::mem::take(&mut *self.wal.replayed());
+        if !replayed.runs.is_empty() {
+            self.unmerged.push(replayed);
+        }
+        if self.unmerged.advance(&self.wal) {
             self.record_floor_at.get_or_insert(Instant::now() + RECORD_FLOOR_AFTER);
         }
         let ((objects, bytes), limits) = (self.unmerged.size(), &self.wal.limits);

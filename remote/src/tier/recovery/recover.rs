@@ -5,9 +5,10 @@ use std::sync::Arc;
 use thalweg::{ControlError, Log};
 
 use crate::store::ObjectStore;
+use crate::tier::OBJECT_WAL_OWNER;
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{Change, TieredPartition};
-use crate::tier::manifest::log::ManifestLog;
+use crate::tier::manifest::log::{ManifestLog, VERSIONS};
 
 /// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +66,11 @@ pub async fn recover(
     let mut manifest = ManifestLog::open(store, copy, nobody, true).await?;
     if manifest.catalog().read().number == 0 {
         return Err(RecoverError::Nothing(url));
+    }
+    if manifest.catalog().read().owner == OBJECT_WAL_OWNER {
+        let reason = "this is the data of diskless topics or of an ObjectLog, and needs no recovery: start \
+            the broker or the program on its store. Recover a broker with a disk from its store's root";
+        return Err(TierError::Damaged { store: url, name: VERSIONS.into(), reason: reason.into() }.into());
     }
     // Fence first: the previous owner may still be running.
     manifest.take_ownership(|_| Vec::new()).await?;

@@ -1,0 +1,15 @@
+//! The storage modes: one conformance suite for each of their traits, and `ObjectLog`.
+
+#![forbid(unsafe_code)]
+
+mod conformance;
+#[allow(dead_code, reason = "these tests need only some of its faults")]
+#[path = "../tier/faulty.rs"]
+mod faulty;
+mod object_log;
+
+fn small_engine() -> thalweg::Config {
+    let mut config = thalweg::Config::default();
+    (config.wal.file_bytes, config.cache.bytes, config.threads.pin) = (4 << 20, 16 << 20, false);
+    config
+}

@@ -1,0 +1,220 @@
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use thalweg::{Offset, ReadFrom};
+use thalweg_remote::modes::{
+    ObjectLog, ObjectLogConfig, ObjectPartition, PartitionOptions, Storage, StorageConfig, StorageMode,
+    Table, WalError,
+};
+use thalweg_remote::store::{Memory, ObjectInfo, ObjectStore, Operation};
+
+use crate::faulty::{Fate, Faulty};
+
+const STREAMS: &str = "embedded/diskless/wal/stream/";
+
+fn config() -> ObjectLogConfig {
+    let mut config = ObjectLogConfig::default();
+    config.engine = crate::small_engine();
+    config
+}
+
+fn diskless() -> PartitionOptions {
+    PartitionOptions::new(StorageMode::Diskless)
+}
+
+fn open(bucket: &Memory) -> ObjectLog {
+    ObjectLog::open(Arc::new(bucket.clone()), config()).unwrap()
+}
+
+fn values(partition: &ObjectPartition) -> Vec<Bytes> {
+    partition.read(ReadFrom::Earliest).to_end().records().map(|it| it.unwrap().1.value.unwrap()).collect()
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+}
+
+fn list(bucket: &Memory, prefix: &str) -> Vec<ObjectInfo> {
+    block_on(bucket.list(prefix, "", usize::MAX)).unwrap()
+}
+
+fn eventually(what: &str, holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline, "{what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn a_second_process_fences_the_first() {
+    let bucket = Memory::default();
+    let first = open(&bucket);
+    let stale = first.partition("p", diskless()).wait().unwrap();
+    stale.append("one").wait().unwrap();
+    let second = open(&bucket);
+    assert!(matches!(stale.append("stale").wait(), Err(WalError::Fenced)));
+    assert!(matches!(first.partition("q", diskless()).wait(), Err(WalError::Fenced)));
+    let current = second.partition("p", diskless()).wait().unwrap();
+    assert_eq!(current.append("two").wait().unwrap().start, Offset(1));
+    assert_eq!(values(&current), ["one", "two"]);
+}
+
+#[test]
+fn partitions_share_one_object_and_get_the_strictest_timeout() {
+    let (log, mut patient) = (open(&Memory::default()), diskless());
+    patient.buffering.batching.timeout = Duration::from_secs(3600);
+    let all = Vec::from_iter((0..50).map(|at| log.partition(&format!("p{at}"), patient).wait().unwrap()));
+    let (hasty, flushes) =
+        (log.partition("hasty", diskless()).wait().unwrap(), || log.stats()[0].wal.flushes);
+    let (before, waiting) = (flushes(), Vec::from_iter(all.iter().map(|partition| partition.append("x"))));
+    hasty.append("y").wait().unwrap();
+    waiting.into_iter().for_each(|append| drop(append.wait().unwrap()));
+    assert!(flushes() - before <= 2);
+    // Only its size can flush this one.
+    let large = Vec::from_iter((0..2).map(|_| all[0].append(vec![0u8; 600_000])));
+    large.into_iter().for_each(|append| drop(append.wait().unwrap()));
+}
+
+#[test]
+fn a_deleted_partition_does_not_come_back_and_a_mode_does_not_change() {
+    let bucket = Memory::default();
+    let log = open(&bucket);
+    log.partition("p", diskless()).wait().unwrap().append("old").wait().unwrap();
+    log.delete("p").wait().unwrap();
+    log.partition("p", diskless()).wait().unwrap().append("new").wait().unwrap();
+    for (name, mode, why) in [
+        ("p", StorageMode::Local, "cannot change"),
+        ("q", StorageMode::Hybrid, "data_dir"),
+        ("", StorageMode::Diskless, "name"),
+    ] {
+        let refusal = log.partition(name, PartitionOptions::new(mode)).wait().unwrap_err().to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+    drop(log);
+    let log = open(&bucket);
+    assert_eq!(log.partitions(), [("p".to_owned(), StorageMode::Diskless)]);
+    assert_eq!(values(&log.partition("p", diskless()).wait().unwrap()), ["new"]);
+}
+
+#[test]
+fn a_hybrid_partition_survives_the_loss_of_its_disk() {
+    let (bucket, hybrid) = (Memory::default(), PartitionOptions::new(StorageMode::Hybrid));
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    for (turn, dir) in [0, 1, 0].into_iter().enumerate() {
+        let mut config = config();
+        config.data_dir = Some(dirs[dir].path().into());
+        let log = ObjectLog::open(Arc::new(bucket.clone()), config).unwrap();
+        let partition = log.partition("p", hybrid).wait().unwrap();
+        partition.append(turn.to_string()).wait().unwrap();
+        assert_eq!(values(&partition), ["0", "1", "2"][..=turn]);
+    }
+}
+
+#[test]
+fn a_hanging_store_fills_the_buffer_and_loses_nothing() {
+    let (store, mut config) = (Faulty::new(1), config());
+    (config.limits.buffer_bytes_max, config.requests.answer_ms) = (100_000, 3000);
+    let log = ObjectLog::open(store.clone(), config).unwrap();
+    let partition = log.partition("p", diskless()).wait().unwrap();
+    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); 3]);
+    let accepted = Vec::from_iter((0..10).map(|_| partition.append(vec![7u8; 10_000])));
+    assert!(matches!(partition.append("refused").wait(), Err(WalError::Full)));
+    accepted.into_iter().for_each(|append| drop(append.wait().unwrap()));
+    partition.ready().wait().unwrap();
+    assert_eq!(partition.append("last").wait().unwrap().start, Offset(10));
+    let stats = log.stats()[0].wal;
+    assert!(stats.overflows == 1 && stats.hedges >= 2, "{stats:?}");
+}
+
+#[test]
+fn merged_records_leave_the_wal_and_the_ring() {
+    let (bucket, mut config, mut options) = (Memory::default(), config(), diskless());
+    (config.limits.unmerged_objects_max, options.buffering.ring_bytes) = (8, 0);
+    options.buffering.batching.timeout = Duration::ZERO;
+    let log = ObjectLog::open(Arc::new(bucket.clone()), config).unwrap();
+    let partition = log.partition("p", options).wait().unwrap();
+    for at in 0..40 {
+        partition.append(at.to_string()).wait().unwrap();
+        assert!(log.stats()[0].wal.unmerged_objects <= 8);
+    }
+    eventually("the WAL objects are deleted", || list(&bucket, STREAMS).len() <= 2);
+    let received = || log.stats()[0].tier_requests.as_ref().unwrap().1[1];
+    let before = received();
+    assert_eq!(values(&partition).len(), 40);
+    assert!(received() > before, "the records come from the store");
+}
+
+#[test]
+fn a_missing_or_corrupt_wal_object_is_reported() {
+    for (replacement, why) in [(None, "no such object"), (Some([0; 100]), "not a WAL object")] {
+        let (bucket, mut config) = (Memory::default(), config());
+        config.tier.upload_age_max_ms = 3_600_000;
+        let log = ObjectLog::open(Arc::new(bucket.clone()), config.clone()).unwrap();
+        let partition = log.partition("p", diskless()).wait().unwrap();
+        ["0", "1", "2"].into_iter().for_each(|value| drop(partition.append(value).wait().unwrap()));
+        drop(log);
+        let name = list(&bucket, STREAMS).into_iter().rev().nth(1).unwrap().name;
+        block_on(bucket.delete(&name)).unwrap();
+        if let Some(bytes) = replacement {
+            block_on(bucket.create(&name, bytes.to_vec().into())).unwrap();
+        }
+        let error = ObjectLog::open(Arc::new(bucket), config).err().unwrap().to_string();
+        assert!(error.contains(why) && error.contains(&name[STREAMS.len()..]), "{error}");
+    }
+}
+
+#[test]
+fn the_objects_of_a_log_cannot_be_recovered_into_a_directory() {
+    let (bucket, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder =
+        |path: &str| Arc::new(thalweg_remote::store::Folder::open(&bucket.path().join(path)).unwrap());
+    let log = ObjectLog::open(folder(""), config()).unwrap();
+    log.partition("p", diskless()).wait().unwrap();
+    log.close().unwrap();
+    let engine =
+        thalweg::Engine::open(thalweg::Config { data_dir: dir.path().into(), ..crate::small_engine() })
+            .unwrap();
+    let recovering = thalweg_remote::tier::recover(
+        &engine,
+        folder("embedded/diskless"),
+        Arc::new(Memory::default()),
+        |_, _| (),
+    );
+    assert!(block_on(recovering).unwrap_err().to_string().contains("needs no recovery"));
+    assert_eq!(ObjectLog::open(folder(""), config()).unwrap().partitions().len(), 1);
+}
+
+#[test]
+fn a_deletion_that_has_timed_out_takes_effect_in_the_open_log_too() {
+    let (store, mut config) = (Faulty::new(1), config());
+    (config.timeout, config.requests.answer_ms) = (Duration::from_secs(2), 4000);
+    let log = ObjectLog::open(store.clone(), config).unwrap();
+    let partition = log.partition("p", diskless()).wait().unwrap();
+    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); 3]);
+    assert!(matches!(log.delete("p").wait(), Err(WalError::Timeout)));
+    eventually("the deletion completes", || log.partitions().is_empty());
+    eventually("appends are refused", || matches!(partition.append("lost").wait(), Err(WalError::Closed)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_table_keeps_its_values_through_checkpoints_and_stays_small() {
+    let (bucket, mut expected) = (Memory::default(), std::collections::BTreeMap::new());
+    for round in 0..3u8 {
+        let storage = Storage::new(StorageConfig::new(Arc::new(bucket.clone())));
+        let table = Table::open(&storage, "table").await.unwrap();
+        assert_eq!(table.values(), expected);
+        assert!(table.write(vec![("large".to_owned(), Some(vec![0; 2 << 20].into()))]).await.is_err());
+        for at in 0..300u32 {
+            let key = format!("key {}", if at == 0 { u32::from(round) + 100 } else { at % 20 });
+            let value = (at % 7 != 3).then(|| Bytes::from([round, at as u8].repeat(10_000)));
+            expected.remove(&key);
+            expected.extend(value.clone().map(|value| (key.clone(), value)));
+            table.write(vec![(key, value)]).await.unwrap();
+        }
+    }
+    let storage = Storage::new(StorageConfig::new(Arc::new(bucket)));
+    let partition = storage.attach("table", &diskless(), None).await.unwrap();
+    assert!(partition.watermarks().log_start() > Offset(600), "checkpoints have trimmed the partition");
+}
