@@ -92,12 +92,18 @@ pub(crate) fn storage_config(config: &BrokerConfig, store: Arc<dyn ObjectStore>)
 
 /// The same store with retries.
 fn open_store(config: &BrokerConfig) -> Result<Option<Arc<RetryingStore>>, ConfigError> {
-    let Some(store) = open_raw_store(config)? else { return Ok(None) };
+    open_raw_store(config)?.map(|store| with_retries(config, store)).transpose()
+}
+
+fn with_retries(
+    config: &BrokerConfig,
+    store: Arc<dyn ObjectStore>,
+) -> Result<Arc<RetryingStore>, ConfigError> {
     let retrying = RetryingStore::new(store, config.store.requests.clone());
     let retrying = retrying.map_err(|error| {
         ConfigError::new(format!("store.requests.{}", error.key), error.value, error.rule)
     })?;
-    Ok(Some(Arc::new(retrying)))
+    Ok(Arc::new(retrying))
 }
 
 /// The copy of the history's catalog that a data directory has.
@@ -144,7 +150,15 @@ impl History {
     /// # Errors
     /// [`HistoryError`].
     pub fn start(log: &Log, config: &BrokerConfig) -> Result<Option<Arc<History>>, HistoryError> {
-        let Some(store) = open_store(config)? else {
+        History::start_on(log, config, open_raw_store(config)?)
+    }
+
+    pub(crate) fn start_on(
+        log: &Log,
+        config: &BrokerConfig,
+        store: Option<Arc<dyn ObjectStore>>,
+    ) -> Result<Option<Arc<History>>, HistoryError> {
+        let Some(store) = store.map(|store| with_retries(config, store)).transpose()? else {
             leave_metadata(log)?;
             return Ok(None);
         };

@@ -136,7 +136,7 @@ def metrics(admin):
     odd = [line for line in lines if not line.startswith("# ") and not sample.fullmatch(line)]
     assert not odd and lines[-1] == "# EOF", odd[:3]
     for wanted in (
-            f'thalweg_log_end_offset{{topic="{TOPIC}",partition="0"}} {RECORDS}',
+            f'thalweg_log_end_offset{{topic="{TOPIC}",partition="0",mode="local"}} {RECORDS}',
             f'thalweg_consumer_group_lag_records{{group="{READER}",topic="{TOPIC}"}} {RECORDS - READ}'):
         assert wanted in lines, f"missing: {wanted}"
 

@@ -89,7 +89,7 @@ mod tests {
         for us in [500, 40_000, 45_000, 60_000_000] {
             figures.latency_us.record(us).unwrap();
         }
-        let families = of(STORE, &[("get", &figures)]);
+        let families = of(STORE, &[(vec![("operation", "get".to_owned())], &figures)]);
         let Value::Times { sum, count: 4, buckets } = &families[0].series[0].1 else {
             panic!("{families:?}")
         };

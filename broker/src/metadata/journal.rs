@@ -165,7 +165,7 @@ impl Journal {
     }
 
     /// Makes changes: when this returns without an error all of them are durable, else none is, or the
-    /// engine has stopped. In a cluster, an error means that they may still take effect.
+    /// engine has stopped. In a cluster or without a disk, an error means that they may still take effect.
     ///
     /// # Errors
     /// [`JournalError::Append`].
@@ -182,14 +182,8 @@ impl Journal {
                 return changed.map(drop).map_err(unconfirmed);
             }
             Target::Table(table) => {
-                let written = table.write(changes.into_iter().map(|it| (it.key, it.value)).collect()).await;
-                return written.map_err(|error| match error {
-                    WalError::Engine(thalweg::ReplicaError::Append(error)) => error.into(),
-                    error => {
-                        tracing::warn!(%error, "could not write the metadata to the object store");
-                        AppendError::Closed.into()
-                    }
-                });
+                let writing = tokio::time::timeout(REPLICATION_TIMEOUT, write_table(table, changes));
+                return writing.await.unwrap_or_else(|_| Err(not_stored(WalError::Timeout)));
             }
             Target::Closed => return Err(AppendError::Closed.into()),
         };
@@ -199,6 +193,15 @@ impl Journal {
             appended => appended?,
         };
         Ok(())
+    }
+
+    /// As [`write`](Self::write), but a stateless broker waits out an outage of its store. It is for a change
+    /// that must not take effect after it has failed.
+    pub(crate) async fn write_without_timeout(&self, changes: Vec<Change>) -> Result<(), JournalError> {
+        match &self.0 {
+            Target::Table(table) => write_table(table, changes).await,
+            _ => self.write(changes).await,
+        }
     }
 
     /// As [`write`](Self::write), for a thread that may sleep.
@@ -243,6 +246,18 @@ fn append(partition: &Partition, changes: Vec<Change>) -> Ticket<AppendResult> {
 /// [`JournalError`] can't gain a variant, so the cause goes to the log.
 pub(super) fn unconfirmed(error: ChangeError) -> JournalError {
     tracing::warn!(%error, "could not change the cluster's metadata");
+    AppendError::Closed.into()
+}
+
+async fn write_table(table: &Table, changes: Vec<Change>) -> Result<(), JournalError> {
+    table.write(changes.into_iter().map(|it| (it.key, it.value)).collect()).await.map_err(not_stored)
+}
+
+fn not_stored(error: WalError) -> JournalError {
+    if let WalError::Engine(thalweg::ReplicaError::Append(error)) = error {
+        return error.into();
+    }
+    tracing::warn!(%error, "could not write the metadata to the object store");
     AppendError::Closed.into()
 }
 

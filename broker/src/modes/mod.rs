@@ -6,7 +6,7 @@
 mod partition;
 mod stateless;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::{PartitionOptions, Storage, StorageMode};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::broker::Broker;
 use crate::cluster::key_of;
@@ -26,6 +26,8 @@ use crate::topics::{Topic, replica_name};
 
 /// How long a start, or the creation of a topic, waits for the object store.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long other changes of a cluster's metadata wait behind a partition that is being opened.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for WAL objects to be merged.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -49,10 +51,12 @@ const SINGLE: Role = Role::Leader(LeaderEpoch(0));
 struct Partitions {
     controls: HashMap<PartitionKey, Control>,
     tasks: JoinSet<()>,
+    /// The modes that this broker has begun to start.
+    started: HashSet<StorageMode>,
 }
 
 pub(crate) struct Modes {
-    pub storage: Storage,
+    pub storage: Arc<Storage>,
     /// Set when the broker exists.
     broker: OnceLock<Weak<Broker>>,
     partitions: Mutex<Partitions>,
@@ -64,10 +68,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+async fn keep_starting(storage: Weak<Storage>, mode: StorageMode) {
+    while let Some(storage) = storage.upgrade()
+        && storage.start(mode).await.is_err()
+    {
+        sleep(STORE_TIMEOUT).await;
+    }
+}
+
 impl Modes {
     pub(crate) fn new(storage: Storage) -> Arc<Modes> {
         let (broker, partitions, noted) = Default::default();
-        Arc::new(Modes { storage, broker, partitions, noted })
+        Arc::new(Modes { storage: Arc::new(storage), broker, partitions, noted })
     }
 
     pub(crate) fn serve(&self, broker: &Arc<Broker>) {
@@ -80,7 +92,7 @@ impl Modes {
 
     /// Opens the partitions of a single broker. If the store is unreachable, local topics are served
     /// meanwhile.
-    pub(crate) async fn start_single(self: &Arc<Self>, broker: &Arc<Broker>) {
+    pub(crate) async fn start_single(&self, broker: &Arc<Broker>) {
         self.serve(broker);
         let topics = broker.topics.topics();
         topics.iter().for_each(|topic| self.lead(topic));
@@ -93,26 +105,33 @@ impl Modes {
     }
 
     /// On a single broker, opens the partitions of a topic or applies its new settings.
-    pub(crate) fn lead(self: &Arc<Self>, topic: &Topic) {
+    pub(crate) fn lead(&self, topic: &Topic) {
         (0..topic.partitions.len() as i32).for_each(|index| self.set_role(topic, index, SINGLE));
     }
 
     /// Does nothing for a local topic.
-    pub(crate) fn set_role(self: &Arc<Self>, topic: &Topic, index: i32, role: Role) {
+    pub(crate) fn set_role(&self, topic: &Topic, index: i32, role: Role) {
         let (options, key) = (topic.settings.storage(), key_of(topic, index));
         let Some(broker) = self.broker.get().filter(|_| options.mode != StorageMode::Local) else { return };
         let name = replica_name(&topic.name, key.index, Some(topic.id));
         self.storage.register(&name, &options);
-        let Partitions { controls, tasks } = &mut *lock(&self.partitions);
+        let Partitions { controls, tasks, started } = &mut *lock(&self.partitions);
         while tasks.try_join_next().is_some() {}
+        // The controller maintains the mode's objects, even if it leads none of its partitions.
+        if started.insert(options.mode) {
+            tokio::spawn(keep_starting(Arc::downgrade(&self.storage), options.mode));
+        }
         let control = controls.entry(key).or_insert_with(|| {
             let (wanted, epoch) = (watch::Sender::new((role, options)), watch::Sender::new(None));
-            let (modes, broker) = (self.clone(), broker.clone());
-            tasks
-                .spawn(Supervisor { modes, broker, key, name, epoch: epoch.clone() }.run(wanted.subscribe()));
-            Control { wanted, epoch }
+            let (storage, broker) = (self.storage.clone(), broker.clone());
+            tasks.spawn(
+                Supervisor { storage, broker, key, name, epoch: epoch.clone() }.run(wanted.subscribe()),
+            );
+            Control { wanted, epoch, changed_at: Instant::now() }
         });
-        control.wanted.send_if_modified(|before| std::mem::replace(before, (role, options)) != *before);
+        if control.wanted.send_if_modified(|before| std::mem::replace(before, (role, options)) != *before) {
+            control.changed_at = Instant::now();
+        }
     }
 
     pub(crate) fn delete(&self, key: PartitionKey) {
@@ -122,10 +141,13 @@ impl Modes {
         }
     }
 
-    /// Whether requests are served for a partition that this broker is to lead.
-    pub(crate) fn is_open(&self, key: PartitionKey) -> bool {
+    /// Whether a partition that this broker is to lead is open, or takes too long to be waited for.
+    pub(crate) fn is_settled(&self, key: PartitionKey) -> bool {
         let is_open = |it: &Control| it.epoch.borrow().map(Role::Leader) == Some(it.wanted.borrow().0);
-        lock(&self.partitions).controls.get(&key).is_some_and(is_open)
+        lock(&self.partitions)
+            .controls
+            .get(&key)
+            .is_none_or(|it| is_open(it) || it.changed_at.elapsed() > SETTLE_TIMEOUT)
     }
 
     /// Resolves when the partitions of a single broker's topic are open, or deleted. It has no timeout.
@@ -141,7 +163,7 @@ impl Modes {
 
     /// Commits what is buffered, and ends the partitions' tasks.
     pub(crate) async fn close(&self, merges: bool) {
-        let Partitions { controls, mut tasks } = std::mem::take(&mut *lock(&self.partitions));
+        let Partitions { controls, mut tasks, .. } = std::mem::take(&mut *lock(&self.partitions));
         drop(controls);
         let closing = async { while tasks.join_next().await.is_some() {} };
         let _ = timeout(STORE_TIMEOUT, closing).await;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use thalweg::LeaderEpoch;
 use thalweg_cluster::image::PartitionKey;
-use thalweg_remote::modes::{PartitionOptions, WalError, WalPartition};
+use thalweg_remote::modes::{PartitionOptions, Storage, WalError, WalPartition};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use crate::broker::Broker;
-use crate::modes::{Modes, Role, Wanted, lock};
+use crate::modes::{Role, Wanted, lock};
 use crate::topics::{Commit, TopicPartition};
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -19,12 +19,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Dropping it closes the partition and ends the task.
 pub(super) struct Control {
     pub wanted: watch::Sender<Wanted>,
+    pub changed_at: Instant,
     /// The epoch in which the partition is open.
     pub epoch: watch::Sender<Option<LeaderEpoch>>,
 }
 
 pub(super) struct Supervisor {
-    pub modes: Arc<Modes>,
+    pub storage: Arc<Storage>,
     pub broker: Weak<Broker>,
     pub key: PartitionKey,
     pub name: String,
@@ -38,7 +39,7 @@ async fn replaced(wanted: &mut watch::Receiver<Wanted>, role: Role) {
 
 impl Supervisor {
     pub(super) async fn run(self, mut wanted: watch::Receiver<Wanted>) {
-        let (storage, mut has_warned) = (&self.modes.storage, false);
+        let (storage, mut has_warned) = (&self.storage, false);
         loop {
             let (role, options) = *wanted.borrow_and_update();
             let outcome = match role {
@@ -57,7 +58,7 @@ impl Supervisor {
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!(partition = self.name, %error, "the partition is unavailable; retrying");
+                        tracing::warn!(name = self.name, %error, "a partition is unavailable; retrying");
                     }
                     let _ = timeout(RETRY_AFTER, replaced(&mut wanted, role)).await;
                     continue;
@@ -74,7 +75,7 @@ impl Supervisor {
         mut options: PartitionOptions,
         wanted: &mut watch::Receiver<Wanted>,
     ) -> Result<(), WalError> {
-        let (storage, role) = (&self.modes.storage, Role::Leader(epoch));
+        let (storage, role) = (&self.storage, Role::Leader(epoch));
         let partition = tokio::select! {
             attached = storage.attach(&self.name, &options, Some(epoch)) => attached?,
             () = replaced(wanted, role) => return Ok(()),
@@ -110,7 +111,10 @@ impl Supervisor {
                 cluster.leading(key, Commit::Store(wal.clone()), wal.watermarks().clone(), 0)
             }
             (Some(wal), None) => {
-                let (marks, noted) = (wal.watermarks().clone(), lock(&self.modes.noted).get(&key).cloned());
+                let (marks, noted) = (
+                    wal.watermarks().clone(),
+                    broker.modes.as_ref().and_then(|it| lock(&it.noted).get(&key).cloned()),
+                );
                 TopicPartition::leading(index, Commit::Store(wal), marks, noted.as_ref())
             }
             (None, _) => TopicPartition::elsewhere(index),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ProduceRequest;
 use thalweg::Ack;
@@ -32,6 +33,8 @@ const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// A response names the invalid records of at most this many batches.
 const NAMED_BATCHES_MAX: usize = 32;
+/// Partitions whose producer state one request loads at once.
+const KNOWING_MAX: usize = 16;
 
 /// A request whose batches are being appended.
 pub(crate) struct Producing {
@@ -61,7 +64,8 @@ struct Pending {
 enum State {
     InFlight(Guarded),
     Done(Result<Placed, ResponseError>),
-    /// It has to wait for the partition's producer state, for an earlier attempt of the same batch, or for room in the write buffer.
+    /// It has to wait for the partition's producer state, for an earlier attempt of the same batch, or for
+    /// room in the write buffer.
     Blocked(Box<(Arc<TopicPartition>, Validated)>),
     /// It is over the request's `INLINE_BUDGET`.
     Unvalidated(Box<(Arc<TopicPartition>, Bytes, Policy)>),
@@ -106,7 +110,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
                 }
                 Ok((partition, topic.policy()))
             });
-            if call.broker.cluster.is_some() {
+            if call.broker.cluster.is_some() || call.broker.modes.is_some() {
                 found = call.refused_batches.keep_order((&data.name, part.index), &bytes, found);
             }
             match found.and_then(|found| check_features(call, &bytes).map(|()| found)) {
@@ -260,22 +264,43 @@ impl Producing {
         }
     }
 
+    /// Appends the blocked batches in order, before any commit is awaited, so that they share their commits.
+    async fn append_blocked(&mut self, call: &Call) {
+        let unknown = self.pending.iter().filter_map(|one| match &one.state {
+            State::Blocked(blocked) => Some(blocked.0.clone()),
+            _ => None,
+        });
+        // Each may have to read from the object store. The append below reports a failure.
+        let knowing = futures_util::stream::iter(Vec::from_iter(unknown))
+            .for_each_concurrent(KNOWING_MAX, |partition| async move { _ = partition.know().await });
+        call.alarm.until(self.deadline, Box::pin(knowing)).await;
+        for one in &mut self.pending {
+            let placed = match &mut one.state {
+                // A blocked batch may be waiting for this one.
+                State::InFlight(append) => call.alarm.until(self.deadline, append).await,
+                State::Blocked(blocked) => {
+                    let (partition, Validated { header, bytes }) = &**blocked;
+                    let appending = Box::pin(partition.append_later(header, bytes, self.ack));
+                    call.alarm.until(self.deadline, appending).await
+                }
+                _ => continue,
+            };
+            one.state = State::Done(placed.unwrap_or(Err(ResponseError::RequestTimedOut)));
+        }
+    }
+
     /// The response, when every batch is durable or has failed, or the request has timed out.
     pub(crate) async fn finish(mut self, call: &Call) -> (ProduceAnswer, RecordErrors) {
         if !self.has_begun() {
             Box::pin(self.submit_deferred(call)).await;
+            Box::pin(self.append_blocked(call)).await;
         }
         let mut stored = Load::default();
         for mut one in std::mem::take(&mut self.pending) {
             let placed = match &mut one.state {
                 State::InFlight(append) => call.alarm.until(self.deadline, append).await,
                 State::Done(done) => Some(*done),
-                State::Blocked(blocked) => {
-                    let (partition, Validated { header, bytes }) = &**blocked;
-                    let appending = Box::pin(partition.append_later(header, bytes, self.ack));
-                    call.alarm.until(self.deadline, appending).await
-                }
-                State::Unvalidated(_) => unreachable!("deferred batches were submitted"),
+                State::Blocked(_) | State::Unvalidated(_) => unreachable!("every batch was submitted"),
             };
             let mut placed = placed.unwrap_or(Err(ResponseError::RequestTimedOut));
             // A duplicate waits too: its original may not be committed yet.

@@ -4,20 +4,22 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
-use thalweg::{AppendError, ControlError, Log, Partition, Watermarks};
+use thalweg::{AppendError, Log};
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, sleep, timeout_at};
 use uuid::Uuid;
 
 use crate::cluster::key_of;
-use crate::errors;
 use crate::history::History;
 use crate::metadata::{Change, Found, Journal, JournalError};
 use crate::modes::{Modes, STORE_TIMEOUT};
 use crate::producers::ProducersSnapshot;
 use crate::topics::configure::stored_defaults;
+use crate::topics::error::STORE_IS_SILENT;
+use crate::topics::recovery::{find, remove_leftovers};
 use crate::topics::settings::Defaults;
-use crate::topics::{LeaderEpochs, MODE, Settings, SettingsError, Topic, TopicPartition, name};
+use crate::topics::{LeaderEpochs, MODE, Settings, SettingsError, Topic, TopicError, TopicPartition, name};
 
 /// What keys of topics begin with in the metadata log.
 pub(crate) const KEYS: &str = "topic/";
@@ -50,60 +52,6 @@ impl TopicRecord {
         // The store may still have records of a deleted topic of the same name.
         let in_store = settings.commits_to_store();
         TopicRecord { id, partitions, settings: settings.clone(), named_by_id: in_store, in_store }
-    }
-}
-
-/// Why a topic was not made, changed or deleted.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum TopicError {
-    /// There is one of this name.
-    #[error("topic {0:?} already exists")]
-    Exists(String),
-    /// There is none of this name.
-    #[error("topic {0:?} does not exist")]
-    Unknown(String),
-    /// The name breaks a rule.
-    #[error("{0}")]
-    BadName(String),
-    /// So many partitions can't be.
-    #[error("topic {topic:?} cannot have {wanted} partitions: the count {rule}")]
-    BadCount {
-        /// The topic.
-        topic: String,
-        /// What was asked for.
-        wanted: i32,
-        /// What it must be.
-        rule: String,
-    },
-    /// It has records in an object store, and none is set.
-    #[error(
-        "topic {0:?} has records in an object store (remote.storage.enable or storage.mode): set store.url to that store"
-    )]
-    NoStore(String),
-    /// A setting was refused.
-    #[error(transparent)]
-    BadSetting(#[from] SettingsError),
-    /// The engine refused.
-    #[error(transparent)]
-    Engine(#[from] ControlError),
-    /// The change could not be made durable.
-    #[error(transparent)]
-    Journal(#[from] JournalError),
-}
-
-impl TopicError {
-    /// What a client is told.
-    #[must_use]
-    pub fn code(&self) -> ResponseError {
-        match self {
-            TopicError::Exists(_) => ResponseError::TopicAlreadyExists,
-            TopicError::Unknown(_) => ResponseError::UnknownTopicOrPartition,
-            TopicError::BadName(_) => ResponseError::InvalidTopicException,
-            TopicError::BadCount { .. } => ResponseError::InvalidPartitions,
-            TopicError::BadSetting(_) | TopicError::NoStore(_) => ResponseError::InvalidConfig,
-            TopicError::Engine(error) => errors::of_control(error),
-            TopicError::Journal(error) => errors::of_journal(error),
-        }
     }
 }
 
@@ -325,30 +273,34 @@ impl Catalog {
         self.check_new(name, partitions)?;
         let made = self.make_partitions(name, 0..partitions, &settings).await?;
         let topic = Arc::new(Topic::new(name.into(), Uuid::new_v4(), settings, made));
-        self.store(&topic).await?;
-        drop(one_at_a_time);
-        self.wait_for_store(&topic).await?;
+        self.store_new_partitions(&topic, one_at_a_time).await?;
         Ok(self.topic_by_id(topic.id).unwrap_or(topic))
     }
 
-    /// Waits until a hybrid or diskless topic is known to the store and is open. Without its metadata there,
-    /// a lost disk would lose its records too.
-    async fn wait_for_store(&self, topic: &Topic) -> Result<(), TopicError> {
+    /// As [`store`](Self::store). The partitions of a hybrid or diskless topic are opened once its record is
+    /// in the object store, or a lost disk would lose their records too.
+    async fn store_new_partitions(
+        &self,
+        topic: &Arc<Topic>,
+        changing: MutexGuard<'_, ()>,
+    ) -> Result<(), TopicError> {
         let Some(modes) = self.modes.as_ref().filter(|_| topic.settings.commits_to_store()) else {
-            return Ok(());
+            return self.store(topic).await;
         };
-        let uploaded = async {
-            while let Some(history) = &self.history
+        self.write_record(topic).await?;
+        let (deadline, history) = (Instant::now() + STORE_TIMEOUT, self.history.as_ref());
+        let uploading = async {
+            while let Some(history) = history
                 && history.flush().await.is_err()
             {
-                tokio::time::sleep(STORE_TIMEOUT / 10).await;
+                sleep(STORE_TIMEOUT / 10).await;
             }
         };
-        let waiting = futures_util::future::join(uploaded, modes.opened(topic));
-        tokio::time::timeout(STORE_TIMEOUT, waiting).await.map(drop).map_err(|_| {
-            let rule = "the object store does not respond; the topic exists, and is available when it does";
-            SettingsError::new(MODE, topic.settings.mode().name(), rule).into()
-        })
+        let uploaded = timeout_at(deadline, uploading).await;
+        self.show(topic);
+        drop(changing);
+        let opened = uploaded.and(timeout_at(deadline, modes.opened(topic)).await);
+        opened.map_err(|_| SettingsError::new(MODE, topic.settings.mode().name(), STORE_IS_SILENT).into())
     }
 
     /// Gives a topic more partitions, `wanted` in all.
@@ -366,9 +318,7 @@ impl Catalog {
         let more = self.make_partitions(name, has as i32..wanted, &topic.settings).await?;
         let partitions = topic.partitions.iter().cloned().chain(more).collect();
         let grown = Arc::new(Topic::new(topic.name.clone(), topic.id, topic.settings.clone(), partitions));
-        self.store(&grown).await?;
-        drop(one_at_a_time);
-        self.wait_for_store(&grown).await
+        self.store_new_partitions(&grown, one_at_a_time).await
     }
 
     /// Deletes a topic with its records.
@@ -383,7 +333,7 @@ impl Catalog {
         let gone = Change::delete(format!("{KEYS}{name}"));
         let has_epochs = topic.partitions.iter().any(|partition| partition.epochs.current() > 0);
         let epochs = has_epochs.then(|| Change::delete(format!("{EPOCHS}{}", topic.id)));
-        self.journal.write(noted.chain(epochs).chain([gone]).collect()).await?;
+        self.journal.write_without_timeout(noted.chain(epochs).chain([gone]).collect()).await?;
         {
             let mut known = self.write();
             known.by_name.remove(name);
@@ -421,10 +371,14 @@ impl Catalog {
 
     /// Notes a topic in the metadata log, then shows it to everybody.
     pub(super) async fn store(&self, topic: &Arc<Topic>) -> Result<(), TopicError> {
-        let record = TopicRecord::new(topic.id, topic.partitions.len() as u32, &topic.settings);
-        self.journal.write(vec![Change::put(format!("{KEYS}{}", topic.name), &record)]).await?;
+        self.write_record(topic).await?;
         self.show(topic);
         Ok(())
+    }
+
+    async fn write_record(&self, topic: &Topic) -> Result<(), JournalError> {
+        let record = TopicRecord::new(topic.id, topic.partitions.len() as u32, &topic.settings);
+        self.journal.write(vec![Change::put(format!("{KEYS}{}", topic.name), &record)]).await
     }
 
     /// Makes a new version of a topic visible to requests and to tiered storage.
@@ -492,94 +446,12 @@ impl Catalog {
     }
 }
 
-/// Starts a new leader epoch in every partition of a log that was recovered from the object store.
-pub(crate) async fn raise_leader_epochs(log: &Log, found: &mut Found) -> Result<(), JournalError> {
-    let mut stored: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
-    for (topic, record) in found.take::<TopicRecord>(KEYS)? {
-        found.put(Change::put(format!("{KEYS}{topic}"), &record));
-        // The store has all that consumers have seen of such a topic.
-        if record.in_store {
-            continue;
-        }
-        let mut all = stored.remove(&record.id.to_string()).unwrap_or_default();
-        all.resize(record.partitions as usize, LeaderEpochs::default());
-        for (index, epochs) in (0..).zip(&mut all) {
-            // A partition that was not in the store starts again from 0.
-            let info = match log.partition(&name::in_engine(&topic, index)) {
-                Ok(partition) => partition.describe().await,
-                Err(_) => None,
-            };
-            epochs.raise(info.map_or(0, |info| info.log_end.0 as i64));
-        }
-        found.put(Change::put(format!("{EPOCHS}{}", record.id), &all));
-    }
-    Ok(())
-}
-
 fn unopened(indexes: std::ops::Range<i32>) -> Vec<Arc<TopicPartition>> {
     indexes.map(|index| Arc::new(TopicPartition::elsewhere(index))).collect()
 }
 
-fn remove_leftovers(log: &Log, records: &[(String, TopicRecord)]) -> Result<(), ControlError> {
-    let records: HashMap<_, _> = records.iter().map(|(name, record)| (name.as_str(), record)).collect();
-    for partition in log.partitions() {
-        let Some((topic, index, id)) = name::of_replica(partition.name()) else { continue };
-        let owns = |it: &&TopicRecord| index < it.partitions && id == it.named_by_id.then_some(it.id);
-        if !records.get(topic).is_some_and(owns) {
-            tracing::info!(
-                partition = partition.name(),
-                "removing a leftover partition that belongs to no topic"
-            );
-            log.delete(partition.name())?;
-        }
-    }
-    Ok(())
-}
-
 fn producers_key(topic: &Topic, partition: &TopicPartition) -> String {
     format!("{PRODUCERS}{}/{}", topic.id, partition.index)
-}
-
-/// The engine's partitions of a topic, with these settings.
-fn find(
-    log: &Log,
-    topic: &str,
-    count: i32,
-    settings: &Settings,
-) -> Result<Vec<(Partition, Watermarks)>, ControlError> {
-    let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
-    let mut found = Vec::new();
-    for index in 0..count {
-        let name = name::in_engine(topic, index);
-        let partition = match log.partition(&name) {
-            Ok(partition) => partition,
-            Err(_) => {
-                // They were not in the object store that the log was recovered from, or somebody removed
-                // them.
-                tracing::error!(topic, index, "the partition's records are missing; recreating it empty");
-                log.create(&name, config)?
-            }
-        };
-        // All are asked before the first answer is waited for.
-        let (info, extent) = (partition.describe(), partition.watermarks());
-        let triggered = partition.set_compaction_trigger(trigger);
-        found.push((partition, info, extent, triggered));
-    }
-    let mut partitions = Vec::new();
-    for (partition, info, extent, triggered) in found {
-        if info.wait().is_some_and(|info| info.config != config)
-            && let Err(error) = partition.configure(config).wait()
-        {
-            // Only if changes before the last did not get there. It goes on as it was.
-            if !matches!(error, ControlError::StaysTiered(_)) {
-                return Err(error);
-            }
-            tracing::error!(topic, %error, "could not apply the topic's settings to one of its partitions");
-        }
-        let extent = triggered.wait().and(extent.wait()).ok_or(AppendError::Closed)?;
-        partitions.push((partition, extent));
-    }
-    Ok(partitions)
 }
 
 #[cfg(test)]

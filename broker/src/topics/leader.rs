@@ -1,4 +1,5 @@
-//! What differs for a partition that is replicated or is in an object store: commits, leader epochs, and the end of its leadership.
+//! What differs for a partition that is replicated or is in an object store: commits, leader epochs, and the
+//! end of its leadership.
 
 use std::time::Duration;
 
@@ -69,7 +70,8 @@ impl TopicPartition {
         self.commit.is_some()
     }
 
-    /// Whether a producer with these `acks` waits for the commit. Memory alone is not worth an acknowledgement.
+    /// Whether a producer with these `acks` waits for the commit. Memory alone is not worth an
+    /// acknowledgement.
     pub(crate) fn waits_for_commit(&self, acks: i16) -> bool {
         (acks == -1 && self.commits_later()) || (acks == 1 && self.is_in_memory())
     }

@@ -24,8 +24,8 @@ use crate::topics::{Commit, Leader, LeaderEpochs};
 /// them after a crash.
 const NOTED_EVERY_BYTES: u64 = 32 << 20;
 
-/// The same bound in time for a hybrid or diskless partition, ms. Its next leader reads from the object store,
-/// where each few seconds are another object.
+/// The same bound in time for a hybrid or diskless partition, ms. Its next leader reads from the object
+/// store, where each few seconds are another object.
 const NOTED_EVERY_MS: i64 = 30_000;
 
 /// An append that waits looks again after this long: the buffer that was full may have room by now.
@@ -107,8 +107,8 @@ impl TopicPartition {
         }
     }
 
-    /// Whether this broker leads it, as a single broker always does. If not, it has no records here: its
-    /// offsets are 0, and appends fail.
+    /// Whether this broker leads it. A single broker does, except while it opens a hybrid or diskless one. If
+    /// not, it has no records here: its offsets are 0, and appends fail.
     #[must_use]
     pub fn is_led(&self) -> bool {
         self.local.is_some()
@@ -117,7 +117,7 @@ impl TopicPartition {
     /// The engine's partition.
     ///
     /// # Panics
-    /// In a cluster, unless this node [leads](Self::is_led) the partition.
+    /// Unless this broker [leads](Self::is_led) the partition.
     #[must_use]
     pub fn log(&self) -> &Partition {
         &self.local.as_ref().expect("the broker leads the partition").0
@@ -158,7 +158,8 @@ impl TopicPartition {
         self.known.initialized()
     }
 
-    async fn know(&self) -> Result<(), ResponseError> {
+    /// Reads the end of the log, once, to learn of its producers.
+    pub(crate) async fn know(&self) -> Result<(), ResponseError> {
         if !self.is_led() {
             return Err(ResponseError::NotLeaderOrFollower);
         }
