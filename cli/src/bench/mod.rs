@@ -1,6 +1,8 @@
 //! `thalweg bench`: what an append, a read and a restart cost here, against the device in one run.
 
 mod cluster;
+mod figures;
+mod modes;
 mod produce;
 mod producer;
 
@@ -78,6 +80,8 @@ enum BenchCommand {
     Produce(Box<produce::ProduceArgs>),
     /// Start three brokers on this machine, and measure replication, metadata changes and failover
     Cluster(cluster::ClusterArgs),
+    /// Start a broker, and measure local, hybrid and diskless topics on an object store
+    Modes(modes::ModesArgs),
     /// Internal: fill a WAL as specified on stdin and wait to be killed, for the `recover` benchmark
     #[command(hide = true)]
     FillWal { dir: PathBuf },
@@ -91,6 +95,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         Some(BenchCommand::Compare { before, after }) => return compare(global, before, after),
         Some(BenchCommand::Produce(args)) => return produce::run(global, args),
         Some(BenchCommand::Cluster(args)) => return cluster::run(global, args),
+        Some(BenchCommand::Modes(args)) => return modes::run(global, args),
         Some(BenchCommand::FillWal { dir }) => {
             recover::load(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);

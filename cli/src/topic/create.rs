@@ -41,11 +41,15 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "SIZE", value_parser = size::bytes)]
     remote_storage_batch_size: Option<u64>,
     /// For a hybrid or diskless topic, the longest time that a record is buffered [default: 100]
-    #[arg(long, value_name = "MS", value_parser = |text: &str| duration::count_of(duration::MILLISECOND, text))]
+    #[arg(long, value_name = "MS", value_parser = milliseconds)]
     remote_storage_batch_timeout_ms: Option<u64>,
     /// Succeed if the topic already exists, and leave it unchanged
     #[arg(long)]
     if_not_exists: bool,
+}
+
+fn milliseconds(text: &str) -> Result<u64, String> {
+    duration::count_of(duration::MILLISECOND, text)
 }
 
 /// For `--json`.

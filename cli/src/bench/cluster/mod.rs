@@ -2,25 +2,20 @@
 
 mod failover;
 mod metadata;
-mod requests;
+pub(super) mod requests;
 
-use std::io::Write;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::anyhow;
-use serde::Serialize;
-use thalweg_bench::suite::Folder;
 use thalweg_cluster::node::Member;
 
 use crate::Global;
+use crate::bench::figures::{self, Report};
 use crate::bench::producer::Load;
 use crate::broker::Connector;
 use crate::cluster::local::{LocalCluster, LocalNode};
-use crate::interrupt::Interrupt;
-use crate::output::Out;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ClusterArgs {
@@ -45,40 +40,6 @@ struct Scale {
 
 const FULL: Scale = Scale { time: Duration::from_secs(30), many: 1000, rounds: 5 };
 const QUICK: Scale = Scale { time: Duration::from_millis(600), many: 20, rounds: 1 };
-
-#[derive(Serialize)]
-struct Figure<'a> {
-    name: &'a str,
-    value: f64,
-    unit: &'a str,
-}
-
-/// Prints each figure as it is measured.
-struct Report {
-    out: Out,
-    is_json: bool,
-}
-
-impl Report {
-    fn add(&mut self, name: &str, value: f64, unit: &str) -> anyhow::Result<()> {
-        let decimals = if value < 100.0 { 2 } else { 0 };
-        match self.is_json {
-            true => self.out.json(&Figure { name, value, unit })?,
-            false => self.out.line(format_args!("{name:<64} {value:>9.decimals$} {unit}"))?,
-        }
-        Ok(self.out.flush()?)
-    }
-
-    /// The median, and the slowest of a hundred.
-    fn add_times(&mut self, name: &str, mut times: Vec<Duration>) -> anyhow::Result<()> {
-        times.sort_unstable();
-        let tail = if times.len() < 100 { "max" } else { "p99" };
-        for (label, rank) in [("p50", times.len() / 2), (tail, times.len() * 99 / 100)] {
-            self.add(&format!("{name}, {label}"), times[rank].as_secs_f64() * 1e3, "ms")?;
-        }
-        Ok(())
-    }
-}
 
 /// Brokers on free ports, which are not running yet.
 fn brokers(global: &Global, folder: PathBuf, count: usize) -> anyhow::Result<LocalCluster> {
@@ -128,21 +89,6 @@ async fn measure(global: &Global, folder: &Path, scale: Scale, report: &mut Repo
 }
 
 pub(super) fn run(global: &Global, args: &ClusterArgs) -> anyhow::Result<ExitCode> {
-    let folder = Folder::below(&args.on).map_err(|error| anyhow!(error))?;
-    let mut report = Report { out: Out::new()?, is_json: global.json };
-    // The brokers must be stopped before their directories are removed.
-    let interrupt = Interrupt::install_patient()?;
-    let interrupted = async {
-        while !interrupt.is_set() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    let run = async {
-        tokio::select! {
-            () = interrupted => Ok(()),
-            done = measure(global, folder.path(), if args.quick { QUICK } else { FULL }, &mut report) => done,
-        }
-    };
-    let done = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run);
-    if interrupt.is_set() { Ok(interrupt.exit_code()) } else { done.map(|()| ExitCode::SUCCESS) }
+    let scale = if args.quick { QUICK } else { FULL };
+    figures::run(global, &args.on, async |folder, report| measure(global, folder, scale, report).await)
 }

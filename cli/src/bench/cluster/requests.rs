@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
@@ -36,14 +36,28 @@ pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>
 
 /// The topic has the default replication factor, which is 3 in the cluster.
 pub(super) async fn create_topic(client: &mut Cluster, name: &str, partitions: usize) -> anyhow::Result<()> {
+    create_topic_with(client, name, partitions, &[]).await
+}
+
+pub(in crate::bench) async fn create_topic_with(
+    client: &mut Cluster,
+    name: &str,
+    partitions: usize,
+    settings: &[(&'static str, String)],
+) -> anyhow::Result<()> {
+    let config = |(key, value): &(&'static str, String)| {
+        CreatableTopicConfig::default().with_name((*key).into()).with_value(Some(value.clone().into()))
+    };
     let topic = CreatableTopic::default().with_name(topic_name(name)).with_replication_factor(-1);
-    let topics = vec![topic.with_num_partitions(partitions.try_into()?)];
+    let topics = vec![
+        topic.with_configs(settings.iter().map(config).collect()).with_num_partitions(partitions.try_into()?),
+    ];
     let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(CHANGE_MS);
     let result = client.call(To::Any, &request).await?.topics.pop().context("the response is empty")?;
     Ok(Checked(result.error_code, result.error_message.as_ref()).or_say(|| format!("creating {name:?}"))?)
 }
 
-pub(super) async fn delete_topic(client: &mut Cluster, name: &str) -> anyhow::Result<()> {
+pub(in crate::bench) async fn delete_topic(client: &mut Cluster, name: &str) -> anyhow::Result<()> {
     let topics = vec![DeleteTopicState::default().with_name(Some(topic_name(name)))];
     let request = DeleteTopicsRequest::default().with_topics(topics).with_timeout_ms(CHANGE_MS);
     let result = client.call(To::Any, &request).await?.responses.pop().context("the response is empty")?;

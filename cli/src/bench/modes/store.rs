@@ -1,0 +1,105 @@
+//! An object store whose PUTs can be delayed, and are counted.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thalweg_remote::store::{Created, Multipart, ObjectInfo, ObjectStore, Page, StoreFuture};
+
+const OUTLIER_ONE_IN: u64 = 100;
+const OUTLIER: Duration = Duration::from_secs(2);
+
+pub(super) struct Delayed {
+    pub store: Arc<dyn ObjectStore>,
+    delay_ms: AtomicU64,
+    has_outliers: AtomicBool,
+    puts: AtomicU64,
+    others: AtomicU64,
+}
+
+impl Delayed {
+    pub(super) fn new(store: Arc<dyn ObjectStore>) -> Delayed {
+        let (delay_ms, has_outliers, puts, others) = Default::default();
+        Delayed { store, delay_ms, has_outliers, puts, others }
+    }
+
+    /// Adds this to each PUT. With `has_outliers`, one in a hundred gets 2 s instead.
+    pub(super) fn set_delay(&self, delay_ms: u64, has_outliers: bool) {
+        self.delay_ms.store(delay_ms, Ordering::Relaxed);
+        self.has_outliers.store(has_outliers, Ordering::Relaxed);
+    }
+
+    /// The PUTs so far, and all other requests.
+    pub(super) fn requests(&self) -> [u64; 2] {
+        [&self.puts, &self.others].map(|count| count.load(Ordering::Relaxed))
+    }
+
+    fn counted(&self) -> &dyn ObjectStore {
+        self.others.fetch_add(1, Ordering::Relaxed);
+        &*self.store
+    }
+}
+
+impl ObjectStore for Delayed {
+    fn url(&self) -> &str {
+        self.store.url()
+    }
+
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
+        let is_hundredth = self.puts.fetch_add(1, Ordering::Relaxed).is_multiple_of(OUTLIER_ONE_IN);
+        let delay = match is_hundredth && self.has_outliers.load(Ordering::Relaxed) {
+            true => OUTLIER,
+            false => Duration::from_millis(self.delay_ms.load(Ordering::Relaxed)),
+        };
+        Box::pin(async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            self.store.create(name, bytes).await
+        })
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
+        self.counted().multipart(name, step)
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
+        self.counted().get(name)
+    }
+
+    fn read_back<'a>(&'a self, name: &'a str) -> StoreFuture<'a, (u64, u32)> {
+        self.counted().read_back(name)
+    }
+
+    fn attest<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
+        self.counted().attest(name)
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
+        self.counted().get_range(name, range)
+    }
+
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
+        self.counted().info(name)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
+        self.counted().list(prefix, after, max)
+    }
+
+    fn list_page<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+        max: usize,
+        token: Option<&'a str>,
+    ) -> StoreFuture<'a, Page> {
+        self.counted().list_page(prefix, after, max, token)
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
+        self.counted().delete(name)
+    }
+}
