@@ -2,7 +2,8 @@
 """Runs every Kafka client through the same features, against a broker that it starts and kills itself.
 
     tests/clients/certify.py --thalweg target/release/thalweg [--java] [--only kafkajs] [--write PAGE]
-    tests/clients/certify.py --thalweg target/release/thalweg --cluster
+    tests/clients/certify.py --thalweg target/release/thalweg --cluster [--storage-mode mixed]
+    tests/clients/certify.py --thalweg target/release/thalweg --storage-mode diskless
 
 Prints a matrix of client and feature, and what went wrong. Ends with 1 if anything did. The clients are
 installed by `tests/clients/install`, in the versions that stand there.
@@ -10,6 +11,7 @@ installed by `tests/clients/install`, in the versions that stand there.
 
 import argparse
 import json
+import os
 import re
 import shutil
 import signal
@@ -20,10 +22,13 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
-from replicated import certify_on_cluster
-from suite import CLUSTER_FEATURES, FEATURES, Driver, Unsupported
+from bucket import KEYS, Bucket, program
+from replicated import MODES, certify_on_cluster
+from suite import CLUSTER_FEATURES, FEATURES, Driver, Unsupported, create_topic, same
+from wire import topic_configs
 
 HERE = Path(__file__).resolve().parent
 START_SECONDS = 60
@@ -119,13 +124,13 @@ class Broker:
 class SaslBroker(Broker):
     """A broker with a user, and with a second listener that requires a login."""
 
-    def __init__(self, thalweg: str, folder: Path, command: list[str], control: list[str]) -> None:
+    def __init__(self, thalweg: str, folder: Path, command: list[str], control: list[str], more=()) -> None:
         self.sasl_address = free_address()
         (folder / "password").write_text(PASSWORD)
         settings = [f"listeners.1.address={self.sasl_address}", "listeners.1.authentication=true",
                     f"security.first_user.name={USER}",
                     f"security.first_user.password_file={folder}/password"]
-        super().__init__(thalweg, folder, command, control, settings)
+        super().__init__(thalweg, folder, command, control, [*settings, *more])
 
     def logged_in(self, mechanism: str) -> Driver:
         """One more of the client under test, which logs in with this mechanism."""
@@ -134,12 +139,31 @@ class SaslBroker(Broker):
         return self.drivers[-1]
 
 
-def certify(client, command, folder, asked, control):
+@contextmanager
+def storage_settings(asked, folder):
+    """Yields a function that gives a broker's settings for --storage-mode, with its own prefix in the store."""
+    if asked.storage_mode == "local":
+        yield lambda _: []
+        return
+    # Retention applies to segments in the store, and by default looks for them only once a minute.
+    common = ["tier.upload_age_max_ms=2000", "tier.check_interval_ms=1000"]
+    if asked.storage_mode != "mixed":
+        common.append(f"topic_defaults.storage_mode={asked.storage_mode}")
+    if not program(asked.stores).is_file():
+        print(f"!! NOT RUN: the matrix on MinIO (tests/stores/install {asked.stores} installs it)")
+        yield lambda prefix: [*common, f"store.url=file://{folder}/store/{prefix}"]
+        return
+    os.environ.update(KEYS)
+    with Bucket(asked.stores, folder) as bucket:
+        yield lambda prefix: [*common, f"store.url={bucket.url(prefix)}"]
+
+
+def certify(client, command, folder, asked, control, storage):
     """What each feature comes to: "ok", "ignored" for what the client can't, or what went wrong."""
     began, results = time.monotonic(), {}
     folder = folder / client.replace("/", "-").replace(" ", "-")
     folder.mkdir()
-    broker = SaslBroker(asked.thalweg, folder, command, control)
+    broker = SaslBroker(asked.thalweg, folder, command, control, storage(folder.name.replace("@", "")))
     driver = None
     for number, (name, feature) in enumerate(FEATURES.items()):
         if asked.feature not in name:
@@ -147,6 +171,8 @@ def certify(client, command, folder, asked, control):
         driver = driver or Driver([*command, broker.address], broker.log)
         try:
             feature(driver, broker, f"t{number}")
+            if feature is create_topic:
+                same(topic_configs(broker.address, f"t{number}")["storage.mode"], asked.storage_mode, "the mode is")
             results[name] = "ok"
         except Unsupported as error:
             results[name] = f"ignored, {error}"
@@ -187,6 +213,9 @@ def main():
     arguments.add_argument("--home", type=Path, default=home, help="where the clients are")
     arguments.add_argument("--java", action="store_true", help="also the Java client: see install --java")
     arguments.add_argument("--cluster", action="store_true", help="against a cluster of three nodes")
+    arguments.add_argument("--storage-mode", choices=[*MODES, "mixed"], default="local",
+                           help="the brokers' default; mixed: a cluster's topics take the modes in turn")
+    arguments.add_argument("--stores", type=Path, default=home.with_name("stores"), help="where MinIO is")
     arguments.add_argument("--only", default="", help="only clients whose name has this")
     arguments.add_argument("--feature", default="", help="only features whose name has this")
     arguments.add_argument("--write", type=Path, help="a page whose matrix is replaced")
@@ -195,16 +224,19 @@ def main():
         arguments.error("--write takes the whole matrix: leave --only and --feature out")
     if asked.write and asked.cluster:
         arguments.error("--write takes the matrix of a single broker: leave --cluster out")
+    if asked.storage_mode == "mixed" and not asked.cluster:
+        arguments.error("--storage-mode mixed needs --cluster")
     folder = Path(tempfile.mkdtemp(prefix="thalweg-clients-"))
     known = clients(asked.home, asked.java)
     control = next(iter(known.values()))
-    if asked.cluster:
-        results = certify_on_cluster(known, folder, asked, control, (USER, PASSWORD))
-    else:
-        with ThreadPoolExecutor(TOGETHER) as pool:
-            running = {client: pool.submit(certify, client, command, folder, asked, control)
-                       for client, command in known.items() if asked.only in client}
-            results = {client: run.result() for client, run in running.items()}
+    with storage_settings(asked, folder) as storage:
+        if asked.cluster:
+            results = certify_on_cluster(known, folder, asked, control, (USER, PASSWORD), storage("cluster"))
+        else:
+            with ThreadPoolExecutor(TOGETHER) as pool:
+                running = {client: pool.submit(certify, client, command, folder, asked, control, storage)
+                           for client, command in known.items() if asked.only in client}
+                results = {client: run.result() for client, run in running.items()}
     print(f"\n{table(results, CLUSTER_FEATURES if asked.cluster else FEATURES)}\n")
     every = [end for of_client in results.values() for end in of_client.values()]
     ends = Counter(re.split("[:,]", end)[0] for end in every)

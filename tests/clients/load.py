@@ -52,7 +52,8 @@ class Producers:
                 self.errors[error.str()] += 1
             else:
                 self.count += 1
-                self.acknowledged[index][partition][number] = message.offset()
+                # A batch whose response was lost, and which a later one has acknowledged, has no offset.
+                self.acknowledged[index][partition][number] = -1 if message.offset() is None else message.offset()
 
         while True:
             try:

@@ -1,13 +1,15 @@
 """Hybrid and diskless topics while the object store fails."""
 
+import contextlib
 import random
 import time
 
-from batches import ALL, KAFKA_STORAGE_ERROR, REQUEST_TIMED_OUT, Connection, batch, fetch
+from batches import ALL, KAFKA_STORAGE_ERROR, REQUEST_TIMED_OUT, Connection, batch, fetch, produce
 from modes_rig import REMOTE_MODES, advance, check, report
 from modes_stateless import move
 from nodes import until
 from store_proxy import ERROR, ERROR_AFTER_SUCCESS, HANG, LATE, LOST_RESPONSE, NOT_FOUND, SLOW_DOWN, latency
+from wire import producer_ids
 
 #: Requests are given up and retried soon, and merges are frequent, so that faults hit those too.
 IMPATIENT = ["store.requests.answer_ms=1000", "store.requests.pause_ms=10", "store.requests.pause_ms_max=200",
@@ -72,7 +74,7 @@ def store_faults_lose_and_duplicate_nothing_on_a_stateless_broker(rig):
 
 
 def outlast_a_hang(rig, mode, acks):
-    """One connection fills the buffer, with requests that do not wait for the store."""
+    """The buffer is filled by requests that do not wait for the store."""
     def offer():
         began = time.monotonic()
         error, _ = connection.produce("flooded", records, acks=acks, timeout_ms=1)
@@ -81,19 +83,31 @@ def outlast_a_hang(rig, mode, acks):
     rig.create("flooded", f"storage.mode={mode}")
     rig.create("local")
     load, records = rig.load("loaded", mode), batch([b"x" * (MIB - 1000)])
+    [producer] = producer_ids(rig.address(), 1)
+    numbered = [batch([b"numbered"], producer, sequence) for sequence in range(3)]
+    rig.create("numbered", f"storage.mode={mode}")
+    assert produce(rig.address(), "numbered", numbered[0]) == (0, 0)
     advance([load])
     before = rig.counter("status", "VmRSS") << 10
     rig.proxy.set_rule(lambda _: HANG)
+    taken, unstored = BUFFER_BYTES // MIB - 2, REQUEST_TIMED_OUT if acks == ALL else 0
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(Connection(rig.address())) for _ in range(taken)]
+        for connection in connections:
+            connection.send("flooded", records, acks=acks, timeout_ms=1)
+        assert {connection.receive()[0] for connection in connections} == {unstored}
     with Connection(rig.address()) as connection:
-        taken = 0
         while (outcome := offer())[0] != KAFKA_STORAGE_ERROR:
-            assert outcome[0] == (REQUEST_TIMED_OUT if acks == ALL else 0), outcome
+            assert outcome[0] == unstored, outcome
             taken += 1
             assert taken <= BUFFER_BYTES // MIB + 2, "the buffer has no bound"
         # An append of the other producers may have started the wait a moment earlier.
         assert outcome[1] > STALL_SECONDS / 5, f"refused after {outcome[1]:.1f} s, without backpressure"
         for _ in range(2 * MEMORY_GROWTH_MAX // MIB):
             assert offer()[0] == KAFKA_STORAGE_ERROR
+    # After OUT_OF_ORDER_SEQUENCE_NUMBER, librdkafka would send appended batches again in a new epoch.
+    refusals = [produce(rig.address(), "numbered", it)[0] for it in numbered[1:]]
+    assert refusals == [KAFKA_STORAGE_ERROR] * 2, f"a full buffer refuses consecutive batches with {refusals}"
     growth = (rig.counter("status", "VmHWM") << 10) - before
     report(f"{mode}: the store hangs; {taken} MiB were taken, the next request waited {outcome[1]:.1f} s, "
            f"and memory grew by {growth // MIB} MiB")
@@ -110,6 +124,7 @@ def outlast_a_hang(rig, mode, acks):
     until("an empty buffer", lambda: fetch(rig.address(), "flooded", taken)[1] == taken)
     with Connection(rig.address()) as connection:
         assert connection.produce("flooded", records) == (0, taken), "a refused record was appended"
+        assert [connection.produce("numbered", it) for it in numbered] == [(0, 0), (0, 1), (0, 2)]
     load.check()
 
 

@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from batches import fetch
-from cluster_operations import CLIENT, Operated
+from cluster_operations import CLIENT, Operated, send
 from confluent_kafka import Consumer, TopicPartition
 from kills import compare
 from load import PARTITIONS, Producers, read_all
@@ -100,6 +100,10 @@ class Rig(Operated):
         self.ask("topic", "create", topic, f"--storage-mode={mode}", f"--partitions={PARTITIONS}", *flags)
         self.loads.append(Load(self, topic, settings))
         return self.loads[-1]
+
+    def produce(self, topic, numbers):
+        """The batches are large, because each one waits for the store."""
+        assert not (errors := send(self.bootstrap(), topic, numbers, {"batch.size": 900_000})), errors
 
     def mode(self, topic):
         return self.eventually("topic", "describe", topic)["storage_mode"]

@@ -4,6 +4,7 @@ All clients share one cluster and run at the same time, each with its own topics
 that kill nodes come last, one at a time, and one kill serves all clients.
 """
 
+import re
 import struct
 import sys
 import threading
@@ -24,6 +25,7 @@ from suite import (
 from wire import coordinator, metadata, serves_without_login, start_offset, topic_configs
 
 NODES = [1, 2, 3]
+MODES = ["local", "hybrid", "diskless"]
 #: The node that the failover kills. No client bootstraps from it then.
 VICTIM = 1
 KILLING = [resume_after_kill, resume_after_failover]
@@ -39,8 +41,9 @@ def led_by(leader):
 class SaslCluster(Cluster):
     """A cluster with a user, and with a second listener on each node that requires a login."""
 
-    def __init__(self, thalweg, folder, login):
+    def __init__(self, thalweg, folder, login, storage_mode):
         self.user, self.password = login
+        self.storage_mode = storage_mode
         (folder / "password").write_text(self.password)
         super().__init__(thalweg, folder, [*SETTINGS, f"security.first_user.name={self.user}",
                                            f"security.first_user.password_file={folder}/password"])
@@ -48,12 +51,19 @@ class SaslCluster(Cluster):
         for node, address in self.sasl_addresses.items():
             self.own[node] += [f"listeners.1.address={address}", "listeners.1.authentication=true"]
 
+    def mode_of(self, topic):
+        """In a mixed cluster, each client meets every mode, and so does each feature."""
+        if self.storage_mode != "mixed":
+            return self.storage_mode
+        client, feature = re.match(r"c(\d+)-t(\d+)", topic).groups()
+        return MODES[(int(client) + int(feature)) % len(MODES)]
+
     def views(self, look, *arguments):
         """What each running node answers."""
         return [look(self.addresses[node][0], *arguments) for node in self.running]
 
     def await_topic(self, topic):
-        """Waits until all nodes know of a change to the topic, and checks its replication factor.
+        """Waits until all nodes know of a change to the topic, and checks its replicas and its mode.
 
         As in Kafka, an admin request returns before every broker has the change.
         """
@@ -61,7 +71,9 @@ class SaslCluster(Cluster):
             views = list(zip(self.views(metadata, topic), self.views(topic_configs, topic), strict=True))
             return all(view == views[0] for view in views) and views[0]
 
-        (_, partitions), _ = until(f"the same metadata of {topic} on all nodes", agreed)
+        (_, partitions), configs = until(f"the same metadata of {topic} on all nodes", agreed)
+        if partitions:
+            same(configs["storage.mode"], self.mode_of(topic), f"the mode of {topic} is")
         for index, partition in partitions.items():
             same(sorted(partition["replicas"]), NODES, f"{topic}-{index} has the replicas")
             # The leader must be serving, because it would silently drop what is sent with acks=0 before that.
@@ -118,6 +130,9 @@ class ClusterDriver(Driver):
         self.cluster = cluster
 
     def __call__(self, do, **arguments):
+        if do == "create" and self.cluster.storage_mode == "mixed":
+            mode = self.cluster.mode_of(arguments["topic"])
+            arguments["config"] = {**arguments.get("config", {}), "storage.mode": mode}
         answer = super().__call__(do, **arguments)
         if do in ("create", "delete", "grow", "alter"):
             self.cluster.await_topic(arguments["topic"])
@@ -131,7 +146,7 @@ class ClientRun:
         self.cluster, self.number, self.name, self.command = cluster, number, name, command
         self.log = open(cluster.folder / f"{name.replace('/', '-').replace(' ', '-')}.log", "ab")
         self.results, self.drivers, self.client, self.fault = {}, [], None, None
-        self.feature = None
+        self.feature = self.topic = None
         self.bootstrap_from(NODES)
         self.control = ClusterDriver(cluster, [*control, cluster.bootstrap()], self.log)
 
@@ -160,6 +175,8 @@ class ClientRun:
 
     def kill_and_restart(self):
         self.fault.wait(self)
+        # A hybrid or diskless topic's leader reads the store first, and some clients retry only briefly.
+        self.cluster.await_topic(self.topic)
 
     def topic_and_group_on_victim(self, prefix):
         """A new topic that the victim leads, and the name of a group that it coordinates."""
@@ -203,8 +220,9 @@ class ClientRun:
     def attempt(self, name):
         self.client = self.client or ClusterDriver(self.cluster, [*self.command, self.address], self.log)
         self.feature = CLUSTER_FEATURES[name]
+        self.topic = f"c{self.number}-t{list(CLUSTER_FEATURES).index(name)}"
         try:
-            self.feature(self.client, self, f"c{self.number}-t{list(CLUSTER_FEATURES).index(name)}")
+            self.feature(self.client, self, self.topic)
             return "ok"
         except Unsupported as error:
             return f"ignored, {error}"
@@ -234,11 +252,12 @@ def run_together(runs, names, action=None):
     print(f"{names[0] if action else 'without faults'}: {time.monotonic() - began:.0f} s", file=sys.stderr)
 
 
-def certify_on_cluster(known, folder, asked, control, login):
+def certify_on_cluster(known, folder, asked, control, login, settings):
     """The results by client and feature, as `certify.certify` gives them for one client."""
     wanted = {name: feature for name, feature in CLUSTER_FEATURES.items() if asked.feature in name}
     name_of = {feature: name for name, feature in wanted.items()}
-    with SaslCluster(asked.thalweg, folder, login) as cluster:
+    with SaslCluster(asked.thalweg, folder, login, asked.storage_mode) as cluster:
+        cluster.common += settings
         cluster.form()
         cluster.spread_leaders()
         runs = [ClientRun(cluster, number, name, command, control)
