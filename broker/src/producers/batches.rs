@@ -46,12 +46,14 @@ pub(super) struct Batches {
     next: i32,
     /// Whether the next batch may leave some out.
     may_skip: bool,
+    /// Whether the batch with sequence `next` has failed, and has not been sent again.
+    has_failed: bool,
 }
 
 impl Batches {
     /// None yet; the first has this sequence.
     pub(super) fn new(next: i32) -> Batches {
-        Batches { sent: VecDeque::new(), next, may_skip: false }
+        Batches { sent: VecDeque::new(), next, may_skip: false, has_failed: false }
     }
 
     /// Those that a log or a snapshot has.
@@ -69,6 +71,11 @@ impl Batches {
     /// Whether appends are under way.
     pub(super) fn in_flight(&self) -> bool {
         self.sent.iter().any(|sent| matches!(sent.state, State::InFlight(_)))
+    }
+
+    /// Whether a batch follows one that has failed and is yet to be sent again.
+    pub(super) fn is_behind_failure(&self, first: i32) -> bool {
+        self.has_failed && (1..=i32::MAX / 2).contains(&(first.wrapping_sub(self.next) & i32::MAX))
     }
 
     /// Those in the log: first sequence, count, and where.
@@ -98,7 +105,7 @@ impl Batches {
         if first != self.next && !(self.may_skip && ahead) {
             return Err(Verdict::OutOfOrder { expected: self.next });
         }
-        self.may_skip = false;
+        (self.may_skip, self.has_failed) = (false, false);
         self.sent.push_back(Sent { first, count, state: State::InFlight(ticket) });
         self.next = after(first, count);
         Ok(())
@@ -126,7 +133,7 @@ impl Batches {
         let in_log = |sent: &Sent| matches!(sent.state, State::Appended(_));
         let behind = self.sent.iter().rposition(in_log).map_or(0, |last| last + 1);
         if let Some(failed) = self.sent.get(behind) {
-            self.next = failed.first;
+            (self.next, self.has_failed) = (failed.first, true);
         }
         self.sent.retain(in_log);
     }

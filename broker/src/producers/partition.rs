@@ -148,6 +148,12 @@ impl Producers {
         Ok(())
     }
 
+    /// Whether a batch is out of order only because an earlier one of its producer has failed.
+    pub(crate) fn follows_failure(&self, header: &BatchHeader) -> bool {
+        let known = self.producers.get(&header.producer_id).filter(|it| it.epoch == header.producer_epoch);
+        known.is_some_and(|known| known.batches.is_behind_failure(header.base_sequence))
+    }
+
     /// The batch is in the log, from this offset on.
     pub fn appended(&mut self, ticket: Ticket, base_offset: u64) {
         self.log_end = self.log_end.max(base_offset + ticket.count);

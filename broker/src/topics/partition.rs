@@ -244,6 +244,11 @@ impl TopicPartition {
                 Appending::Done(Ok(Placed { base_offset, appended_ms }))
             }
             Verdict::InFlight => Appending::Waiting,
+            // The buffer was full. Told that it is out of order, librdkafka would start a new epoch, and
+            // duplicate the batches that were appended but have timed out.
+            Verdict::OutOfOrder { .. } if self.in_store().is_some() && producers.follows_failure(header) => {
+                Appending::Done(Err(ResponseError::KafkaStorageError))
+            }
             refused @ (Verdict::OutOfOrder { .. } | Verdict::Fenced { .. }) => {
                 Appending::Done(Err(refused.code().unwrap_or(ResponseError::UnknownServerError)))
             }
