@@ -420,7 +420,7 @@ mod tests {
             ("min.insync.replicas", "0"),
             ("min.cleanable.dirty.ratio", "NaN"),
             ("max.message.bytes", "3000000000"),
-            ("storage.mode", "hybrid"),
+            ("storage.mode", "tape"),
         ] {
             assert_eq!(given(&[(key, value)]).unwrap_err().key, key);
         }

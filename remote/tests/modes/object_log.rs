@@ -70,11 +70,11 @@ fn partitions_share_one_object_and_get_the_strictest_timeout() {
         (log.partition("hasty", diskless()).wait().unwrap(), || log.stats()[0].wal.flushes);
     let (before, waiting) = (flushes(), Vec::from_iter(all.iter().map(|partition| partition.append("x"))));
     hasty.append("y").wait().unwrap();
-    waiting.into_iter().for_each(|append| drop(append.wait().unwrap()));
+    waiting.into_iter().for_each(|append| _ = append.wait().unwrap());
     assert!(flushes() - before <= 2);
     // Only its size can flush this one.
     let large = Vec::from_iter((0..2).map(|_| all[0].append(vec![0u8; 600_000])));
-    large.into_iter().for_each(|append| drop(append.wait().unwrap()));
+    large.into_iter().for_each(|append| _ = append.wait().unwrap());
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn a_hanging_store_fills_the_buffer_and_loses_nothing() {
     store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); 3]);
     let accepted = Vec::from_iter((0..10).map(|_| partition.append(vec![7u8; 10_000])));
     assert!(matches!(partition.append("refused").wait(), Err(WalError::Full)));
-    accepted.into_iter().for_each(|append| drop(append.wait().unwrap()));
+    accepted.into_iter().for_each(|append| _ = append.wait().unwrap());
     partition.ready().wait().unwrap();
     assert_eq!(partition.append("last").wait().unwrap().start, Offset(10));
     let stats = log.stats()[0].wal;
@@ -153,7 +153,7 @@ fn a_missing_or_corrupt_wal_object_is_reported() {
         config.tier.upload_age_max_ms = 3_600_000;
         let log = ObjectLog::open(Arc::new(bucket.clone()), config.clone()).unwrap();
         let partition = log.partition("p", diskless()).wait().unwrap();
-        ["0", "1", "2"].into_iter().for_each(|value| drop(partition.append(value).wait().unwrap()));
+        ["0", "1", "2"].into_iter().for_each(|value| _ = partition.append(value).wait().unwrap());
         drop(log);
         let name = list(&bucket, STREAMS).into_iter().rev().nth(1).unwrap().name;
         block_on(bucket.delete(&name)).unwrap();

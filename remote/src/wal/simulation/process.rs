@@ -19,14 +19,16 @@ use crate::store::{Memory, RetryConfig, RetryingStore};
 use crate::tier::{Roles, Tier, TierConfig};
 use crate::wal::{BatchingWithRing, Ownership, Wal, WalError, WalLimits, WalPartition};
 
+/// A record's partition, offset and value.
+type Acknowledged = (&'static str, Offset, String);
+
 /// What all processes of a run share.
 #[derive(Clone)]
 pub(super) struct World {
     pub bucket: Memory,
     pub ownership: Ownership,
     pub fault_percent: Arc<AtomicU32>,
-    /// Each acknowledged record: its partition, offset and value.
-    pub acknowledged: Rc<RefCell<Vec<(&'static str, Offset, String)>>>,
+    pub acknowledged: Rc<RefCell<Vec<Acknowledged>>>,
 }
 
 /// An engine that outlives its processes, as a disk does.
