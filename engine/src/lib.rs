@@ -108,7 +108,8 @@ pub use mailbox::watermarks::Watermarks;
 pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 pub use metrics::{Latency, ShardStats};
 pub use record::{
-    Batch, BatchView, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, Record, RecordView,
+    Batch, BatchView, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction,
+    Record, RecordView,
 };
 pub use recovery::open::OpenError;
 pub use recovery::recover::{RecoverError, RecoveryReport};

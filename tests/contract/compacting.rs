@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use thalweg::{
     Batch, BatchView, FetchOptions, Offset, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords,
-    Partition, PartitionConfig,
+    OpaqueTransaction, Partition, PartitionConfig,
 };
 use thalweg_tests::{Host, HostExt};
 
-/// A record a line: offset delta, timestamp, key, and a value if it is no tombstone.
+/// A record a line: offset delta, timestamp, key, and a value if it is no tombstone. The values
+/// `in:PRODUCER`, `commit:PRODUCER` and `abort:PRODUCER` make a batch part of a transaction.
 struct Lines;
 
 type Line<'a> = (u32, i64, &'a str, Option<&'a str>);
@@ -39,6 +40,16 @@ impl OpaqueRecords for Lines {
         let kept = lines(batch.body)?.into_iter().zip(all.lines()).filter(|((delta, ..), _)| keep(*delta));
         let kept: String = kept.map(|(_, line)| format!("{line}\n")).collect();
         Ok((!kept.is_empty()).then(|| kept.into_bytes()))
+    }
+
+    fn transaction(&self, batch: &OpaqueBatch<'_>) -> Option<OpaqueTransaction> {
+        let (kind, producer) = lines(batch.body).ok()?.first()?.3?.split_once(':')?;
+        let producer = producer.parse().ok()?;
+        Some(match kind {
+            "in" => OpaqueTransaction::Records { producer },
+            "commit" => OpaqueTransaction::Commit { producer },
+            _ => OpaqueTransaction::Abort { producer },
+        })
     }
 }
 
@@ -142,4 +153,36 @@ pub(crate) async fn a_batch_that_its_format_can_not_read_is_kept_and_told(mut ho
     let p = host.partition("p");
     let found: Vec<_> = batches(&mut host, &p, 0).await.iter().map(|batch| batch.base_offset().0).collect();
     assert_eq!(found, [1, 2, 3, 5, 6]);
+}
+
+/// Appends a batch for each key and value, and returns the offsets that are left after compaction.
+async fn compact<H: Host>(host: &mut H, p: &Partition, records: &[(&str, &str)]) -> Vec<u64> {
+    let before = host.stats().await.segments_merged;
+    for (key, value) in records {
+        host.append(p, batch([((*key).to_owned(), Some((*value).to_owned()))].into_iter())).await;
+    }
+    host.until("compacted", |stats| stats.segments_merged > before && stats.unsealed_bytes == 0).await;
+    host.settled().await;
+    batches(host, p, 0).await.iter().map(|batch| batch.base_offset().0).collect()
+}
+
+pub(crate) async fn compaction_drops_aborted_records_and_stops_at_an_open_transaction(mut host: impl Host) {
+    host.config().segment.seal_age_max_ms = 100;
+    let p = open(&mut host).await;
+    let large = "v".repeat(2000);
+    let first = [
+        ("a", "old"),
+        ("b", "old"),
+        ("c", "old"),
+        ("a", "in:1"),
+        ("b", "in:2"),
+        ("", "abort:1"),
+        ("", "commit:2"),
+        ("c", "in:3"),
+        ("a", &large),
+    ];
+    assert_eq!(compact(&mut host, &p, &first).await, [0, 2, 4, 5, 6, 7, 8]);
+    let second = [("", "abort:3"), ("d", &large), ("e", &large)];
+    assert_eq!(compact(&mut host, &p, &second).await, [2, 4, 5, 6, 8, 9, 10, 11]);
+    assert_eq!(host.stats().await.background_errors, 0);
 }

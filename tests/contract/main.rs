@@ -97,6 +97,7 @@ macro_rules! contract {
                 untimed::a_read_by_time_does_not_skip_opaque_batches_without_a_timestamp
                 compacting::opaque_batches_are_compacted_through_their_format
                 compacting::a_batch_that_its_format_can_not_read_is_kept_and_told
+                compacting::compaction_drops_aborted_records_and_stops_at_an_open_transaction
                 cutting::a_partition_is_sealed_at_an_age_of_its_own
                 cutting::retention_drops_pieces_of_the_length_that_is_told
                 cutting::all_of_an_idle_partition_goes_when_it_is_old

@@ -116,6 +116,11 @@ pub(super) fn ripe_runs<'a>(
     &partition.runs[..count]
 }
 
+/// Where the records start that compaction has not looked at.
+fn dirty_from(state: &State, id: PartitionId, partition: &Partition) -> Offset {
+    state.compaction.get(&id).map_or(Offset(0), |it| it.searched_to).max(partition.compacted_to)
+}
+
 /// What compaction could take of `runs`.
 fn backlog(state: &State, runs: &[RunRef], compacted_to: Offset, now_ms: i64) -> Backlog {
     let (clean, dirty) = runs.split_at(runs.partition_point(|run| run.end_offset <= compacted_to));
@@ -150,7 +155,7 @@ pub(super) fn due_compaction<'a>(
 ) -> Option<(&'a [RunRef], Backlog)> {
     let runs = ripe_runs(state, id, partition, now_ms);
     let trigger = state.triggers.get(&id).copied().unwrap_or_default();
-    let backlog = backlog(state, runs, partition.compacted_to, now_ms);
+    let backlog = backlog(state, runs, dirty_from(state, id, partition), now_ms);
     trigger.is_due(backlog, partition.config.segment_age_max_ms).then_some((runs, backlog))
 }
 
@@ -164,7 +169,7 @@ fn to_compact(
 ) -> Option<Vec<FileNumber>> {
     let (runs, _) = due_compaction(state, id, partition, now_ms)?;
     let taken = |new_bytes_max| {
-        let runs = taken_at_once(runs, partition.compacted_to, new_bytes_max);
+        let runs = taken_at_once(runs, dirty_from(state, id, partition), new_bytes_max);
         let files: BTreeSet<_> = runs.iter().map(|run| run.file).collect();
         let files = Vec::from_iter(files);
         scope.has_all(state, &files).then_some(files)

@@ -9,8 +9,11 @@ use std::cell::Cell;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::ids::Offset;
+use crate::maintain::transactions::Transactions;
 use crate::planted::{Planted, planted};
-use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, BatchView, OpaqueBatch, OpaqueRecords};
+use crate::record::{
+    BATCH_HEADER_BYTES, BatchHeader, BatchKind, BatchView, OpaqueBatch, OpaqueRecords, OpaqueTransaction,
+};
 use crate::segment::ReadError;
 
 /// Most bytes of keys that one compaction remembers; what is behind the point where it is full is left
@@ -98,6 +101,11 @@ impl KeyMap {
         self.end
     }
 
+    /// Leaves the batches from `end` on to a later compaction.
+    pub(super) fn stop_at(&mut self, end: Offset) {
+        self.end.get_or_insert(end);
+    }
+
     fn is_last(&self, key: &[u8], offset: Offset) -> bool {
         if planted(Planted::CompactionKeepsFirst) {
             return self.last.get(key).is_none_or(|first| *first >= offset);
@@ -109,6 +117,14 @@ impl KeyMap {
 fn opaque(batch: &BatchView) -> OpaqueBatch<'_> {
     let BatchHeader { partition, base_offset, .. } = *batch.header();
     OpaqueBatch { partition, base_offset, body: batch.body() }
+}
+
+/// What a batch is in a transaction, if it is in one.
+pub(super) fn transaction_of(
+    batch: &BatchView,
+    format: Option<&dyn OpaqueRecords>,
+) -> Option<OpaqueTransaction> {
+    format.filter(|_| batch.header().kind == BatchKind::Opaque)?.transaction(&opaque(batch))
 }
 
 /// What remains of a batch.
@@ -124,6 +140,7 @@ pub(super) enum Keep {
 /// What decides about a record.
 pub(super) struct Rule {
     pub keys: KeyMap,
+    pub transactions: Transactions,
     /// The record before it stays, whatever its age: who goes from batch to batch would never get there.
     pub log_end: Offset,
     /// Tombstones that are older go, ms, if they lie before `seen_to`.
@@ -144,6 +161,15 @@ impl Rule {
 
     fn note_unread(&self, batch: &BatchView) {
         self.unread_from.set(self.unread_from.get().min(batch.base_offset()));
+    }
+
+    /// Whether a batch goes as a whole: it was aborted, or it is a marker that nothing needs any more.
+    fn drops(&self, batch: &BatchView, part: OpaqueTransaction) -> bool {
+        let (offset, timestamp_ms) = (batch.base_offset(), batch.header().max_timestamp_ms);
+        let is_old = timestamp_ms < self.tombstones_before_ms
+            && offset < self.unread_from.get().min(self.seen_to)
+            && batch.end_offset() < self.log_end;
+        (self.transactions.is_unused_marker(part) && is_old) || self.transactions.is_aborted(part, offset)
     }
 
     /// Whether a record stays: the last of its key, and no tombstone of age; or one without a key.
@@ -169,6 +195,9 @@ pub(super) fn compact_batch(
     rule: &Rule,
     format: Option<&dyn OpaqueRecords>,
 ) -> Result<Keep, ReadError> {
+    if transaction_of(batch, format).is_some_and(|part| rule.drops(batch, part)) {
+        return Ok(Keep::Nothing);
+    }
     match (batch.header().kind, format) {
         (BatchKind::Records, _) => compact_records(batch, rule),
         (BatchKind::Opaque, Some(format)) => {
@@ -321,6 +350,7 @@ mod tests {
     fn rule(keys: KeyMap) -> Rule {
         Rule {
             keys,
+            transactions: Transactions::default(),
             log_end: Offset(u64::MAX),
             tombstones_before_ms: i64::MIN,
             seen_to: Offset(u64::MAX),

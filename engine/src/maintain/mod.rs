@@ -17,6 +17,7 @@ pub(crate) mod scrub;
 mod seal;
 mod setbacks;
 mod source;
+mod transactions;
 pub(crate) mod walk;
 pub(crate) mod watch;
 

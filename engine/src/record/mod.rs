@@ -10,5 +10,5 @@ mod view;
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
 pub use given::{Batch, Header, Record};
-pub use opaque::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords};
+pub use opaque::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
 pub use view::{BatchView, RecordView};

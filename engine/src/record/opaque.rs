@@ -29,6 +29,27 @@ pub struct OpaqueRecord<'a> {
     pub tombstone: bool,
 }
 
+/// What an opaque batch is in a transaction. A producer has one transaction at a time, which a marker ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OpaqueTransaction {
+    /// Records that count only if the producer's next marker commits them.
+    Records {
+        /// Whose transaction it is.
+        producer: i64,
+    },
+    /// A marker that commits.
+    Commit {
+        /// Whose transaction it is.
+        producer: i64,
+    },
+    /// A marker that aborts.
+    Abort {
+        /// Whose transaction it is.
+        producer: i64,
+    },
+}
+
 /// A format of opaque batches, which lets the engine compact them by key: see [`Config::opaque`].
 ///
 /// It is called on the shard's thread, between commits: the time that it takes for one batch is time
@@ -48,6 +69,14 @@ pub trait OpaqueRecords: Send + Sync {
     /// # Errors
     /// Why the batch can't be rewritten, for the log.
     fn retain(&self, batch: &OpaqueBatch<'_>, keep: &dyn Fn(u32) -> bool) -> Result<Option<Vec<u8>>, String>;
+
+    /// What the batch is in a transaction, if it is in one.
+    ///
+    /// Compaction stops at the oldest transaction without a marker, and removes aborted records. It removes a
+    /// marker as it does a tombstone, once the records of its transaction are gone.
+    fn transaction(&self, _batch: &OpaqueBatch<'_>) -> Option<OpaqueTransaction> {
+        None
+    }
 }
 
 /// A format of opaque batches, as a part of the configuration.

@@ -9,6 +9,8 @@ use crate::ids::Offset;
 pub(crate) struct CompactionState {
     /// It has batches of a format that this life does not know: it is not compacted.
     pub is_disabled: bool,
+    /// A transaction has no marker before this offset, so the next compaction needs later records.
+    pub searched_to: Offset,
     /// Tombstones before it were there for long enough that readers have seen them.
     seen_to: Offset,
     /// Those before this offset were there at that time.
@@ -18,7 +20,12 @@ pub(crate) struct CompactionState {
 impl CompactionState {
     /// Of a partition that ends at `log_end`; what was compacted in an earlier life is taken as seen.
     pub(crate) fn new(compacted_to: Offset, log_end: Offset, now: Nanos) -> CompactionState {
-        CompactionState { is_disabled: false, seen_to: compacted_to, next: (log_end, now) }
+        CompactionState {
+            is_disabled: false,
+            searched_to: Offset(0),
+            seen_to: compacted_to,
+            next: (log_end, now),
+        }
     }
 
     /// The offset before which tombstones have been there for `age_ms`, or for up to twice as long: a
