@@ -24,6 +24,7 @@ use crate::security::{Security, SecurityError};
 use crate::server::ListenError;
 use crate::server::outgoing::Outgoing;
 use crate::topics::{Catalog, MODE, Settings, SettingsError, TopicError};
+use crate::transactions::Transactions;
 
 const NO_STORE: &str = "needs an object store, and the broker has none: set store.url";
 /// The cluster's id in the metadata log.
@@ -90,6 +91,7 @@ pub struct Broker {
     pub(crate) measuring: Mutex<()>,
     /// Hybrid and diskless topics. None without an object store.
     pub(crate) modes: Option<Arc<Modes>>,
+    pub(crate) transactions: Transactions,
     /// None on a single broker.
     pub(crate) cluster: Option<Cluster>,
 }
@@ -103,6 +105,7 @@ pub(crate) struct Parts {
     pub groups: Groups,
     pub security: Arc<Security>,
     pub producer_ids: ProducerIds,
+    pub transactions: Transactions,
     pub cluster: Option<Cluster>,
 }
 
@@ -137,18 +140,38 @@ impl Broker {
         tokio::runtime::Handle::current().block_on(clearing);
         let opening = Security::open(&config.security, journal.clone(), &mut found);
         let security = tokio::runtime::Handle::current().block_on(opening)?;
+        let transactions = Transactions::open(journal.clone(), &mut found)?;
         let producer_ids = ProducerIds::open(journal, &mut found)?;
         if let Some(key) = found.left() {
             let reason = "unknown to this version".to_owned();
             return Err(JournalError::Malformed { key: key.to_owned(), reason }.into());
         }
-        let parts =
-            Parts { cluster_id, topics, history, modes, groups, security, producer_ids, cluster: None };
+        let parts = Parts {
+            cluster_id,
+            topics,
+            history,
+            modes,
+            groups,
+            security,
+            producer_ids,
+            transactions,
+            cluster: None,
+        };
         Ok(Broker::new(config, log, parts))
     }
 
     pub(crate) fn new(config: BrokerConfig, log: &Log, parts: Parts) -> Broker {
-        let Parts { cluster_id, topics, history, modes, groups, security, producer_ids, cluster } = parts;
+        let Parts {
+            cluster_id,
+            topics,
+            history,
+            modes,
+            groups,
+            security,
+            producer_ids,
+            transactions,
+            cluster,
+        } = parts;
         let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
         let request_memory = Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS)));
         let answers_bytes = config.limits.answers_bytes_max / 4;
@@ -172,6 +195,7 @@ impl Broker {
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             measuring: Mutex::default(),
             modes,
+            transactions,
             cluster,
         }
     }

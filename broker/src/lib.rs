@@ -27,3 +27,4 @@ pub mod security;
 pub mod server;
 pub mod session;
 pub mod topics;
+pub mod transactions;

@@ -33,6 +33,7 @@ mod text_file;
 mod tier;
 mod times;
 mod topic;
+mod txn;
 mod user;
 mod values;
 mod verify;
@@ -90,6 +91,13 @@ enum Command {
         broker: broker::BrokerArgs,
         #[command(subcommand)]
         command: group::GroupCommand,
+    },
+    /// Inspect and abort the transactions of a running broker
+    Txn {
+        #[command(flatten)]
+        broker: broker::BrokerArgs,
+        #[command(subcommand)]
+        command: txn::TxnCommand,
     },
     /// Manage the SASL users of a running broker
     User {
@@ -163,6 +171,7 @@ fn main() -> ExitCode {
         Command::Log { command } => command.run(&global),
         Command::Topic { broker, command } => command.run(&global, &broker),
         Command::Group { broker, command } => command.run(&global, &broker),
+        Command::Txn { broker, command } => command.run(&global, &broker),
         Command::User { broker, command } => command.run(&global, &broker),
         Command::Acl { broker, command } => command.run(&global, &broker),
         Command::Cluster { command } => command.run(&global),

@@ -8,6 +8,7 @@ use std::path::Path;
 use serde_json::Value;
 use thalweg::Config;
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
+use thalweg_broker::transactions::TransactionsConfig;
 
 /// A row of a table.
 struct Row {
@@ -73,16 +74,20 @@ fn broker(text: &str, engine: &Settings) -> Settings {
     all.security.first_user = Some(FirstUser { name: "admin".into(), password_file: file() });
     let mut defaults = BTreeMap::new();
     leaves("", &serde_json::to_value(all).expect("it is a tree"), &mut defaults);
-    let tree = serde_json::to_value(BrokerConfig::default()).expect("it is a tree");
+    let mut tree = serde_json::to_value(BrokerConfig::default()).expect("it is a tree");
+    tree["transactions"] = serde_json::to_value(TransactionsConfig::default()).expect("it is a tree");
+    leaves("transactions", &tree["transactions"], &mut defaults);
     for (key, value) in &mut defaults {
         *value = tree.pointer(&pointer(key)).cloned().unwrap_or_default();
     }
     let same =
         |key: &str, value| key.strip_prefix("engine.").is_some_and(|key| engine.defaults[key] == value);
     defaults.retain(|key, value| !same(key, value.clone()));
-    let wrong = |tree| {
+    let wrong = |mut tree: Value| {
+        let transactions = tree.as_object_mut().and_then(|tree| tree.remove("transactions"));
+        let transactions: TransactionsConfig = serde_json::from_value(transactions.unwrap_or_default())?;
         let config: BrokerConfig = serde_json::from_value(tree)?;
-        Ok(config.validate().err().map(|error| error.key))
+        Ok(config.validate().and(transactions.validate()).err().map(|error| error.key))
     };
     Settings { rows: rows(text), defaults, tree, wrong }
 }

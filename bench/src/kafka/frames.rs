@@ -30,18 +30,27 @@ pub(super) fn batch(records: u32) -> Result<Bytes> {
 /// # Errors
 /// If it is too large for Kafka's format.
 pub fn batch_of(values: Vec<Bytes>) -> Result<Bytes> {
-    let timestamp = now_ms();
+    encode(values, None)
+}
+
+/// The first batch of a transaction, from the producer with this id and epoch.
+pub(super) fn transactional_batch(records: u32, producer: (i64, i16)) -> Result<Bytes> {
+    encode(vec![Bytes::from(vec![b'x'; RECORD_BYTES]); records as usize], Some(producer))
+}
+
+fn encode(values: Vec<Bytes>, producer: Option<(i64, i16)>) -> Result<Bytes> {
+    let (timestamp, (producer_id, producer_epoch)) = (now_ms(), producer.unwrap_or((-1, -1)));
     let record = |(offset, value): (u32, Bytes)| Record {
-        transactional: false,
+        transactional: producer.is_some(),
         control: false,
         delete_horizon: false,
         partition_leader_epoch: -1,
-        producer_id: -1,
-        producer_epoch: -1,
+        producer_id,
+        producer_epoch,
         timestamp_type: TimestampType::Creation,
         offset: i64::from(offset),
-        // The first has -1: nobody counts.
-        sequence: offset as i32 - 1,
+        // Without a producer id, the first is -1.
+        sequence: offset as i32 - i32::from(producer.is_none()),
         timestamp,
         key: None,
         value: Some(value),
@@ -75,11 +84,11 @@ pub(super) fn fetch(topic: &str, offset: i64) -> Result<Bytes> {
     frame(&request, FETCH_VERSION, 0)
 }
 
-fn name(topic: &str) -> TopicName {
+pub(super) fn name(topic: &str) -> TopicName {
     TopicName(StrBytes::from_string(topic.to_owned()))
 }
 
-fn frame<R: Request>(request: &R, version: i16, number: i32) -> Result<Bytes> {
+pub(super) fn frame<R: Request>(request: &R, version: i16, number: i32) -> Result<Bytes> {
     let header = RequestHeader::default()
         .with_request_api_key(R::KEY)
         .with_request_api_version(version)
@@ -105,7 +114,7 @@ pub(super) fn take(read: &mut BytesMut) -> Option<Bytes> {
     (read.len() >= 4 + len).then(|| read.split_to(4 + len).freeze().slice(4..))
 }
 
-fn decode<R: Request>(mut answer: Bytes, version: i16, number: i32) -> Result<R::Response> {
+pub(super) fn decode<R: Request>(mut answer: Bytes, version: i16, number: i32) -> Result<R::Response> {
     let header =
         ResponseHeader::decode(&mut answer, <R::Response as HeaderVersion>::header_version(version))?;
     if header.correlation_id != number {

@@ -11,6 +11,7 @@ mod librdkafka;
 mod producer;
 mod run;
 mod served;
+mod transactions;
 mod validation;
 
 pub(crate) use catch_up::catch_up;

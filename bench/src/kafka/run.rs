@@ -17,7 +17,7 @@ use crate::kafka::delivery::deliver;
 use crate::kafka::frames;
 use crate::kafka::producer::{Producer, Producers, Requests, closed};
 use crate::kafka::served::Served;
-use crate::kafka::validation;
+use crate::kafka::{transactions, validation};
 use crate::load::{self, Waiting};
 use crate::result::{Line, Loop, Sweep, Target, Unit, median, over};
 
@@ -57,6 +57,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     }
     drop(clients);
     delivered(bench, &served, &engine)?;
+    transactions::run(bench, &served)?;
     drop(engine);
     served.close()?;
     validation::run(bench)?;

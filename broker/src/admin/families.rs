@@ -8,7 +8,7 @@ use thalweg_remote::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::survey::{GroupFigures, Survey, TopicFigures};
-use crate::admin::{cluster, modes, remote};
+use crate::admin::{cluster, modes, remote, transactions};
 use crate::metrics::{ANSWER_BOUNDS_NS, ApiFigures, Metrics};
 
 /// Series of one metric at most. Beyond that partitions are added up by topic, and topics by group: a
@@ -25,6 +25,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(traffic(metrics));
     families.extend(topics(&survey.topics));
     families.extend(groups(&survey.groups));
+    families.extend(transactions::families(&survey.transactions));
     families.extend(survey.history.as_ref().map(history).into_iter().flatten());
     families.extend(survey.remote.iter().flat_map(remote::families));
     families.extend(modes::families(&survey.modes));
@@ -353,7 +354,7 @@ mod tests {
         assert_eq!(series(&few, "log_end_offset").len(), 3);
         let many = topics(&[topic("a", SERIES_MAX as i32), topic("b", 2)]);
         let ends = series(&many, "log_end_offset");
-        assert_eq!(ends[1], r#"([("topic", "b"), ("partition", "all")], Level(20))"#);
+        assert_eq!(ends[1], r#"([("topic", "b"), ("partition", "all"), ("mode", "local")], Level(20))"#);
         assert_eq!((ends.len(), series(&many, "partitions")[0].as_str()), (2, "([], Level(5002))"));
     }
 

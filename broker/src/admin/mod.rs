@@ -14,5 +14,6 @@ mod page;
 mod remote;
 mod server;
 mod survey;
+mod transactions;
 
 pub use server::Admin;

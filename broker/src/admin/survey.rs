@@ -15,6 +15,7 @@ use crate::broker::Broker;
 use crate::groups::GroupSummary;
 use crate::history::RemoteStats;
 use crate::topics::{Topic, TopicPartition};
+use crate::transactions::TransactionFigures;
 
 /// A look at the broker is good for so long, whoever asks: many pages cost no more than one.
 const FRESH: Duration = Duration::from_millis(300);
@@ -29,6 +30,7 @@ pub(super) struct Survey {
     pub shards: Vec<ShardStats>,
     pub topics: Vec<TopicFigures>,
     pub groups: Vec<GroupFigures>,
+    pub transactions: TransactionFigures,
     pub history: Option<TierStatus>,
     pub remote: Option<RemoteStats>,
     pub modes: Vec<ModeStats>,
@@ -129,12 +131,13 @@ impl Survey {
         }
         let asked = broker.clone();
         // There may be very many, and clients are not to wait for that.
-        let groups = tokio::task::spawn_blocking(move || groups(&asked)).await.unwrap_or_default();
+        let counting = tokio::task::spawn_blocking(move || (groups(&asked), TransactionFigures::of(&asked)));
+        let (groups, transactions) = counting.await.unwrap_or_default();
         let history = broker.history.as_ref().map(|history| history.status());
         let remote = broker.history.as_ref().map(|history| history.remote_stats());
         let cluster = ClusterFigures::of(broker, deadline).await;
         let modes = broker.modes.as_ref().map(|modes| modes.storage.stats()).unwrap_or_default();
-        Survey { shards, topics, groups, history, remote, modes, cluster }
+        Survey { shards, topics, groups, transactions, history, remote, modes, cluster }
     }
 }
 

@@ -1,8 +1,9 @@
 //! Kafka's batches as the engine sees them, which compacts topics without knowing what is in them.
 
-use thalweg::{OpaqueBatch, OpaqueRecord, OpaqueRecords};
+use thalweg::{OpaqueBatch, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
 
 use crate::batch::compact::{retain, visit};
+use crate::batch::transaction_part;
 
 /// The format of what producers send; for [`thalweg::Config::opaque`].
 #[derive(Clone, Copy, Debug)]
@@ -23,5 +24,9 @@ impl OpaqueRecords for KafkaRecords {
 
     fn retain(&self, batch: &OpaqueBatch<'_>, keep: &dyn Fn(u32) -> bool) -> Result<Option<Vec<u8>>, String> {
         retain(batch.body, keep).map_err(|error| error.to_string())
+    }
+
+    fn transaction(&self, batch: &OpaqueBatch<'_>) -> Option<OpaqueTransaction> {
+        transaction_part(batch.body)
     }
 }

@@ -6,9 +6,11 @@ mod compact;
 mod compression;
 mod format;
 mod header;
+mod marker;
 mod records;
 mod validate;
 
+pub(crate) use marker::{marker, transaction_part};
 pub(crate) use records::find_by_time;
 pub(crate) use validate::{Invalid, Policy, RecordError, Validated, validate};
 

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::join;
 use thalweg::Engine;
 use thalweg_cluster::node::{Node, RunningNode, is_node};
 use thalweg_remote::store::ObjectStore;
@@ -18,6 +20,7 @@ use crate::metadata::Journal;
 use crate::producers::PRODUCERS_IN_ALL_MAX;
 use crate::server::{Bound, Stop};
 use crate::topics::{Settings, TopicError};
+use crate::transactions::{self, TransactionsConfig};
 
 /// How often it is looked whether there is something to note of idempotent producers.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
@@ -139,6 +142,14 @@ impl Running {
         Running { broker, engine, listeners: ports.listeners, admin: ports.admin, node }
     }
 
+    /// Sets the bounds of the transaction coordinator.
+    ///
+    /// # Errors
+    /// [`ConfigError`].
+    pub fn configure_transactions(&self, config: TransactionsConfig) -> Result<(), ConfigError> {
+        config.validate().map(|()| self.broker.transactions.configure(config))
+    }
+
     /// The node, if the broker is in a cluster.
     #[must_use]
     pub fn node(&self) -> Option<&Node> {
@@ -208,6 +219,7 @@ impl Running {
         }
         tasks.shutdown().await;
         noting.abort();
+        broker.transactions.close();
         let is_last_owner = node.is_none() && !has_failed;
         if let Some(node) = node {
             node.stop().await;
@@ -229,15 +241,16 @@ impl Running {
     }
 }
 
-/// Starts the listeners and the task that snapshots producers. It is neither generic nor async, so the
-/// request path is compiled once, in this crate, and not in every crate that calls [`Running::serve`].
+/// Starts the listeners and the background task. It is neither generic nor async, so the request
+/// path is compiled once, in this crate, and not in every crate that calls [`Running::serve`].
 fn spawn_tasks(broker: &Arc<Broker>, listeners: Vec<Bound>, stop: &Stop) -> (JoinSet<()>, JoinHandle<()>) {
     let places = Arc::new(Semaphore::new(broker.config.limits.connections_max as usize));
     let mut tasks = JoinSet::new();
     for listener in listeners {
         tasks.spawn(listener.serve(broker.clone(), places.clone(), Stop(stop.0.clone())));
     }
-    (tasks, tokio::spawn(note_producers(broker.clone())))
+    let background = join(note_producers(broker.clone()), transactions::sweep(broker.clone()));
+    (tasks, tokio::spawn(background.map(drop)))
 }
 
 /// Work on another thread did not come to its end: a panic goes on here, else the runtime was ended.

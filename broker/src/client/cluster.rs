@@ -13,6 +13,10 @@ use crate::client::{ClientError, Connection, Settings};
 /// Pause before asking again for a coordinator that is not ready.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
+/// FindCoordinator's key types, and what their keys are called.
+const GROUP: (i8, &str) = (0, "group");
+const TRANSACTION: (i8, &str) = (1, "transactional id");
+
 /// Which broker a request goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum To<'a> {
@@ -77,7 +81,7 @@ impl Cluster {
             To::Any => return Ok(&mut self.first),
             To::Node(node) => node,
             To::Controller => self.controller,
-            To::Coordinator(group) => self.coordinator(group).await?,
+            To::Coordinator(group) => self.coordinator(GROUP, group).await?,
         };
         // A lone broker is the one we have, whatever address it tells others to use. A controller may have
         // no number that clients are told: then each broker passes on what is for it.
@@ -91,15 +95,24 @@ impl Cluster {
         Ok(self.others.get_mut(&node).expect("the connection was inserted above"))
     }
 
-    /// Who looks after a group. The first group of a cluster waits until the topic for its offsets is made.
-    async fn coordinator(&mut self, group: &str) -> Result<i32, ClientError> {
-        let key = StrBytes::from_string(group.to_owned());
+    /// The broker that coordinates a transactional id, for [`To::Node`].
+    ///
+    /// # Errors
+    /// [`ClientError`], also if the id has no coordinator within the timeout.
+    pub async fn transaction_coordinator(&mut self, id: &str) -> Result<i32, ClientError> {
+        self.coordinator(TRANSACTION, id).await
+    }
+
+    /// Retries while there is none: Kafka creates a coordinator's topic on first use.
+    async fn coordinator(&mut self, (key_type, kind): (i8, &str), name: &str) -> Result<i32, ClientError> {
+        let key = StrBytes::from_string(name.to_owned());
         let many = self.first.version::<FindCoordinatorRequest>()? >= 4;
         let request = if many {
             FindCoordinatorRequest::default().with_coordinator_keys(vec![key])
         } else {
             FindCoordinatorRequest::default().with_key(key)
         };
+        let request = request.with_key_type(key_type);
         let until = Instant::now() + self.settings.timeout;
         loop {
             let answer = self.first.call(&request).await?;
@@ -110,7 +123,7 @@ impl Cluster {
             match ResponseError::try_from_code(code) {
                 None => return Ok(node),
                 Some(code) if code.is_retriable() && Instant::now() < until => sleep(AGAIN_AFTER).await,
-                Some(_) => ClientError::check(code, message.as_deref(), || format!("group {group:?}"))?,
+                Some(_) => ClientError::check(code, message.as_deref(), || format!("{kind} {name:?}"))?,
             }
         }
     }

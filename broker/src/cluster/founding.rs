@@ -15,6 +15,7 @@ use crate::groups::{GROUP_PARTITIONS, group_of_key, partition_of};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::security::secret_if_missing;
 use crate::topics::{EPOCHS, KEYS, LeaderEpochs, Settings, TopicRecord, stored_defaults};
+use crate::transactions::transactional_id_of_key;
 
 /// Changes in one append.
 const CHANGES_BYTES: usize = 512 << 10;
@@ -53,15 +54,21 @@ fn close(engine: Engine) -> Result<(), ClusterError> {
     Ok(engine.close().map_err(BrokerError::from)?)
 }
 
-/// Copies the groups to their partitions, and returns the changes that delete them from the metadata log.
+/// The partition that stores a key, if the key belongs to a group or a transactional id.
+fn coordinator_of(key: &str) -> Option<usize> {
+    group_of_key(key).or_else(|| transactional_id_of_key(key)).map(partition_of)
+}
+
+/// Copies the groups and transactions to their partitions, and returns the changes that delete them from the
+/// metadata log.
 fn move_groups(log: &Log, found: &mut Found) -> Result<Vec<Change>, JournalError> {
-    let all = found.take_where(|key| group_of_key(key).is_some());
+    let all = found.take_where(|key| coordinator_of(key).is_some());
     for index in 0..GROUP_PARTITIONS {
         let name = format!("{GROUPS_PREFIX}{index}");
         let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
         let journal = Journal::on(log.partition(&name).or_else(|_| log.create(&name, config))?);
         let (mut some, mut bytes) = (Vec::new(), 0);
-        for change in all.iter().filter(|it| group_of_key(&it.key).map(partition_of) == Some(index)) {
+        for change in all.iter().filter(|it| coordinator_of(&it.key) == Some(index)) {
             let more = change.key.len() + change.value.as_ref().map_or(0, bytes::Bytes::len);
             if bytes + more > CHANGES_BYTES && bytes > 0 {
                 journal.write_now(std::mem::take(&mut some))?;

@@ -18,6 +18,7 @@ use crate::cluster::{Cluster, GROUPS, GROUPS_PREFIX, LOG_STARTS, key_of, partiti
 use crate::metadata::{Journal, JournalError};
 use crate::modes::Role;
 use crate::topics::{Commit, Followed, Topic, TopicPartition, of_replica};
+use crate::transactions::IN_USE;
 
 #[derive(Clone)]
 pub(super) struct BrokerHost(pub Arc<Broker>);
@@ -35,6 +36,9 @@ impl BrokerHost {
         let (key, value) = (&record.key[..], record.value.as_deref());
         self.0.topics.follow(key, value, followed)?;
         self.0.security.follow(key, value)?;
+        if key == IN_USE {
+            self.0.transactions.set_in_use();
+        }
         let partition = key.strip_prefix(LOG_STARTS).and_then(|rest| {
             let (topic, index) = rest.split_once('/')?;
             Some(PartitionKey::new(topic.parse::<Uuid>().ok()?.as_u128(), index.parse().ok()?))
@@ -104,7 +108,7 @@ impl BrokerHost {
         }
     }
 
-    /// Loads the groups of a partition, once all that earlier leaders wrote is committed.
+    /// Loads the groups and transactions of a partition, once all that earlier leaders wrote is committed.
     async fn coordinate(self, key: PartitionKey, leadership: Leadership) {
         while leadership.committed(leadership.epoch_start()).await.is_ok() && !leadership.has_ended() {
             let Err(error) = self.load_groups(key, &leadership).await else { return };
@@ -122,6 +126,7 @@ impl BrokerHost {
         let reading = tokio::task::spawn_blocking(move || Journal::open_partition(partition));
         let (_, mut found) = reading.await.map_err(|_| thalweg::AppendError::Closed)??;
         let journal = Journal::led(leadership.clone(), self.cluster().node.clone());
+        self.0.transactions.load(key.index as usize, journal.clone(), &mut found)?;
         self.0.groups.load(key.index as usize, journal, &mut found)?;
         self.0.groups.forget_gone(|topic| self.0.topics.topic(topic).is_some()).await;
         Ok(())
@@ -214,6 +219,7 @@ impl Host for BrokerHost {
             self.cluster().led.set(key, leadership.as_ref().map(|it| it.partition().name().into()));
             if key.topic == GROUPS {
                 self.0.groups.unload(key.index as usize, leadership.is_some());
+                self.0.transactions.unload(key.index as usize, leadership.is_some());
                 leadership.into_iter().for_each(|it| drop(tokio::spawn(self.clone().coordinate(key, it))));
             } else if key != METADATA {
                 let partition = leadership.and_then(|leadership| self.lead_topic(key, leadership));

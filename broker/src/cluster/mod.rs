@@ -1,8 +1,8 @@
 //! The broker as a node of a cluster.
 //!
 //! Topics, users and ACLs follow the replicated metadata log. Any node checks an admin request itself, and
-//! proposes the change to the controller on the condition that the keys it has read are unchanged. Groups are
-//! stored in partitions of their own, whose leaders coordinate them.
+//! proposes the change to the controller on the condition that the keys it has read are unchanged. Groups and
+//! transactions are stored in partitions of their own, whose leaders coordinate them.
 
 mod founding;
 mod host;
@@ -59,6 +59,11 @@ pub(crate) fn key_of(topic: &Topic, index: i32) -> PartitionKey {
     PartitionKey::new(topic.id.as_u128(), index.cast_unsigned())
 }
 
+/// The partition whose leader coordinates a group or a transactional id.
+pub(crate) fn coordinator_key(id: &str) -> PartitionKey {
+    PartitionKey::new(GROUPS, partition_of(id) as u32)
+}
+
 /// The key in the metadata log under which something is kept for a partition.
 fn partition_record_key(prefix: &str, key: PartitionKey) -> String {
     format!("{prefix}{}/{}", uuid::Uuid::from_u128(key.topic), key.index)
@@ -98,7 +103,7 @@ impl Cluster {
 
     /// The coordinator of a group, for a client of the listener that advertises `own`.
     pub(crate) fn coordinator(&self, group: &str, own: &(String, u16)) -> Option<Endpoint> {
-        let (metadata, key) = (self.node.metadata(), PartitionKey::new(GROUPS, partition_of(group) as u32));
+        let (metadata, key) = (self.node.metadata(), coordinator_key(group));
         let leader = metadata.image.partitions.get(&key)?.leader.filter(|_| !self.node.is_isolated())?;
         self.endpoints(&metadata.image, own).into_iter().find(|endpoint| endpoint.id == leader)
     }

@@ -16,6 +16,7 @@ use crate::history::History;
 use crate::metadata::{Found, Journal, ProducerIds};
 use crate::security::Security;
 use crate::topics::{Catalog, Settings, TopicError};
+use crate::transactions::{Transactions, serve_peers};
 
 /// Why a node did not start, or a command on its directory failed.
 #[derive(Debug, thiserror::Error)]
@@ -90,15 +91,17 @@ fn open(
         modes,
         groups: Groups::with_partitions(config.groups, GROUP_PARTITIONS),
         security: Security::of_cluster(&config.security, journal.clone())?,
+        transactions: Transactions::new(journal.clone(), GROUP_PARTITIONS),
         producer_ids: ProducerIds::open(journal, &mut Found::default())?,
         cluster: Some(Cluster {
-            node,
+            node: node.clone(),
             replicas: Default::default(),
             led: led.clone(),
             is_registered: false.into(),
         }),
     };
     let broker = Arc::new(Broker::new(config, engine, parts));
+    serve_peers(&broker, &node);
     led.broker.get_or_init(|| Arc::downgrade(&broker));
     broker.modes.iter().for_each(|modes| modes.serve(&broker));
     Ok(broker)

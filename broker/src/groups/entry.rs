@@ -9,6 +9,8 @@ use tokio::sync::oneshot;
 use super::group::{Group, Save, State};
 use super::memory::{Memory, Share};
 use super::offsets::{Committed, Offsets, TopicPartition};
+use super::pending::Pending;
+use crate::producers::Marker;
 
 /// A change that is to be durable.
 #[derive(Debug)]
@@ -20,6 +22,10 @@ pub(super) enum Write {
     Save(Save),
     /// Offsets go.
     Forget(Forget),
+    /// A producer has sent offsets for these partitions in a transaction.
+    Pending(i64, Vec<TopicPartition>),
+    /// A transaction ends.
+    Marker(Marker),
 }
 
 impl Write {
@@ -58,6 +64,7 @@ pub(super) struct Kept {
     pub(super) group: Group,
     /// The durable ones.
     pub(super) offsets: Offsets,
+    pub(super) pending: Pending,
     /// Changes in order. One task at a time writes them, several with one write. Each belongs to a request
     /// under way, so the bounds on those bound it.
     pub(super) queue: VecDeque<Queued>,
@@ -74,6 +81,7 @@ impl Entry {
         let kept = Kept {
             group,
             offsets: Offsets::new(memory),
+            pending: Pending::default(),
             queue: VecDeque::new(),
             writing: false,
             saved,

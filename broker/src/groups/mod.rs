@@ -9,6 +9,7 @@ mod entry;
 mod group;
 mod memory;
 mod offsets;
+mod pending;
 mod requests;
 mod store;
 mod summary;

@@ -55,6 +55,11 @@ impl Offsets {
         Offsets { topics: BTreeMap::new(), held: memory.share() }
     }
 
+    /// An empty set in the same memory.
+    pub(super) fn another(&self) -> Offsets {
+        Offsets { topics: BTreeMap::new(), held: self.held.another() }
+    }
+
     /// Memory for offsets that are to come: none yet.
     pub(super) fn coming(&self) -> Share {
         self.held.another()

@@ -10,6 +10,7 @@ use super::entry::{Entry, Forget, Kept, Queued, Write};
 use super::group::{Group, Snapshot, State};
 use super::memory::Halves;
 use super::offsets::{Committed, TopicPartition};
+use super::pending::{self, PENDING};
 use super::table::Shared;
 use crate::config::GroupsConfig;
 use crate::metadata::{Change, Found, Journal, JournalError};
@@ -26,11 +27,11 @@ fn group_key(group: &str) -> String {
 }
 
 /// The group is last, as it alone may contain a `/`.
-fn offset_key((topic, partition): &TopicPartition, group: &str) -> String {
+pub(super) fn offset_key((topic, partition): &TopicPartition, group: &str) -> String {
     format!("{OFFSET}{topic}/{partition}/{group}")
 }
 
-fn parse_offset_key(key: &str) -> Option<(TopicPartition, &str)> {
+pub(super) fn parse_offset_key(key: &str) -> Option<(TopicPartition, &str)> {
     let (topic, rest) = key.split_once('/')?;
     let (partition, group) = rest.split_once('/')?;
     Some(((topic.into(), partition.parse().ok()?), group))
@@ -38,7 +39,9 @@ fn parse_offset_key(key: &str) -> Option<(TopicPartition, &str)> {
 
 /// The group that a key is about, if any.
 pub(crate) fn group_of_key(key: &str) -> Option<&str> {
-    key.strip_prefix(GROUP).or_else(|| Some(parse_offset_key(key.strip_prefix(OFFSET)?)?.1))
+    key.strip_prefix(GROUP)
+        .or_else(|| Some(parse_offset_key(key.strip_prefix(OFFSET)?)?.1))
+        .or_else(|| Some(pending::parse_key(key.strip_prefix(PENDING)?)?.2))
 }
 
 /// All groups that the metadata log has.
@@ -55,18 +58,28 @@ pub(super) fn load(
         let id: Arc<str> = id.into();
         groups.insert(id.clone(), Arc::new(Entry::new(id, group, &memory.offsets, true)));
     }
+    let mut entry = |group: &str| {
+        let new = |id: &Arc<str>| {
+            let group = Group::new(config, &memory.members, now_ms);
+            Arc::new(Entry::new(id.clone(), group, &memory.offsets, false))
+        };
+        groups.entry(group.into()).or_insert_with_key(new).clone()
+    };
     for (key, committed) in found.take::<Committed>(OFFSET)? {
         let Some((partition, group)) = parse_offset_key(&key) else {
             let reason = "expected TOPIC/PARTITION/GROUP after the first /".into();
             return Err(JournalError::Malformed { key: format!("{OFFSET}{key}"), reason });
         };
-        if !groups.contains_key(group) {
-            let id: Arc<str> = group.into();
-            let new = Group::new(config, &memory.members, now_ms);
-            let entry = Entry::new(id.clone(), new, &memory.offsets, false);
-            groups.insert(id, Arc::new(entry));
-        }
-        groups[group].lock().offsets.insert(partition, committed);
+        entry(group).lock().offsets.insert(partition, committed);
+    }
+    for (key, committed) in found.take::<Committed>(PENDING)? {
+        let Some((producer, partition, group)) = pending::parse_key(&key) else {
+            let reason = "expected PRODUCER/TOPIC/PARTITION/GROUP after the first /".into();
+            return Err(JournalError::Malformed { key: format!("{PENDING}{key}"), reason });
+        };
+        let entry = entry(group);
+        let kept = &mut *entry.lock();
+        kept.pending.of(producer, &kept.offsets).insert(partition, committed);
     }
     Ok(groups)
 }
@@ -147,9 +160,12 @@ fn changes(group: &str, kept: &Kept, write: &Write) -> Vec<Change> {
             commits.iter().map(put).collect()
         }
         Write::Save(save) => vec![Change::put(group_key(group), &save.snapshot)],
+        Write::Pending(producer, partitions) => kept.pending.puts(group, *producer, partitions),
+        Write::Marker(marker) => kept.pending.ending(group, marker),
         Write::Forget(forget) => {
             let offsets = forgotten(kept, forget);
             let mut keys: Vec<_> = offsets.iter().map(|partition| offset_key(partition, group)).collect();
+            keys.extend(kept.pending.deletions(group, forget));
             if matches!(forget, Forget::Group) && kept.saved {
                 keys.push(group_key(group));
             }
@@ -184,7 +200,10 @@ fn apply(kept: &mut Kept, now_ms: u64, write: Write, durable: bool) {
                 kept.offsets.insert(partition, committed);
             }
         }
+        Write::Pending(..) => {}
+        Write::Marker(marker) => kept.pending.end(&marker, &mut kept.offsets),
         Write::Forget(forget) => {
+            kept.pending.forget(&forget);
             for partition in forgotten(kept, &forget) {
                 kept.offsets.remove(&partition);
             }

@@ -37,6 +37,9 @@ fn sweep_group(shared: &Arc<Shared>, entry: &Arc<Entry>) {
 
 /// What of a group can go; all of it if nothing would be left.
 fn outdated(kept: &Kept, now_ms: u64, retention_ms: u64) -> Option<Forget> {
+    if !kept.pending.is_empty() {
+        return None;
+    }
     if kept.group.state() == State::Stable && kept.queue.is_empty() && !kept.writing {
         // Offsets of topics that the members no longer subscribe to expire on their own (KIP-496).
         let mut expired = kept.offsets.expired(now_ms, retention_ms, None);

@@ -1,7 +1,7 @@
 //! All groups of the broker.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use kafka_protocol::ResponseError;
 use tokio::sync::oneshot;
@@ -18,6 +18,7 @@ use super::summary::GroupSummary;
 use super::sweep::sweep;
 use crate::config::GroupsConfig;
 use crate::metadata::{Found, Journal, JournalError};
+use crate::producers::Fences;
 
 /// Longest group id, bytes. Kafka has no bound of its own; people's ids have a few dozen.
 const ID_BYTES_MAX: usize = 1024;
@@ -38,6 +39,7 @@ pub(super) struct Shared {
     pub(super) alarms: Alarms,
     pub(super) memory: Halves,
     pub(super) table: RwLock<HashMap<Arc<str>, Arc<Entry>>>,
+    pub(super) fences: Mutex<Fences<(String, i64)>>,
 }
 
 impl std::fmt::Debug for Shared {
@@ -67,6 +69,7 @@ impl Groups {
             alarms: Alarms::default(),
             memory: Halves::new(config.bytes_max),
             table: RwLock::default(),
+            fences: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(ring(shared.clone()));
@@ -88,8 +91,11 @@ impl Groups {
         let topic: Arc<str> = topic.into();
         let forget = |entry: Arc<Entry>| {
             self.shared.settle(&entry, |kept, _| {
-                let concerned = kept.writing || !kept.offsets.partitions(Some(&topic)).is_empty();
-                concerned.then(|| kept.write(Write::Forget(Forget::Topic(topic.clone()))))
+                let forget = Forget::Topic(topic.clone());
+                let concerned = kept.writing
+                    || !kept.offsets.partitions(Some(&topic)).is_empty()
+                    || !kept.pending.covered(&forget).is_empty();
+                concerned.then(|| kept.write(Write::Forget(forget)))
             })
         };
         let waiting: Vec<_> = self.shared.all().into_iter().filter_map(forget).collect();
@@ -107,9 +113,10 @@ impl Groups {
     pub async fn forget_gone(&self, exists: impl Fn(&str) -> bool) {
         let mut gone = BTreeSet::new();
         for entry in self.shared.all() {
-            gone.extend(
-                entry.lock().offsets.topics().map(|(topic, _)| topic).filter(|topic| !exists(topic)).cloned(),
-            );
+            let kept = entry.lock();
+            let pending = kept.pending.covered(&Forget::Group).into_iter().map(|(_, (topic, _))| topic);
+            let topics = kept.offsets.topics().map(|(topic, _)| topic.clone()).chain(pending);
+            gone.extend(topics.filter(|topic| !exists(topic)));
         }
         for topic in gone {
             self.forget_topic(&topic).await;

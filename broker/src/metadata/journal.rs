@@ -154,6 +154,11 @@ impl Journal {
         if let Target::Cluster(node) = &self.0 { Some(node) } else { None }
     }
 
+    /// The epoch in which this node leads the partition. It is 0 on a single broker.
+    pub(crate) fn epoch(&self) -> u32 {
+        if let Target::Led(leadership, _) = &self.0 { leadership.epoch().0 } else { 0 }
+    }
+
     /// Whether this node has stopped leading the partition.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(&self.0, Target::Led(leadership, _) if leadership.has_ended())

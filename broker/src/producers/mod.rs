@@ -2,13 +2,17 @@
 //! producer stand there in the order it gave them.
 
 mod batches;
+mod fences;
 mod partition;
 mod silence;
 mod snapshot;
+mod transactions;
 
+pub(crate) use fences::{Fences, Marker, ProducerEpoch, Stamp};
 pub use partition::{BATCHES_KEPT, IDLE_MS_MAX, PRODUCERS_MAX, Producers, Ticket, Verdict};
 pub use silence::{PRODUCERS_IN_ALL_MAX, Silent};
 pub use snapshot::{ProducerSnapshot, ProducersSnapshot};
+pub(crate) use transactions::{ActiveProducer, Search};
 
 #[cfg(test)]
 mod tests;

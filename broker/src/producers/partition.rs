@@ -6,6 +6,7 @@ use kafka_protocol::ResponseError;
 
 use crate::batch::BatchHeader;
 use crate::producers::batches::{Appended, Batches};
+use crate::producers::transactions::Transactions;
 
 /// Batches of a producer that are known again. Clients have 5 under way at most.
 pub const BATCHES_KEPT: usize = 5;
@@ -62,11 +63,13 @@ impl Verdict {
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "the producer's next batches wait for it"]
 pub struct Ticket {
-    number: u64,
-    producer_id: i64,
-    count: u64,
-    appended_ms: i64,
-    expected_offset: Option<u64>,
+    pub(super) number: u64,
+    pub(super) producer_id: i64,
+    pub(super) count: u64,
+    pub(super) appended_ms: i64,
+    pub(super) expected_offset: Option<u64>,
+    /// For a marker, whether it commits.
+    pub(super) marker: Option<bool>,
 }
 
 impl Ticket {
@@ -75,6 +78,10 @@ impl Ticket {
     #[must_use]
     pub fn expected_offset(&self) -> Option<u64> {
         self.expected_offset
+    }
+
+    pub(crate) fn appended_ms(&self) -> i64 {
+        self.appended_ms
     }
 }
 
@@ -99,6 +106,8 @@ pub struct Producers {
     /// Where the log ends once everything under way is in it. Not known after a failure, until nothing is
     /// under way.
     pub(super) expected_end: Option<u64>,
+    /// None until the partition meets one.
+    pub(super) transactions: Option<Box<Transactions>>,
 }
 
 impl Producers {
@@ -106,27 +115,30 @@ impl Producers {
     ///
     /// A producer that is not known may begin with any sequence: it may have been forgotten.
     pub fn begin(&mut self, header: &BatchHeader, now_ms: i64) -> Verdict {
-        let number = self.tickets;
-        if self.under_way.is_empty() {
-            self.expected_end = Some(self.log_end);
-        }
         let known = self.producers.get(&header.producer_id);
         let follows = header.is_idempotent() && known.is_some_and(|known| known.batches.in_flight());
         if follows && self.expected_end.is_none() {
             return Verdict::InFlight;
         }
         if header.is_idempotent()
-            && let Err(verdict) = self.enter(header, now_ms, number)
+            && let Err(verdict) = self.enter(header, now_ms, self.tickets)
         {
             return verdict;
         }
+        Verdict::Append(self.issue(header.producer_id, header.count.unsigned_abs().into(), now_ms, follows))
+    }
+
+    /// Begins an append. If it `follows` others of its producer, it must get the expected offset.
+    pub(super) fn issue(&mut self, producer_id: i64, count: u64, now_ms: i64, follows: bool) -> Ticket {
+        let number = self.tickets;
+        if self.under_way.is_empty() {
+            self.expected_end = Some(self.log_end);
+        }
         self.tickets += 1;
         self.under_way.push_back((number, self.log_end));
-        let count = u64::from(header.count.unsigned_abs());
         let expected_offset = self.expected_end.filter(|_| follows);
         self.expected_end = self.expected_end.map(|end| end + count);
-        let producer_id = header.producer_id;
-        Verdict::Append(Ticket { number, producer_id, count, appended_ms: now_ms, expected_offset })
+        Ticket { number, producer_id, count, appended_ms: now_ms, expected_offset, marker: None }
     }
 
     fn enter(&mut self, header: &BatchHeader, now_ms: i64, ticket: u64) -> Result<(), Verdict> {
@@ -157,6 +169,9 @@ impl Producers {
     /// The batch is in the log, from this offset on.
     pub fn appended(&mut self, ticket: Ticket, base_offset: u64) {
         self.log_end = self.log_end.max(base_offset + ticket.count);
+        if let Some(transactions) = &mut self.transactions {
+            transactions.appended(&ticket, base_offset);
+        }
         let appended = Appended { base_offset, appended_ms: ticket.appended_ms };
         self.end(&ticket, Some(appended));
     }
@@ -176,7 +191,9 @@ impl Producers {
         if let Ok(at) = self.under_way.binary_search_by_key(&ticket.number, |(number, _)| *number) {
             self.under_way.remove(at);
         }
-        if let Some(producer) = self.producers.get_mut(&ticket.producer_id) {
+        if let Some(producer) =
+            self.producers.get_mut(&ticket.producer_id).filter(|_| ticket.marker.is_none())
+        {
             producer.batches.end(ticket.number, appended);
         }
     }
@@ -186,6 +203,9 @@ impl Producers {
     /// Batches that are known already change nothing, so a replay may begin too early.
     pub fn replay(&mut self, header: &BatchHeader, base_offset: u64, now_ms: i64) {
         let end = base_offset + u64::from(header.count.unsigned_abs());
+        if header.is_transactional() && base_offset >= self.log_end {
+            self.transactions().replay(header, base_offset);
+        }
         self.log_end = self.log_end.max(end);
         if !header.is_idempotent() || header.is_control() {
             return;

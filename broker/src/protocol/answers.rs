@@ -8,6 +8,7 @@ use kafka_protocol::messages::ApiKey;
 
 use super::bounds;
 use super::shapes::{Field, Kind, blob, field, fixed, list, numbers, text, texts};
+use super::transaction_shapes;
 
 /// Most elements of lists in one answer: partitions of the largest clusters, several times.
 const ELEMENTS_MAX: usize = 1 << 22;
@@ -50,7 +51,7 @@ pub(super) fn fields(key: ApiKey) -> Option<&'static [Field]> {
         ApiKey::DeleteAcls => DELETE_ACLS,
         ApiKey::DescribeUserScramCredentials => DESCRIBE_USER_SCRAM_CREDENTIALS,
         ApiKey::AlterUserScramCredentials => ALTER_USER_SCRAM_CREDENTIALS,
-        _ => return None,
+        _ => return transaction_shapes::response(key),
     })
 }
 

@@ -3,9 +3,12 @@
 use std::ops::RangeInclusive;
 
 use kafka_protocol::messages::ApiKey;
-use kafka_protocol::messages::api_versions_response::{ApiVersion, ApiVersionsResponse};
+use kafka_protocol::messages::api_versions_response::{
+    ApiVersion, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
+};
 
 use super::shapes::{self, Field};
+use super::transaction_shapes as txn;
 
 /// One kind of request.
 #[derive(Debug)]
@@ -54,11 +57,11 @@ const fn api(
 /// what is advertised.
 ///
 /// The lower ends are what librdkafka's feature map asks for; it turns compression, groups or idempotence
-/// off where one is missing. The upper ends stop before the second part of KIP-890 (Produce 12).
+/// off where one is missing.
 pub static APIS: &[Api] = &[
     // Before version 3 come message formats that nobody writes any more. But some releases of librdkafka
     // send records uncompressed, without a word, unless version 0 is advertised (KAFKA-18659).
-    Api { advertised: 0..=11, ..api(ApiKey::Produce, "Produce", 3..=11, 9, shapes::PRODUCE) },
+    Api { advertised: 0..=12, ..api(ApiKey::Produce, "Produce", 3..=12, 9, shapes::PRODUCE) },
     api(ApiKey::Fetch, "Fetch", 4..=16, 12, shapes::FETCH),
     api(ApiKey::ListOffsets, "ListOffsets", 1..=8, 6, shapes::LIST_OFFSETS),
     api(ApiKey::Metadata, "Metadata", 0..=12, 9, shapes::METADATA),
@@ -76,7 +79,16 @@ pub static APIS: &[Api] = &[
     api(ApiKey::CreateTopics, "CreateTopics", 2..=7, 5, shapes::CREATE_TOPICS),
     api(ApiKey::DeleteTopics, "DeleteTopics", 1..=6, 4, shapes::DELETE_TOPICS),
     api(ApiKey::DeleteRecords, "DeleteRecords", 0..=2, 2, shapes::DELETE_RECORDS),
-    api(ApiKey::InitProducerId, "InitProducerId", 0..=4, 2, shapes::INIT_PRODUCER_ID),
+    api(ApiKey::InitProducerId, "InitProducerId", 0..=5, 2, shapes::INIT_PRODUCER_ID),
+    // Later versions are for Kafka's brokers among themselves.
+    api(ApiKey::AddPartitionsToTxn, "AddPartitionsToTxn", 0..=3, 3, txn::ADD_PARTITIONS),
+    api(ApiKey::AddOffsetsToTxn, "AddOffsetsToTxn", 0..=4, 3, txn::ADD_OFFSETS),
+    api(ApiKey::EndTxn, "EndTxn", 0..=5, 3, txn::END),
+    api(ApiKey::TxnOffsetCommit, "TxnOffsetCommit", 0..=5, 3, txn::OFFSET_COMMIT),
+    api(ApiKey::WriteTxnMarkers, "WriteTxnMarkers", 1..=1, 1, txn::WRITE_MARKERS),
+    api(ApiKey::DescribeProducers, "DescribeProducers", 0..=0, 0, txn::DESCRIBE_PRODUCERS),
+    api(ApiKey::DescribeTransactions, "DescribeTransactions", 0..=0, 0, txn::DESCRIBE),
+    api(ApiKey::ListTransactions, "ListTransactions", 0..=1, 0, txn::LIST),
     api(ApiKey::OffsetForLeaderEpoch, "OffsetForLeaderEpoch", 2..=4, 4, shapes::OFFSET_FOR_LEADER_EPOCH),
     api(ApiKey::DescribeAcls, "DescribeAcls", 1..=3, 2, shapes::DESCRIBE_ACLS),
     api(ApiKey::CreateAcls, "CreateAcls", 1..=3, 2, shapes::CREATE_ACLS),
@@ -130,10 +142,20 @@ pub static APIS: &[Api] = &[
     api(ApiKey::DescribeCluster, "DescribeCluster", 0..=1, 0, shapes::DESCRIBE_CLUSTER),
 ];
 
-/// The answer to ApiVersions: every API with its advertised range, and no features to finalise.
+/// The answer to ApiVersions: every API with its advertised range, and the feature with which a client gets a
+/// new epoch for each transaction (KIP-890).
 #[must_use]
 pub fn api_versions() -> ApiVersionsResponse {
-    ApiVersionsResponse::default().with_api_keys(APIS.iter().map(advertise).collect())
+    let name = || "transaction.version".into();
+    // Java clients before 3.9 can't read a minimum of 0 (KAFKA-17011).
+    let supported = SupportedFeatureKey::default().with_name(name()).with_min_version(1).with_max_version(2);
+    let finalized =
+        FinalizedFeatureKey::default().with_name(name()).with_min_version_level(2).with_max_version_level(2);
+    ApiVersionsResponse::default()
+        .with_api_keys(APIS.iter().map(advertise).collect())
+        .with_supported_features(vec![supported])
+        .with_finalized_features_epoch(1)
+        .with_finalized_features(vec![finalized])
 }
 
 /// One entry of the answer to ApiVersions.

@@ -3,6 +3,8 @@
 //! A batch is stored as its producer sent it. On its way out only the first 16 bytes are new: the base offset
 //! it was given, its own length, and the leader epoch. Its checksum covers none of them.
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes};
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
@@ -63,6 +65,9 @@ pub struct StoredBatch {
     pub bytes: Bytes,
 }
 
+/// Producer ids and first offsets, by the position of their partition among all of the response.
+pub(crate) type AbortedTransactions = BTreeMap<usize, Vec<(i64, i64)>>;
+
 impl FetchAnswer {
     /// Its own error code, and that of each partition.
     pub(crate) fn errors(&self) -> impl Iterator<Item = i16> {
@@ -89,9 +94,19 @@ pub fn encode_fetch(
     version: i16,
     answer: &FetchAnswer,
 ) -> Result<Vec<Bytes>, EncodeError> {
+    encode_fetch_with_aborted(correlation_id, version, answer, &AbortedTransactions::new())
+}
+
+/// As [`encode_fetch`], with the transactions that a `read_committed` consumer must skip.
+pub(crate) fn encode_fetch_with_aborted(
+    correlation_id: i32,
+    version: i16,
+    answer: &FetchAnswer,
+    aborted: &AbortedTransactions,
+) -> Result<Vec<Bytes>, EncodeError> {
     let partitions = answer.topics.iter().map(|topic| topic.partitions.len() + 1).sum::<usize>();
     let own = Layout::new(ApiKey::Fetch, version, correlation_id, PARTITION_BYTES * (partitions + 1));
-    let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0 };
+    let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0, aborted, position: 0 };
     frame.own.out.put_i32(answer.throttle_ms);
     if version >= 7 {
         frame.own.out.put_i16(answer.error);
@@ -105,15 +120,17 @@ pub fn encode_fetch(
     frame.finish()
 }
 
-struct Frame {
+struct Frame<'a> {
     /// Everything but the batches' own bytes.
     own: Layout,
     /// Those, and how much of `own` goes before each.
     batches: Vec<(usize, Bytes)>,
     batch_bytes: usize,
+    aborted: &'a AbortedTransactions,
+    position: usize,
 }
 
-impl Frame {
+impl Frame<'_> {
     fn topic(&mut self, topic: &FetchedTopic) -> Result<(), EncodeError> {
         if self.own.version >= 13 {
             self.own.out.put_slice(topic.id.as_bytes());
@@ -136,7 +153,14 @@ impl Frame {
         if self.own.version >= 5 {
             self.own.out.put_i64(partition.log_start_offset);
         }
-        self.own.count(0); // aborted transactions
+        let aborted = self.aborted.get(&self.position).map_or(&[][..], Vec::as_slice);
+        self.position += 1;
+        self.own.count(aborted.len());
+        for (producer, first_offset) in aborted {
+            self.own.out.put_i64(*producer);
+            self.own.out.put_i64(*first_offset);
+            self.own.no_tags();
+        }
         if self.own.version >= 11 {
             self.own.out.put_i32(-1); // preferred read replica: this one
         }

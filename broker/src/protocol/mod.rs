@@ -13,6 +13,7 @@ mod produce_response;
 mod request;
 mod response;
 mod shapes;
+mod transaction_shapes;
 mod unserved;
 
 pub(crate) use answers::check as check_answer;
@@ -26,3 +27,4 @@ pub use response::{EncodeError, encode};
 
 #[cfg(test)]
 mod tests;
+pub(crate) use fetch_response::{AbortedTransactions, encode_fetch_with_aborted};

@@ -201,9 +201,9 @@ fn begin(
         RequestKind::Fetch(request) => {
             let bytes = frame.len();
             Box::pin(async move {
-                let (answer, held) = fetch::answer(&call, request, bytes).await;
+                let (answer, aborted, held) = fetch::answer(&call, request, bytes).await;
                 timed.end_with(answer.errors());
-                match protocol::encode_fetch(correlation_id, version, &answer) {
+                match protocol::encode_fetch_with_aborted(correlation_id, version, &answer, &aborted) {
                     Ok(mut pieces) => {
                         held.until_sent(&mut pieces);
                         Answer { pieces, ..Answer::default() }

@@ -3,7 +3,6 @@
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 
 use crate::groups::{find_coordinator, find_coordinator_among};
-use crate::protocol;
 use crate::requests::{
     Call, alter_configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
     describe_configs, describe_log_dirs, elect_leaders, init_producer_id, list_offsets, metadata,
@@ -12,6 +11,7 @@ use crate::requests::{
 use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
 };
+use crate::{protocol, transactions};
 
 /// Whether a node that is cut off from its cluster is asked for leaders. It must close the connection:
 /// clients keep asking the same broker for as long as it responds, however outdated its response is.
@@ -44,7 +44,10 @@ pub(crate) async fn answer(call: &Call, request: RequestKind) -> Option<Response
         RequestKind::DescribeLogDirs(request) => {
             ResponseKind::DescribeLogDirs(describe_log_dirs::answer(call, request).await)
         }
-        other => return topics(call, other).await,
+        other => match transactions::requests::respond(call, other).await {
+            Ok(response) => response,
+            Err(other) => return topics(call, other).await,
+        },
     })
 }
 

@@ -15,13 +15,13 @@ use thalweg::{FetchError, FetchOptions, Fetched, Offset};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::batch::Compression;
+use crate::batch::{Compression, transaction_part};
 use crate::metrics::Load;
-use crate::protocol::{FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch};
+use crate::protocol::{AbortedTransactions, FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch};
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
 use crate::server::outgoing::Held;
-use crate::topics::{Topic, TopicPartition};
+use crate::topics::{AbortedTransaction, Topic, TopicPartition};
 
 /// Largest request, bytes: some 30,000 partitions. It is in memory for as long as it waits for records, and
 /// all requests share `limits.requests_bytes_max`.
@@ -37,6 +37,12 @@ const ANY: Duration = Duration::from_secs(10);
 
 /// The first version in which a consumer can read zstd (KIP-110).
 const ZSTD_SINCE: i16 = 10;
+
+/// The isolation level that hides open and aborted transactions.
+pub(super) const READ_COMMITTED: i8 = 1;
+
+/// How long a fetch searches for markers. The next one continues the search.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How much of the response's `max_bytes` is used.
 struct Budget {
@@ -72,17 +78,28 @@ struct Place {
     next: Offset,
     bytes_max: u32,
     load: Load,
+    read_committed: bool,
+    aborted: Vec<AbortedTransaction>,
 }
 
-/// The answer to a request of so many bytes, and the memory it holds until it is sent.
-pub(crate) async fn answer(call: &Call, request: FetchRequest, request_bytes: usize) -> (FetchAnswer, Held) {
+/// The answer to a request of so many bytes, its aborted transactions, and the memory it holds until it is
+/// sent.
+pub(crate) async fn answer(
+    call: &Call,
+    request: FetchRequest,
+    request_bytes: usize,
+) -> (FetchAnswer, AbortedTransactions, Held) {
     if request_bytes > REQUEST_BYTES_MAX {
-        return (refuse(request), Held::default());
+        return (refuse(request), AbortedTransactions::new(), Held::default());
     }
     // Sessions (KIP-227) are declined, so only a full fetch can be served: epoch 0 or -1.
     if request.session_epoch > 0 {
         let error = ResponseError::FetchSessionIdNotFound.code();
-        return (FetchAnswer { error, ..FetchAnswer::default() }, Held::default());
+        return (
+            FetchAnswer { error, ..FetchAnswer::default() },
+            AbortedTransactions::new(),
+            Held::default(),
+        );
     }
     // Whoever waits longer is idle.
     let wait = u64::try_from(request.max_wait_ms).unwrap_or(0).min(call.broker.config.limits.idle_ms);
@@ -91,9 +108,13 @@ pub(crate) async fn answer(call: &Call, request: FetchRequest, request_bytes: us
     // Who asks for nothing gets one batch all the same, or would never get further (KIP-74).
     let most = request.max_bytes.clamp(1, call.broker.config.limits.fetch_bytes_max as i32) as usize;
     let least = usize::try_from(request.min_bytes).unwrap_or(0).min(most);
-    let (topics, mut places) = look_up(call, &request.topics);
+    let read_committed = request.isolation_level == READ_COMMITTED;
+    let (topics, mut places) = look_up(call, &request.topics, read_committed);
     // Decoded it is several times as large as it came, and what follows may take long.
     drop(request);
+    if read_committed && call.broker.transactions.is_in_use() {
+        Box::pin(know_transactions(call, &mut places)).await;
+    }
     let mut held = Held::default();
     let mut budget = Budget { bytes_max: most, taken: 0, is_full: false, is_cut: false };
     collect(&mut places, &mut budget, call, &mut held).await;
@@ -103,6 +124,10 @@ pub(crate) async fn answer(call: &Call, request: FetchRequest, request_bytes: us
         held.add(call.broker.outgoing.take(grown));
         collect(&mut places, &mut budget, call, &mut held).await;
     }
+    let aborted = match places.iter().any(Place::has_transactions) {
+        true => Box::pin(find_aborted(&mut places)).await,
+        false => AbortedTransactions::new(),
+    };
     let mut sent = Load::default();
     places.iter().for_each(|place| sent += place.load);
     call.broker.metrics.traffic.fetched(sent);
@@ -112,7 +137,43 @@ pub(crate) async fn answer(call: &Call, request: FetchRequest, request_bytes: us
         id,
         partitions: places.by_ref().take(count).map(Place::finish).collect(),
     });
-    (FetchAnswer { topics: topics.collect(), ..FetchAnswer::default() }, held)
+    (FetchAnswer { topics: topics.collect(), ..FetchAnswer::default() }, aborted, held)
+}
+
+async fn know_transactions(call: &Call, places: &mut [Place]) {
+    let unknown = places.iter_mut().filter(|it| it.partition.as_ref().is_some_and(|it| !it.is_known()));
+    let knowing =
+        futures_util::stream::iter(Vec::from_iter(unknown)).for_each_concurrent(AT_ONCE, |place| async {
+            let Some(partition) = &place.partition else { return };
+            place.answer.error =
+                call.know_transactions(partition).await.err().map_or(0, |error| error.code());
+        });
+    let _ = tokio::time::timeout(ANY, knowing).await;
+    for place in places.iter_mut().filter(|it| it.answer.error == 0) {
+        if place.partition.as_ref().is_some_and(|partition| !partition.is_known()) {
+            place.answer.error = ResponseError::NotLeaderOrFollower.code();
+        }
+    }
+}
+
+async fn find_aborted(places: &mut [Place]) -> AbortedTransactions {
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let with_transactions = Vec::from_iter(places.iter_mut().filter(|place| place.has_transactions()));
+    let searching =
+        futures_util::stream::iter(with_transactions).for_each_concurrent(AT_ONCE, |place| async {
+            let Some(partition) = &place.partition else { return };
+            match partition.aborted_among(&mut place.answer.batches, deadline).await {
+                Ok(aborted) => place.aborted = aborted,
+                Err(error) => (place.answer.error, place.answer.batches) = (error.code(), Vec::new()),
+            }
+        });
+    searching.await;
+    places
+        .iter_mut()
+        .map(|it| std::mem::take(&mut it.aborted))
+        .enumerate()
+        .filter(|it| !it.1.is_empty())
+        .collect()
 }
 
 /// Says that the request is wrong, and says it of each partition too: up to version 6 there is no other place
@@ -130,13 +191,19 @@ fn refuse(request: FetchRequest) -> FetchAnswer {
 }
 
 /// The topics, each with how many of the partitions behind it are its own.
-fn look_up(call: &Call, asked: &[FetchTopic]) -> (Vec<(StrBytes, Uuid, usize)>, Vec<Place>) {
+fn look_up(
+    call: &Call,
+    asked: &[FetchTopic],
+    read_committed: bool,
+) -> (Vec<(StrBytes, Uuid, usize)>, Vec<Place>) {
     let (mut topics, mut places, mut named) = (Vec::new(), Vec::new(), HashSet::new());
     for asked in asked {
         let (topic, before) = (find(call, &asked.topic, asked.topic_id), places.len());
         // Who names a partition a thousand times would wait there a thousand times.
         let is_new = |one: &&FetchPartition| named.insert((&asked.topic, asked.topic_id, one.partition));
-        places.extend(asked.partitions.iter().filter(is_new).map(|one| Place::new(call, &topic, one)));
+        places.extend(
+            asked.partitions.iter().filter(is_new).map(|one| Place::new(call, &topic, one, read_committed)),
+        );
         topics.push((asked.topic.0.clone(), asked.topic_id, places.len() - before));
     }
     (topics, places)
@@ -219,7 +286,12 @@ async fn grow(places: &mut [Place], budget: &mut Budget, deadline: Instant) -> u
 }
 
 impl Place {
-    fn new(call: &Call, topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition) -> Place {
+    fn new(
+        call: &Call,
+        topic: &Result<Arc<Topic>, ResponseError>,
+        asked: &FetchPartition,
+        read_committed: bool,
+    ) -> Place {
         let found = topic.as_ref().map_err(|error| *error).and_then(|topic| {
             let partition = topic.led(asked.partition)?;
             partition.check_epoch(asked.current_leader_epoch)?;
@@ -238,11 +310,23 @@ impl Place {
             next: Offset(u64::try_from(asked.fetch_offset).unwrap_or(0)),
             bytes_max: u32::try_from(asked.partition_max_bytes).unwrap_or(0).max(1),
             load: Load::default(),
+            read_committed,
+            aborted: Vec::new(),
         }
     }
 
+    /// The end of what this consumer may see.
+    fn end(&self, partition: &TopicPartition) -> i64 {
+        if self.read_committed { partition.stable_offset() } else { partition.high_watermark() }
+    }
+
+    fn has_transactions(&self) -> bool {
+        self.read_committed
+            && self.answer.batches.iter().any(|batch| transaction_part(&batch.bytes).is_some())
+    }
+
     fn has_more(&self) -> bool {
-        let more = |partition: &Arc<TopicPartition>| partition.high_watermark() > self.next.0 as i64;
+        let more = |partition: &Arc<TopicPartition>| self.end(partition) > self.next.0 as i64;
         self.answer.error == 0 && self.bytes_max > 0 && self.partition.as_ref().is_some_and(more)
     }
 
@@ -256,6 +340,13 @@ impl Place {
         let Some(partition) = &self.partition else { return (self, None) };
         let bytes_max = self.bytes_max.min(u32::try_from(most).unwrap_or(u32::MAX)).max(1);
         let options = FetchOptions { bytes_max, wait, ..FetchOptions::default() };
+        if wait
+            && self.read_committed
+            && let Err(error) = Box::pin(partition.stable(self.next)).await
+        {
+            self.answer.error = error.code();
+            return (self, None);
+        }
         if !(wait && partition.commits_later()) {
             let read = partition.log().fetch(self.next, options).await;
             return (self, Some(read));
@@ -287,10 +378,14 @@ impl Place {
         if let Some(wal) = partition.in_store().filter(|_| !fetched.batches.is_empty()) {
             wal.count_read(!self.is_away());
         }
-        self.next = fetched.next;
+        // Taken after the read. Without an open transaction it is the high watermark, which covers the read.
+        let end = if self.read_committed { Offset(partition.stable_offset() as u64) } else { fetched.next };
+        self.next = fetched.next.min(end).max(self.next);
         let before = budget.taken;
         // An empty batch stands for records that another replica has compacted.
-        for batch in fetched.batches.iter().filter(|batch| !batch.body().is_empty()) {
+        for batch in
+            fetched.batches.iter().filter(|batch| !batch.body().is_empty() && batch.base_offset() < end)
+        {
             let bytes = batch.body().len();
             if !budget.take(bytes, self.bytes_max) {
                 self.bytes_max = 0;
@@ -309,16 +404,10 @@ impl Place {
     }
 
     fn finish(self) -> FetchedPartition {
-        let (start, end) = match &self.partition {
-            Some(partition) => (partition.log_start(), partition.high_watermark()),
-            None => (-1, -1),
+        let (log_start_offset, last_stable_offset, high_watermark) = match &self.partition {
+            Some(partition) => (partition.log_start(), partition.stable_offset(), partition.high_watermark()),
+            None => (-1, -1, -1),
         };
-        // Without transactions everything below the high watermark is decided.
-        FetchedPartition {
-            high_watermark: end,
-            last_stable_offset: end,
-            log_start_offset: start,
-            ..self.answer
-        }
+        FetchedPartition { high_watermark, last_stable_offset, log_start_offset, ..self.answer }
     }
 }

@@ -1,15 +1,19 @@
-//! InitProducerId: a number for an idempotent producer, never given to another (KIP-98).
+//! InitProducerId: a number for an idempotent producer, never given to another, or the next
+//! epoch of a transactional id (KIP-98).
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
-use crate::errors;
+use crate::producers::ProducerEpoch;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
+use crate::{errors, transactions};
 
 pub(crate) async fn answer(call: &Call, request: &InitProducerIdRequest) -> InitProducerIdResponse {
     match give(call, request).await {
-        Ok(id) => InitProducerIdResponse::default().with_producer_id(ProducerId(id)).with_producer_epoch(0),
+        Ok(ProducerEpoch { id, epoch }) => {
+            InitProducerIdResponse::default().with_producer_id(ProducerId(id)).with_producer_epoch(epoch)
+        }
         Err(error) => InitProducerIdResponse::default()
             .with_producer_id(ProducerId(-1))
             .with_producer_epoch(-1)
@@ -17,21 +21,23 @@ pub(crate) async fn answer(call: &Call, request: &InitProducerIdRequest) -> Init
     }
 }
 
-async fn give(call: &Call, request: &InitProducerIdRequest) -> Result<i64, ResponseError> {
-    if request.transactional_id.is_some() {
-        // The transaction APIs are not advertised: only a client that does not look gets here.
-        return Err(ResponseError::UnsupportedVersion);
+async fn give(call: &Call, request: &InitProducerIdRequest) -> Result<ProducerEpoch, ResponseError> {
+    let former = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
+    if (former.id == -1) != (former.epoch == -1) {
+        return Err(ResponseError::InvalidRequest);
+    }
+    if let Some(id) = &request.transactional_id {
+        let former = Some(former).filter(|it| it.id != -1);
+        return transactions::requests::init(call, id, request.transaction_timeout_ms, former).await;
     }
     // Who may write to any topic may do so idempotently (KIP-679).
     let idempotent = || call.access.allows(Operation::IdempotentWrite, Resource::Cluster);
     if !call.access.allows_for_any_topic(Operation::Write) && !idempotent() {
         return Err(ResponseError::ClusterAuthorizationFailed);
     }
-    if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
-        return Err(ResponseError::InvalidRequest);
-    }
     // A producer that lost its place asks with its old id (KIP-360): a new one serves it as well.
-    call.broker.producer_ids.next().await.map_err(|error| match call.broker.cluster {
+    let next = call.broker.producer_ids.next().await.map(|id| ProducerEpoch { id, epoch: 0 });
+    next.map_err(|error| match call.broker.cluster {
         // As in Kafka, when the controller gives no block of ids: clients retry it.
         Some(_) => ResponseError::CoordinatorLoadInProgress,
         None => errors::of_journal(&error),

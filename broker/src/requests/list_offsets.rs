@@ -7,6 +7,7 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
+use crate::requests::fetch::READ_COMMITTED;
 use crate::requests::{Call, duplicates};
 use crate::security::{Operation, Resource};
 use crate::topics::TopicPartition;
@@ -32,7 +33,7 @@ pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffs
         for asked in &topic.partitions {
             let found = match repeated.contains(&(&topic.name, asked.partition_index)) {
                 true => Err(ResponseError::InvalidRequest),
-                false => find(call, &topic.name, asked).await,
+                false => find(call, &topic.name, asked, request.isolation_level == READ_COMMITTED).await,
             };
             let (offset, timestamp, epoch) = found.unwrap_or(None).unwrap_or((-1, -1, -1));
             let result = ListOffsetsPartitionResponse::default()
@@ -54,6 +55,7 @@ async fn find(
     call: &Call,
     topic: &str,
     asked: &ListOffsetsPartition,
+    read_committed: bool,
 ) -> Result<Option<(i64, i64, i32)>, ResponseError> {
     if !call.access.allows(Operation::Describe, Resource::Topic(topic)) {
         return Err(ResponseError::TopicAuthorizationFailed);
@@ -69,8 +71,13 @@ async fn find(
             ResponseError::LeaderNotAvailable
         });
     }
+    if read_committed && needs_end {
+        call.know_transactions(&partition).await?;
+    }
+    let stable_offset = read_committed.then(|| partition.stable_offset());
+    let is_stable = |(offset, _): &(i64, i64)| stable_offset.is_none_or(|end| *offset < end);
     let found = match asked.timestamp {
-        LATEST => Ok(Some((partition.high_watermark(), -1))),
+        LATEST => Ok(Some((stable_offset.unwrap_or_else(|| partition.high_watermark()), -1))),
         EARLIEST => Ok(Some((partition.log_start(), -1))),
         EARLIEST_LOCAL => Ok(Some((partition.local_start(), -1))),
         LATEST_TIERED => {
@@ -80,8 +87,10 @@ async fn find(
             };
             Ok(end.filter(|end| end.0 > 0).map(|end| (end.0 as i64 - 1, -1)))
         }
-        MAX_TIMESTAMP => latest_time(&partition).await,
-        timestamp if timestamp >= 0 => partition.first_at_or_after(timestamp).await,
+        MAX_TIMESTAMP => latest_time(&partition).await.map(|it| it.filter(is_stable)),
+        timestamp if timestamp >= 0 => {
+            partition.first_at_or_after(timestamp).await.map(|it| it.filter(is_stable))
+        }
         _ => Err(ResponseError::UnsupportedVersion),
     };
     let Some((offset, timestamp)) = found? else { return Ok(None) };

@@ -30,6 +30,7 @@ use std::collections::HashSet;
 use std::hash::Hash;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
@@ -83,8 +84,19 @@ impl Deref for Call {
 
 impl Call {
     /// A topic's partition, if this broker leads it.
-    fn partition(&self, topic: &str, index: i32) -> Result<Arc<TopicPartition>, ResponseError> {
+    pub(crate) fn partition(&self, topic: &str, index: i32) -> Result<Arc<TopicPartition>, ResponseError> {
         self.broker.topics.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?.led(index).cloned()
+    }
+
+    /// Makes sure that a partition's last stable offset accounts for the transactions in its log.
+    async fn know_transactions(&self, partition: &TopicPartition) -> Result<(), ResponseError> {
+        const TIMEOUT: Duration = Duration::from_secs(10);
+        if partition.is_known() || !self.broker.transactions.is_in_use() {
+            return Ok(());
+        }
+        // The retry continues the replay.
+        let knowing = tokio::time::timeout(TIMEOUT, Box::pin(partition.know()));
+        knowing.await.unwrap_or(Err(ResponseError::NotLeaderOrFollower))
     }
 
     /// Runs the parts of an admin request, and returns their outcomes in order. In a cluster many run at

@@ -7,19 +7,27 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::ProduceRequest;
+use kafka_protocol::messages::{ProduceRequest, TransactionalId};
 use thalweg::Ack;
+use uuid::Uuid;
 
 use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, validate};
 use crate::metrics::Load;
+use crate::producers::{ProducerEpoch, Stamp};
 use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
 use crate::requests::Call;
 use crate::requests::refusal::Refusal;
 use crate::security::{Operation, Resource};
 use crate::topics::{Appending, Guarded, Placed, Topic, TopicPartition, now_ms};
+use crate::transactions::{self, Participant, Participants};
 
 /// The first version in which a producer may use zstd (KIP-110).
 const ZSTD_SINCE: i16 = 7;
+
+/// The first versions whose producers know TRANSACTION_ABORTABLE, and leave it to the broker to add a
+/// partition to their transaction (KIP-890).
+const ABORTABLE_SINCE: i16 = 11;
+const ADDS_PARTITIONS_SINCE: i16 = 12;
 
 /// Bytes that one request may decompress on the thread that serves other clients too: a few milliseconds.
 /// The rest of the request is validated on a blocking thread.
@@ -47,6 +55,9 @@ pub(crate) struct Producing {
     acks: i16,
     /// When to stop waiting for the other replicas or for the object store.
     commit_by: Instant,
+    transactional_id: Option<TransactionalId>,
+    /// The ids of the response's topics, in a transaction.
+    topic_ids: Vec<Uuid>,
 }
 
 /// A batch whose outcome is not in the response yet.
@@ -64,11 +75,28 @@ struct Pending {
 enum State {
     InFlight(Guarded),
     Done(Result<Placed, ResponseError>),
-    /// It has to wait for the partition's producer state, for an earlier attempt of the same batch, or for
-    /// room in the write buffer.
+    /// It has to wait for the partition's producer state, for an earlier attempt of the same batch, for
+    /// room in the write buffer, or for its transaction's coordinator.
     Blocked(Box<(Arc<TopicPartition>, Validated)>),
     /// It is over the request's `INLINE_BUDGET`.
     Unvalidated(Box<(Arc<TopicPartition>, Bytes, Policy)>),
+}
+
+impl State {
+    /// None if the batch is blocked.
+    fn of(appending: Appending) -> Option<State> {
+        match appending {
+            Appending::UnderWay(append) => Some(State::InFlight(append)),
+            Appending::Done(done) => Some(State::Done(done)),
+            Appending::Waiting => None,
+        }
+    }
+
+    /// The partition and the batch, if that is blocked and is in a transaction.
+    fn blocked_in_transaction(&self) -> Option<&(Arc<TopicPartition>, Validated)> {
+        let State::Blocked(blocked) = self else { return None };
+        Some(&**blocked).filter(|(_, batch)| batch.header.is_transactional())
+    }
 }
 
 /// Validates and submits every batch that can be without waiting.
@@ -86,10 +114,15 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         deadline: now + timeout.max(TIMEOUT_MIN),
         acks: request.acks,
         commit_by: now + timeout.max(COMMIT_TIMEOUT_MIN),
+        transactional_id: request.transactional_id.clone(),
+        topic_ids: Vec::new(),
     };
     let mut budget = Some(INLINE_BUDGET);
     for (topic_at, data) in request.topic_data.iter().enumerate() {
         let topic = find(call, request, &data.name);
+        if request.transactional_id.is_some() {
+            producing.topic_ids.push(topic.as_ref().map(|topic| topic.id).unwrap_or_default());
+        }
         let partitions = data.partition_data.iter().map(|part| ProducedPartition {
             index: part.index,
             base_offset: -1,
@@ -110,10 +143,13 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
                 }
                 Ok((partition, topic.policy()))
             });
-            if call.broker.cluster.is_some() || call.broker.modes.is_some() {
+            if call.broker.cluster.is_some()
+                || call.broker.modes.is_some()
+                || request.transactional_id.is_some()
+            {
                 found = call.refused_batches.keep_order((&data.name, part.index), &bytes, found);
             }
-            match found.and_then(|found| check_features(call, &bytes).map(|()| found)) {
+            match found.and_then(|found| check_features(call, request, &bytes).map(|()| found)) {
                 Ok((partition, policy)) => producing.add(place, partition, bytes, policy, &mut budget),
                 Err(refusal) => producing.refuse(place, refusal),
             }
@@ -128,11 +164,10 @@ fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>,
         let why = format!("acks={} is invalid: use 0, 1 or -1 (all)", request.acks);
         return Err(Refusal::new(ResponseError::InvalidRequiredAcks, why));
     }
-    if request.transactional_id.is_some() {
-        return Err(Refusal::new(
-            ResponseError::InvalidRequest,
-            "transactions are not supported: remove transactional.id from the producer",
-        ));
+    let may_write =
+        |id: &TransactionalId| call.access.allows(Operation::Write, Resource::TransactionalId(id));
+    if !request.transactional_id.as_ref().is_none_or(may_write) {
+        return Err(Refusal::of(ResponseError::TransactionalIdAuthorizationFailed));
     }
     if !call.access.allows(Operation::Write, Resource::Topic(name)) {
         return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
@@ -141,14 +176,14 @@ fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>,
 }
 
 /// Rejects a batch that uses what its request does not allow.
-fn check_features(call: &Call, bytes: &[u8]) -> Result<(), Refusal> {
+fn check_features(call: &Call, request: &ProduceRequest, bytes: &[u8]) -> Result<(), Refusal> {
     // Validation reports a malformed header.
     let Ok(header) = BatchHeader::read(bytes) else { return Ok(()) };
     if call.version < ZSTD_SINCE && header.compression() == Ok(Compression::Zstd) {
         let why = format!("zstd compression requires Produce version {ZSTD_SINCE} or later");
         return Err(Refusal::new(ResponseError::UnsupportedCompressionType, why));
     }
-    if header.is_transactional() {
+    if header.is_transactional() && request.transactional_id.is_none() {
         let why = "the batch is transactional, but the request has no transactional id";
         return Err(Refusal::new(ResponseError::TransactionalIdAuthorizationFailed, why));
     }
@@ -213,11 +248,12 @@ impl Producing {
             ..Load::default()
         };
         let now = if policy.append_time { header.max_timestamp_ms } else { now_ms() };
-        let state = match partition.append(header, bytes.clone(), self.ack, now) {
-            Appending::UnderWay(append) => State::InFlight(append),
-            Appending::Done(done) => State::Done(done),
-            Appending::Waiting => State::Blocked(Box::new((partition.clone(), batch))),
+        let appending = match partition.needs_verification(header) {
+            true => Appending::Waiting,
+            false => partition.append(header, bytes.clone(), self.ack, now),
         };
+        let state =
+            State::of(appending).unwrap_or_else(|| State::Blocked(Box::new((partition.clone(), batch))));
         let committing = partition.waits_for_commit(self.acks).then(|| partition.clone());
         self.pending.push(Pending { place, append_time: policy.append_time, load, state, committing });
     }
@@ -264,6 +300,39 @@ impl Producing {
         }
     }
 
+    /// Has the coordinator verify the blocked batches of a transaction, and submits them all at once.
+    async fn verify(&mut self, call: &Call) -> Option<Stamp> {
+        let blocked =
+            || self.pending.iter().filter_map(|one| Some((one.place, one.state.blocked_in_transaction()?)));
+        let producer_of =
+            |header: &BatchHeader| ProducerEpoch { id: header.producer_id, epoch: header.producer_epoch };
+        let (id, producer) = (self.transactional_id.as_ref()?, producer_of(&blocked().next()?.1.1.header));
+        let participants: Participants = blocked()
+            .map(|(place, (it, _))| Participant::Partition(self.topic_ids[place.0], it.index))
+            .collect();
+        let may_add = call.version >= ADDS_PARTITIONS_SINCE;
+        let verified = transactions::verify(&call.broker, id, producer, participants, may_add).await;
+        for one in &mut self.pending {
+            let Some((partition, Validated { header, bytes })) = one.state.blocked_in_transaction() else {
+                continue;
+            };
+            let now = if one.append_time { header.max_timestamp_ms } else { now_ms() };
+            let appending = match verified {
+                _ if producer_of(header) != producer => Appending::Done(Err(ResponseError::InvalidRecord)),
+                Ok(stamp) => partition.append_verified(header, bytes.clone(), self.ack, now, Some(stamp)),
+                Err(error) => Appending::Done(Err(error)),
+            };
+            if let Appending::Done(Err(ResponseError::ConcurrentTransactions)) = appending {
+                let place = (&*self.answer.topics[one.place.0].name.0, partition.index);
+                call.refused_batches.remember(place, bytes);
+            }
+            if let Some(state) = State::of(appending) {
+                one.state = state;
+            }
+        }
+        verified.ok()
+    }
+
     /// Appends the blocked batches in order, before any commit is awaited, so that they share their commits.
     async fn append_blocked(&mut self, call: &Call) {
         let unknown = self.pending.iter().filter_map(|one| match &one.state {
@@ -274,13 +343,15 @@ impl Producing {
         let knowing = futures_util::stream::iter(Vec::from_iter(unknown))
             .for_each_concurrent(KNOWING_MAX, |partition| async move { _ = partition.know().await });
         call.alarm.until(self.deadline, Box::pin(knowing)).await;
+        let verified = self.verify(call).await;
         for one in &mut self.pending {
             let placed = match &mut one.state {
                 // A blocked batch may be waiting for this one.
                 State::InFlight(append) => call.alarm.until(self.deadline, append).await,
                 State::Blocked(blocked) => {
                     let (partition, Validated { header, bytes }) = &**blocked;
-                    let appending = Box::pin(partition.append_later(header, bytes, self.ack));
+                    let appending =
+                        Box::pin(partition.append_verified_later(header, bytes, self.ack, verified));
                     call.alarm.until(self.deadline, appending).await
                 }
                 _ => continue,
@@ -316,7 +387,7 @@ impl Producing {
                     produced.append_time_ms = if one.append_time { placed.appended_ms } else { -1 };
                     stored += one.load;
                 }
-                Err(error) => self.refuse(one.place, Refusal::of(error)),
+                Err(error) => self.refuse(one.place, refusal_of(error, call.version)),
             }
         }
         call.broker.metrics.traffic.produced(stored);
@@ -324,6 +395,22 @@ impl Producing {
             tokio::time::sleep(Duration::from_millis(self.answer.throttle_ms as u64)).await;
         }
         (self.answer, self.invalid)
+    }
+}
+
+/// What a client of this version understands of an append's error.
+fn refusal_of(error: ResponseError, version: i16) -> Refusal {
+    let outside = "the batch does not belong to its producer's open transaction";
+    match error {
+        // The only error that every client retries without losing its place.
+        ResponseError::ConcurrentTransactions => {
+            Refusal::new(ResponseError::NotEnoughReplicas, "the transaction could not be verified yet")
+        }
+        ResponseError::InvalidTxnState if version >= ABORTABLE_SINCE => {
+            Refusal::new(ResponseError::TransactionAbortable, outside)
+        }
+        ResponseError::InvalidTxnState => Refusal::new(error, outside),
+        error => Refusal::of(error),
     }
 }
 

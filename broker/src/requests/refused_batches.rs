@@ -34,6 +34,11 @@ struct Refusals {
 pub(super) struct RefusedBatches(Mutex<Refusals>);
 
 impl RefusedBatches {
+    /// Holds back the batches that follow one which its producer will retry.
+    pub(super) fn remember(&self, place: (&str, i32), batch: &[u8]) {
+        let _ = self.keep_order::<()>(place, batch, Err(Refusal::of(ResponseError::NotLeaderOrFollower)));
+    }
+
     /// Passes on `admission`, unless the batch would overtake a refused one of its producer.
     pub(super) fn keep_order<T>(
         &self,

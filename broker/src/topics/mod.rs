@@ -1,5 +1,6 @@
 //! Topics: names, settings and partitions, each partition one of the engine's.
 
+mod appending;
 mod catalog;
 mod commit;
 mod configure;
@@ -16,7 +17,9 @@ mod recovery;
 mod replicated;
 mod settings;
 mod topic;
+mod transactions;
 
+pub use appending::{Appending, Guarded};
 pub use catalog::Catalog;
 pub(crate) use catalog::{EPOCHS, KEYS, PRODUCERS, TopicRecord};
 pub(crate) use commit::Commit;
@@ -27,9 +30,10 @@ pub(crate) use epochs::LeaderEpochs;
 pub use error::TopicError;
 pub(crate) use leader::Leader;
 pub(crate) use name::{TOPIC_BYTES_MAX, check as check_name, of_replica, replica_name};
-pub use partition::{Appending, Guarded, Placed, TopicPartition, now_ms};
+pub use partition::{Placed, TopicPartition, now_ms};
 pub(crate) use recovery::raise_leader_epochs;
 pub(crate) use replicated::Followed;
 pub(crate) use settings::{Defaults, MODE, Source};
 pub use settings::{Settings, SettingsError, TimestampType};
 pub use topic::{Rules, Topic};
+pub(crate) use transactions::AbortedTransaction;

@@ -1,24 +1,18 @@
 //! A topic's partition: one of the engine's, and what idempotent producers did there.
 
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{
-    Ack, AppendOptions, AppendResult, Batch, FetchError, FetchOptions, Offset, Partition, ReadFrom,
-    Watermarks, WriteResult,
-};
+use thalweg::{Ack, FetchError, FetchOptions, Offset, Partition, ReadFrom, Watermarks};
 use thalweg_remote::modes::WalPartition;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batch::{self, BatchHeader};
-use crate::errors;
-use crate::producers::{Producers, ProducersSnapshot, Verdict};
-use crate::topics::{Commit, Leader, LeaderEpochs};
+use crate::producers::{Producers, ProducersSnapshot, Stamp, Verdict};
+use crate::topics::{Appending, Commit, Leader, LeaderEpochs};
 
 /// Bytes appended to a partition after which its producers are noted again: so much is read at most to know
 /// them after a crash.
@@ -48,9 +42,9 @@ pub struct TopicPartition {
     /// Whether `producers` knows everything that is in the log.
     known: OnceCell<()>,
     /// An append has ended.
-    ended: Notify,
+    pub(super) ended: Notify,
     /// Bytes since the producers were noted.
-    unnoted_bytes: AtomicU64,
+    pub(super) unnoted_bytes: AtomicU64,
     /// When they were last noted, or the partition was opened.
     noted_ms: AtomicI64,
     /// Whether the metadata log has something about its producers.
@@ -213,32 +207,35 @@ impl TopicPartition {
     /// Begins to append a checked batch. Where [`is_known`](Self::is_known) it is on its way when this
     /// returns, behind those that were before it. `now_ms` is the time, ms since the Unix epoch.
     pub fn append(self: &Arc<Self>, header: &BatchHeader, bytes: Bytes, ack: Ack, now_ms: i64) -> Appending {
+        self.append_verified(header, bytes, ack, now_ms, None)
+    }
+
+    /// As [`append`](Self::append), with the verification that a batch needs to open a transaction.
+    pub(crate) fn append_verified(
+        self: &Arc<Self>,
+        header: &BatchHeader,
+        bytes: Bytes,
+        ack: Ack,
+        now_ms: i64,
+        verified: Option<Stamp>,
+    ) -> Appending {
         if !self.is_known() || self.in_store().is_some_and(WalPartition::should_wait) {
             return Appending::Waiting;
         }
         // The engine gives offsets in the order in which appends arrive: the lock makes it that of sequences.
         let mut producers = self.producers();
+        if let Err(error) = producers.check_transaction(header, verified) {
+            return Appending::Done(Err(error));
+        }
         match producers.begin(header, now_ms) {
             Verdict::Append(place) => {
+                if header.is_transactional() {
+                    producers.open_transaction(header, &place, self.high_watermark() as u64);
+                }
                 let max_timestamp_ms =
                     if header.max_timestamp_ms < 0 { now_ms } else { header.max_timestamp_ms };
-                let batch = Batch::Opaque { count: header.count.unsigned_abs(), max_timestamp_ms, bytes };
-                let ticket = match (&self.commit, place.expected_offset().map(Offset)) {
-                    (Some(commit), at) => {
-                        commit.append(batch, at).map_or_else(Ticket::Refused, Ticket::Replica)
-                    }
-                    (None, expected_offset) => {
-                        Ticket::Plain(self.log().append_with(batch, AppendOptions { ack, expected_offset }))
-                    }
-                };
-                let under_way = UnderWay {
-                    partition: self.clone(),
-                    ticket,
-                    place,
-                    bytes: header.len as u64,
-                    appended_ms: now_ms,
-                };
-                Appending::UnderWay(Guarded(Some(under_way)))
+                let contents = (header.count.unsigned_abs(), max_timestamp_ms);
+                Appending::UnderWay(self.submit(place, bytes, contents, ack))
             }
             Verdict::Duplicate { base_offset, appended_ms } => {
                 Appending::Done(Ok(Placed { base_offset, appended_ms }))
@@ -265,6 +262,16 @@ impl TopicPartition {
         bytes: &Bytes,
         ack: Ack,
     ) -> Result<Placed, ResponseError> {
+        self.append_verified_later(header, bytes, ack, None).await
+    }
+
+    pub(crate) async fn append_verified_later(
+        self: &Arc<Self>,
+        header: &BatchHeader,
+        bytes: &Bytes,
+        ack: Ack,
+        verified: Option<Stamp>,
+    ) -> Result<Placed, ResponseError> {
         self.know().await?;
         loop {
             if let Some(wal) = self.in_store() {
@@ -274,7 +281,7 @@ impl TopicPartition {
             let ended = self.ended.notified();
             // The response must carry the time that the batch was stamped with.
             let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
-            match self.append(header, bytes.clone(), ack, now) {
+            match self.append_verified(header, bytes.clone(), ack, now, verified) {
                 Appending::UnderWay(under_way) => return under_way.await,
                 Appending::Done(done) => return done,
                 Appending::Waiting if self.in_store().is_some_and(WalPartition::should_wait) => {}
@@ -302,7 +309,9 @@ impl TopicPartition {
         let mut producers = self.producers();
         producers.expire(now_ms());
         // What was acknowledged before it was flushed may be gone after a crash, and this may not.
-        Some(producers.snapshot().cut(self.high_watermark() as u64))
+        // The replay has to find the transactions that are open.
+        let stable_offset = producers.stable_offset(self.high_watermark() as u64);
+        Some(producers.snapshot().cut(stable_offset))
     }
 
     /// Whether the metadata log has something about its producers.
@@ -331,97 +340,6 @@ impl TopicPartition {
             }
         }
         Ok(None)
-    }
-}
-
-/// An append that was begun.
-pub enum Appending {
-    /// On its way to the disk.
-    UnderWay(Guarded),
-    /// Answered already.
-    Done(Result<Placed, ResponseError>),
-    /// It has to wait for others first: see [`TopicPartition::append_later`].
-    Waiting,
-}
-
-/// An append on its way: a future. It is seen through even if nobody waits for it any more, because what
-/// becomes of it decides about the producer's next ones.
-#[must_use = "the batch is acknowledged when this resolves"]
-pub struct Guarded(Option<UnderWay>);
-
-struct UnderWay {
-    partition: Arc<TopicPartition>,
-    ticket: Ticket,
-    place: crate::producers::Ticket,
-    bytes: u64,
-    appended_ms: i64,
-}
-
-enum Ticket {
-    Plain(thalweg::Ticket<AppendResult>),
-    Replica(thalweg::Ticket<WriteResult>),
-    Refused(ResponseError),
-}
-
-/// Resolves to the base offset.
-impl Future for Ticket {
-    type Output = Result<Offset, ResponseError>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let failed = |error: &dyn std::error::Error| tracing::debug!(%error, "an append failed");
-        match self.get_mut() {
-            Ticket::Plain(ticket) => Pin::new(ticket).poll(context).map(|result| {
-                let result = result.inspect_err(|error| failed(error));
-                result.map(|appended| appended.base_offset).map_err(|error| errors::of_append(&error))
-            }),
-            Ticket::Replica(ticket) => Pin::new(ticket).poll(context).map(|result| {
-                let result = result.inspect_err(|error| failed(error));
-                result.map(|offsets| offsets[0].start).map_err(|error| errors::of_replica(&error))
-            }),
-            Ticket::Refused(error) => Poll::Ready(Err(*error)),
-        }
-    }
-}
-
-impl Future for Guarded {
-    type Output = Result<Placed, ResponseError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let under_way = self.0.as_mut().expect("the append is not polled after it completes");
-        let Poll::Ready(answer) = Pin::new(&mut under_way.ticket).poll(context) else { return Poll::Pending };
-        let under_way = self.0.take().expect("the append was in flight above");
-        Poll::Ready(under_way.end(answer))
-    }
-}
-
-impl UnderWay {
-    fn end(self, answer: Result<Offset, ResponseError>) -> Result<Placed, ResponseError> {
-        let UnderWay { partition, place, bytes, appended_ms, .. } = self;
-        let placed = match answer {
-            Ok(Offset(base_offset)) => {
-                partition.producers().appended(place, base_offset);
-                partition.unnoted_bytes.fetch_add(bytes, Ordering::Relaxed);
-                Ok(Placed { base_offset, appended_ms })
-            }
-            Err(error) => {
-                partition.producers().failed(place);
-                Err(error)
-            }
-        };
-        partition.ended.notify_waiters();
-        placed
-    }
-}
-
-impl Drop for Guarded {
-    fn drop(&mut self) {
-        let Some(mut under_way) = self.0.take() else { return };
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
-                let answer = (&mut under_way.ticket).await;
-                under_way.end(answer)
-            });
-        }
     }
 }
 

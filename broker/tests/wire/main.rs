@@ -16,6 +16,7 @@ mod mutated;
 mod produce;
 mod records;
 mod topics;
+mod transactions;
 mod traps;
 mod validation;
 mod world;

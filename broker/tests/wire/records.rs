@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::messages::{FetchRequest, ProduceRequest};
-use kafka_protocol::protocol::StrBytes;
 use tokio::time::timeout;
 
 use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, frame, produce};
@@ -143,15 +142,15 @@ async fn an_append_that_was_refused_never_looks_like_success() {
     };
     let mut nowhere = produce(b"value");
     nowhere.topic_data[0].name = topic_name("nowhere");
-    let transaction = produce(b"value").with_transactional_id(Some(StrBytes::from_static_str("t").into()));
     const ZSTD: u8 = 4;
+    const TRANSACTIONAL: u8 = 16;
     let refused = [
         (PRODUCE, nowhere, 3, "no such topic"),
         (PRODUCE, sending(batch(&[b"value"]), 2), 3, "no such partition"),
         (PRODUCE, changed(17, 0), 2, "another checksum"),
         (PRODUCE, produce(&[7; 1_100_000]), 10, "too large"),
         (PRODUCE, produce(b"value").with_acks(2), 21, "acks=2"),
-        (PRODUCE, transaction, 42, "a transaction"),
+        (PRODUCE, changed(22, TRANSACTIONAL), 53, "a transaction without a transactional id"),
         (PRODUCE, changed(22, 7), 76, "a codec that nobody knows"),
         (6, changed(22, ZSTD), 76, "zstd in a version that is older (KIP-110)"),
     ];

@@ -179,10 +179,13 @@ fn null_lists_are_null_and_never_a_length() {
 }
 
 #[test]
-fn nothing_that_needs_transactions_is_advertised() {
-    let transactions = [24, 25, 26, 28]; // AddPartitionsToTxn, AddOffsetsToTxn, EndTxn, TxnOffsetCommit
-    assert!(APIS.iter().all(|api| !transactions.contains(&(api.key as i16))));
-    assert!(*advertised(0).end() < 12, "Produce 12 speaks KIP-890");
+fn everything_that_kip_890_needs_is_advertised_together() {
+    // Produce, InitProducerId, EndTxn and TxnOffsetCommit
+    for (key, version) in [(0, 12), (22, 5), (26, 5), (28, 5)] {
+        assert!(advertised(key).contains(&version), "API {key}");
+    }
+    let finalized = api_versions().finalized_features;
+    assert!(finalized.iter().any(|it| &*it.name == "transaction.version" && it.max_version_level == 2));
 }
 
 #[test]
@@ -192,10 +195,9 @@ fn groups_of_the_new_protocol_are_not_half_there() {
 }
 
 #[test]
-fn no_feature_is_announced_that_java_clients_would_act_on() {
-    // Transactions of another kind, or a range from 0, which older ones refuse.
-    let answer = api_versions();
-    assert!(answer.supported_features.is_empty() && answer.finalized_features.is_empty());
+fn no_feature_has_a_range_from_zero_which_older_java_clients_refuse() {
+    let supported = api_versions().supported_features;
+    assert!(!supported.is_empty() && supported.iter().all(|feature| feature.min_version > 0));
 }
 
 #[test]

@@ -51,6 +51,7 @@ fn refused(code: ResponseError) -> Option<&'static str> {
     Some(match code {
         ResponseError::TopicAuthorizationFailed
         | ResponseError::GroupAuthorizationFailed
+        | ResponseError::TransactionalIdAuthorizationFailed
         | ResponseError::ClusterAuthorizationFailed => {
             "authenticate as an authorized user (--user), or grant the permission with `thalweg acl add`"
         }
@@ -59,6 +60,7 @@ fn refused(code: ResponseError) -> Option<&'static str> {
         }
         ResponseError::UnknownTopicOrPartition => "`thalweg topic list` shows the existing topics",
         ResponseError::GroupIdNotFound => "`thalweg group list` shows the existing groups",
+        ResponseError::TransactionalIdNotFound => "`thalweg txn list` shows the existing ids",
         ResponseError::NonEmptyGroup | ResponseError::UnknownMemberId => "stop the group's consumers first",
         _ => return None,
     })

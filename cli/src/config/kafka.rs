@@ -11,7 +11,7 @@ pub(super) enum Equivalent {
     Nothing(&'static str),
 }
 
-const SETTINGS: [(&str, &str); 33] = [
+const SETTINGS: [(&str, &str); 35] = [
     ("advertised.listeners", "listeners.0.advertised"),
     ("allow.everyone.if.no.acl.found", "security.authorization"),
     ("authorizer.class.name", "security.authorization"),
@@ -45,6 +45,8 @@ const SETTINGS: [(&str, &str); 33] = [
     ("ssl.keystore.location", "listeners.0.tls.certificate"),
     ("ssl.truststore.location", "listeners.0.tls.client_roots"),
     ("super.users", "security.super_users"),
+    ("transaction.max.timeout.ms", "transactions.timeout_max_ms"),
+    ("transactional.id.expiration.ms", "transactions.id_retention_ms"),
 ];
 
 /// Kafka's broker-wide defaults in other units than the topic setting's.

@@ -11,7 +11,7 @@ use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{cluster, env, io_policy, stored, topic_defaults};
+use crate::config::{cluster, env, io_policy, stored, topic_defaults, transactions};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -33,6 +33,7 @@ pub(crate) struct Effective {
     pub(crate) topic_defaults: Settings,
     pub(crate) io_policy: thalweg::IoPolicy,
     pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
+    pub(crate) transactions: thalweg_broker::transactions::TransactionsConfig,
     layers: Layers,
 }
 
@@ -91,6 +92,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
     let io_policy = io_policy::take(&mut layers)?;
     let cluster = cluster::take(&mut layers)?;
+    let transactions = transactions::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
     config.engine = fit_batch_limit(config.engine);
     advertise_host_names(&mut config, &mut layers);
@@ -100,7 +102,8 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree[topic_defaults::TABLE] = shown_defaults;
     layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
     layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
-    Ok(Effective { config, topic_defaults, io_policy, cluster, layers })
+    layers.tree[transactions::TABLE] = transactions::shown(transactions);
+    Ok(Effective { config, topic_defaults, io_policy, cluster, transactions, layers })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.
@@ -244,6 +247,17 @@ mod tests {
         assert_eq!(given.load().unwrap().io_policy, IoPolicy::Throughput);
         given.set = vec!["io_policy=fast"];
         given.refused(&["--set: io_policy", "latency, balanced, throughput"]);
+    }
+
+    #[test]
+    fn the_bounds_of_transactions_are_read_and_validated() {
+        let mut given = given("[transactions]\ntimeout_max_ms = \"1h\"\nbytes_max = \"1MiB\"\n");
+        let bounds = given.load().unwrap().transactions;
+        assert_eq!((bounds.timeout_max_ms, bounds.bytes_max), (3_600_000, 1 << 20));
+        given.set = vec!["transactions.open_max=0"];
+        given.refused(&["--set: transactions.open_max=0", "at least 1"]);
+        given.set = vec!["transaction.max.timeout.ms=1"];
+        given.refused(&["transactions.timeout_max_ms"]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod load;
 mod show;
 mod stored;
 mod topic_defaults;
+mod transactions;
 mod typed;
 
 use std::process::ExitCode;

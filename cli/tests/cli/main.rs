@@ -26,4 +26,5 @@ mod store;
 mod tail;
 mod this_host;
 mod tier;
+mod txn;
 mod values;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
 use thalweg::{Log, Offset};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -47,6 +48,8 @@ pub trait Host: Replicas {
     }
 }
 
+type Service = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
+
 /// A node of a cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Node(pub(super) Arc<Shared>);
@@ -70,6 +73,7 @@ pub(super) struct Shared {
     pub is_isolated: watch::Sender<bool>,
     pub is_stopping: AtomicBool,
     pub failure: watch::Sender<Option<NodeError>>,
+    pub service: OnceLock<Service>,
 }
 
 impl std::fmt::Debug for Node {
@@ -155,6 +159,24 @@ impl Node {
     /// See [`Replicator::report_corrupt`](crate::replication::Replicator::report_corrupt).
     pub fn report_corrupt(&self, key: PartitionKey) {
         let _ = self.0.events.try_send(Event::Corrupt(key));
+    }
+
+    /// Sets what responds to other nodes' [requests](Self::request). Only the first call counts.
+    pub fn serve(
+        &self,
+        service: impl Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync + 'static,
+    ) {
+        self.0.service.get_or_init(|| Box::new(service));
+    }
+
+    /// Sends a request of less than 16 MiB to the program on a node. It has no timeout. Without a response,
+    /// the request may still take effect, also much later.
+    pub async fn request(&self, node: NodeId, request: Bytes) -> Option<Bytes> {
+        if let Reply::Host(response) = self.call(node, Call::Host(request)).await {
+            Some(response)
+        } else {
+            None
+        }
     }
 
     /// Changes the metadata. `build` makes a proposal from this node's state, and is called again if another

@@ -74,6 +74,8 @@ pub(crate) enum Call {
     /// Responds once the node has applied the metadata up to here, and leads what that gives it.
     Settle(Offset),
     Report,
+    /// To the program on the node.
+    Host(Bytes),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -87,6 +89,7 @@ pub(crate) enum Reply {
     Unavailable,
     /// The request may or may not have taken effect.
     Unknown,
+    Host(Bytes),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

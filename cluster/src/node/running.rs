@@ -95,6 +95,7 @@ impl RunningNode {
             is_isolated: watch::Sender::new(false),
             is_stopping: false.into(),
             failure: watch::Sender::new(None),
+            service: Default::default(),
         }));
         let mut running = RunningNode { node: node.clone(), events: Some(queued), tasks: JoinSet::new() };
         running.spawn(server::listen(node.clone(), wal, false));

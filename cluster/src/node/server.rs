@@ -175,6 +175,10 @@ impl Node {
                 let _ = timeout(SETTLE_TIMEOUT, settled.wait_for(|settled| *settled >= end)).await;
                 Reply::Done
             }
+            Call::Host(request) => match self.0.service.get() {
+                Some(service) => service(request).await.map_or(Reply::Unavailable, Reply::Host),
+                None => Reply::Unavailable,
+            },
             Call::Report => {
                 let lag = self.lag().await;
                 let metadata = self.metadata();

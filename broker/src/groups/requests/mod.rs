@@ -14,6 +14,7 @@ mod offset_delete;
 mod offset_fetch;
 mod outcome;
 mod sync_group;
+mod txn_offset_commit;
 
 pub use again::sync_again;
 pub use find_coordinator::find_coordinator;

@@ -29,7 +29,7 @@ impl Groups {
         version: i16,
         request: OffsetFetchRequest,
     ) -> OffsetFetchResponse {
-        let response = OffsetFetchResponse::default();
+        let (response, only_stable) = (OffsetFetchResponse::default(), request.require_stable);
         if version >= 8 {
             let mut told = HashSet::new();
             let groups = request.groups.into_iter().filter(|group| told.insert(group.group_id.clone()));
@@ -38,7 +38,7 @@ impl Groups {
                     topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
                 });
                 let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
-                match self.committed(access, &group.group_id, wanted) {
+                match self.committed(access, &group.group_id, wanted, only_stable) {
                     Ok(topics) => answer.with_topics(topics),
                     Err(error) => answer.with_error_code(error.code()),
                 }
@@ -48,7 +48,7 @@ impl Groups {
         let wanted: Wanted = request
             .topics
             .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-        match self.committed(access, &request.group_id, wanted.clone()) {
+        match self.committed(access, &request.group_id, wanted.clone(), only_stable) {
             Ok(topics) => response.with_topics(topics.into_iter().map(earlier).collect()),
             Err(error) if version >= 2 => response.with_error_code(error.code()),
             // Version 1 has a place for errors beside each partition only.
@@ -62,7 +62,13 @@ impl Groups {
         }
     }
 
-    fn committed(&self, access: &Access, group: &GroupId, wanted: Wanted) -> Result<Fetched, ResponseError> {
+    fn committed(
+        &self,
+        access: &Access,
+        group: &GroupId,
+        wanted: Wanted,
+        only_stable: bool,
+    ) -> Result<Fetched, ResponseError> {
         self.allowed(access, Operation::Describe, group)?;
         let describes = |topic: &str| access.allows(Operation::Describe, Resource::Topic(topic));
         let fetch = |kept: Option<&Kept>| match wanted {
@@ -71,19 +77,32 @@ impl Groups {
                     let topic = name.clone();
                     let allowed = describes(&topic);
                     answer(name, partitions, |partition| match allowed {
-                        true => Ok(kept.and_then(|kept| kept.offsets.get(&topic, partition))),
+                        true => kept.map_or(Ok(None), |kept| offset(kept, &topic, partition, only_stable)),
                         false => Err(ResponseError::TopicAuthorizationFailed),
                     })
                 });
                 answers.collect()
             }
-            None => kept.map(|kept| everything(kept, &describes)).unwrap_or_default(),
+            None => kept.map(|kept| everything(kept, &describes, only_stable)).unwrap_or_default(),
         };
         match self.shared.find(group) {
             Some(entry) => Ok(fetch(Some(&entry.lock()))),
             // It may have been unloaded since the check, and "no offsets" would reset the consumer.
             None => self.shared.check_coordinator(group).map(|()| fetch(None)),
         }
+    }
+}
+
+/// A consumer that asks for stable offsets retries while a transaction may still change one (KIP-447).
+fn offset<'a>(
+    kept: &'a Kept,
+    topic: &str,
+    partition: i32,
+    only_stable: bool,
+) -> Result<Option<&'a Committed>, ResponseError> {
+    match only_stable && kept.pending.contains(topic, partition) {
+        true => Err(ResponseError::UnstableOffsetCommit),
+        false => Ok(kept.offsets.get(topic, partition)),
     }
 }
 
@@ -98,11 +117,13 @@ fn once_each(wanted: Vec<(TopicName, Vec<i32>)>) -> impl Iterator<Item = (TopicN
 }
 
 /// All that a group has committed, of topics that the client may know of.
-fn everything(kept: &Kept, describes: &dyn Fn(&str) -> bool) -> Fetched {
+fn everything(kept: &Kept, describes: &dyn Fn(&str) -> bool, only_stable: bool) -> Fetched {
     let topics = kept.offsets.topics().filter(|(topic, _)| describes(topic));
     let answers = topics.map(|(topic, partitions)| {
         let name = TopicName(StrBytes::from_string(topic.to_string()));
-        answer(name, partitions.keys().copied().collect(), |partition| Ok(partitions.get(&partition)))
+        answer(name, partitions.keys().copied().collect(), |partition| {
+            offset(kept, topic, partition, only_stable)
+        })
     });
     answers.collect()
 }

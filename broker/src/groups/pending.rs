@@ -1,0 +1,136 @@
+//! Offsets that were sent in a transaction. They wait under keys of their own until its marker.
+
+use std::collections::BTreeMap;
+use std::sync::{MutexGuard, PoisonError};
+
+use kafka_protocol::ResponseError;
+
+use super::entry::{Forget, Write};
+use super::offsets::{Committed, Offsets, TopicPartition};
+use super::store::{offset_key, parse_offset_key};
+use super::table::{Groups, Shared, durable};
+use crate::metadata::Change;
+use crate::producers::{Fences, Marker};
+
+pub(super) const PENDING: &str = "pending-offset/";
+
+fn key(producer: i64, (topic, partition): &TopicPartition, group: &str) -> String {
+    format!("{PENDING}{producer}/{topic}/{partition}/{group}")
+}
+
+/// The producer, the partition and the group in what follows [`PENDING`].
+pub(super) fn parse_key(key: &str) -> Option<(i64, TopicPartition, &str)> {
+    let (producer, rest) = key.split_once('/')?;
+    let (partition, group) = parse_offset_key(rest)?;
+    Some((producer.parse().ok()?, partition, group))
+}
+
+/// One group's pending offsets, by producer. An offset is here from its request on, before it is durable: a
+/// member that takes over the partition meanwhile must wait for the transaction too.
+#[derive(Debug, Default)]
+pub(super) struct Pending(BTreeMap<i64, Offsets>);
+
+impl Pending {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, topic: &str, partition: i32) -> bool {
+        self.0.values().any(|offsets| offsets.get(topic, partition).is_some())
+    }
+
+    /// A producer's offsets. They share the memory of the `committed` ones.
+    pub(super) fn of(&mut self, producer: i64, committed: &Offsets) -> &mut Offsets {
+        self.0.entry(producer).or_insert_with(|| committed.another())
+    }
+
+    /// The changes that store those of the `partitions` that are still pending.
+    pub(super) fn puts(&self, group: &str, producer: i64, partitions: &[TopicPartition]) -> Vec<Change> {
+        let put = |it: &TopicPartition| {
+            Some(Change::put(key(producer, it, group), self.0.get(&producer)?.get(&it.0, it.1)?))
+        };
+        partitions.iter().filter_map(put).collect()
+    }
+
+    fn all_of(&self, producer: i64) -> impl Iterator<Item = (TopicPartition, &Committed)> {
+        let topics = self.0.get(&producer).into_iter().flat_map(Offsets::topics);
+        topics.flat_map(|(topic, all)| all.iter().map(|(index, it)| ((topic.clone(), *index), it)))
+    }
+
+    /// The changes that end a transaction. The deletions come last, so that it can be repeated after a crash.
+    pub(super) fn ending(&self, group: &str, marker: &Marker) -> Vec<Change> {
+        let id = marker.producer.id;
+        let committed = self.all_of(id).filter(|_| marker.is_commit);
+        let puts = committed.map(|(partition, it)| Change::put(offset_key(&partition, group), it));
+        puts.chain(self.all_of(id).map(|(partition, _)| Change::delete(key(id, &partition, group)))).collect()
+    }
+
+    pub(super) fn end(&mut self, marker: &Marker, committed: &mut Offsets) {
+        for (partition, offset) in self.all_of(marker.producer.id).filter(|_| marker.is_commit) {
+            committed.insert(partition, offset.clone());
+        }
+        self.0.remove(&marker.producer.id);
+    }
+
+    /// The offsets that a deletion covers.
+    pub(super) fn covered(&self, forget: &Forget) -> Vec<(i64, TopicPartition)> {
+        let all = self.0.iter().flat_map(|(id, it)| it.partitions(None).into_iter().map(|it| (*id, it)));
+        let is_covered = |(_, partition): &(i64, TopicPartition)| match forget {
+            Forget::Group => true,
+            Forget::Topic(topic) => *topic == partition.0,
+            Forget::Partitions(partitions) => partitions.contains(partition),
+        };
+        all.filter(is_covered).collect()
+    }
+
+    pub(super) fn deletions(&self, group: &str, forget: &Forget) -> Vec<String> {
+        self.covered(forget).iter().map(|(producer, partition)| key(*producer, partition, group)).collect()
+    }
+
+    pub(super) fn forget(&mut self, forget: &Forget) {
+        for (producer, partition) in self.covered(forget) {
+            self.0.entry(producer).and_modify(|offsets| offsets.remove(&partition));
+        }
+        self.0.retain(|_, offsets| !offsets.is_empty());
+    }
+}
+
+impl Shared {
+    /// By group and producer id. A group's lock is taken before this one.
+    pub(super) fn fences(&self) -> MutexGuard<'_, Fences<(String, i64)>> {
+        self.fences.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Groups {
+    /// The leader epoch in which this broker coordinates a group.
+    pub(crate) fn coordinator_epoch(&self, group: &str) -> Result<u32, ResponseError> {
+        self.shared.journal(group).map(|journal| journal.epoch())
+    }
+
+    /// Commits or drops a transaction's offsets, if this broker coordinates the group in `epoch`.
+    pub(crate) async fn write_marker(
+        &self,
+        group: &str,
+        epoch: u32,
+        marker: &Marker,
+    ) -> Result<(), ResponseError> {
+        let check_epoch = || match self.coordinator_epoch(group)? == epoch {
+            true => Ok(()),
+            false => Err(ResponseError::NotCoordinator),
+        };
+        check_epoch()?;
+        let producer = marker.producer;
+        self.shared.fences().pass((group.to_owned(), producer.id), producer.epoch, marker.stamp)?;
+        let writing = self.shared.visit(group, |kept, _| {
+            // Again under the group's lock: the next transaction's offsets may have come meanwhile.
+            self.shared.fences().pass((group.to_owned(), producer.id), producer.epoch, marker.stamp)?;
+            Ok(kept.write(Write::Marker(*marker)))
+        });
+        match writing.transpose()? {
+            Some(writing) => durable(writing).await,
+            // The group may be missing because it has just been unloaded.
+            None => check_epoch(),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Puts a transaction coordinator's decisions back in order where they arrive: at a partition or a group.
+//!
+//! A write that was verified before a marker must not be appended after it, or its transaction would never
+//! end (KIP-890). A delayed marker must not end the producer's next transaction.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+
+use kafka_protocol::ResponseError;
+use serde::{Deserialize, Serialize};
+
+/// Producers in each of the two generations. A fence is needed only while a request is in flight.
+const GENERATION_MAX: usize = 10_000;
+
+/// A producer id with its epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ProducerEpoch {
+    pub id: i64,
+    pub epoch: i16,
+}
+
+/// Orders the verifications and markers of one producer, also across its coordinators.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    pub coordinator_epoch: u32,
+    pub number: u64,
+}
+
+/// The end of a transaction.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    pub producer: ProducerEpoch,
+    pub is_commit: bool,
+    pub stamp: Stamp,
+}
+
+/// The latest epoch and stamp of recent producers.
+#[derive(Debug)]
+pub(crate) struct Fences<K> {
+    newer: HashMap<K, (i16, Stamp)>,
+    older: HashMap<K, (i16, Stamp)>,
+}
+
+impl<K> Default for Fences<K> {
+    fn default() -> Fences<K> {
+        Fences { newer: HashMap::new(), older: HashMap::new() }
+    }
+}
+
+impl<K: Eq + Hash> Fences<K> {
+    pub(crate) fn get(&self, key: &K) -> Option<(i16, Stamp)> {
+        self.newer.get(key).or_else(|| self.older.get(key)).copied()
+    }
+
+    /// Records a verified write or a marker, unless a later one has overtaken it.
+    pub(crate) fn pass(&mut self, key: K, epoch: i16, stamp: Stamp) -> Result<(), ResponseError> {
+        if self.get(&key).is_some_and(|(_, latest)| stamp < latest) {
+            return Err(ResponseError::ConcurrentTransactions);
+        }
+        if self.newer.len() >= GENERATION_MAX {
+            self.older = std::mem::take(&mut self.newer);
+        }
+        self.newer.insert(key, (epoch, stamp));
+        Ok(())
+    }
+}

@@ -1,0 +1,55 @@
+//! The settings of the transaction coordinator.
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::ConfigError;
+
+/// The bounds of one broker's transaction coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TransactionsConfig {
+    /// The longest `transaction.timeout.ms` that a producer may ask for. 15 minutes, as in Kafka.
+    pub timeout_max_ms: u32,
+    /// A transactional id that is unused for this long is forgotten, ms. A week, as in Kafka.
+    pub id_retention_ms: u64,
+    /// The most transactional ids.
+    pub ids_max: u64,
+    /// The most open transactions.
+    pub open_max: u64,
+    /// The most memory for the ids, and for the partitions and groups of their transactions, bytes.
+    pub bytes_max: u64,
+}
+
+impl Default for TransactionsConfig {
+    fn default() -> TransactionsConfig {
+        TransactionsConfig {
+            timeout_max_ms: 900_000,
+            id_retention_ms: 7 * 86_400_000,
+            ids_max: 1_000_000,
+            open_max: 100_000,
+            bytes_max: 512 << 20,
+        }
+    }
+}
+
+impl TransactionsConfig {
+    /// Checks the settings.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names one that can't work.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let TransactionsConfig { timeout_max_ms, id_retention_ms, ids_max, open_max, bytes_max } = *self;
+        let all = [
+            ("timeout_max_ms", timeout_max_ms.into()),
+            ("id_retention_ms", id_retention_ms),
+            ("ids_max", ids_max),
+            ("open_max", open_max),
+            ("bytes_max", bytes_max),
+        ];
+        match all.iter().find(|(_, value)| *value == 0) {
+            Some((key, _)) => Err(ConfigError::new(format!("transactions.{key}"), 0, "must be at least 1")),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! The coordinator's operations. Each waits for its id's turn, and stores its result before it responds.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kafka_protocol::ResponseError;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::broker::Broker;
+use crate::metadata::JournalError;
+use crate::producers::{ProducerEpoch, Stamp};
+use crate::topics::now_ms;
+use crate::transactions::record::{Record, State, Step};
+use crate::transactions::table::{Current, Entry, Partition};
+use crate::transactions::usage::Weight;
+use crate::transactions::{Participant, Participants, markers};
+
+/// How long a request waits for the markers of the previous transaction. The client then retries.
+const TURN_TIMEOUT: Duration = Duration::from_secs(3);
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// The end of a transaction is stored after this long, unless the next one has replaced it. Until then a
+/// successor would only repeat the markers.
+const SAVE_AFTER_MS: i64 = 1000;
+
+/// Why a transaction ends; an index into the coordinator's counters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Committed,
+    Aborted,
+    TimedOut,
+}
+
+/// The exclusive right to change a transactional id.
+pub(super) struct Turn {
+    pub broker: Arc<Broker>,
+    pub partition: Arc<Partition>,
+    pub entry: Arc<Entry>,
+    _guard: OwnedMutexGuard<()>,
+}
+
+impl Turn {
+    /// Waits until no markers are due for the id. Only InitProducerId `may_add` one.
+    async fn take(broker: &Arc<Broker>, id: &str, may_add: bool) -> Result<Turn, ResponseError> {
+        let deadline = Instant::now() + TURN_TIMEOUT;
+        loop {
+            let partition = broker.transactions.partition(id)?;
+            let entry = if may_add { Some(partition.find_or_add(id)) } else { partition.find(id) };
+            let entry = entry.ok_or(ResponseError::InvalidProducerIdMapping)?;
+            let locking = timeout_at(deadline, entry.turn.clone().lock_owned());
+            let guard = locking.await.map_err(|_| ResponseError::ConcurrentTransactions)?;
+            let turn = Turn { broker: broker.clone(), partition, entry, _guard: guard };
+            let is_gone = turn.entry.lock().is_removed || turn.partition.is_unloaded();
+            match turn.state() {
+                _ if is_gone => {}
+                Some(State::Ending { .. }) => drop(tokio::spawn(markers::write_all(turn))),
+                _ => return Ok(turn),
+            }
+        }
+    }
+
+    fn state(&self) -> Option<State> {
+        self.entry.lock().record.as_ref().map(|record| record.state)
+    }
+
+    pub(super) fn record(&self) -> Result<Record, ResponseError> {
+        self.entry.lock().record.clone().ok_or(ResponseError::InvalidProducerIdMapping)
+    }
+
+    fn check_bounds(&self, next: &Record) -> Result<(), ResponseError> {
+        let (transactions, id) = (&self.broker.transactions, &self.entry.id);
+        transactions.usage.check(
+            &transactions.config(),
+            id,
+            (self.entry.weight(), Weight::of(id, Some(next))),
+        )
+    }
+
+    /// After a failure the record may be in the log all the same. Nothing was done on its account, and the
+    /// next record replaces it.
+    async fn store(&self, record: Record) -> Result<(), ResponseError> {
+        let writing = self.partition.write(&self.entry, Some(Record { updated_ms: now_ms(), ..record }));
+        writing.await.map_err(|error| self.failed(&error))
+    }
+
+    fn failed(&self, error: &JournalError) -> ResponseError {
+        if self.partition.journal.is_deposed() {
+            return ResponseError::NotCoordinator;
+        }
+        tracing::warn!(transactional_id = &*self.entry.id, %error, "could not store a transaction's state");
+        ResponseError::CoordinatorNotAvailable
+    }
+
+    /// The next epoch of the id's producer, or a new producer id.
+    async fn successor(&self, record: Option<&Record>) -> Result<ProducerEpoch, ResponseError> {
+        if let Some(bumped) = record.and_then(Record::bumped) {
+            return Ok(bumped);
+        }
+        let id = self.broker.producer_ids.next().await.map_err(|error| self.failed(&error))?;
+        Ok(ProducerEpoch { id, epoch: 0 })
+    }
+
+    /// Stores a decision, and hands the turn to a task that writes its markers.
+    async fn decide(self, ending: Record, outcome: Outcome) -> Result<(), ResponseError> {
+        self.store(ending).await?;
+        self.broker.transactions.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        tokio::spawn(markers::write_all(self));
+        Ok(())
+    }
+}
+
+/// Gives a transactional id's producer its next epoch, after aborting what the former one has left open.
+pub(super) async fn init(
+    broker: &Arc<Broker>,
+    id: &str,
+    timeout_ms: u32,
+    former: Option<ProducerEpoch>,
+) -> Result<ProducerEpoch, ResponseError> {
+    loop {
+        let turn = Turn::take(broker, id, true).await?;
+        let record = turn.record().ok();
+        if let Some(record) = &record
+            && record.init(former)? == Step::Retry
+        {
+            return Ok(record.producer);
+        }
+        let producer = turn.successor(record.as_ref()).await?;
+        if let Some(open) = record.filter(|record| record.state == State::Ongoing) {
+            // Only a producer that has asked for the bump itself may go on.
+            let ending = Record { previous: former, ..open.ending(false, Some(producer)) };
+            turn.decide(ending, Outcome::Aborted).await?;
+            continue;
+        }
+        let next = Record::new(producer, former, timeout_ms);
+        turn.check_bounds(&next)?;
+        broker.transactions.start_using().await.map_err(|error| turn.failed(&error))?;
+        return turn.store(next).await.map(|()| producer);
+    }
+}
+
+/// The stamp for a write to `participants`, if the producer's open transaction has them.
+pub(super) fn verify(
+    broker: &Broker,
+    id: &str,
+    producer: ProducerEpoch,
+    participants: &Participants,
+) -> Result<Stamp, ResponseError> {
+    let partition = broker.transactions.partition(id)?;
+    let entry = partition.find(id).ok_or(ResponseError::InvalidProducerIdMapping)?;
+    let current = entry.lock();
+    let record = current.record.as_ref().ok_or(ResponseError::InvalidProducerIdMapping)?;
+    record.check(producer)?;
+    record.has(participants).then(|| partition.stamp(current.number)).ok_or(ResponseError::InvalidTxnState)
+}
+
+/// Adds participants to the producer's transaction, which begins if none is open.
+pub(super) async fn add(
+    broker: &Arc<Broker>,
+    id: &str,
+    producer: ProducerEpoch,
+    participants: &Participants,
+) -> Result<Stamp, ResponseError> {
+    let turn = Turn::take(broker, id, false).await?;
+    let record = turn.record()?;
+    record.check(producer)?;
+    if !record.has(participants) {
+        // A topic that this node does not know yet would be taken for a deleted one, and get no marker.
+        if !participants.iter().all(|it: Participant| markers::exists(broker, &it)) {
+            return Err(ResponseError::UnknownTopicOrPartition);
+        }
+        let next = record.with(participants, now_ms());
+        turn.check_bounds(&next)?;
+        turn.store(next).await?;
+    }
+    Ok(turn.partition.stamp(turn.entry.lock().number))
+}
+
+/// Commits or aborts. Returns who the producer is from now on, as soon as the decision is stored.
+pub(super) async fn end(
+    broker: &Arc<Broker>,
+    id: &str,
+    producer: ProducerEpoch,
+    is_commit: bool,
+    bumps: bool,
+) -> Result<ProducerEpoch, ResponseError> {
+    let turn = Turn::take(broker, id, false).await?;
+    let record = turn.record()?;
+    if record.end(producer, is_commit, bumps)? == Step::Retry {
+        return Ok(record.producer);
+    }
+    let successor = if bumps { Some(turn.successor(Some(&record)).await?) } else { None };
+    let outcome = if is_commit { Outcome::Committed } else { Outcome::Aborted };
+    turn.decide(record.ending(is_commit, successor), outcome).await.map(|()| successor.unwrap_or(producer))
+}
+
+/// What the coordinator does without a request.
+#[derive(Clone, Copy)]
+enum Duty {
+    WriteMarkers,
+    Abort,
+    Save,
+    Expire,
+}
+
+impl Duty {
+    fn of(current: &Current, now_ms: i64, retention_ms: u64) -> Option<Duty> {
+        let Some(record) = &current.record else { return (!current.is_removed).then_some(Duty::Expire) };
+        let idle_ms = now_ms.saturating_sub(record.updated_ms);
+        match record.state {
+            State::Ending { .. } => Some(Duty::WriteMarkers),
+            State::Ongoing => record.has_timed_out(now_ms).then_some(Duty::Abort),
+            _ if current.is_unsaved && idle_ms >= SAVE_AFTER_MS => Some(Duty::Save),
+            _ => (idle_ms >= 0_i64.saturating_add_unsigned(retention_ms)).then_some(Duty::Expire),
+        }
+    }
+
+    async fn run(self, turn: Turn) -> Result<(), ResponseError> {
+        let record = turn.record().inspect_err(|_| turn.partition.remove(&turn.entry))?;
+        match self {
+            Duty::WriteMarkers => markers::write_all(turn).await,
+            Duty::Abort => {
+                let (id, timeout_ms) = (&*turn.entry.id, record.timeout_ms);
+                tracing::info!(
+                    transactional_id = id,
+                    timeout_ms,
+                    "aborting a transaction that has timed out"
+                );
+                let ending = record.ending(false, Some(turn.successor(Some(&record)).await?));
+                turn.decide(ending, Outcome::TimedOut).await?;
+            }
+            Duty::Save => turn.store(record).await?,
+            Duty::Expire => turn.partition.write(&turn.entry, None).await.map_err(|it| turn.failed(&it))?,
+        }
+        Ok(())
+    }
+}
+
+/// Times out transactions, finishes those of a former coordinator, and forgets unused ids. It never returns.
+pub(crate) async fn sweep(broker: Arc<Broker>) {
+    loop {
+        let retention_ms = broker.transactions.config().id_retention_ms;
+        for partition in broker.transactions.partitions().into_iter().flatten() {
+            for some in partition.entries().chunks(1000) {
+                let now = now_ms();
+                for entry in some {
+                    let Ok(guard) = entry.turn.clone().try_lock_owned() else { continue };
+                    let Some(duty) = Duty::of(&entry.lock(), now, retention_ms) else { continue };
+                    let (broker, partition, entry) = (broker.clone(), partition.clone(), entry.clone());
+                    // The next sweep retries after a failure.
+                    tokio::spawn(duty.run(Turn { broker, partition, entry, _guard: guard }));
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        sleep(SWEEP_EVERY).await;
+    }
+}

@@ -1,0 +1,46 @@
+//! What monitoring sees of a broker's transactions.
+
+use std::sync::atomic::Ordering;
+
+use crate::broker::Broker;
+use crate::topics::now_ms;
+
+#[derive(Debug, Default)]
+pub(crate) struct TransactionFigures {
+    pub ids: u64,
+    pub open: u64,
+    pub bytes: u64,
+    /// Committed, aborted on request, and timed out.
+    pub ended: [u64; 3],
+    /// The age of the oldest open transaction that this broker coordinates.
+    pub oldest_ms: u64,
+    /// The same in the partitions that it leads. This also shows one that no coordinator knows.
+    pub oldest_in_partition_ms: u64,
+}
+
+impl TransactionFigures {
+    /// It visits every id and partition, so it belongs on a thread that may block.
+    pub(crate) fn of(broker: &Broker) -> TransactionFigures {
+        let transactions = &broker.transactions;
+        if !transactions.is_in_use() {
+            return TransactionFigures::default();
+        }
+        let entries = transactions.partitions().into_iter().flatten().flat_map(|it| it.entries());
+        let started = entries.filter_map(|entry| {
+            entry.lock().record.as_ref().filter(|it| it.state.is_open()).map(|it| it.started_ms)
+        });
+        let topics = broker.topics.topics();
+        let led = topics.iter().flat_map(|topic| topic.partitions.iter()).filter(|it| it.is_led());
+        let age =
+            |since: Option<i64>| since.map_or(0, |ms| now_ms().saturating_sub(ms).max(0).cast_unsigned());
+        let [ids, open, bytes] = transactions.usage.used();
+        TransactionFigures {
+            ids,
+            open,
+            bytes,
+            ended: transactions.outcomes.each_ref().map(|count| count.load(Ordering::Relaxed)),
+            oldest_ms: age(started.min()),
+            oldest_in_partition_ms: age(led.filter_map(|it| it.oldest_open_ms()).min()),
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The transaction coordinator (KIP-98, KIP-360, KIP-447, KIP-890).
+//!
+//! A transactional id has the coordinator that a group of the same name would have, and is stored beside the
+//! groups. The coordinator stores its decision, and then sends markers to the transaction's partitions and
+//! groups until all are committed. A successor that finds the decision sends them again.
+//!
+//! `record.rs` has the rules, `coordinator.rs` stores their results, and `markers.rs` carries them out.
+//! `producers/transactions.rs` is a partition's side, and `groups/pending.rs` a group's.
+
+mod config;
+mod coordinator;
+mod figures;
+mod markers;
+mod participants;
+mod peers;
+mod record;
+pub(crate) mod requests;
+mod table;
+mod usage;
+
+pub use config::TransactionsConfig;
+pub(crate) use coordinator::sweep;
+pub(crate) use figures::TransactionFigures;
+pub(crate) use participants::{Participant, Participants};
+pub(crate) use peers::{serve_peers, verify};
+pub(crate) use table::{IN_USE, Transactions, transactional_id_of_key};

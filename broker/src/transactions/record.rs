@@ -1,0 +1,211 @@
+//! The state of one transactional id, and the rules by which it changes. It has no clock and does no I/O.
+
+use kafka_protocol::ResponseError;
+use serde::{Deserialize, Serialize};
+
+use crate::producers::ProducerEpoch;
+use crate::transactions::Participants;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum State {
+    Empty,
+    Ongoing,
+    /// The decision is made, and markers with this producer and epoch are due.
+    Ending {
+        is_commit: bool,
+        marker: ProducerEpoch,
+    },
+    Ended {
+        is_commit: bool,
+    },
+}
+
+impl State {
+    /// Kafka's name for it.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            State::Empty => "Empty",
+            State::Ongoing => "Ongoing",
+            State::Ending { is_commit: true, .. } => "PrepareCommit",
+            State::Ending { is_commit: false, .. } => "PrepareAbort",
+            State::Ended { is_commit: true } => "CompleteCommit",
+            State::Ended { is_commit: false } => "CompleteAbort",
+        }
+    }
+
+    pub(super) fn is_open(self) -> bool {
+        matches!(self, State::Ongoing | State::Ending { .. })
+    }
+}
+
+/// A transactional id as it is stored. `docs/format.md`, "Broker metadata".
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Record {
+    pub producer: ProducerEpoch,
+    /// What the same producer was before its last bump, so that it can retry that request.
+    pub previous: Option<ProducerEpoch>,
+    pub timeout_ms: u32,
+    pub state: State,
+    pub participants: Participants,
+    /// When the last transaction began, ms since the Unix epoch; -1 before the first.
+    pub started_ms: i64,
+    pub updated_ms: i64,
+}
+
+/// What a request needs.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Nothing: it repeats the request that led to this state.
+    Retry,
+    Change,
+}
+
+impl Record {
+    pub(super) fn new(producer: ProducerEpoch, previous: Option<ProducerEpoch>, timeout_ms: u32) -> Record {
+        let participants = Participants::default();
+        Record {
+            producer,
+            previous,
+            timeout_ms,
+            state: State::Empty,
+            participants,
+            started_ms: -1,
+            updated_ms: 0,
+        }
+    }
+
+    /// The producer's next epoch. None if it needs a new id: the very last epoch is reserved for markers.
+    pub(super) fn bumped(&self) -> Option<ProducerEpoch> {
+        let epoch = self.producer.epoch.checked_add(1).filter(|epoch| *epoch < i16::MAX)?;
+        Some(ProducerEpoch { epoch, ..self.producer })
+    }
+
+    pub(super) fn check(&self, producer: ProducerEpoch) -> Result<(), ResponseError> {
+        if producer == self.producer {
+            Ok(())
+        } else if producer.id == self.producer.id || self.previous.is_some_and(|it| it.id == producer.id) {
+            Err(ResponseError::ProducerFenced)
+        } else {
+            Err(ResponseError::InvalidProducerIdMapping)
+        }
+    }
+
+    /// InitProducerId. A producer that recovers from an error says who it was (KIP-360).
+    pub(super) fn init(&self, former: Option<ProducerEpoch>) -> Result<Step, ResponseError> {
+        match former {
+            Some(_) if former == self.previous => Ok(Step::Retry),
+            Some(former) if former != self.producer => Err(ResponseError::ProducerFenced),
+            _ => Ok(Step::Change),
+        }
+    }
+
+    /// EndTxn. A producer that `bumps` gets a new epoch with each transaction (KIP-890), and may abort one
+    /// that the coordinator has never heard of.
+    pub(super) fn end(
+        &self,
+        producer: ProducerEpoch,
+        is_commit: bool,
+        bumps: bool,
+    ) -> Result<Step, ResponseError> {
+        let is_retry = bumps && self.previous == Some(producer) && matches!(self.state, State::Ended { .. });
+        if !is_retry {
+            self.check(producer)?;
+        }
+        match self.state {
+            State::Ongoing => Ok(Step::Change),
+            state if (is_retry || !bumps) && state == (State::Ended { is_commit }) => Ok(Step::Retry),
+            _ if bumps && !is_retry && !is_commit => Ok(Step::Change),
+            _ => Err(ResponseError::InvalidTxnState),
+        }
+    }
+
+    pub(super) fn has(&self, participants: &Participants) -> bool {
+        self.state == State::Ongoing && self.participants.includes(participants)
+    }
+
+    pub(super) fn with(&self, more: &Participants, now_ms: i64) -> Record {
+        let started_ms = if self.state == State::Ongoing { self.started_ms } else { now_ms };
+        let mut next = Record { state: State::Ongoing, started_ms, ..self.clone() };
+        next.participants.extend(more.iter());
+        next
+    }
+
+    /// The decision. With a `successor`, the markers fence the producer's present epoch.
+    pub(super) fn ending(&self, is_commit: bool, successor: Option<ProducerEpoch>) -> Record {
+        let Some(producer) = successor else {
+            return Record { state: State::Ending { is_commit, marker: self.producer }, ..self.clone() };
+        };
+        let marker = ProducerEpoch { epoch: self.producer.epoch.saturating_add(1), ..self.producer };
+        let state = State::Ending { is_commit, marker };
+        Record { producer, previous: Some(self.producer), state, ..self.clone() }
+    }
+
+    pub(super) fn has_timed_out(&self, now_ms: i64) -> bool {
+        self.state == State::Ongoing && now_ms.saturating_sub(self.started_ms) >= self.timeout_ms.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ResponseError::{InvalidProducerIdMapping, InvalidTxnState, ProducerFenced};
+
+    use super::*;
+
+    const fn at(epoch: i16) -> ProducerEpoch {
+        ProducerEpoch { id: 7, epoch }
+    }
+
+    #[test]
+    fn end_txn_follows_kafkas_table() {
+        let (committed, aborted) = (State::Ended { is_commit: true }, State::Ended { is_commit: false });
+        // The state, the request's epoch and whether it bumps; then the result of an abort and of a commit.
+        let table = [
+            (State::Ongoing, 5, false, Ok(Step::Change), Ok(Step::Change)),
+            (State::Empty, 5, false, Err(InvalidTxnState), Err(InvalidTxnState)),
+            (committed, 5, false, Err(InvalidTxnState), Ok(Step::Retry)),
+            (aborted, 5, false, Ok(Step::Retry), Err(InvalidTxnState)),
+            (aborted, 4, false, Err(ProducerFenced), Err(ProducerFenced)),
+            (State::Ongoing, 5, true, Ok(Step::Change), Ok(Step::Change)),
+            (State::Ongoing, 4, true, Err(ProducerFenced), Err(ProducerFenced)),
+            (State::Empty, 5, true, Ok(Step::Change), Err(InvalidTxnState)),
+            (State::Empty, 4, true, Err(ProducerFenced), Err(ProducerFenced)),
+            (committed, 5, true, Ok(Step::Change), Err(InvalidTxnState)),
+            (committed, 4, true, Err(InvalidTxnState), Ok(Step::Retry)),
+            (aborted, 4, true, Ok(Step::Retry), Err(InvalidTxnState)),
+            (aborted, 3, true, Err(ProducerFenced), Err(ProducerFenced)),
+        ];
+        for (state, epoch, bumps, abort, commit) in table {
+            let record = Record { state, ..Record::new(at(5), Some(at(4)), 1000) };
+            let results = (record.end(at(epoch), false, bumps), record.end(at(epoch), true, bumps));
+            assert_eq!(results, (abort, commit), "{state:?}, epoch {epoch}, bumps: {bumps}");
+        }
+    }
+
+    #[test]
+    fn the_last_epoch_is_left_for_markers() {
+        let (last, successor) = (at(i16::MAX - 1), ProducerEpoch { id: 8, epoch: 0 });
+        assert_eq!(Record::new(at(i16::MAX - 2), None, 1).bumped(), Some(last));
+        let record = Record::new(last, None, 1);
+        assert_eq!(record.bumped(), None);
+        let ending = record.ending(true, Some(successor));
+        assert_eq!(ending.state, State::Ending { is_commit: true, marker: at(i16::MAX) });
+        let ended = Record { state: State::Ended { is_commit: true }, ..ending };
+        assert_eq!((ended.end(last, true, true), ended.init(Some(last))), (Ok(Step::Retry), Ok(Step::Retry)));
+        assert_eq!(ended.check(last), Err(ProducerFenced));
+        assert_eq!(ended.check(ProducerEpoch { id: 9, epoch: 0 }), Err(InvalidProducerIdMapping));
+    }
+
+    #[test]
+    fn the_stored_form_is_stable() {
+        let stored = r#"{"producer":{"id":7,"epoch":5},"previous":{"id":7,"epoch":4},"timeout_ms":60000,
+            "state":{"ending":{"is_commit":true,"marker":{"id":7,"epoch":5}}},
+            "participants":{"partitions":{"00000000-0000-0000-0000-000000000009":[0,2]},"groups":["g"]},
+            "started_ms":10,"updated_ms":20}"#;
+        let stored: String = stored.split_whitespace().collect();
+        let record: Record = serde_json::from_str(&stored).unwrap();
+        assert_eq!((record.state.name(), record.participants.iter().count()), ("PrepareCommit", 3));
+        assert_eq!(serde_json::to_string(&record).unwrap(), stored);
+    }
+}

@@ -1,0 +1,24 @@
+//! Kafka's requests about transactions.
+
+mod admin;
+mod producer;
+
+use kafka_protocol::messages::{RequestKind, ResponseKind};
+
+pub(crate) use self::producer::init;
+use crate::requests::Call;
+
+/// The response, or the request again if it is not about transactions.
+pub(crate) async fn respond(call: &Call, request: RequestKind) -> Result<ResponseKind, RequestKind> {
+    Ok(match request {
+        RequestKind::AddPartitionsToTxn(request) => producer::add_partitions(call, &request).await.into(),
+        RequestKind::AddOffsetsToTxn(request) => producer::add_offsets(call, &request).await.into(),
+        RequestKind::TxnOffsetCommit(request) => producer::commit_offsets(call, &request).await.into(),
+        RequestKind::EndTxn(request) => producer::end(call, &request).await.into(),
+        RequestKind::ListTransactions(request) => admin::list(call, &request).into(),
+        RequestKind::DescribeTransactions(request) => admin::describe(call, &request).into(),
+        RequestKind::DescribeProducers(request) => admin::describe_producers(call, &request).await.into(),
+        RequestKind::WriteTxnMarkers(request) => admin::abort(call, &request).await.into(),
+        other => return Err(other),
+    })
+}

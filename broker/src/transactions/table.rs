@@ -1,0 +1,227 @@
+//! The transactional ids that this broker coordinates.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kafka_protocol::ResponseError;
+
+use crate::groups::partition_of;
+use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::producers::Stamp;
+use crate::transactions::TransactionsConfig;
+use crate::transactions::record::Record;
+use crate::transactions::usage::{Usage, Weight};
+
+/// What the keys of transactional ids start with.
+const KEYS: &str = "txn/";
+/// The key in the metadata log that precedes the first transaction. Without it a consumer need not wait for
+/// a partition's producers to be replayed. Older builds refuse it, and would show aborted records otherwise.
+pub(crate) const IN_USE: &str = "transactions-in-use";
+
+pub(crate) fn transactional_id_of_key(key: &str) -> Option<&str> {
+    key.strip_prefix(KEYS)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The transaction coordinator of a broker.
+pub(crate) struct Transactions {
+    config: Mutex<TransactionsConfig>,
+    /// One on a single broker.
+    partitions: Mutex<Vec<Result<Arc<Partition>, ResponseError>>>,
+    /// The broker's metadata log.
+    metadata: Journal,
+    is_in_use: AtomicBool,
+    pub(super) usage: Arc<Usage>,
+    /// Transactions that were committed, aborted on request, and aborted by their timeout.
+    pub(super) outcomes: [AtomicU64; 3],
+}
+
+/// A partition of the coordinator's log, for as long as this broker leads it.
+pub(super) struct Partition {
+    pub journal: Journal,
+    entries: Mutex<HashMap<Arc<str>, Arc<Entry>>>,
+    is_unloaded: AtomicBool,
+    usage: Arc<Usage>,
+}
+
+/// One transactional id.
+pub(super) struct Entry {
+    pub id: Arc<str>,
+    /// Held while the record is changed, and while markers are written.
+    pub turn: Arc<tokio::sync::Mutex<()>>,
+    state: Mutex<Current>,
+    usage: Arc<Usage>,
+}
+
+#[derive(Default)]
+pub(super) struct Current {
+    /// None until it is first stored.
+    pub record: Option<Record>,
+    /// Rises before and after each round of markers.
+    pub number: u64,
+    /// The log does not say yet that the markers were written.
+    pub is_unsaved: bool,
+    pub is_removed: bool,
+}
+
+/// Numbers for stamps. They keep rising when an id is removed and used again.
+pub(super) fn next_number() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+impl Transactions {
+    /// A coordinator with so many partitions, none of which is loaded.
+    pub(crate) fn new(metadata: Journal, partitions: usize) -> Transactions {
+        Transactions {
+            config: Mutex::default(),
+            partitions: Mutex::new(vec![Err(ResponseError::NotCoordinator); partitions]),
+            metadata,
+            is_in_use: false.into(),
+            usage: Arc::default(),
+            outcomes: Default::default(),
+        }
+    }
+
+    /// The coordinator of a single broker.
+    pub(crate) fn open(journal: Journal, found: &mut Found) -> Result<Transactions, JournalError> {
+        let transactions = Transactions::new(journal.clone(), 1);
+        if !found.take::<bool>(IN_USE)?.is_empty() {
+            transactions.set_in_use();
+        }
+        transactions.load(0, journal, found).map(|()| transactions)
+    }
+
+    pub(crate) fn configure(&self, config: TransactionsConfig) {
+        *lock(&self.config) = config;
+    }
+
+    pub(crate) fn config(&self) -> TransactionsConfig {
+        *lock(&self.config)
+    }
+
+    /// Whether any partition may have transactions.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.is_in_use.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_in_use(&self) {
+        self.is_in_use.store(true, Ordering::Release);
+    }
+
+    pub(super) async fn start_using(&self) -> Result<(), JournalError> {
+        if !self.is_in_use() {
+            self.metadata.write(vec![Change::put(IN_USE, &true)]).await?;
+            self.set_in_use();
+        }
+        Ok(())
+    }
+
+    /// Takes over the ids of a partition, unless its leadership has ended meanwhile.
+    pub(crate) fn load(&self, index: usize, journal: Journal, found: &mut Found) -> Result<(), JournalError> {
+        let (entries, is_unloaded, usage) = (Mutex::default(), false.into(), self.usage.clone());
+        let partition = Partition { journal, entries, is_unloaded, usage };
+        for (id, record) in found.take::<Record>(KEYS)? {
+            drop(partition.find_or_add(&id).set(Some(record)));
+        }
+        let mut partitions = lock(&self.partitions);
+        if !partition.journal.has_ended() {
+            partitions[index] = Ok(Arc::new(partition));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn unload(&self, index: usize, will_load: bool) {
+        let error =
+            if will_load { ResponseError::CoordinatorLoadInProgress } else { ResponseError::NotCoordinator };
+        if let Ok(partition) = std::mem::replace(&mut lock(&self.partitions)[index], Err(error)) {
+            partition.is_unloaded.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends the tasks that write markers. The next start repeats their work.
+    pub(crate) fn close(&self) {
+        (0..self.partitions().len()).for_each(|index| self.unload(index, false));
+    }
+
+    pub(super) fn partitions(&self) -> Vec<Result<Arc<Partition>, ResponseError>> {
+        lock(&self.partitions).clone()
+    }
+
+    /// The partition of an id, if this broker coordinates it.
+    pub(super) fn partition(&self, id: &str) -> Result<Arc<Partition>, ResponseError> {
+        let partitions = lock(&self.partitions);
+        let partition = partitions[partition_of(id) % partitions.len()].clone()?;
+        if partition.journal.is_deposed() { Err(ResponseError::NotCoordinator) } else { Ok(partition) }
+    }
+}
+
+impl Partition {
+    pub(super) fn is_unloaded(&self) -> bool {
+        self.is_unloaded.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn stamp(&self, number: u64) -> Stamp {
+        Stamp { coordinator_epoch: self.journal.epoch(), number }
+    }
+
+    pub(super) fn entries(&self) -> Vec<Arc<Entry>> {
+        lock(&self.entries).values().cloned().collect()
+    }
+
+    pub(super) fn find(&self, id: &str) -> Option<Arc<Entry>> {
+        lock(&self.entries).get(id).cloned()
+    }
+
+    pub(super) fn find_or_add(&self, id: &str) -> Arc<Entry> {
+        let new = |id: &Arc<str>| {
+            let state = Mutex::new(Current { number: next_number(), ..Current::default() });
+            Arc::new(Entry { id: id.clone(), turn: Arc::default(), state, usage: self.usage.clone() })
+        };
+        lock(&self.entries).entry(id.into()).or_insert_with_key(new).clone()
+    }
+
+    /// Stores an id's record, or deletes the id. The caller has the entry's turn.
+    pub(super) async fn write(&self, entry: &Entry, record: Option<Record>) -> Result<(), JournalError> {
+        let key = format!("{KEYS}{}", entry.id);
+        let change = record.as_ref().map_or_else(|| Change::delete(&key), |record| Change::put(&key, record));
+        self.journal.write(vec![change]).await?;
+        if record.is_none() {
+            self.remove(entry);
+        }
+        entry.set(record).is_unsaved = false;
+        Ok(())
+    }
+
+    pub(super) fn remove(&self, entry: &Entry) {
+        entry.lock().is_removed = true;
+        lock(&self.entries).remove(&entry.id);
+    }
+}
+
+impl Entry {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Current> {
+        lock(&self.state)
+    }
+
+    pub(super) fn weight(&self) -> Weight {
+        Weight::of(&self.id, self.lock().record.as_ref())
+    }
+
+    pub(super) fn set(&self, record: Option<Record>) -> MutexGuard<'_, Current> {
+        self.usage.replace(self.weight(), Weight::of(&self.id, record.as_ref()));
+        let mut current = self.lock();
+        current.record = record;
+        current
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.usage.replace(self.weight(), Weight::default());
+    }
+}

@@ -1,0 +1,148 @@
+//! Transactions on a single broker. `tests/clients/transactions.py` has real clients, clusters and faults.
+
+use bytes::Bytes;
+use kafka_protocol::messages::{EndTxnRequest, InitProducerIdRequest, ProducerId, TransactionalId};
+
+use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, produce};
+use crate::records::{append, sending};
+use crate::world::{World, until};
+
+/// A producer that gets a new epoch with each transaction (KIP-890).
+#[derive(Clone)]
+struct Producer {
+    name: TransactionalId,
+    id: i64,
+    epoch: i16,
+    sequence: i32,
+}
+
+impl Producer {
+    async fn start(client: &mut Raw, name: &'static str, timeout_ms: i32) -> Producer {
+        let name = TransactionalId(name.into());
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(name.clone()))
+            .with_transaction_timeout_ms(timeout_ms);
+        let response = client.call(&request, 5).await;
+        assert_eq!(response.error_code, 0);
+        Producer { name, id: response.producer_id.0, epoch: response.producer_epoch, sequence: 0 }
+    }
+
+    fn batch(&self) -> Bytes {
+        let mut batch = batch(&[b"value"]).to_vec();
+        batch[22] = 16; // transactional
+        batch[43..51].copy_from_slice(&self.id.to_be_bytes());
+        batch[51..53].copy_from_slice(&self.epoch.to_be_bytes());
+        batch[53..57].copy_from_slice(&self.sequence.to_be_bytes());
+        let crc = crc32c::crc32c(&batch[21..]);
+        batch[17..21].copy_from_slice(&crc.to_be_bytes());
+        batch.into()
+    }
+
+    /// The error code and the offset of a record for partition 0.
+    async fn write(&mut self, client: &mut Raw, version: i16) -> (i16, i64) {
+        let request = sending(self.batch(), 0).with_transactional_id(Some(self.name.clone()));
+        let placed = append(client, &request, version).await;
+        self.sequence += i32::from(placed.0 == 0);
+        placed
+    }
+
+    async fn end(&mut self, client: &mut Raw, commit: bool) -> i16 {
+        let request = EndTxnRequest::default()
+            .with_transactional_id(self.name.clone())
+            .with_producer_id(ProducerId(self.id))
+            .with_producer_epoch(self.epoch)
+            .with_committed(commit);
+        let response = client.call(&request, 5).await;
+        if response.error_code == 0 {
+            (self.id, self.epoch, self.sequence) = (response.producer_id.0, response.producer_epoch, 0);
+        }
+        response.error_code
+    }
+}
+
+/// What a `read_committed` fetch returns: the last stable offset, whether it has records, and the producers
+/// of the aborted transactions.
+async fn read(client: &mut Raw, from: i64, bytes_max: i32) -> (i64, bool, Vec<i64>) {
+    let request = fetch(from, bytes_max).with_isolation_level(1).with_max_wait_ms(0);
+    let part = client.call(&request, FETCH).await.responses.remove(0).partitions.remove(0);
+    assert_eq!(part.error_code, 0);
+    let aborted = part.aborted_transactions.into_iter().flatten().map(|it| it.producer_id.0);
+    (part.last_stable_offset, !part.records.unwrap().is_empty(), aborted.collect())
+}
+
+async fn await_stable(client: &mut Raw, offset: i64) {
+    until("the markers are written", async || read(client, 0, 1).await.0 == offset).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_transaction_holds_back_later_records_also_after_a_restart() {
+    let mut world = World::start().await;
+    let mut client = world.client().await;
+    let mut producer = Producer::start(&mut client, "a", 600_000).await;
+    assert_eq!(producer.write(&mut client, 12).await, (0, 0));
+    assert_eq!(append(&mut client, &produce(b"plain"), PRODUCE).await, (0, 1));
+    assert_eq!(read(&mut client, 0, 1 << 20).await, (0, false, vec![]));
+    world = world.restart().await;
+    client = world.client().await;
+    assert_eq!(read(&mut client, 0, 1 << 20).await, (0, false, vec![]));
+    assert_eq!(producer.write(&mut client, 12).await, (0, 2));
+    assert_eq!(producer.end(&mut client, true).await, 0);
+    await_stable(&mut client, 4).await;
+    assert_eq!(read(&mut client, 0, 1 << 20).await, (4, true, vec![]));
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outcomes_that_memory_has_dropped_are_found_in_the_log() {
+    // More aborts than a partition remembers.
+    const TRANSACTIONS: i64 = 450;
+    let commits = |number: i64| number % 3 == 0;
+    let mut world = World::start().await;
+    let mut client = world.client().await;
+    let mut producer = Producer::start(&mut client, "a", 600_000).await;
+    for number in 0..TRANSACTIONS {
+        assert_eq!(producer.write(&mut client, 12).await, (0, 2 * number));
+        assert_eq!(producer.end(&mut client, commits(number)).await, 0);
+    }
+    await_stable(&mut client, 2 * TRANSACTIONS).await;
+    for _ in 0..2 {
+        for number in 0..TRANSACTIONS {
+            // One batch, without its marker.
+            let aborted = read(&mut client, 2 * number, 1).await.2;
+            assert_eq!(aborted, Vec::from_iter((!commits(number)).then_some(producer.id)), "{number}");
+        }
+        world = world.restart().await;
+        client = world.client().await;
+    }
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_write_opens_no_transaction() {
+    let world = World::start().await;
+    let mut client = world.client().await;
+    let mut producer = Producer::start(&mut client, "a", 600_000).await;
+    assert_eq!(producer.write(&mut client, 9).await, (48, -1), "an older client has to add the partition");
+    assert_eq!(producer.write(&mut client, 12).await, (0, 0));
+    let mut late = producer.clone();
+    assert_eq!(producer.end(&mut client, false).await, 0);
+    await_stable(&mut client, 2).await;
+    assert_eq!(late.write(&mut client, 12).await, (47, -1));
+    assert_eq!(read(&mut client, 0, 1 << 20).await, (2, true, vec![producer.id]));
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_and_a_timeout_each_abort_the_transaction_and_fence_its_producer() {
+    let world = World::start().await;
+    let mut client = world.client().await;
+    let mut first = Producer::start(&mut client, "a", 600_000).await;
+    assert_eq!(first.write(&mut client, 12).await, (0, 0));
+    let mut second = Producer::start(&mut client, "a", 500).await;
+    assert_eq!(first.end(&mut client, true).await, 90);
+    assert_eq!(second.write(&mut client, 12).await, (0, 2));
+    await_stable(&mut client, 4).await;
+    assert_ne!(second.end(&mut client, true).await, 0);
+    assert_eq!(read(&mut client, 0, 1 << 20).await, (4, true, vec![first.id; 2]));
+    world.end().await;
+}

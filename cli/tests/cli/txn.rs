@@ -1,0 +1,94 @@
+//! `thalweg txn`, and the bounds on transactions.
+
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, TopicName, TransactionalId};
+use kafka_protocol::protocol::Request;
+use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
+use serde_json::json;
+use thalweg_broker::client::{Connection, Settings};
+
+use crate::served::Served;
+
+const POLICY_VIOLATION: i16 = 44;
+
+fn call<R: Request>(broker: &Served, request: &R) -> R::Response {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        Connection::open(&broker.address, &Settings::default()).await.unwrap().call(request).await.unwrap()
+    })
+}
+
+/// Starts a producer, which writes to partition 1 of `orders`. Returns the first error code.
+fn begin(broker: &Served, id: &'static str) -> i16 {
+    let id = Some(TransactionalId(id.into()));
+    let request = InitProducerIdRequest::default().with_transactional_id(id.clone());
+    let producer = call(broker, &request.with_transaction_timeout_ms(600_000));
+    if producer.error_code != 0 {
+        return producer.error_code;
+    }
+    let record = Record {
+        transactional: true,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id: producer.producer_id.0,
+        producer_epoch: producer.producer_epoch,
+        timestamp_type: TimestampType::Creation,
+        offset: 0,
+        sequence: 0,
+        timestamp: thalweg_broker::topics::now_ms(),
+        key: None,
+        value: None,
+        headers: Default::default(),
+    };
+    let (mut batch, options) =
+        (Vec::new(), RecordEncodeOptions { version: 2, compression: Compression::None });
+    RecordBatchEncoder::encode(&mut batch, [&record], &options).unwrap();
+    let part = PartitionProduceData::default().with_index(1).with_records(Some(batch.into()));
+    let topic =
+        TopicProduceData::default().with_name(TopicName("orders".into())).with_partition_data(vec![part]);
+    let request = ProduceRequest::default().with_transactional_id(id).with_acks(-1).with_timeout_ms(60_000);
+    call(broker, &request.with_topic_data(vec![topic])).responses[0].partition_responses[0].error_code
+}
+
+#[test]
+fn a_transaction_is_listed_described_and_aborted() {
+    let broker = Served::new("");
+    broker.run("topic create orders --partitions 2").quiet();
+    assert!(broker.run("txn list").succeeds().is_empty());
+    assert_eq!(begin(&broker, "pay\x1b[2J"), 0);
+    let id = "pay\x1b[2J";
+    assert_eq!(broker.run("txn list --open --json").json()[0]["transactional_id"], id);
+    assert!(broker.run("txn list --older-than 1h").succeeds().is_empty());
+    let described = broker.run(&format!("txn describe {id} --json")).json().remove(0);
+    assert_eq!((&described["state"], &described["partitions"]), (&json!("Ongoing"), &json!({"orders": [1]})));
+    let open = broker.run("txn describe --topic orders --json").json().remove(0);
+    assert_eq!(
+        [&open["partition"], &open["start_offset"], &open["transactional_id"]],
+        [&json!(1), &json!(0), &json!(id)]
+    );
+    for command in ["txn list", &format!("txn describe {id}"), "txn describe --topic orders"] {
+        let text = broker.run(command).quiet().to_owned();
+        assert!(text.contains("pay") && !text.contains('\x1b'), "{text:?}");
+    }
+
+    let in_partition = "txn abort --yes --topic orders --partition 1 --start-offset";
+    broker.run(&format!("{in_partition} 0")).fails(1, &["abort it by that id"]);
+    broker.run(&format!("{in_partition} 5")).fails(1, &["no open transaction starts at offset 5"]);
+    broker.run(&format!("txn abort {id}")).fails(1, &["--yes"]);
+    broker.run("txn abort other --yes").fails(1, &["\"other\"", "thalweg txn list"]);
+    assert_eq!(broker.run(&format!("txn abort {id} --yes --json")).json()[0]["aborted"], true);
+    assert!(broker.run("txn describe --topic orders").succeeds().is_empty());
+    broker.run(&format!("txn abort {id} --yes")).fails(1, &["no transaction to abort"]);
+}
+
+#[test]
+fn the_bounds_refuse_new_ids_and_transactions_until_there_is_room() {
+    let broker = Served::new("transactions.ids_max = 2\ntransactions.open_max = 1");
+    broker.run("topic create orders --partitions 2").quiet();
+    assert_eq!(["a", "b", "c"].map(|id| begin(&broker, id)), [0, POLICY_VIOLATION, POLICY_VIOLATION]);
+    let ids = broker.run("txn list --json").json().into_iter().map(|it| it["transactional_id"].clone());
+    assert_eq!(Vec::from_iter(ids), ["a", "b"]);
+    broker.run("txn abort a --yes").quiet();
+    assert_eq!(begin(&broker, "b"), 0);
+}
