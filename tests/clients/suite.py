@@ -12,6 +12,7 @@ import time
 from functools import partial
 
 from stored import CODECS, codec_at
+from suite_transactions import TRANSACTION_FEATURES
 from wire import serves_without_login, start_offset
 
 #: Longest that a driver may take for one command, seconds: a member that is lost is missed after 6.
@@ -323,6 +324,7 @@ FEATURES = {
     "describe and alter configs": settings,
     "add partitions": add_partitions,
     "delete and re-create": delete_and_make_again,
+    **TRANSACTION_FEATURES,
     "group: rebalance, lost member": group_shares_and_survives,
     "group: subscribe by pattern": subscribe_by_pattern,
     "group: static member": static_member_comes_back,

@@ -17,7 +17,7 @@ from driver import filled, found, headers, python_login, serve
 class Aiokafka:
     def __init__(self, broker):
         self.common = {"bootstrap_servers": broker, **python_login()}
-        self.member = self.connected = None
+        self.member = self.connected = self.transactional = None
 
     async def admin(self):
         if self.connected is None:
@@ -69,8 +69,28 @@ class Aiokafka:
         await producer.stop()
         return [place.offset if place else -1 for place in done]
 
-    async def consume(self, topic, start, count, partition=0):
-        consumer = AIOKafkaConsumer(**self.common, enable_auto_commit=False)
+    async def init(self, name, timeout_ms):
+        if self.transactional:
+            await self.transactional.stop()
+        self.transactional = AIOKafkaProducer(**self.common, transactional_id=name,
+                                              transaction_timeout_ms=timeout_ms)
+        await self.transactional.start()
+
+    async def begin(self):
+        await self.transactional.begin_transaction()
+
+    async def send(self, topic, records):
+        for record in records:
+            await self.transactional.send_and_wait(topic, filled(record["value"]), None, record["partition"])
+
+    async def send_offsets(self, group, topic, offset):
+        await self.transactional.send_offsets_to_transaction({TopicPartition(topic, 0): offset}, group)
+
+    async def end(self, commit):
+        await (self.transactional.commit_transaction if commit else self.transactional.abort_transaction)()
+
+    async def consume(self, topic, start, count, partition=0, isolation="read_uncommitted", linger=0):
+        consumer = AIOKafkaConsumer(**self.common, enable_auto_commit=False, isolation_level=isolation)
         await consumer.start()
         where = TopicPartition(topic, partition)
         consumer.assign([where])
@@ -80,7 +100,7 @@ class Aiokafka:
             await consumer.seek_to_beginning(where)
         else:
             consumer.seek(where, start)
-        records = await take(consumer, count, 30)
+        records = await take(consumer, count, 30) + await take(consumer, 1, linger)
         await consumer.stop()
         return records
 

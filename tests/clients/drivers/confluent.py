@@ -67,9 +67,39 @@ class Confluent:
             raise RuntimeError(f"{left} not delivered, errors {errors[:3]}")
         return offsets
 
-    def consume(self, topic, start, count, partition=0):
+    def init(self, name, timeout_ms):
+        settings = {"transactional.id": name, "transaction.timeout.ms": timeout_ms}
+        self.transactional = Producer({**self.common, **settings})
+        self.transactional.init_transactions(60)
+
+    def begin(self):
+        self.transactional.begin_transaction()
+
+    def send(self, topic, records):
+        errors = []
+        self.transactional.list_topics(topic, 30)  # or it looks for the topic only a second later
+        for record in records:
+            self.transactional.produce(topic, filled(record["value"]), partition=record["partition"],
+                                       on_delivery=lambda error, _: error and errors.append(str(error)))
+        left = self.transactional.flush(60)
+        if errors or left:
+            raise RuntimeError(f"{left} not delivered, errors {errors[:3]}")
+
+    def send_offsets(self, group, topic, offset):
+        offsets = [TopicPartition(topic, 0, offset)]
+        self.transactional.send_offsets_to_transaction(offsets, self.member.consumer_group_metadata(), 60)
+
+    def end(self, commit):
+        (self.transactional.commit_transaction if commit else self.transactional.abort_transaction)(60)
+
+    def committed(self, group, topic):
+        """Waits for the outcome of offsets that are in a transaction."""
+        with Consumer({**self.common, "group.id": group, "isolation.level": "read_committed"}) as consumer:
+            return consumer.committed([TopicPartition(topic, 0)], 60)[0].offset
+
+    def consume(self, topic, start, count, partition=0, isolation="read_committed", linger=0):
         consumer = Consumer({**self.common, "group.id": "alone", "enable.auto.commit": False,
-                             "message.max.bytes": 2_000_000})
+                             "message.max.bytes": 2_000_000, "isolation.level": isolation})
         where = TopicPartition(topic, partition)
         if isinstance(start, dict):
             where.offset = start["time"]
@@ -77,7 +107,7 @@ class Confluent:
         else:
             where.offset = OFFSET_BEGINNING if start == "earliest" else start
         consumer.assign([where])
-        records = take(consumer, count, 30)
+        records = take(consumer, count, 30) + take(consumer, 1, linger)
         consumer.close()
         return records
 

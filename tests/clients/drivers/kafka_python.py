@@ -8,14 +8,14 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
 from driver import filled, found, headers, python_login, serve
-from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
+from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType
 
 
 class KafkaPython:
     def __init__(self, broker):
         self.common = {"bootstrap_servers": broker, **python_login()}
-        self.member = self.connected = None
+        self.member = self.connected = self.transactional = None
         self.poller, self.in_command = None, threading.Event()
 
     @property
@@ -63,8 +63,30 @@ class KafkaPython:
         producer.close()
         return offsets
 
-    def consume(self, topic, start, count, partition=0):
-        consumer = KafkaConsumer(**self.common, enable_auto_commit=False)
+    def init(self, name, timeout_ms):
+        if self.transactional:
+            self.transactional.close(1)
+        self.transactional = KafkaProducer(**self.common, transactional_id=name,
+                                           transaction_timeout_ms=timeout_ms)
+        self.transactional.init_transactions()
+
+    def begin(self):
+        self.transactional.begin_transaction()
+
+    def send(self, topic, records):
+        for record in records:
+            self.transactional.send(topic, filled(record["value"]), partition=record["partition"]).get(60)
+
+    def send_offsets(self, group, topic, offset):
+        self.stop_polling()
+        offsets = {TopicPartition(topic, 0): OffsetAndMetadata(offset, "", -1)}
+        self.transactional.send_offsets_to_transaction(offsets, self.member.group_metadata())
+
+    def end(self, commit):
+        (self.transactional.commit_transaction if commit else self.transactional.abort_transaction)()
+
+    def consume(self, topic, start, count, partition=0, isolation="read_uncommitted", linger=0):
+        consumer = KafkaConsumer(**self.common, enable_auto_commit=False, isolation_level=isolation)
         where = TopicPartition(topic, partition)
         consumer.assign([where])
         if isinstance(start, dict):
@@ -73,7 +95,7 @@ class KafkaPython:
             consumer.seek_to_beginning(where)
         else:
             consumer.seek(where, start)
-        records = take(consumer, count, 30)
+        records = take(consumer, count, 30) + take(consumer, 1, linger)
         consumer.close()
         return records
 

@@ -88,10 +88,34 @@ await serve({
     return acks === "0" ? [] : messages.map((_, number) => Number(sent[0].baseOffset) + number);
   },
 
-  async consume({ topic, start, count, partition = 0 }) {
+  async init({ name, timeout_ms }) {
+    await this.transactional?.disconnect();
+    this.transactional = kafka.producer({ transactionalId: name, transactionTimeout: timeout_ms,
+      idempotent: true, maxInFlightRequests: 1 });
+    await this.transactional.connect();
+  },
+
+  async begin() {
+    this.transaction = await this.transactional.transaction();
+  },
+
+  async send({ topic, records }) {
+    await this.transaction.send({ topic, messages: records });
+  },
+
+  send_offsets({ group, topic, offset }) {
+    const topics = [{ topic, partitions: [{ partition: 0, offset: String(offset) }] }];
+    return this.transaction.sendOffsets({ consumerGroupId: group, topics });
+  },
+
+  end({ commit }) {
+    return commit ? this.transaction.commit() : this.transaction.abort();
+  },
+
+  async consume({ topic, start, count, partition = 0, isolation, linger = 0 }) {
     const offset = await startOf(topic, partition, start);
     const consumer = kafka.consumer({ groupId: `alone-${process.pid}-${Date.now()}`,
-      maxWaitTimeInMs: 100 });
+      maxWaitTimeInMs: 100, readUncommitted: isolation === "read_uncommitted" });
     const inbox = new Inbox();
     await consumer.connect();
     await consumer.subscribe({ topics: [topic], fromBeginning: true });
@@ -101,7 +125,7 @@ await serve({
       if (record.partition === partition && record.offset >= offset) inbox.records.push(record);
     } });
     consumer.seek({ topic, partition, offset: String(offset) });
-    const records = await inbox.take(count, 30);
+    const records = [...await inbox.take(count, 30), ...await inbox.take(1, linger)];
     await consumer.disconnect();
     return records;
   },

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+import zlib
 from itertools import groupby
 from pathlib import Path
 
@@ -51,10 +52,44 @@ class Kcat:
             where = ["-t", topic, "-p", str(partition)]
             self.run("-P", "-Z", *where, *settings, *options, given=b"".join(lines))
 
-    def consume(self, topic, start, count, partition=0):
+    def init(self, name, timeout_ms):
+        self.transactional = ["-X", f"transactional.id={name}", "-X", f"transaction.timeout.ms={timeout_ms}"]
+
+    def begin(self):
+        """A transaction is one run of kcat, which starts with the first record."""
+        self.writer = None
+
+    def send(self, topic, records):
+        """It has one partition for a whole run, or else chooses by the key's CRC-32."""
+        if not self.writer:
+            command = [*self.command, *self.transactional, "-P", "-t", topic, "-K", KEY_END]
+            self.writer = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], bufsize=0,
+                                           stdin=subprocess.PIPE, stderr=subprocess.PIPE)
+        count = len(json.loads(self.run("-L", "-J", "-t", topic))["topics"][0]["partitions"])
+        keys = {zlib.crc32(key) % count: key for key in (b"%d" % number for number in range(100))}
+        lines = [keys[it["partition"]] + KEY_END.encode() + filled(it["value"]) + b"\n" for it in records]
+        # It reads its input in blocks, and skips empty lines.
+        self.writer.stdin.write(b"".join(lines) + b"\n" * 2048)
+
+    def send_offsets(self, group, topic, offset):
+        raise Unsupported("it either consumes or produces")
+
+    def end(self, commit):
+        """It commits at the end of its input, unless it has had a signal."""
+        if not commit:
+            self.writer.terminate()
+        _, told = self.writer.communicate(timeout=60)
+        if self.writer.returncode if commit else b"Aborting transaction" not in told:
+            raise RuntimeError(told.decode()[-500:])
+
+    def consume(self, topic, start, count, partition=0, isolation="read_committed", linger=0):
         offset = f"s@{start['time']}" if isinstance(start, dict) else str(start)
         offset = "beginning" if start == "earliest" else offset
-        lines = self.run("-C", "-J", "-q", "-t", topic, "-p", str(partition), "-o", offset, "-c", str(count))
+        options = ["-C", "-J", "-q", "-t", topic, "-p", str(partition), "-o", offset]
+        options += ["-X", f"isolation.level={isolation}"]
+        lines = self.run(*options, "-c", str(count))
+        if linger:  # it can't wait for a time, but it can read to the end
+            lines = self.run(*options, "-e")
         return [found(line) for line in lines.splitlines()]
 
     def join(self, group, topic, instance=None, start="earliest", pattern=False):

@@ -69,13 +69,46 @@ await serve({
     return acks === "0" ? [] : messages.map((_, number) => Number(offsets[0].offset) + number);
   },
 
-  async consume({ topic, start, count, partition = 0 }) {
+  async init({ name, timeout_ms }) {
+    await this.transactional?.close();
+    // By default it claims to be producer 0 in epoch 0, which a known transactional id answers with fencing.
+    this.transactional = new Producer({ ...common, idempotent: true, transactionalId: name,
+      timeout: timeout_ms, producerId: -1n, producerEpoch: -1 });
+  },
+
+  async begin() {
+    this.transaction = await this.transactional.beginTransaction();
+  },
+
+  async send({ topic, records }) {
+    const messages = records.map(({ value, partition }) => ({ topic, partition, value: filled(value) }));
+    await this.transaction.send({ messages });
+  },
+
+  async send_offsets({ topic, offset }) {
+    const { groupId, memberId, generationId, coordinatorId } = this.member;
+    const metadata = { consumer: { groupId, memberId, generationId, coordinatorId } };
+    await this.transaction.addConsumer(this.member);
+    await this.transaction.addOffset({ topic, partition: 0, offset: BigInt(offset - 1), metadata });
+  },
+
+  async end({ commit }) {
+    try {
+      await (commit ? this.transaction.commit() : this.transaction.abort());
+    } catch (error) {
+      throw new Error(`${error.message} ${error.findBy?.("code", "PLT_KFK_PROTOCOL")?.apiId}`);
+    }
+  },
+
+  async consume({ topic, start, count, partition = 0, isolation, linger = 0 }) {
+    const isolationLevel = isolation === "read_uncommitted" ? 0 : 1;
     const offsets = [{ topic, partition, offset: await startOf(topic, partition, start) }];
-    const consumer = new Consumer({ ...common, groupId: `alone-${process.pid}-${Date.now()}` });
+    const consumer = new Consumer({ ...common, groupId: `alone-${process.pid}-${Date.now()}`,
+      isolationLevel });
     const stream = await consumer.consume({ topics: [topic], mode: "manual", offsets, ...reading });
     const inbox = new Inbox();
     stream.on("data", (record) => { if (record.partition === partition) inbox.records.push(found(record)); });
-    const records = await inbox.take(count, 30);
+    const records = [...await inbox.take(count, 30), ...await inbox.take(1, linger)];
     await stream.close();
     await consumer.close();
     return records;

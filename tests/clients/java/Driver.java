@@ -21,6 +21,7 @@ import org.apache.kafka.common.utils.AppInfoParser;
 public final class Driver {
     private final Map<String, Object> common = new HashMap<>();
     private final Admin admin;
+    private final Transactions transactions = new Transactions();
     private Reader member;
 
     private Driver(String broker) {
@@ -68,6 +69,14 @@ public final class Driver {
             case "join": join(topic, command); return null;
             case "commit": member.consumer.commitSync(member.next); return null;
             case "leave": member.consumer.close(); return null;
+            case "init": transactions.init(common, command); return null;
+            case "begin": transactions.begin(); return null;
+            case "send": transactions.send(topic, command.get("records")); return null;
+            case "send_offsets":
+                long offset = command.get("offset").asLong();
+                transactions.sendOffsets(topic, offset, member.consumer.groupMetadata());
+                return null;
+            case "end": transactions.end(command.get("commit").asBoolean()); return null;
             default: return administer(name, topic, command);
         }
     }
@@ -135,7 +144,9 @@ public final class Driver {
     }
 
     private List<Object> consume(String topic, JsonNode command) {
-        var reader = new Reader(common);
+        var settings = new HashMap<>(common);
+        settings.put("isolation.level", command.path("isolation").asText("read_uncommitted"));
+        var reader = new Reader(settings);
         try (var consumer = reader.consumer) {
             var partition = new TopicPartition(topic, command.path("partition").asInt(0));
             JsonNode start = command.path("start");
@@ -148,7 +159,11 @@ public final class Driver {
             } else {
                 consumer.seekToBeginning(List.of(partition));
             }
-            return reader.take(command.path("count").asInt(), 30);
+            var records = reader.take(command.path("count").asInt(), 30);
+            if (command.has("linger")) {
+                records.addAll(reader.take(1, command.get("linger").asDouble()));
+            }
+            return records;
         }
     }
 

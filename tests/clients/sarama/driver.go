@@ -52,6 +52,8 @@ func (d *driver) run(c command) (done interface{}, err error) {
         return d.produce(c)
     case "consume":
         return d.consume(c)
+    case "init":
+        return nil, unsupported("it has no transactional producer")
     case "join":
         d.member, err = join(d.brokers, c)
         return nil, err
@@ -179,7 +181,11 @@ func (d *driver) consume(c command) (done interface{}, err error) {
             return nil, err
         }
     }
-    consumer, err := sarama.NewConsumer(d.brokers, newConfig())
+    config := newConfig()
+    if c.Isolation == "read_committed" {
+        config.Consumer.IsolationLevel = sarama.ReadCommitted
+    }
+    consumer, err := sarama.NewConsumer(d.brokers, config)
     if err != nil {
         return nil, err
     }
@@ -189,7 +195,11 @@ func (d *driver) consume(c command) (done interface{}, err error) {
         return nil, err
     }
     defer partition.Close()
-    return take(partition.Messages(), c.Count, 30), nil
+    records := take(partition.Messages(), c.Count, 30)
+    if c.Linger > 0 {
+        records = append(records, take(partition.Messages(), 1, c.Linger)...)
+    }
+    return records, nil
 }
 
 // take returns count records, or those that arrived in time.

@@ -30,6 +30,8 @@ type command struct {
     Count                                         int
     Seconds                                       float64
     Idempotent, Pattern                           bool
+    Isolation                                     string
+    Linger                                        float64
     Config                                        map[string]*string
     Records                                       []record
     // "earliest", "latest", an offset, or {"time": ms}.

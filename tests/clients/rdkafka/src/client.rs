@@ -14,6 +14,7 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 
 use crate::Answer;
+use crate::transactions::Transactions;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -21,6 +22,7 @@ pub struct Client {
     common: ClientConfig,
     admin: AdminClient<DefaultClientContext>,
     member: Option<BaseConsumer>,
+    transactions: Transactions,
 }
 
 impl Client {
@@ -32,7 +34,7 @@ impl Client {
             common.set("sasl.username", env::var("CERTIFY_USER")?);
             common.set("sasl.password", env::var("CERTIFY_PASSWORD")?);
         }
-        Ok(Client { admin: common.create()?, common, member: None })
+        Ok(Client { admin: common.create()?, common, member: None, transactions: Transactions::default() })
     }
 
     /// Does one command; `do` names it.
@@ -48,6 +50,10 @@ impl Client {
                 Ok(metadata.topics().iter().map(|topic| topic.name()).collect())
             }
             "produce" => self.produce(topic, command).await,
+            "init" => self.transactions.init(&self.common, command),
+            "begin" | "send" | "send_offsets" | "end" => {
+                self.transactions.run(name, command, self.member.as_ref()).await
+            }
             "consume" => self.consume(topic, command),
             "join" => self.join(topic, command),
             "leave" => Ok(json!(self.member.take().is_some())),
@@ -124,8 +130,11 @@ impl Client {
     }
 
     fn consume(&self, topic: &str, command: &Value) -> Answer {
-        let consumer: BaseConsumer =
-            self.common.clone().set("group.id", "alone").set("enable.auto.commit", "false").create()?;
+        let consumer: BaseConsumer = (self.common.clone())
+            .set("group.id", "alone")
+            .set("enable.auto.commit", "false")
+            .set("isolation.level", command["isolation"].as_str().unwrap_or("read_committed"))
+            .create()?;
         let partition = i32::try_from(command["partition"].as_i64().unwrap_or(0))?;
         let start = &command["start"];
         let mut places = TopicPartitionList::new();
@@ -137,7 +146,12 @@ impl Client {
             places.add_partition_offset(topic, partition, offset)?;
         }
         consumer.assign(&places)?;
-        take(&consumer, command, PATIENCE)
+        let mut records = take(&consumer, command, PATIENCE)?;
+        if let (Some(seconds), Some(records)) = (command["linger"].as_f64(), records.as_array_mut()) {
+            let surplus = take(&consumer, &json!({ "count": 1 }), Duration::from_secs_f64(seconds))?;
+            records.extend(surplus.as_array().into_iter().flatten().cloned());
+        }
+        Ok(records)
     }
 
     fn join(&mut self, topic: &str, command: &Value) -> Answer {

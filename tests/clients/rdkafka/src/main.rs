@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod client;
+mod transactions;
 
 use std::error::Error;
 use std::io::{self, BufRead, Write};
