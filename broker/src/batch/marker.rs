@@ -9,19 +9,33 @@ const RECORD_START: [u8; 5] = [32, 0, 0, 0, 8];
 /// The low byte of the type, which follows the version in the key. 0 aborts, and 1 commits.
 const TYPE_AT: usize = HEADER_BYTES + RECORD_START.len() + 3;
 
-/// A marker in Kafka's format (KIP-98).
-pub(crate) fn marker(producer: (i64, i16), is_commit: bool, coordinator_epoch: u32, now_ms: i64) -> Bytes {
+/// The header of a batch of one offset, without its length and checksum.
+fn header(attributes: i16, producer: (i64, i16), now_ms: i64) -> Vec<u8> {
     let mut batch = vec![0; 16]; // base offset, length, leader epoch
     batch.put_u8(2); // magic
     batch.put_u32(0); // checksum
-    batch.put_i16(TRANSACTIONAL | CONTROL);
+    batch.put_i16(attributes);
     batch.put_i32(0); // last offset delta
     batch.put_i64(now_ms);
     batch.put_i64(now_ms);
     batch.put_i64(producer.0);
     batch.put_i16(producer.1);
     batch.put_i32(-1); // sequence
-    batch.put_i32(1); // records
+    batch.put_i32(0); // records
+    batch
+}
+
+/// A batch without records. It moves a consumer past offsets that compaction has removed.
+pub(crate) fn filler() -> Bytes {
+    let mut batch = header(0, (-1, -1), -1);
+    set_contents(&mut batch, 0, -1);
+    seal(&mut batch);
+    batch.into()
+}
+
+/// A marker in Kafka's format (KIP-98).
+pub(crate) fn marker(producer: (i64, i16), is_commit: bool, coordinator_epoch: u32, now_ms: i64) -> Bytes {
+    let mut batch = header(TRANSACTIONAL | CONTROL, producer, now_ms);
     batch.put_slice(&RECORD_START);
     batch.put_slice(&[0, 0, 0, is_commit.into()]);
     batch.put_slice(&[12, 0, 0]); // the value's length and version
@@ -49,6 +63,11 @@ mod tests {
     use thalweg::OpaqueTransaction::{Abort, Commit};
 
     use super::*;
+
+    #[test]
+    fn another_decoder_finds_no_record_in_a_filler() {
+        assert!(RecordBatchDecoder::decode(&mut filler()).unwrap().records.is_empty());
+    }
 
     #[test]
     fn another_decoder_reads_a_marker() {

@@ -10,7 +10,7 @@ mod marker;
 mod records;
 mod validate;
 
-pub(crate) use marker::{marker, transaction_part};
+pub(crate) use marker::{filler, marker, transaction_part};
 pub(crate) use records::find_by_time;
 pub(crate) use validate::{Invalid, Policy, RecordError, Validated, validate};
 

@@ -15,7 +15,7 @@ use thalweg::{FetchError, FetchOptions, Fetched, Offset};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::batch::{Compression, transaction_part};
+use crate::batch::{Compression, filler, transaction_part};
 use crate::metrics::Load;
 use crate::protocol::{AbortedTransactions, FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch};
 use crate::requests::Call;
@@ -80,6 +80,8 @@ struct Place {
     load: Load,
     read_committed: bool,
     aborted: Vec<AbortedTransaction>,
+    /// The last offset of a stable range without batches, which starts at the requested offset.
+    skipped: Option<i64>,
 }
 
 /// The answer to a request of so many bytes, its aborted transactions, and the memory it holds until it is
@@ -312,6 +314,7 @@ impl Place {
             load: Load::default(),
             read_committed,
             aborted: Vec::new(),
+            skipped: None,
         }
     }
 
@@ -380,7 +383,13 @@ impl Place {
         }
         // Taken after the read. Without an open transaction it is the high watermark, which covers the read.
         let end = if self.read_committed { Offset(partition.stable_offset() as u64) } else { fetched.next };
-        self.next = fetched.next.min(end).max(self.next);
+        let next = fetched.next.min(end);
+        let is_first = self.answer.batches.is_empty() && self.bytes_max > 0;
+        let is_gap = self.next < next && fetched.batches.iter().all(|it| it.base_offset() >= end);
+        if self.read_committed && is_first && is_gap {
+            self.skipped = Some(next.0 as i64 - 1);
+        }
+        self.next = next.max(self.next);
         let before = budget.taken;
         // An empty batch stands for records that another replica has compacted.
         for batch in
@@ -403,7 +412,12 @@ impl Place {
         budget.taken - before
     }
 
-    fn finish(self) -> FetchedPartition {
+    fn finish(mut self) -> FetchedPartition {
+        // Compaction keeps the batch before the log's end, but not always that before the last stable offset.
+        if let Some(last) = self.skipped.filter(|_| self.answer.error == 0 && self.answer.batches.is_empty())
+        {
+            self.answer.batches.push(StoredBatch { base_offset: last, leader_epoch: -1, bytes: filler() });
+        }
         let (log_start_offset, last_stable_offset, high_watermark) = match &self.partition {
             Some(partition) => (partition.log_start(), partition.stable_offset(), partition.high_watermark()),
             None => (-1, -1, -1),
