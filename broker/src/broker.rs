@@ -172,6 +172,7 @@ impl Broker {
             transactions,
             cluster,
         } = parts;
+        groups.use_topics(topics.directory());
         let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
         let request_memory = Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS)));
         let answers_bytes = config.limits.answers_bytes_max / 4;

@@ -55,7 +55,8 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
     let url = args.tiering_bucket.as_ref().map(|bucket| store_url(bucket, args.tiering_region.as_deref()));
     settings.set.extend(url.transpose()?.map(|url| format!("store.url={url}")));
-    let Effective { config, topic_defaults, io_policy, cluster, transactions, .. } = load(global, &settings)?;
+    let Effective { config, topic_defaults, io_policy, cluster, consumer_groups, transactions, .. } =
+        load(global, &settings)?;
     if args.stateless {
         ensure!(
             !cluster.enabled,
@@ -86,6 +87,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
             Running::start_with(config, topic_defaults).await?
         };
         running.engine().set_io_policy(io_policy);
+        running.configure_consumer_groups(consumer_groups)?;
         running.configure_transactions(transactions)?;
         say(global, &Ready::of(&running))?;
         let node = running.node().cloned();

@@ -8,6 +8,7 @@ use std::path::Path;
 use serde_json::Value;
 use thalweg::Config;
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
+use thalweg_broker::groups::ConsumerGroupsConfig;
 use thalweg_broker::transactions::TransactionsConfig;
 
 /// A row of a table.
@@ -75,6 +76,8 @@ fn broker(text: &str, engine: &Settings) -> Settings {
     let mut defaults = BTreeMap::new();
     leaves("", &serde_json::to_value(all).expect("it is a tree"), &mut defaults);
     let mut tree = serde_json::to_value(BrokerConfig::default()).expect("it is a tree");
+    tree["consumer_groups"] = serde_json::to_value(ConsumerGroupsConfig::default()).expect("it is a tree");
+    leaves("consumer_groups", &tree["consumer_groups"], &mut defaults);
     tree["transactions"] = serde_json::to_value(TransactionsConfig::default()).expect("it is a tree");
     leaves("transactions", &tree["transactions"], &mut defaults);
     for (key, value) in &mut defaults {
@@ -86,8 +89,10 @@ fn broker(text: &str, engine: &Settings) -> Settings {
     let wrong = |mut tree: Value| {
         let transactions = tree.as_object_mut().and_then(|tree| tree.remove("transactions"));
         let transactions: TransactionsConfig = serde_json::from_value(transactions.unwrap_or_default())?;
+        let groups = tree.as_object_mut().and_then(|tree| tree.remove("consumer_groups"));
+        let groups: ConsumerGroupsConfig = serde_json::from_value(groups.unwrap_or_default())?;
         let config: BrokerConfig = serde_json::from_value(tree)?;
-        Ok(config.validate().and(transactions.validate()).err().map(|error| error.key))
+        Ok(config.validate().and(transactions.validate()).and(groups.validate()).err().map(|error| error.key))
     };
     Settings { rows: rows(text), defaults, tree, wrong }
 }

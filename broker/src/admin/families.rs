@@ -14,6 +14,11 @@ use crate::metrics::{ANSWER_BOUNDS_NS, ApiFigures, Metrics};
 /// Series of one metric at most. Beyond that partitions are added up by topic, and topics by group: a
 /// monitoring system pays for each series, for months.
 const SERIES_MAX: usize = 5000;
+/// The states of each type of consumer group.
+const GROUP_STATES: [(&str, [&str; 4]); 2] = [
+    ("classic", ["Empty", "PreparingRebalance", "CompletingRebalance", "Stable"]),
+    ("consumer", ["Empty", "Assigning", "Reconciling", "Stable"]),
+];
 /// Stands for all of them, where they are added up.
 const ALL: &str = "all";
 
@@ -277,8 +282,14 @@ fn groups(groups: &[GroupFigures]) -> Vec<Family> {
     }
     let members =
         shown().map(|group| (vec![("group", group.name.as_ref().to_owned())], group.members as u64));
+    let states = GROUP_STATES.into_iter().flat_map(|(kind, all)| all.map(|state| (kind, state)));
+    let states = states.map(|(kind, state)| {
+        let count = groups.iter().filter(|group| (group.kind, group.state) == (kind, state)).count();
+        (vec![("type", kind.to_owned()), ("state", state.to_owned())], count as u64)
+    });
     vec![
         gauge("consumer_groups", "Number of consumer groups.", None, one(groups.len() as u64)),
+        gauge("consumer_groups_by_state", "Consumer groups of a type in a state.", None, states),
         gauge("consumer_group_members", "Members of a consumer group.", None, members),
         gauge(
             "consumer_group_lag_records",

@@ -60,6 +60,8 @@ struct TopicRow {
 #[derive(Serialize)]
 struct GroupRow {
     name: String,
+    #[serde(rename = "type")]
+    kind: &'static str,
     state: &'static str,
     members: usize,
     /// None if nothing was committed.
@@ -96,7 +98,12 @@ impl Overview {
 
 /// Whether an error is a step of the protocol, which happens each time a group gets a member.
 fn is_usual(error: ResponseError) -> bool {
-    matches!(error, ResponseError::MemberIdRequired | ResponseError::RebalanceInProgress)
+    matches!(
+        error,
+        ResponseError::MemberIdRequired
+            | ResponseError::RebalanceInProgress
+            | ResponseError::StaleMemberEpoch
+    )
 }
 
 fn stages(shards: &[ShardStats]) -> Vec<(&'static str, Latency)> {
@@ -141,6 +148,7 @@ impl GroupRow {
         let topics = group.lags.iter().take(DETAILS_MAX).map(|(topic, lag)| (topic.to_string(), *lag));
         GroupRow {
             name: group.name.to_string(),
+            kind: group.kind,
             state: group.state,
             members: group.members,
             lag: (!group.lags.is_empty()).then(|| group.lags.iter().map(|(_, lag)| lag).sum()),

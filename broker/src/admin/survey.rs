@@ -59,6 +59,8 @@ pub(super) struct PartitionFigures {
 #[derive(Debug)]
 pub(super) struct GroupFigures {
     pub name: Arc<str>,
+    /// `classic` or `consumer`.
+    pub kind: &'static str,
     pub state: &'static str,
     pub members: usize,
     /// Records between what is committed and the log's end, by topic.
@@ -93,6 +95,7 @@ impl GroupFigures {
         });
         GroupFigures {
             name: group.group.clone(),
+            kind: "classic",
             state: group.state.name(),
             members: group.members.len(),
             lags: lags.collect(),
@@ -175,7 +178,8 @@ fn groups(broker: &Broker) -> Vec<GroupFigures> {
         let topic = broker.topics.topic(topic)?;
         topic.led(index).ok().map(|partition| partition.high_watermark())
     };
-    broker.groups.summaries().iter().map(|group| GroupFigures::of(group, end)).collect()
+    let groups = broker.groups.labelled_summaries().into_iter();
+    groups.map(|(group, kind, state)| GroupFigures { kind, state, ..GroupFigures::of(&group, end) }).collect()
 }
 
 #[cfg(test)]

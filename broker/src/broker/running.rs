@@ -15,6 +15,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::admin::Admin;
 use crate::broker::{Broker, BrokerError, NO_STORE, check_message_size, open_engine};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
+use crate::groups::ConsumerGroupsConfig;
 use crate::history::History;
 use crate::metadata::Journal;
 use crate::producers::PRODUCERS_IN_ALL_MAX;
@@ -148,6 +149,14 @@ impl Running {
     /// [`ConfigError`].
     pub fn configure_transactions(&self, config: TransactionsConfig) -> Result<(), ConfigError> {
         config.validate().map(|()| self.broker.transactions.configure(config))
+    }
+
+    /// Sets the timing of groups that use the consumer protocol.
+    ///
+    /// # Errors
+    /// [`ConfigError`].
+    pub fn configure_consumer_groups(&self, config: ConsumerGroupsConfig) -> Result<(), ConfigError> {
+        config.validate().map(|()| self.broker.groups.configure(config))
     }
 
     /// The node, if the broker is in a cluster.

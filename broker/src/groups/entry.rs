@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-use super::group::{Group, Save, State};
+use super::any_group::AnyGroup;
+use super::consumer::Stored;
+use super::group::{Group, Save};
 use super::memory::{Memory, Share};
 use super::offsets::{Committed, Offsets, TopicPartition};
 use super::pending::Pending;
@@ -20,6 +22,8 @@ pub(super) enum Write {
     Commit(Vec<(TopicPartition, Committed)>, Share),
     /// The group has changed.
     Save(Save),
+    /// A group of the consumer protocol has changed. What is written is decided when the write begins.
+    Members,
     /// Offsets go.
     Forget(Forget),
     /// A producer has sent offsets for these partitions in a transaction.
@@ -51,6 +55,15 @@ pub(super) enum Forget {
 /// A change in the queue, and who waits for it. `true` means durable.
 pub(super) type Queued = (Write, Option<oneshot::Sender<bool>>);
 
+/// How the latest write of a [`Write::Members`] stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MembersWrite {
+    Durable,
+    InFlight,
+    /// It is repeated by the next request that needs it, and not in a loop.
+    Failed,
+}
+
 /// A group's place in the table.
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -61,7 +74,10 @@ pub(super) struct Entry {
 /// What is behind its lock, which is never held while anything is waited for.
 #[derive(Debug)]
 pub(super) struct Kept {
-    pub(super) group: Group,
+    pub(super) group: AnyGroup,
+    /// The keys that the group has in the log as a group of the consumer protocol.
+    pub(super) stored: Stored,
+    pub(super) members_write: MembersWrite,
     /// The durable ones.
     pub(super) offsets: Offsets,
     pub(super) pending: Pending,
@@ -79,7 +95,9 @@ pub(super) struct Kept {
 impl Entry {
     pub(super) fn new(id: Arc<str>, group: Group, memory: &Arc<Memory>, saved: bool) -> Entry {
         let kept = Kept {
-            group,
+            group: AnyGroup::Classic(group),
+            stored: Stored::default(),
+            members_write: MembersWrite::Durable,
             offsets: Offsets::new(memory),
             pending: Pending::default(),
             queue: VecDeque::new(),
@@ -119,6 +137,24 @@ impl Kept {
         }
     }
 
+    /// For a group of the consumer protocol with changes that are not durable yet, waits for them.
+    pub(super) fn flush_members(&mut self) -> Option<oneshot::Receiver<bool>> {
+        let is_behind = self.group.consumer()?.is_unsaved || self.members_write != MembersWrite::Durable;
+        is_behind.then(|| self.write(Write::Members))
+    }
+
+    /// Queues the changes to the group's members, if there are any.
+    pub(super) fn save_changes(&mut self) {
+        if let Some(save) = self.group.take_save() {
+            self.save(save);
+        }
+        let is_queued = || self.queue.iter().any(|(write, _)| matches!(write, Write::Members));
+        let is_unsaved = self.group.consumer().is_some_and(|group| group.is_unsaved);
+        if is_unsaved && self.members_write != MembersWrite::Failed && !is_queued() {
+            self.queue.push_back((Write::Members, None));
+        }
+    }
+
     /// Nobody is in it and nothing is on its way.
     pub(super) fn is_idle(&self) -> bool {
         self.group.is_deserted() && self.queue.is_empty() && !self.writing
@@ -127,7 +163,7 @@ impl Kept {
     /// Whether tools should see it: it has, or had, members or offsets.
     pub(super) fn is_listed(&self) -> bool {
         let fresh = self.group.protocol_type().is_none() && self.offsets.is_empty();
-        self.group.state() != State::Dead && !fresh
+        !self.group.is_dead() && !fresh
     }
 
     /// The changes to be written next, with one write. What goes needs a turn of its own, as it depends on

@@ -1,9 +1,12 @@
-//! Consumer groups: who reads which partitions, and how far he has come. Kafka's classic protocol.
+//! Consumer groups: which member reads which partitions, and the committed offsets.
 //!
-//! `group/` decides, without a clock, a runtime or a disk. [`Groups`] holds all groups: it brings calls and
-//! the time to them, answers, and makes durable what has to be. `requests/` speaks Kafka.
+//! `group/` is the state machine of Kafka's classic protocol, and `consumer/` that of the consumer protocol
+//! (KIP-848). Neither uses a clock, a runtime or a disk. [`Groups`] holds all groups: it passes requests and
+//! the time to them, and stores their changes. `requests/` has the Kafka APIs.
 
 mod alarms;
+mod any_group;
+mod consumer;
 mod coordinator;
 mod entry;
 mod group;
@@ -16,6 +19,8 @@ mod summary;
 mod sweep;
 mod table;
 
+pub use consumer::ConsumerGroupsConfig;
+pub(crate) use consumer::Topics;
 pub(crate) use coordinator::{GROUP_PARTITIONS, partition_of};
 pub use group::State;
 pub(crate) use requests::find_coordinator_among;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use thalweg::AppendError;
 use tracing::error;
 
-use super::entry::{Entry, Forget, Kept, Queued, Write};
-use super::group::{Group, Snapshot, State};
+use super::any_group::AnyGroup;
+use super::consumer::{self, Stored};
+use super::entry::{Entry, Forget, Kept, MembersWrite, Queued, Write};
+use super::group::{Group, Snapshot};
 use super::memory::Halves;
 use super::offsets::{Committed, TopicPartition};
 use super::pending::{self, PENDING};
@@ -40,6 +42,7 @@ pub(super) fn parse_offset_key(key: &str) -> Option<(TopicPartition, &str)> {
 /// The group that a key is about, if any.
 pub(crate) fn group_of_key(key: &str) -> Option<&str> {
     key.strip_prefix(GROUP)
+        .or_else(|| consumer::group_of_key(key))
         .or_else(|| Some(parse_offset_key(key.strip_prefix(OFFSET)?)?.1))
         .or_else(|| Some(pending::parse_key(key.strip_prefix(PENDING)?)?.2))
 }
@@ -65,6 +68,15 @@ pub(super) fn load(
         };
         groups.entry(group.into()).or_insert_with_key(new).clone()
     };
+    for (id, records) in consumer::take_records(found)? {
+        let entry = entry(&id);
+        let mut kept = entry.lock();
+        kept.stored = records.keys();
+        // With a classic record too, a crash has interrupted a conversion, and only that one is complete.
+        if !kept.saved {
+            kept.group = AnyGroup::Consumer(records.restore(config, memory.members.share(), now_ms));
+        }
+    }
     for (key, committed) in found.take::<Committed>(OFFSET)? {
         let Some((partition, group)) = parse_offset_key(&key) else {
             let reason = "expected TOPIC/PARTITION/GROUP after the first /".into();
@@ -90,9 +102,9 @@ pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
     // If it is that of a later load, the entry was unloaded before, and is found dead below.
     let journal = shared.journal(&entry.id).unwrap_or_else(|_| Journal::closed());
     loop {
-        let (mut round, changes) = {
+        let (mut round, mut changes, members) = {
             let mut kept = entry.lock();
-            if kept.group.state() == State::Dead {
+            if kept.group.is_dead() {
                 kept.queue.clear();
             }
             let round = kept.next_round();
@@ -101,13 +113,16 @@ pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
                 return;
             }
             let changes = all_changes(&entry.id, &kept, &round);
-            (round, changes)
+            let members = MemberChanges::of(&entry.id, &mut kept, &round);
+            (round, changes, members)
         };
+        changes.extend(members.iter().flat_map(|it| it.changes.clone()));
         let mut written = write_all(&journal, changes).await;
         if let Err(JournalError::Append(AppendError::BatchTooLarge { .. })) = written {
             // Only a group with its members can be: better without them than not at all.
             round.iter_mut().for_each(|(write, _)| write.forget_members());
-            let changes = all_changes(&entry.id, &entry.lock(), &round);
+            let mut changes = all_changes(&entry.id, &entry.lock(), &round);
+            changes.extend(members.iter().flat_map(|it| it.changes.clone()));
             written = write_all(&journal, changes).await;
         }
         let durable = match written {
@@ -121,14 +136,62 @@ pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
         };
         shared.settle(&entry, |kept, now_ms| {
             for (write, done) in round {
-                if kept.group.state() != State::Dead {
+                if !kept.group.is_dead() {
                     apply(kept, now_ms, write, durable);
                 }
                 if let Some(done) = done {
                     let _ = done.send(durable);
                 }
             }
+            if let Some(members) = members {
+                members.apply(kept, durable);
+            }
         });
+    }
+}
+
+/// The changes to the records of the consumer protocol that end a round.
+struct MemberChanges {
+    changes: Vec<Change>,
+    before: Stored,
+    deletes_classic: bool,
+}
+
+impl MemberChanges {
+    /// They follow the group as it is now, which may have been converted since its changes were queued.
+    fn of(id: &str, kept: &mut Kept, round: &[Queued]) -> Option<MemberChanges> {
+        let has = |is_it: fn(&Write) -> bool| round.iter().any(|(write, _)| is_it(write));
+        let saves = has(|write| matches!(write, Write::Save(_)));
+        let deletes = has(|write| matches!(write, Write::Forget(Forget::Group)));
+        let clears = match kept.group.consumer() {
+            Some(group) => deletes && group.is_empty(),
+            None => deletes || saves,
+        };
+        if !clears && !saves && !has(|write| matches!(write, Write::Members)) {
+            return None;
+        }
+        let before = kept.stored.clone();
+        let (mut changes, deletes_classic) = match clears {
+            true => (kept.stored.clear(id), false),
+            false => (kept.stored.update(id, kept.group.consumer_mut()?), saves || kept.saved),
+        };
+        changes.extend(deletes_classic.then(|| Change::delete(group_key(id))));
+        // An empty write only keeps its requests behind earlier ones, so later requests need not wait for it.
+        if !changes.is_empty() {
+            kept.members_write = MembersWrite::InFlight;
+        }
+        Some(MemberChanges { changes, before, deletes_classic })
+    }
+
+    fn apply(self, kept: &mut Kept, durable: bool) {
+        if durable {
+            kept.members_write = MembersWrite::Durable;
+            kept.saved &= !self.deletes_classic;
+        } else {
+            kept.members_write = MembersWrite::Failed;
+            kept.stored.fail(self.before, kept.group.consumer_mut());
+            kept.saved |= self.deletes_classic;
+        }
     }
 }
 
@@ -160,6 +223,7 @@ fn changes(group: &str, kept: &Kept, write: &Write) -> Vec<Change> {
             commits.iter().map(put).collect()
         }
         Write::Save(save) => vec![Change::put(group_key(group), &save.snapshot)],
+        Write::Members => Vec::new(),
         Write::Pending(producer, partitions) => kept.pending.puts(group, *producer, partitions),
         Write::Marker(marker) => kept.pending.ending(group, marker),
         Write::Forget(forget) => {
@@ -200,7 +264,7 @@ fn apply(kept: &mut Kept, now_ms: u64, write: Write, durable: bool) {
                 kept.offsets.insert(partition, committed);
             }
         }
-        Write::Pending(..) => {}
+        Write::Members | Write::Pending(..) => {}
         Write::Marker(marker) => kept.pending.end(&marker, &mut kept.offsets),
         Write::Forget(forget) => {
             kept.pending.forget(&forget);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kafka_protocol::protocol::StrBytes;
 
+use super::any_group::AnyGroup;
 use super::entry::Kept;
 use super::group::State;
 
@@ -12,9 +13,10 @@ use super::group::State;
 pub struct GroupSummary {
     /// Its name.
     pub group: Arc<str>,
-    /// Where it is.
+    /// Its state. For a group of the consumer protocol, `Assigning` is `PreparingRebalance` and
+    /// `Reconciling` is `CompletingRebalance`.
     pub state: State,
-    /// Number of its generation.
+    /// Its generation, or its group epoch.
     pub generation: i32,
     /// Its members.
     pub members: Vec<MemberSummary>,
@@ -45,11 +47,6 @@ pub struct MemberSummary {
 impl GroupSummary {
     /// None for a group that nobody has really used.
     pub(super) fn of(id: &Arc<str>, kept: &Kept) -> Option<GroupSummary> {
-        let members = kept.group.members().map(|member| MemberSummary {
-            member_id: member.id.clone(),
-            client_id: member.client_id.clone(),
-            client_host: member.client_host.clone(),
-        });
         let offsets = kept.offsets.topics().map(|(topic, partitions)| {
             let offsets = partitions.iter().map(|(partition, committed)| (*partition, committed.offset));
             TopicOffsets { topic: topic.clone(), partitions: offsets.collect() }
@@ -58,8 +55,27 @@ impl GroupSummary {
             group: id.clone(),
             state: kept.group.state(),
             generation: kept.group.generation(),
-            members: members.collect(),
+            members: members(&kept.group),
             offsets: offsets.collect(),
         })
+    }
+}
+
+fn members(group: &AnyGroup) -> Vec<MemberSummary> {
+    let summary = |[member_id, client_id, client_host]: [StrBytes; 3]| MemberSummary {
+        member_id,
+        client_id,
+        client_host,
+    };
+    match group {
+        AnyGroup::Classic(group) => group
+            .members()
+            .map(|it| summary([&it.id, &it.client_id, &it.client_host].map(Clone::clone)))
+            .collect(),
+        AnyGroup::Consumer(group) => {
+            let texts =
+                group.members().map(|it| &it.profile).map(|it| [&it.id, &it.client_id, &it.client_host]);
+            texts.map(|texts| summary(texts.map(|text| StrBytes::from_string(text.clone())))).collect()
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::consumer::Topics;
 use super::entry::{Entry, Forget, Kept, Write};
 use super::group::State;
 use super::table::Shared;
@@ -29,14 +30,14 @@ pub(super) async fn sweep(shared: Arc<Shared>) {
 
 fn sweep_group(shared: &Arc<Shared>, entry: &Arc<Entry>) {
     shared.settle(entry, |kept, now_ms| {
-        if let Some(forget) = outdated(kept, now_ms, shared.config.offsets_retention_ms) {
+        if let Some(forget) = outdated(kept, shared.topics(), now_ms, shared.config.offsets_retention_ms) {
             kept.queue.push_back((Write::Forget(forget), None));
         }
     });
 }
 
 /// What of a group can go; all of it if nothing would be left.
-fn outdated(kept: &Kept, now_ms: u64, retention_ms: u64) -> Option<Forget> {
+fn outdated(kept: &Kept, topics: &dyn Topics, now_ms: u64, retention_ms: u64) -> Option<Forget> {
     if !kept.pending.is_empty() {
         return None;
     }
@@ -46,7 +47,7 @@ fn outdated(kept: &Kept, now_ms: u64, retention_ms: u64) -> Option<Forget> {
         if expired.is_empty() {
             return None;
         }
-        let subscribed = kept.group.reads(kept.offsets.topics().map(|(topic, _)| &**topic));
+        let subscribed = kept.group.reads(topics, kept.offsets.topics().map(|(topic, _)| &**topic));
         expired.retain(|(topic, _)| !subscribed.contains(&**topic));
         return (!expired.is_empty()).then_some(Forget::Partitions(expired));
     }

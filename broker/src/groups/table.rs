@@ -1,17 +1,18 @@
 //! All groups of the broker.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use kafka_protocol::ResponseError;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::alarms::{Alarms, Clock, ring};
+use super::consumer::{ConsumerGroupsConfig, NoTopics, Topics};
 use super::coordinator::Partition;
 use super::entry::{Entry, Forget, Kept, Write};
-use super::group::{Group, State};
+use super::group::Group;
 use super::memory::Halves;
 use super::store::write_queue;
 use super::summary::GroupSummary;
@@ -22,6 +23,8 @@ use crate::producers::Fences;
 
 /// Longest group id, bytes. Kafka has no bound of its own; people's ids have a few dozen.
 const ID_BYTES_MAX: usize = 1024;
+/// Regular expressions that are matched against the topics at the same time.
+const RESOLVERS: usize = 2;
 
 /// All consumer groups. Dropping it ends the tasks that watch the time; what waits for members is dropped.
 #[derive(Debug)]
@@ -33,6 +36,9 @@ pub struct Groups {
 /// What the tasks of groups need too.
 pub(super) struct Shared {
     pub(super) config: GroupsConfig,
+    consumer_config: RwLock<ConsumerGroupsConfig>,
+    topics: OnceLock<Box<dyn Topics>>,
+    pub(super) resolvers: Arc<Semaphore>,
     /// One on a single broker. Its lock is taken before that of the table.
     pub(super) partitions: RwLock<Vec<Partition>>,
     pub(super) clock: Clock,
@@ -64,6 +70,9 @@ impl Groups {
     pub(crate) fn with_partitions(config: GroupsConfig, count: usize) -> Groups {
         let shared = Arc::new(Shared {
             config,
+            consumer_config: RwLock::default(),
+            topics: OnceLock::new(),
+            resolvers: Arc::new(Semaphore::new(RESOLVERS)),
             partitions: RwLock::new(vec![Partition::Elsewhere; count]),
             clock: Clock::new(),
             alarms: Alarms::default(),
@@ -75,6 +84,20 @@ impl Groups {
         tasks.spawn(ring(shared.clone()));
         tasks.spawn(sweep(shared.clone()));
         Groups { shared, _tasks: tasks }
+    }
+
+    /// Gives the groups the topics that they assign. Only the first call counts.
+    pub(crate) fn use_topics(&self, topics: Box<dyn Topics>) {
+        self.shared.topics.get_or_init(|| topics);
+    }
+
+    /// Members follow it from their next heartbeat on.
+    pub(crate) fn configure(&self, config: ConsumerGroupsConfig) {
+        *self.shared.consumer_config.write().unwrap_or_else(PoisonError::into_inner) = config;
+    }
+
+    pub(crate) fn consumer_config(&self) -> ConsumerGroupsConfig {
+        *self.shared.consumer_config.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Drops the committed offsets of a topic that was deleted. To be called when the topic can't be found
@@ -126,13 +149,26 @@ impl Groups {
     /// All groups as monitoring wants to see them, by name.
     #[must_use]
     pub fn summaries(&self) -> Vec<GroupSummary> {
+        self.labelled_summaries().into_iter().map(|(summary, ..)| summary).collect()
+    }
+
+    /// As [`summaries`](Self::summaries), each with its type and its state as ListGroups names them.
+    pub(crate) fn labelled_summaries(&self) -> Vec<(GroupSummary, &'static str, &'static str)> {
         let mut entries = self.shared.all();
         entries.sort_unstable_by(|a, b| a.id.cmp(&b.id));
-        entries.iter().filter_map(|entry| GroupSummary::of(&entry.id, &entry.lock())).collect()
+        let summary = |entry: &Arc<Entry>| {
+            let kept = entry.lock();
+            Some((GroupSummary::of(&entry.id, &kept)?, kept.group.type_name(), kept.group.state_name()))
+        };
+        entries.iter().filter_map(summary).collect()
     }
 }
 
 impl Shared {
+    pub(super) fn topics(&self) -> &dyn Topics {
+        self.topics.get().map_or(&NoTopics, Box::as_ref)
+    }
+
     /// All groups at this moment.
     pub(super) fn all(&self) -> Vec<Arc<Entry>> {
         self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
@@ -173,7 +209,7 @@ impl Shared {
     /// Does something with a group if there is one.
     pub(super) fn visit<T>(self: &Arc<Self>, id: &str, act: impl FnOnce(&mut Kept, u64) -> T) -> Option<T> {
         let entry = self.find(id)?;
-        self.settle(&entry, |kept, now_ms| (kept.group.state() != State::Dead).then(|| act(kept, now_ms)))
+        self.settle(&entry, |kept, now_ms| (!kept.group.is_dead()).then(|| act(kept, now_ms)))
     }
 
     /// Does something with a group, made if there is none.
@@ -187,7 +223,7 @@ impl Shared {
             let entry = self.find_or_make(id)?;
             let done = self.settle(&entry, |kept, now_ms| {
                 // One that was deleted since it was found: it is no longer in the table.
-                let alive = kept.group.state() != State::Dead;
+                let alive = !kept.group.is_dead();
                 alive.then(|| act.take().map(|act| act(kept, now_ms))).flatten()
             });
             if let Some(done) = done {
@@ -204,15 +240,18 @@ impl Shared {
         act: impl FnOnce(&mut Kept, u64) -> T,
     ) -> T {
         let mut kept = entry.lock();
-        let done = act(&mut kept, self.clock.now_ms());
-        if let Some(save) = kept.group.take_save() {
-            kept.save(save);
+        let now_ms = self.clock.now_ms();
+        let done = act(&mut kept, now_ms);
+        // While groups are being loaded, there are no topics yet from which to write classic assignments.
+        if let Some(topics) = self.topics.get() {
+            kept.group.downgrade_if_ready(now_ms, &**topics);
         }
+        kept.save_changes();
         if !kept.queue.is_empty() && !kept.writing {
             kept.writing = true;
             tokio::spawn(write_queue(self.clone(), entry.clone()));
         }
-        if kept.group.state() == State::Dead {
+        if kept.group.is_dead() {
             self.alarms.reset(&entry.id, kept.alarm_ms.take(), None);
             let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
             if table.get(&entry.id).is_some_and(|current| Arc::ptr_eq(current, entry)) {

@@ -1,6 +1,7 @@
 //! The error codes in a response. Kafka has them in another place for each API, and one for each part of a
 //! request where parts can fail alone.
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ResponseKind;
 
 type Note<'a> = &'a mut dyn FnMut(i16);
@@ -55,6 +56,12 @@ fn of_groups(response: &ResponseKind, note: Note<'_>) {
         }
         ResponseKind::DescribeGroups(response) => {
             response.groups.iter().for_each(|group| note(group.error_code));
+        }
+        ResponseKind::ConsumerGroupHeartbeat(response) => note(response.error_code),
+        ResponseKind::ConsumerGroupDescribe(response) => {
+            // Admin clients ask this first for every group, and so learn that it is a classic one.
+            let codes = response.groups.iter().map(|group| group.error_code);
+            codes.filter(|code| *code != ResponseError::GroupIdNotFound.code()).for_each(note);
         }
         ResponseKind::ListGroups(response) => note(response.error_code),
         ResponseKind::DeleteGroups(response) => {

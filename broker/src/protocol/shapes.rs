@@ -184,6 +184,20 @@ pub(super) const LEAVE_GROUP: &[Field] = &[
     text("member_id").until(2),
     list("members", &[text("member_id"), text("group_instance_id"), text("reason").since(5)]).since(3),
 ];
+pub(super) const CONSUMER_GROUP_HEARTBEAT: &[Field] = &[
+    text("group_id"),
+    text("member_id"),
+    fixed("member_epoch", 4),
+    text("instance_id"),
+    text("rack_id"),
+    fixed("rebalance_timeout_ms", 4),
+    texts("subscribed_topic_names"),
+    text("subscribed_topic_regex").since(1),
+    text("server_assignor"),
+    list("topic_partitions", &[fixed("topic_id", 16), numbers("partitions", 4)]),
+];
+pub(super) const CONSUMER_GROUP_DESCRIBE: &[Field] =
+    &[texts("group_ids"), fixed("include_authorized_operations", 1)];
 pub(super) const OFFSET_COMMIT: &[Field] = &[
     text("group_id"),
     fixed("generation_id_or_member_epoch", 4),

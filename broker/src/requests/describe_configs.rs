@@ -107,7 +107,7 @@ fn entry<'a>(
 fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult> {
     let (config, (host, port)) = (&call.broker.config, &*call.session.advertised);
     let (text, int) = (Kind::Text.code(), Kind::Int.code());
-    let groups = &config.groups;
+    let (groups, consumers) = (&config.groups, call.broker.groups.consumer_config());
     let replication_factor = call.broker.cluster.as_ref().map_or(1, |it| it.default_replication_factor());
     let settings = [
         ("advertised.listeners", text, format!("{host}:{port}")),
@@ -115,6 +115,8 @@ fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult>
         ("broker.id", int, config.node_id.to_string()),
         ("default.replication.factor", int, replication_factor.to_string()),
         ("delete.topic.enable", BOOLEAN, "true".to_owned()),
+        ("group.consumer.heartbeat.interval.ms", int, consumers.heartbeat_interval_ms.to_string()),
+        ("group.consumer.session.timeout.ms", int, consumers.session_timeout_ms.to_string()),
         ("group.initial.rebalance.delay.ms", int, groups.initial_rebalance_delay_ms.to_string()),
         ("group.max.session.timeout.ms", int, groups.session_timeout_max_ms.to_string()),
         ("group.min.session.timeout.ms", int, groups.session_timeout_min_ms.to_string()),

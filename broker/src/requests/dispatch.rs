@@ -109,8 +109,14 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
             groups.sync_group_in_version(access, version, request).await.into()
         }
         RequestKind::Heartbeat(request) => groups.heartbeat(access, &request).into(),
+        RequestKind::ConsumerGroupHeartbeat(request) => {
+            groups.consumer_group_heartbeat(&call.session, access, version, &request).await.into()
+        }
+        RequestKind::ConsumerGroupDescribe(request) => groups.consumer_group_describe(access, request).into(),
         RequestKind::LeaveGroup(request) => groups.leave_group(access, version, request).into(),
-        RequestKind::OffsetCommit(request) => groups.offset_commit(access, &exists, request).await.into(),
+        RequestKind::OffsetCommit(request) => {
+            groups.offset_commit_in_version(access, &exists, version, request).await.into()
+        }
         RequestKind::OffsetFetch(request) => groups.offset_fetch(access, version, request).into(),
         RequestKind::DescribeGroups(request) => groups.describe_groups(access, request).into(),
         RequestKind::ListGroups(request) => groups.list_groups(access, &request).into(),

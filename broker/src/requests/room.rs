@@ -48,6 +48,7 @@ pub(super) fn only_looks(request: &RequestKind) -> bool {
         | RequestKind::OffsetFetch(_)
         | RequestKind::FindCoordinator(_)
         | RequestKind::DescribeGroups(_)
+        | RequestKind::ConsumerGroupDescribe(_)
         | RequestKind::ListGroups(_)
         | RequestKind::ListTransactions(_)
         | RequestKind::DescribeTransactions(_)

@@ -61,6 +61,8 @@ pub(super) struct Known {
     pub by_name: BTreeMap<Arc<str>, Arc<Topic>>,
     pub names: HashMap<Uuid, Arc<str>>,
     pub named_by_id: HashSet<Uuid>,
+    /// Rises with every change.
+    pub version: u64,
 }
 
 impl Known {
@@ -75,7 +77,7 @@ pub struct Catalog {
     log: Log,
     pub(super) journal: Journal,
     partitions_max: u32,
-    known: RwLock<Known>,
+    pub(super) known: Arc<RwLock<Known>>,
     /// Topics that had no partition left when the broker started.
     begun_anew: HashSet<String>,
     /// Where topics with `remote.storage.enable` go, if anywhere.
@@ -145,7 +147,7 @@ impl Catalog {
             let partitions = (0..).zip(found).map(partition).collect();
             known.put(Arc::new(Topic::new(name.into(), id, settings, partitions)));
         }
-        let (known, changing) = (RwLock::new(known), tokio::sync::Mutex::new(()));
+        let (known, changing) = (Arc::new(RwLock::new(known)), tokio::sync::Mutex::new(()));
         Ok(Catalog {
             log: log.clone(),
             journal,
@@ -164,10 +166,10 @@ impl Catalog {
             log: log.clone(),
             journal: Journal::closed(),
             partitions_max,
-            known: RwLock::new(Known {
+            known: Arc::new(RwLock::new(Known {
                 defaults: Arc::new(Defaults { file, ..Defaults::default() }),
                 ..Known::default()
-            }),
+            })),
             begun_anew: HashSet::new(),
             history: None,
             modes: None,
@@ -212,7 +214,9 @@ impl Catalog {
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Known> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        known.version += 1;
+        known
     }
 
     /// The topic of this name.

@@ -5,6 +5,7 @@ mod catalog;
 mod commit;
 mod configure;
 mod definitions;
+mod directory;
 mod epochs;
 mod error;
 #[cfg(test)]

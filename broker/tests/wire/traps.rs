@@ -189,9 +189,11 @@ fn everything_that_kip_890_needs_is_advertised_together() {
 }
 
 #[test]
-fn groups_of_the_new_protocol_are_not_half_there() {
-    let members = [68, 69]; // ConsumerGroupHeartbeat, ConsumerGroupDescribe
-    assert!(APIS.iter().all(|api| !members.contains(&(api.key as i16))));
+fn the_consumer_protocol_is_advertised_with_the_versions_that_it_needs() {
+    // ConsumerGroupHeartbeat and ConsumerGroupDescribe; member epochs in offsets; group types; topic ids.
+    for (key, version) in [(68, 0), (68, 1), (69, 0), (69, 1), (8, 9), (9, 9), (16, 5), (3, 12)] {
+        assert!(advertised(key).contains(&version), "API {key} version {version}");
+    }
 }
 
 #[test]

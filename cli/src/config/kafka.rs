@@ -11,7 +11,7 @@ pub(super) enum Equivalent {
     Nothing(&'static str),
 }
 
-const SETTINGS: [(&str, &str); 35] = [
+const SETTINGS: [(&str, &str); 37] = [
     ("advertised.listeners", "listeners.0.advertised"),
     ("allow.everyone.if.no.acl.found", "security.authorization"),
     ("authorizer.class.name", "security.authorization"),
@@ -20,6 +20,8 @@ const SETTINGS: [(&str, &str); 35] = [
     ("connections.max.idle.ms", "limits.idle_ms"),
     ("connections.max.reauth.ms", "security.session_lifetime_ms"),
     ("fetch.max.bytes", "limits.fetch_bytes_max"),
+    ("group.consumer.heartbeat.interval.ms", "consumer_groups.heartbeat_interval_ms"),
+    ("group.consumer.session.timeout.ms", "consumer_groups.session_timeout_ms"),
     ("group.initial.rebalance.delay.ms", "groups.initial_rebalance_delay_ms"),
     ("group.max.session.timeout.ms", "groups.session_timeout_max_ms"),
     ("group.max.size", "groups.members_max"),

@@ -11,7 +11,7 @@ use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{cluster, env, io_policy, stored, topic_defaults, transactions};
+use crate::config::{cluster, consumer_groups, env, io_policy, stored, topic_defaults, transactions};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -33,6 +33,7 @@ pub(crate) struct Effective {
     pub(crate) topic_defaults: Settings,
     pub(crate) io_policy: thalweg::IoPolicy,
     pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
+    pub(crate) consumer_groups: thalweg_broker::groups::ConsumerGroupsConfig,
     pub(crate) transactions: thalweg_broker::transactions::TransactionsConfig,
     layers: Layers,
 }
@@ -92,6 +93,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
     let io_policy = io_policy::take(&mut layers)?;
     let cluster = cluster::take(&mut layers)?;
+    let consumer_groups = consumer_groups::take(&mut layers)?;
     let transactions = transactions::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
     config.engine = fit_batch_limit(config.engine);
@@ -102,8 +104,9 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree[topic_defaults::TABLE] = shown_defaults;
     layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
     layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
+    layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
     layers.tree[transactions::TABLE] = transactions::shown(transactions);
-    Ok(Effective { config, topic_defaults, io_policy, cluster, transactions, layers })
+    Ok(Effective { config, topic_defaults, io_policy, cluster, consumer_groups, transactions, layers })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.

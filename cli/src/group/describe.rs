@@ -12,7 +12,7 @@ use crate::Global;
 use crate::broker::{At, BrokerArgs, offsets, partitions, topics};
 use crate::errors::WithHint;
 use crate::group::committed::committed;
-use crate::group::members::{Member, Members, members};
+use crate::group::members::{CLASSIC, Member, Members, members};
 use crate::output::{Out, table};
 
 /// Arguments of `thalweg group describe`.
@@ -26,6 +26,8 @@ pub(crate) struct DescribeArgs {
 #[derive(Debug, Serialize)]
 struct GroupInfo {
     group: String,
+    #[serde(rename = "type")]
+    kind: &'static str,
     state: String,
     assignor: String,
     members: Vec<Member>,
@@ -67,8 +69,12 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
             .hint("`thalweg group list` shows the existing groups");
     }
     // A group may be nothing but offsets.
-    let found =
-        found.unwrap_or(Members { state: "Empty".into(), assignor: String::new(), members: Vec::new() });
+    let found = found.unwrap_or(Members {
+        kind: CLASSIC,
+        state: "Empty".into(),
+        assignor: String::new(),
+        members: Vec::new(),
+    });
     let all = partitions(&topics(cluster, None).await?);
     let readers = readers(&found.members);
     let ours = |place: &crate::broker::Place| {
@@ -79,6 +85,7 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
     let ends = offsets(cluster, &places, At::End).await?;
     Ok(GroupInfo {
         group: group.to_owned(),
+        kind: found.kind,
         state: found.state,
         assignor: found.assignor,
         offsets: progress(&committed, &ends, &readers),
@@ -120,6 +127,9 @@ fn progress(
 
 fn show(out: &mut Out, info: &GroupInfo) -> anyhow::Result<()> {
     out.line(format_args!("group     {}", info.group))?;
+    if info.kind != CLASSIC {
+        out.line(format_args!("type      {}", info.kind))?;
+    }
     out.line(format_args!("state     {}", info.state))?;
     if !info.assignor.is_empty() {
         out.line(format_args!("assignor  {}", info.assignor))?;

@@ -10,6 +10,7 @@ use thalweg_broker::client::To;
 
 use crate::Global;
 use crate::broker::{BrokerArgs, Checked};
+use crate::group::members::CLASSIC;
 use crate::output::{Out, remark, table};
 
 /// For `--json`.
@@ -18,6 +19,9 @@ struct JsonGroup {
     group: String,
     state: String,
     protocol: String,
+    /// `classic` or `consumer`.
+    #[serde(rename = "type")]
+    kind: String,
 }
 
 impl From<ListedGroup> for JsonGroup {
@@ -26,6 +30,8 @@ impl From<ListedGroup> for JsonGroup {
             group: group.group_id.to_string(),
             state: group.group_state.to_string(),
             protocol: group.protocol_type.to_string(),
+            // Brokers that do not say have only classic groups.
+            kind: if group.group_type.is_empty() { CLASSIC } else { group.group_type.as_str() }.to_owned(),
         }
     }
 }
@@ -49,8 +55,8 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs) -> anyhow::Result<ExitCo
         remark(format_args!("no consumer groups; a group is created when a consumer with a group.id joins"));
     } else {
         let rows: Vec<_> =
-            found.into_iter().map(|group| [group.group, group.state, group.protocol]).collect();
-        table(&mut out, ["GROUP", "STATE", "PROTOCOL"], &rows)?;
+            found.into_iter().map(|group| [group.group, group.state, group.protocol, group.kind]).collect();
+        table(&mut out, ["GROUP", "STATE", "PROTOCOL", "TYPE"], &rows)?;
     }
     out.flush()?;
     Ok(ExitCode::SUCCESS)

@@ -15,10 +15,13 @@ use crate::group::assignment::{self, Assigned};
 
 /// What brokers before version 6 of the request call a group that does not exist.
 const DEAD: &str = "Dead";
+/// The type of a group whose members assign its partitions.
+pub(super) const CLASSIC: &str = "classic";
 
 /// A group as its coordinator sees it.
 #[derive(Debug)]
 pub(super) struct Members {
+    pub(super) kind: &'static str,
     pub(super) state: String,
     /// How its partitions are divided.
     pub(super) assignor: String,
@@ -71,6 +74,7 @@ pub(super) async fn members(cluster: &mut Cluster, group: &str) -> anyhow::Resul
         return newer(cluster, group).await;
     }
     Ok(Some(Members {
+        kind: CLASSIC,
         state: found.group_state.to_string(),
         assignor: found.protocol_data.to_string(),
         members: found.members.into_iter().map(Member::from).collect(),
@@ -89,6 +93,7 @@ async fn newer(cluster: &mut Cluster, group: &str) -> anyhow::Result<Option<Memb
         return Ok(None);
     }
     Ok(Some(Members {
+        kind: "consumer",
         state: found.group_state.to_string(),
         assignor: found.assignor_name.to_string(),
         members: found.members.into_iter().map(Member::from).collect(),

@@ -11,6 +11,8 @@ const STATES = {
   Empty: ["Empty", ""],
   PreparingRebalance: ["Joining", "busy"],
   CompletingRebalance: ["Assigning", "busy"],
+  Assigning: ["Assigning", "busy"],
+  Reconciling: ["Reconciling", "busy"],
 };
 
 const by = (id) => document.getElementById(id);
@@ -153,10 +155,11 @@ function groups(rows) {
       element("span", group.lag === null ? "–" : count(group.lag)),
     ];
   };
-  const details = (group) =>
+  const lags = (group) =>
     group.topics.length > 0
       ? group.topics.map(([topic, lag]) => [topic, lag === 0 ? "up to date" : `${some(lag, "record", "records")} behind`])
       : [["Nothing committed yet"]];
+  const details = (group) => (group.type === "consumer" ? [["group.protocol", "consumer"], ...lags(group)] : lags(group));
   list("groups", rows.shown, cells, details);
   note("groups-note", rows, "None yet. Consumers that share their work are a group.");
 }

@@ -85,6 +85,10 @@ impl Group {
     /// A group without members.
     #[must_use]
     pub(crate) fn new(limits: GroupsConfig, memory: &Arc<Memory>, now_ms: u64) -> Group {
+        Group::with_share(limits, memory.share(), now_ms)
+    }
+
+    pub(crate) fn with_share(limits: GroupsConfig, held: Share, now_ms: u64) -> Group {
         Group {
             limits,
             state: State::Empty,
@@ -98,7 +102,7 @@ impl Group {
             pending: BTreeMap::new(),
             waiting: 0,
             supported: BTreeMap::new(),
-            held: memory.share(),
+            held,
             phase_ends_ms: None,
             gathering_ms: None,
             gathered: false,

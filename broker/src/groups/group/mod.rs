@@ -8,6 +8,7 @@ mod join;
 mod machine;
 mod member;
 mod membership;
+mod migration;
 mod rebalance;
 mod snapshot;
 mod subscription;

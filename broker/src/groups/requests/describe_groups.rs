@@ -7,6 +7,7 @@ use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, Gr
 use kafka_protocol::protocol::StrBytes;
 
 use crate::groups::Groups;
+use crate::groups::any_group::AnyGroup;
 use crate::groups::group::{Group, Member, State};
 use crate::security::{Access, Operation, Resource};
 
@@ -15,7 +16,7 @@ const OPERATIONS: [(Operation, u8); 3] =
     [(Operation::Read, 3), (Operation::Delete, 6), (Operation::Describe, 8)];
 
 impl Groups {
-    /// Describes groups with their members. One that does not exist is `Dead`.
+    /// Describes classic groups. One that does not exist, or uses the consumer protocol, is `Dead`.
     #[must_use]
     pub fn describe_groups(&self, access: &Access, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
         let mut told = HashSet::new();
@@ -24,9 +25,10 @@ impl Groups {
             if let Err(error) = self.allowed(access, Operation::Describe, &id) {
                 return answer.with_error_code(error.code());
             }
-            let answer = match self.shared.find(&id) {
-                Some(entry) => describe(answer, &entry.lock().group),
-                None => answer.with_group_state(StrBytes::from_static_str(State::Dead.name())),
+            let entry = self.shared.find(&id);
+            let answer = match entry.as_ref().map(|entry| entry.lock()).as_ref().map(|kept| &kept.group) {
+                Some(AnyGroup::Classic(group)) => describe(answer, group),
+                _ => answer.with_group_state(StrBytes::from_static_str(State::Dead.name())),
             };
             match request.include_authorized_operations {
                 true => answer.with_authorized_operations(operations(access, &id)),
@@ -37,7 +39,7 @@ impl Groups {
     }
 }
 
-fn operations(access: &Access, group: &GroupId) -> i32 {
+pub(super) fn operations(access: &Access, group: &GroupId) -> i32 {
     let may = OPERATIONS.iter().filter(|(operation, _)| access.allows(*operation, Resource::Group(group)));
     may.fold(0, |set, (_, bit)| set | 1 << bit)
 }

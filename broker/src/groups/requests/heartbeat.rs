@@ -14,7 +14,7 @@ impl Groups {
         let (id, instance) = (&request.member_id, request.group_instance_id.as_ref());
         let result = self.allowed_and_named(access, Operation::Read, &request.group_id).and_then(|()| {
             let beat = self.shared.visit(&request.group_id, |kept, now_ms| {
-                kept.group.heartbeat(now_ms, id, instance, request.generation_id)
+                kept.group.heartbeat(now_ms, self.shared.topics(), (id, instance), request.generation_id)
             });
             beat.unwrap_or(Err(ResponseError::UnknownMemberId))
         });

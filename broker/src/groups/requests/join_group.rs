@@ -9,7 +9,9 @@ use uuid::Uuid;
 
 use crate::config::GroupsConfig;
 use crate::groups::Groups;
+use crate::groups::entry::Kept;
 use crate::groups::group::{Joined, Joining, Protocol, Refused, owned};
+use crate::groups::table::durable;
 use crate::security::{Access, Operation};
 use crate::session::Session;
 
@@ -20,6 +22,9 @@ const PROTOCOLS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 249;
 /// Longest id of a member, bytes: its client's name, whose length has 16 bits, and a UUID.
 const MEMBER_ID_BYTES_MAX: usize = i16::MAX as usize + 37;
+
+/// The answer, and in a group of the consumer protocol the write that it must wait for.
+type Begun = (oneshot::Receiver<Result<Joined, Refused>>, Option<oneshot::Receiver<bool>>);
 
 impl Groups {
     /// A client becomes a member, or joins the next generation. This takes until all members have joined, or
@@ -38,9 +43,14 @@ impl Groups {
         }
         let (member_id, group) = (owned(&request.member_id), owned(&request.group_id));
         let answer = match self.join(session, access, version, request) {
-            Ok(wait) => wait
-                .await
-                .unwrap_or_else(|_| Err(Refused { error: self.shared.why_dropped(&group), member_id })),
+            Ok((wait, writing)) => {
+                let is_durable = match writing {
+                    Some(writing) => durable(writing).await.is_ok(),
+                    None => true,
+                };
+                let answer = wait.await.ok().filter(|_| is_durable);
+                answer.unwrap_or_else(|| Err(Refused { error: self.shared.why_dropped(&group), member_id }))
+            }
             Err(error @ ResponseError::GroupAuthorizationFailed) => {
                 Err(Refused { error, member_id: StrBytes::default() })
             }
@@ -58,19 +68,22 @@ impl Groups {
         access: &Access,
         version: i16,
         request: JoinGroupRequest,
-    ) -> Result<oneshot::Receiver<Result<Joined, Refused>>, ResponseError> {
+    ) -> Result<Begun, ResponseError> {
         self.allowed_and_named(access, Operation::Read, &request.group_id)?;
         let group = request.group_id.clone();
         let joining = joining(&self.shared.config, session, version, request)?;
         let (caller, wait) = oneshot::channel();
+        let is_new = joining.member_id.is_empty();
+        let join = |kept: &mut Kept, now_ms| {
+            kept.group.join(now_ms, self.shared.topics(), joining, caller);
+            kept.flush_members()
+        };
         // Whoever brings an id got it from a group that was there.
-        if joining.member_id.is_empty() {
-            self.shared.visit_or_make(&group, |kept, now_ms| kept.group.join(now_ms, joining, caller))?;
-        } else {
-            let joined = self.shared.visit(&group, |kept, now_ms| kept.group.join(now_ms, joining, caller));
-            joined.ok_or(ResponseError::UnknownMemberId)?;
-        }
-        Ok(wait)
+        let writing = match is_new {
+            true => self.shared.visit_or_make(&group, join)?,
+            false => self.shared.visit(&group, join).ok_or(ResponseError::UnknownMemberId)?,
+        };
+        Ok((wait, writing))
     }
 }
 

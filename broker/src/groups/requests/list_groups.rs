@@ -8,9 +8,6 @@ use kafka_protocol::protocol::StrBytes;
 use crate::groups::Groups;
 use crate::security::{Access, Operation, Resource};
 
-/// The type of every group here: its members use JoinGroup and SyncGroup.
-const CLASSIC: &str = "classic";
-
 /// Whether a filter of states or types selects `name`. An empty filter selects everything.
 fn selects(filter: &[StrBytes], name: &str) -> bool {
     filter.is_empty() || filter.iter().any(|each| each.trim().eq_ignore_ascii_case(name))
@@ -21,9 +18,6 @@ impl Groups {
     /// filters by state (KIP-518), version 5 also by type (KIP-848).
     #[must_use]
     pub fn list_groups(&self, access: &Access, request: &ListGroupsRequest) -> ListGroupsResponse {
-        if !selects(&request.types_filter, CLASSIC) {
-            return ListGroupsResponse::default();
-        }
         if self.shared.is_loading() {
             return ListGroupsResponse::default()
                 .with_error_code(ResponseError::CoordinatorLoadInProgress.code());
@@ -32,13 +26,14 @@ impl Groups {
         let visible = |group: &str| all || access.allows(Operation::Describe, Resource::Group(group));
         let groups = self.shared.all().into_iter().filter(|entry| visible(&entry.id)).filter_map(|entry| {
             let kept = entry.lock();
-            let state = kept.group.state().name();
-            (kept.is_listed() && selects(&request.states_filter, state)).then(|| {
+            let (state, kind) = (kept.group.state_name(), kept.group.type_name());
+            let is_selected = selects(&request.states_filter, state) && selects(&request.types_filter, kind);
+            (kept.is_listed() && is_selected).then(|| {
                 ListedGroup::default()
                     .with_group_id(GroupId(StrBytes::from_string(entry.id.to_string())))
                     .with_protocol_type(kept.group.protocol_type().cloned().unwrap_or_default())
                     .with_group_state(StrBytes::from_static_str(state))
-                    .with_group_type(StrBytes::from_static_str(CLASSIC))
+                    .with_group_type(StrBytes::from_static_str(kind))
             })
         });
         ListGroupsResponse::default().with_groups(groups.collect())

@@ -2,6 +2,8 @@
 //! ready for the same version.
 
 mod again;
+mod consumer_group_describe;
+mod consumer_group_heartbeat;
 mod delete_groups;
 mod describe_groups;
 mod find_coordinator;

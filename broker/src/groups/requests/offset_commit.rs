@@ -23,6 +23,8 @@ type Begun = (Vec<OffsetCommitResponseTopic>, Option<oneshot::Receiver<bool>>);
 /// Longest that an offset is kept because its client said so, ms, unless all are kept longer. What is there
 /// for ever adds up.
 const RETENTION_MS_MAX: u64 = 30 * 86_400_000;
+/// The first version whose clients understand `STALE_MEMBER_EPOCH`.
+const MEMBER_EPOCHS_SINCE: i16 = 9;
 
 impl Groups {
     /// Remembers how far a group has come. Answered when that is durable.
@@ -32,11 +34,23 @@ impl Groups {
         exists: PartitionExists<'_>,
         request: OffsetCommitRequest,
     ) -> OffsetCommitResponse {
+        self.offset_commit_in_version(access, exists, MEMBER_EPOCHS_SINCE, request).await
+    }
+
+    /// [`offset_commit`](Self::offset_commit), but an old version is refused for the consumer protocol.
+    pub(crate) async fn offset_commit_in_version(
+        &self,
+        access: &Access,
+        exists: PartitionExists<'_>,
+        version: i16,
+        request: OffsetCommitRequest,
+    ) -> OffsetCommitResponse {
         if let Err(error) = self.allowed(access, Operation::Read, &request.group_id) {
             let refused = request.topics.iter().map(|topic| answer(topic, |_| Err(error)));
             return OffsetCommitResponse::default().with_topics(refused.collect());
         }
-        let (mut topics, wait) = self.begin_commit(access, exists, &request).unwrap_or_else(|error| {
+        let begun = self.begin_commit(access, exists, version, &request);
+        let (mut topics, wait) = begun.unwrap_or_else(|error| {
             // What is wrong with a partition takes precedence over what is wrong with the group.
             let refused = request.topics.iter().map(|topic| {
                 let check = partition_check(access, exists, &topic.name);
@@ -59,6 +73,7 @@ impl Groups {
         &self,
         access: &Access,
         exists: PartitionExists<'_>,
+        version: i16,
         request: &OffsetCommitRequest,
     ) -> Result<Begun, ResponseError> {
         let metadata_max = self.shared.config.offset_metadata_bytes_max as usize;
@@ -66,8 +81,8 @@ impl Groups {
         let retention_ms = u64::try_from(request.retention_time_ms).ok().map(|ms| ms.min(retention_ms_max));
         let generation = request.generation_id_or_member_epoch;
         let begin = |kept: &mut Kept, now_ms: u64| {
-            let instance = request.group_instance_id.as_ref();
-            let member = kept.group.may_commit(now_ms, &request.member_id, instance, generation);
+            let ids = (&request.member_id, request.group_instance_id.as_ref());
+            let member = kept.group.may_commit(now_ms, ids, generation, version >= MEMBER_EPOCHS_SINCE);
             let (mut commits, mut coming) = (Vec::new(), kept.offsets.coming());
             let topics = request.topics.iter().map(|topic| {
                 let check = partition_check(access, exists, &topic.name);

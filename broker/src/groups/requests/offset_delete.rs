@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use super::outcome::{PartitionExists, code, partition_check};
 use crate::groups::Groups;
+use crate::groups::consumer::Topics;
 use crate::groups::entry::{Forget, Kept, Write};
 use crate::groups::group::State;
 use crate::groups::table::durable;
@@ -28,7 +29,8 @@ impl Groups {
         request: OffsetDeleteRequest,
     ) -> OffsetDeleteResponse {
         let begun = self.allowed_and_named(access, Operation::Delete, &request.group_id).and_then(|()| {
-            let begin = |kept: &mut Kept, _| begin(kept, access, exists, &request.topics);
+            let begin =
+                |kept: &mut Kept, _| begin(kept, self.shared.topics(), access, exists, &request.topics);
             self.shared.visit(&request.group_id, begin).unwrap_or(Err(ResponseError::GroupIdNotFound))
         });
         let response = OffsetDeleteResponse::default();
@@ -47,6 +49,7 @@ impl Groups {
 
 fn begin(
     kept: &mut Kept,
+    known: &dyn Topics,
     access: &Access,
     exists: PartitionExists<'_>,
     topics: &[OffsetDeleteRequestTopic],
@@ -55,7 +58,7 @@ fn begin(
     if kept.group.state() != State::Empty && !consumers {
         return Err(ResponseError::NonEmptyGroup);
     }
-    let in_use = kept.group.reads(topics.iter().map(|topic| topic.name.as_str()));
+    let in_use = kept.group.reads(known, topics.iter().map(|topic| topic.name.as_str()));
     let mut deleted = Vec::new();
     let answers = topics.iter().map(|topic| {
         let check = partition_check(access, exists, &topic.name);

@@ -1,4 +1,4 @@
-//! OffsetFetch, versions 1 to 9. The member id and epoch of version 9 do not apply to classic groups.
+//! OffsetFetch, versions 1 to 9. The member id and epoch of version 9 are for the consumer protocol.
 
 use std::collections::HashSet;
 
@@ -38,7 +38,11 @@ impl Groups {
                     topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
                 });
                 let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
-                match self.committed(access, &group.group_id, wanted, only_stable) {
+                let fetched = self.committed(access, &group.group_id, wanted, only_stable);
+                let member = group.member_id.as_deref().unwrap_or_default();
+                let check =
+                    |topics| self.check_fetcher(&group.group_id, member, group.member_epoch).map(|()| topics);
+                match fetched.and_then(check) {
                     Ok(topics) => answer.with_topics(topics),
                     Err(error) => answer.with_error_code(error.code()),
                 }
@@ -60,6 +64,12 @@ impl Groups {
                 response.with_topics(refused.collect())
             }
         }
+    }
+
+    /// Tools, and consumers that assign partitions themselves, send no epoch.
+    fn check_fetcher(&self, group: &str, member: &str, epoch: i32) -> Result<(), ResponseError> {
+        let Some(entry) = self.shared.find(group).filter(|_| epoch >= 0) else { return Ok(()) };
+        entry.lock().group.consumer().map_or(Ok(()), |group| group.check_epoch(member, epoch).map(drop))
     }
 
     fn committed(

@@ -59,8 +59,9 @@ impl Groups {
             assignments: assignments.map(|each| (each.member_id, each.assignment)).collect(),
         };
         let (caller, wait) = oneshot::channel();
-        let synced =
-            self.shared.visit(&request.group_id, |kept, now_ms| kept.group.sync(now_ms, syncing, caller));
+        let synced = self.shared.visit(&request.group_id, |kept, now_ms| {
+            kept.group.sync(now_ms, self.shared.topics(), syncing, caller)
+        });
         synced.ok_or(ResponseError::UnknownMemberId)?;
         Ok(wait)
     }

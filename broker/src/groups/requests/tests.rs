@@ -20,6 +20,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use thalweg::{Config, Engine};
 
+mod consumer_protocol;
 mod like_kafka;
 
 use super::find_coordinator;

@@ -98,7 +98,9 @@ fn check_member(kept: &mut Kept, now_ms: u64, request: &TxnOffsetCommitRequest) 
     if request.generation_id < 0 && member.is_empty() && instance.is_none() {
         return Ok(());
     }
-    match kept.group.may_commit(now_ms, member, instance, request.generation_id) {
+    match kept.group.may_commit(now_ms, (member, instance), request.generation_id, true) {
+        // Producers know only the classic error.
+        Err(ResponseError::StaleMemberEpoch) => Err(ResponseError::IllegalGeneration),
         Err(ResponseError::RebalanceInProgress) => Ok(()),
         checked => checked,
     }
