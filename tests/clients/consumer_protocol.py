@@ -29,7 +29,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewPartitions
 from network import split
 from nodes import TIMEOUT_SECONDS, free_address, until
-from txn_wire import GROUP, coordinator
+from wire import coordinator
 
 SETTINGS = ["consumer_groups.heartbeat_interval_ms=100", "groups.initial_rebalance_delay_ms=0",
             "security.authorization=true", 'security.super_users=["User:ANONYMOUS"]']
@@ -289,7 +289,7 @@ def members_keep_their_partitions_when_the_coordinator_is_killed(rig):
         group.pass_records(topic, 6)
         before = [(it.owned(), it.revoked) for it in members]
         if rig.kind == "cluster":
-            rig.stop(coordinator(rig, topic, GROUP))
+            rig.stop(coordinator(rig.addresses[1][0], topic))
         else:
             rig.restart()
         until("the new coordinator", lambda: rig.eventually("group", "describe", topic)["members"])
