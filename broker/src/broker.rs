@@ -15,11 +15,12 @@ pub(crate) use self::running::{Ports, blocking};
 use crate::batch::KafkaRecords;
 use crate::cluster::Cluster;
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
-use crate::groups::Groups;
+use crate::groups::{Groups, group_of_key};
 use crate::history::{History, HistoryError};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::metrics::Metrics;
 use crate::modes::Modes;
+use crate::quotas::Quotas;
 use crate::security::{Security, SecurityError};
 use crate::server::ListenError;
 use crate::server::outgoing::Outgoing;
@@ -92,6 +93,7 @@ pub struct Broker {
     /// Hybrid and diskless topics. None without an object store.
     pub(crate) modes: Option<Arc<Modes>>,
     pub(crate) transactions: Transactions,
+    pub(crate) quotas: Arc<Quotas>,
     /// None on a single broker.
     pub(crate) cluster: Option<Cluster>,
 }
@@ -104,6 +106,7 @@ pub(crate) struct Parts {
     pub modes: Option<Arc<Modes>>,
     pub groups: Groups,
     pub security: Arc<Security>,
+    pub quotas: Arc<Quotas>,
     pub producer_ids: ProducerIds,
     pub transactions: Transactions,
     pub cluster: Option<Cluster>,
@@ -134,13 +137,15 @@ impl Broker {
             modes.clone(),
         )?;
         let topics = topics.with_history(history.clone())?;
+        topics.add_offsets_topic(log, found.has_key(|key| group_of_key(key).is_some()))?;
         let groups = Groups::open(journal.clone(), &mut found, config.groups)?;
         let clearing =
-            groups.forget_gone(|topic| topics.topic(topic).is_some() && !topics.has_begun_anew(topic));
+            groups.forget_gone(|topic| topics.readable(topic).is_some() && !topics.has_begun_anew(topic));
         tokio::runtime::Handle::current().block_on(clearing);
         let opening = Security::open(&config.security, journal.clone(), &mut found);
         let security = tokio::runtime::Handle::current().block_on(opening)?;
         let transactions = Transactions::open(journal.clone(), &mut found)?;
+        let quotas = Quotas::open(journal.clone(), &mut found)?;
         let producer_ids = ProducerIds::open(journal, &mut found)?;
         if let Some(key) = found.left() {
             let reason = "unknown to this version".to_owned();
@@ -153,6 +158,7 @@ impl Broker {
             modes,
             groups,
             security,
+            quotas,
             producer_ids,
             transactions,
             cluster: None,
@@ -168,6 +174,7 @@ impl Broker {
             modes,
             groups,
             security,
+            quotas,
             producer_ids,
             transactions,
             cluster,
@@ -197,6 +204,7 @@ impl Broker {
             measuring: Mutex::default(),
             modes,
             transactions,
+            quotas,
             cluster,
         }
     }

@@ -22,6 +22,7 @@ pub mod metrics;
 mod modes;
 pub mod producers;
 pub mod protocol;
+mod quotas;
 mod requests;
 pub mod security;
 pub mod server;

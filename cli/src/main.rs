@@ -23,6 +23,7 @@ mod open;
 mod output;
 mod probe;
 mod progress;
+mod quota;
 mod ratio;
 mod recover;
 mod repair;
@@ -113,6 +114,13 @@ enum Command {
         #[command(subcommand)]
         command: acl::AclCommand,
     },
+    /// Manage the produce and fetch quotas of a running broker
+    Quota {
+        #[command(flatten)]
+        broker: broker::BrokerArgs,
+        #[command(subcommand)]
+        command: quota::QuotaCommand,
+    },
     /// Create, inspect and change a cluster of brokers
     Cluster {
         #[command(subcommand)]
@@ -174,6 +182,7 @@ fn main() -> ExitCode {
         Command::Txn { broker, command } => command.run(&global, &broker),
         Command::User { broker, command } => command.run(&global, &broker),
         Command::Acl { broker, command } => command.run(&global, &broker),
+        Command::Quota { broker, command } => command.run(&global, &broker),
         Command::Cluster { command } => command.run(&global),
         Command::Config { command } => command.run(&global),
         Command::Bench(args) => bench::run(&global, &args),

@@ -79,6 +79,7 @@ pages! {
     benchmarking_examples: "benchmarking.md",
     cli_examples: "cli.md",
     deployment_examples: "deployment.md",
+    quota_examples: "quotas.md",
     retention_examples: "retention.md",
     security_examples: "security.md",
     settings_examples: "settings.md",

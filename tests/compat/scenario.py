@@ -54,10 +54,13 @@ user password alice
 user list
 acl add alice --allow read --topic orders
 acl list
+quota set --for-user alice --client-id app --producer-byte-rate 1MB --consumer-byte-rate 2MB
+quota list
 """
 
 CLEANUP_COMMANDS = """
 acl remove alice --topic orders --yes
+quota delete --for-user alice --client-id app --yes
 user delete alice --yes
 group delete billing --yes
 topic create other

@@ -93,7 +93,9 @@ fn text(families: Vec<Family>) -> Result<String, fmt::Error> {
 
 pub(super) async fn answer(State(site): State<Site>) -> Result<Response, Unavailable> {
     let (broker, survey) = site.look().await?;
-    Ok(match text(families::of(&broker.metrics, &survey)) {
+    let mut families = families::of(&broker.metrics, &survey);
+    families.extend(super::quotas::families(&broker.quotas));
+    Ok(match text(families) {
         Ok(text) => ([(CONTENT_TYPE, FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     })

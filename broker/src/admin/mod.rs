@@ -11,6 +11,7 @@ mod latencies;
 mod modes;
 mod overview;
 mod page;
+mod quotas;
 mod remote;
 mod server;
 mod survey;

@@ -175,7 +175,7 @@ async fn topics(topics: &[Arc<Topic>], deadline: Instant) -> Vec<TopicFigures> {
 
 fn groups(broker: &Broker) -> Vec<GroupFigures> {
     let end = |topic: &str, index: i32| {
-        let topic = broker.topics.topic(topic)?;
+        let topic = broker.topics.readable(topic)?;
         topic.led(index).ok().map(|partition| partition.high_watermark())
     };
     let groups = broker.groups.labelled_summaries().into_iter();

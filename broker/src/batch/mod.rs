@@ -1,6 +1,7 @@
 //! A producer's record batch, Kafka's format of magic 2. It is stored as it came: these files read it,
 //! check it, and change no more of it than they must.
 
+mod builder;
 mod check;
 mod compact;
 mod compression;
@@ -10,6 +11,7 @@ mod marker;
 mod records;
 mod validate;
 
+pub(crate) use builder::BatchBuilder;
 pub(crate) use marker::{filler, marker, transaction_part};
 pub(crate) use records::find_by_time;
 pub(crate) use validate::{Invalid, Policy, RecordError, Validated, validate};

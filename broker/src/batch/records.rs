@@ -238,8 +238,12 @@ fn take_varint(rest: &mut &[u8]) -> Option<i32> {
     i32::try_from(take_varlong(rest, 32)?).ok()
 }
 
-fn put_varint(out: &mut Vec<u8>, value: i32) {
-    let mut left = (value << 1 ^ value >> 31).cast_unsigned();
+pub(super) fn put_varint(out: &mut Vec<u8>, value: i32) {
+    put_varlong(out, value.into());
+}
+
+pub(super) fn put_varlong(out: &mut Vec<u8>, value: i64) {
+    let mut left = (value << 1 ^ value >> 63).cast_unsigned();
     while left >= 0x80 {
         out.push(left as u8 | 0x80);
         left >>= 7;

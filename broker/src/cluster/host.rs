@@ -36,6 +36,7 @@ impl BrokerHost {
         let (key, value) = (&record.key[..], record.value.as_deref());
         self.0.topics.follow(key, value, followed)?;
         self.0.security.follow(key, value)?;
+        self.0.quotas.follow(key, value)?;
         if key == IN_USE {
             self.0.transactions.set_in_use();
         }
@@ -128,7 +129,7 @@ impl BrokerHost {
         let journal = Journal::led(leadership.clone(), self.cluster().node.clone());
         self.0.transactions.load(key.index as usize, journal.clone(), &mut found)?;
         self.0.groups.load(key.index as usize, journal, &mut found)?;
-        self.0.groups.forget_gone(|topic| self.0.topics.topic(topic).is_some()).await;
+        self.0.groups.forget_gone(|topic| self.0.topics.readable(topic).is_some()).await;
         Ok(())
     }
 }
@@ -217,15 +218,17 @@ impl Host for BrokerHost {
         let mut by_topic: HashMap<Uuid, Vec<TopicPartition>> = HashMap::new();
         for (key, leadership) in changes {
             self.cluster().led.set(key, leadership.as_ref().map(|it| it.partition().name().into()));
+            let partition = |leadership: Option<Leadership>| {
+                let led = leadership.and_then(|leadership| self.lead_topic(key, leadership));
+                led.unwrap_or_else(|| TopicPartition::elsewhere(key.index.cast_signed()))
+            };
             if key.topic == GROUPS {
+                self.0.topics.replace_offsets_partition(partition(leadership.clone()));
                 self.0.groups.unload(key.index as usize, leadership.is_some());
                 self.0.transactions.unload(key.index as usize, leadership.is_some());
                 leadership.into_iter().for_each(|it| drop(tokio::spawn(self.clone().coordinate(key, it))));
             } else if key != METADATA {
-                let partition = leadership.and_then(|leadership| self.lead_topic(key, leadership));
-                let partition =
-                    partition.unwrap_or_else(|| TopicPartition::elsewhere(key.index.cast_signed()));
-                by_topic.entry(Uuid::from_u128(key.topic)).or_default().push(partition);
+                by_topic.entry(Uuid::from_u128(key.topic)).or_default().push(partition(leadership));
             }
         }
         self.0.topics.replace_partitions(by_topic);

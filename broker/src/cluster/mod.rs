@@ -29,10 +29,10 @@ use crate::cluster::replicas::Replicas;
 use crate::cluster::roles::Led;
 use crate::groups::partition_of;
 use crate::producers::ProducersSnapshot;
-use crate::topics::{Commit, Leader, PRODUCERS, Topic, TopicPartition};
+use crate::topics::{Commit, Leader, OFFSETS_TOPIC_ID, PRODUCERS, Topic, TopicPartition};
 
 /// The topic id of the group partitions, and the start of their names in the engine.
-const GROUPS: u128 = 2;
+const GROUPS: u128 = OFFSETS_TOPIC_ID.as_u128();
 pub(crate) const GROUPS_PREFIX: &str = "broker/groups/";
 /// The keys that say up to where DeleteRecords has trimmed a partition, by topic id and index.
 const LOG_STARTS: &str = "log-start/";

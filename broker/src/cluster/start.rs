@@ -14,6 +14,7 @@ use crate::config::{BrokerConfig, ConfigError};
 use crate::groups::{GROUP_PARTITIONS, Groups};
 use crate::history::History;
 use crate::metadata::{Found, Journal, ProducerIds};
+use crate::quotas::Quotas;
 use crate::security::Security;
 use crate::topics::{Catalog, Settings, TopicError};
 use crate::transactions::{Transactions, serve_peers};
@@ -86,12 +87,14 @@ fn open(
     let modes = history.as_ref().map(|history| history.modes(&config, engine, Some(led.clone())));
     let parts = Parts {
         cluster_id: node.cluster_id().to_owned(),
-        topics: Catalog::of_cluster(engine, config.topics.partitions_max, with_cluster_defaults(defaults)),
+        topics: Catalog::of_cluster(engine, config.topics.partitions_max, with_cluster_defaults(defaults))
+            .with_offsets_topic(GROUP_PARTITIONS),
         history,
         modes,
         groups: Groups::with_partitions(config.groups, GROUP_PARTITIONS),
         security: Security::of_cluster(&config.security, journal.clone())?,
         transactions: Transactions::new(journal.clone(), GROUP_PARTITIONS),
+        quotas: Quotas::open(journal.clone(), &mut Found::default())?,
         producer_ids: ProducerIds::open(journal, &mut Found::default())?,
         cluster: Some(Cluster {
             node: node.clone(),

@@ -313,6 +313,10 @@ impl Found {
         taken.map(|(key, value)| Change { key, value: Some(value) }).collect()
     }
 
+    pub(crate) fn has_key(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
+        self.0.keys().any(|key| is_wanted(key))
+    }
+
     /// Adds a value, as if it had been found.
     pub(crate) fn put(&mut self, change: Change) {
         self.0.extend(change.value.map(|value| (change.key, value)));

@@ -106,6 +106,10 @@ fn of_tools(response: &ResponseKind, note: Note<'_>) {
         ResponseKind::AlterUserScramCredentials(response) => {
             response.results.iter().for_each(|one| note(one.error_code));
         }
+        ResponseKind::DescribeClientQuotas(response) => note(response.error_code),
+        ResponseKind::AlterClientQuotas(response) => {
+            response.entries.iter().for_each(|one| note(one.error_code))
+        }
         ResponseKind::DescribeLogDirs(response) => note(response.error_code),
         ResponseKind::DescribeCluster(response) => note(response.error_code),
         _ => {}

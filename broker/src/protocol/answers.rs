@@ -46,6 +46,8 @@ pub(super) fn fields(key: ApiKey) -> Option<&'static [Field]> {
         ApiKey::OffsetFetch => OFFSET_FETCH,
         ApiKey::ElectLeaders => ELECT_LEADERS,
         ApiKey::AlterPartitionReassignments => ALTER_PARTITION_REASSIGNMENTS,
+        ApiKey::DescribeClientQuotas => super::quota_shapes::DESCRIBED,
+        ApiKey::AlterClientQuotas => super::quota_shapes::ALTERED,
         ApiKey::DescribeAcls => DESCRIBE_ACLS,
         ApiKey::CreateAcls => CREATE_ACLS,
         ApiKey::DeleteAcls => DELETE_ACLS,

@@ -7,6 +7,7 @@ use kafka_protocol::messages::api_versions_response::{
     ApiVersion, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
 
+use super::quota_shapes as quotas;
 use super::shapes::{self, Field};
 use super::transaction_shapes as txn;
 
@@ -127,6 +128,8 @@ pub static APIS: &[Api] = &[
         shapes::LIST_PARTITION_REASSIGNMENTS,
     ),
     api(ApiKey::OffsetDelete, "OffsetDelete", 0..=0, NEVER, shapes::OFFSET_DELETE),
+    api(ApiKey::DescribeClientQuotas, "DescribeClientQuotas", 0..=1, 1, quotas::DESCRIBE),
+    api(ApiKey::AlterClientQuotas, "AlterClientQuotas", 0..=1, 1, quotas::ALTER),
     api(
         ApiKey::DescribeUserScramCredentials,
         "DescribeUserScramCredentials",

@@ -10,6 +10,7 @@ mod fetch_response;
 mod layout;
 mod legacy;
 mod produce_response;
+mod quota_shapes;
 mod request;
 mod response;
 mod shapes;

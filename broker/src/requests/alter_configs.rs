@@ -121,6 +121,9 @@ async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Re
         return Err(invalid_request(format!("{}: the value must not be null", edit.key)));
     }
     let topics = &call.broker.topics;
+    if let ConfigResource::Topic(name) = resource {
+        topics.check_not_internal(name)?;
+    }
     let change = |before: &Settings| {
         let mut settings = if *replaces { Settings::default() } else { before.clone() };
         for edit in edits {

@@ -6,17 +6,19 @@ use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use kafka_protocol::messages::{ApiKey, RequestKind};
+use kafka_protocol::messages::{ApiKey, FetchRequest, RequestKind};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::broker::Broker;
 use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, Timed};
-use crate::protocol::{self, Refused, Request};
+use crate::protocol::{self, FetchAnswer, Refused, Request};
+use crate::quotas::Rate;
 use crate::requests::{Call, Caller, fetch, produce, room};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
 use crate::server::frame::Frame;
+use crate::server::outgoing::Held;
 use crate::server::queue::{Answer, Answering, Kind, ready};
 use crate::session::{Principal, Session};
 
@@ -179,40 +181,63 @@ fn begin(
         RequestKind::Produce(request) => {
             let wants_answer = request.acks != 0;
             let producing = produce::begin(&call, &request);
-            if !producing.has_begun() {
-                // What follows has to wait: its batches could overtake those that have not begun.
+            let paused_until = call.meter.produced(frame.len());
+            if !producing.has_begun() || paused_until.is_some() {
+                // What follows has to wait: for the pause, or because it could overtake batches of this one.
                 *kind = Kind::Change;
             }
             Box::pin(async move {
-                let (answer, invalid) = producing.finish(&call).await;
+                let (mut answer, invalid) = producing.finish(&call).await;
                 timed.end_with(answer.errors());
+                answer.throttle_ms =
+                    answer.throttle_ms.max(call.meter.throttle_ms(Rate::Producer, paused_until));
                 if !wants_answer {
-                    return Answer { close: produce::failure(&answer), ..Answer::default() };
+                    return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };
                 }
                 let frame = protocol::encode_produce_naming(correlation_id, version, &answer, &invalid);
                 // It takes more than the frame, which may have to wait.
                 drop((answer, invalid));
                 match frame {
-                    Ok(frame) => room::send_frame(&call, frame).await,
+                    Ok(frame) => Answer { paused_until, ..room::send_frame(&call, frame).await },
                     Err(error) => room::broken(&error),
                 }
             })
         }
         RequestKind::Fetch(request) => {
-            let bytes = frame.len();
-            Box::pin(async move {
-                let (answer, aborted, held) = fetch::answer(&call, request, bytes).await;
-                timed.end_with(answer.errors());
-                match protocol::encode_fetch_with_aborted(correlation_id, version, &answer, &aborted) {
-                    Ok(mut pieces) => {
-                        held.until_sent(&mut pieces);
-                        Answer { pieces, ..Answer::default() }
-                    }
-                    Err(error) => room::broken(&error),
-                }
-            })
+            Box::pin(fetch_within_quota(call, correlation_id, request, frame.len(), timed))
         }
         other => Box::pin(async move { room::answer(&call, key, correlation_id, other, frame, timed).await }),
+    }
+}
+
+async fn fetch_within_quota(
+    call: Call,
+    correlation_id: i32,
+    mut request: FetchRequest,
+    bytes: usize,
+    timed: Timed,
+) -> Answer {
+    let (allowance, mut paused_until) = (call.meter.allowance(), None);
+    if let Some(allowance) = &allowance {
+        request.max_bytes = request.max_bytes.min(allowance.bytes_max());
+        paused_until = allowance.pause_first();
+    }
+    let (mut answer, aborted, held) = match paused_until {
+        Some(_) => (FetchAnswer::default(), Default::default(), Held::default()),
+        None => fetch::answer(&call, request, bytes).await,
+    };
+    if let Some(allowance) = allowance {
+        let batches = answer.topics.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.batches);
+        paused_until = paused_until.or_else(|| allowance.fetched(batches.map(|it| it.bytes.len()).sum()));
+        answer.throttle_ms = call.meter.throttle_ms(Rate::Consumer, paused_until);
+    }
+    timed.end_with(answer.errors());
+    match protocol::encode_fetch_with_aborted(correlation_id, call.version, &answer, &aborted) {
+        Ok(mut pieces) => {
+            held.until_sent(&mut pieces);
+            Answer { pieces, paused_until, ..Answer::default() }
+        }
+        Err(error) => room::broken(&error),
     }
 }
 

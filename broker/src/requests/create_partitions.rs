@@ -33,6 +33,7 @@ async fn grow(call: &Call, topic: &CreatePartitionsTopic, only_check: bool) -> R
         return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
     }
     let (topics, node) = (&call.broker.topics, BrokerId(call.broker.config.node_id));
+    topics.check_not_internal(&topic.name)?;
     // Some clients send an empty list for none.
     let assignments = topic.assignments.as_ref().filter(|assignments| !assignments.is_empty());
     if let Some(cluster) = &call.broker.cluster {

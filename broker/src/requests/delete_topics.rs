@@ -54,8 +54,8 @@ fn find(call: &Call, asked: &DeleteTopicState) -> Result<Arc<Topic>, Refusal> {
     let topic = match (&asked.name, asked.topic_id.is_nil()) {
         // A client that may not see the topic does not learn whether it exists.
         (Some(name), true) if !may(Operation::Describe, name) => Err(ResponseError::TopicAuthorizationFailed),
-        (Some(name), true) => topics.topic(name).ok_or(ResponseError::UnknownTopicOrPartition),
-        (None, false) => topics.topic_by_id(asked.topic_id).ok_or(ResponseError::UnknownTopicId),
+        (Some(name), true) => topics.readable(name).ok_or(ResponseError::UnknownTopicOrPartition),
+        (None, false) => topics.readable_by_id(asked.topic_id).ok_or(ResponseError::UnknownTopicId),
         _ => {
             return Err(Refusal::new(
                 ResponseError::InvalidRequest,
@@ -64,7 +64,9 @@ fn find(call: &Call, asked: &DeleteTopicState) -> Result<Arc<Topic>, Refusal> {
         }
     };
     match topic.map_err(Refusal::of)? {
-        topic if may(Operation::Delete, &topic.name) => Ok(topic),
+        topic if may(Operation::Delete, &topic.name) => {
+            topics.check_not_internal(&topic.name).map(|()| topic)
+        }
         _ => Err(Refusal::of(ResponseError::TopicAuthorizationFailed)),
     }
 }

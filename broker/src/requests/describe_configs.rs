@@ -56,7 +56,7 @@ fn describe(
     let scope = match ConfigResource::authorized(call, Operation::DescribeConfigs, kind, name)? {
         ConfigResource::Topic(name) => {
             check_name(name).map_err(|why| Refusal::new(ResponseError::InvalidTopicException, why))?;
-            let topic = call.broker.topics.topic(name);
+            let topic = call.broker.topics.readable(name);
             let topic = topic.ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))?;
             let one = |setting: &'static Definition| {
                 entry(request, setting, setting.name, topic.settings.sources_of_topic(setting))

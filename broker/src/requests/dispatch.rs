@@ -3,6 +3,7 @@
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 
 use crate::groups::{find_coordinator, find_coordinator_among};
+use crate::quotas::{alter_client_quotas, describe_client_quotas};
 use crate::requests::{
     Call, alter_configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
     describe_configs, describe_log_dirs, elect_leaders, init_producer_id, list_offsets, metadata,
@@ -12,6 +13,9 @@ use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
 };
 use crate::{protocol, transactions};
+
+/// What FindCoordinator asks about.
+const GROUP_KEY_TYPE: i8 = 0;
 
 /// Whether a node that is cut off from its cluster is asked for leaders. It must close the connection:
 /// clients keep asking the same broker for as long as it responds, however outdated its response is.
@@ -87,9 +91,10 @@ async fn topics(call: &Call, request: RequestKind) -> Option<ResponseKind> {
 /// Requests of consumer groups.
 async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
     let (groups, access, version) = (&call.broker.groups, &call.access, call.version);
-    let exists = |topic: &str, index: i32| {
-        call.broker.topics.topic(topic).is_some_and(|it| it.partition(index).is_some())
-    };
+    let exists = |topic: &str, index: i32| call.broker.topics.has_readable(topic, index);
+    if matches!(&request, RequestKind::FindCoordinator(request) if request.key_type == GROUP_KEY_TYPE) {
+        call.broker.topics.list_offsets_topic();
+    }
     Some(match request {
         RequestKind::FindCoordinator(request) => match &call.broker.cluster {
             Some(cluster) => {
@@ -126,7 +131,7 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
     })
 }
 
-/// Requests about users and access lists.
+/// Requests about users, access lists and quotas.
 async fn security(call: &Call, request: RequestKind) -> Option<ResponseKind> {
     let (security, access) = (&call.broker.security, &call.access);
     Some(match request {
@@ -138,6 +143,12 @@ async fn security(call: &Call, request: RequestKind) -> Option<ResponseKind> {
         }
         RequestKind::AlterUserScramCredentials(request) => {
             alter_user_scram_credentials(security, access, request).await.into()
+        }
+        RequestKind::DescribeClientQuotas(request) => {
+            describe_client_quotas(&call.broker.quotas, access, &request).into()
+        }
+        RequestKind::AlterClientQuotas(request) => {
+            alter_client_quotas(&call.broker.quotas, access, request).await.into()
         }
         _ => return None,
     })

@@ -38,7 +38,7 @@ pub(super) async fn answer(call: &Call, request: &ElectLeadersRequest) -> ElectL
     for (name, indexes) in &asked {
         requests.extend(indexes.iter().map(|index| check(name, *index).map(elect)));
     }
-    // No client can name the broker's own partitions, so they are part of "all".
+    // The broker's own partitions cannot be named here, so they are part of "all".
     if let Some(cluster) =
         call.broker.cluster.as_ref().filter(|_| request.topic_partitions.is_none() && error.is_none())
     {

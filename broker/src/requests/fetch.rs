@@ -217,7 +217,7 @@ fn find(call: &Call, name: &str, id: Uuid) -> Result<Arc<Topic>, ResponseError> 
     if !by_id && !may(name) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
-    let topic = if by_id { call.broker.topics.topic_by_id(id) } else { call.broker.topics.topic(name) };
+    let topic = if by_id { call.broker.topics.readable_by_id(id) } else { call.broker.topics.readable(name) };
     match topic {
         Some(topic) if !may(&topic.name) => Err(ResponseError::TopicAuthorizationFailed),
         Some(topic)
@@ -391,11 +391,9 @@ impl Place {
         }
         self.next = next.max(self.next);
         let before = budget.taken;
-        // An empty batch stands for records that another replica has compacted.
-        for batch in
-            fetched.batches.iter().filter(|batch| !batch.body().is_empty() && batch.base_offset() < end)
-        {
-            let bytes = batch.body().len();
+        for batch in fetched.batches.iter().filter(|batch| batch.base_offset() < end) {
+            let Some(served) = partition.kafka_batch(batch) else { continue };
+            let bytes = served.len();
             if !budget.take(bytes, self.bytes_max) {
                 self.bytes_max = 0;
                 break;
@@ -403,7 +401,7 @@ impl Place {
             self.bytes_max = self.bytes_max.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             let base_offset = batch.base_offset().0 as i64;
             let leader_epoch = partition.epoch_of_batch(batch);
-            self.answer.batches.push(StoredBatch { base_offset, leader_epoch, bytes: batch.body_bytes() });
+            self.answer.batches.push(StoredBatch { base_offset, leader_epoch, bytes: served });
             let (records, cached) = (batch.header().record_count.into(), batch.is_cached().into());
             self.load += Load { records, bytes: bytes as u64, batches: 1, cached };
         }

@@ -60,7 +60,7 @@ async fn find(
     if !call.access.allows(Operation::Describe, Resource::Topic(topic)) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
-    let partition = call.partition(topic, asked.partition_index)?;
+    let partition = call.readable_partition(topic, asked.partition_index)?;
     partition.check_epoch(asked.current_leader_epoch)?;
     let has_start = asked.timestamp == LATEST || partition.knows_log_start(call.broker.history.as_deref());
     let needs_end = !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL);

@@ -26,7 +26,7 @@ pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataRes
         None => {
             let seen =
                 |topic: &Arc<Topic>| call.access.allows(Operation::Describe, Resource::Topic(&topic.name));
-            let all = call.broker.topics.topics();
+            let all = call.broker.topics.listed();
             topics.extend(
                 all.iter().filter(|topic| seen(topic)).map(|topic| known(call, topic, with_operations)),
             );
@@ -84,14 +84,14 @@ async fn find(
     let seen = |name: &str| call.access.allows(Operation::Describe, Resource::Topic(name));
     // The id counts if there is one: the Java client sends an empty name beside it.
     if !asked.topic_id.is_nil() {
-        let topic = call.broker.topics.topic_by_id(asked.topic_id).ok_or(ResponseError::UnknownTopicId)?;
+        let topic = call.broker.topics.readable_by_id(asked.topic_id).ok_or(ResponseError::UnknownTopicId)?;
         return if seen(&topic.name) { Ok(topic) } else { Err(ResponseError::TopicAuthorizationFailed) };
     }
     let name = asked.name.as_ref().ok_or(ResponseError::InvalidRequest)?;
     if !seen(name) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
-    match call.broker.topics.topic(name) {
+    match call.broker.topics.readable(name) {
         Some(topic) => Ok(topic),
         None => make(call, name, may_create).await,
     }
@@ -158,6 +158,7 @@ fn known(call: &Call, topic: &Topic, with_operations: bool) -> MetadataResponseT
     let response = MetadataResponseTopic::default()
         .with_name(Some(TopicName(topic.name.to_string().into())))
         .with_topic_id(topic.id)
+        .with_is_internal(topic.is_internal())
         .with_partitions(partitions.collect());
     if with_operations {
         return response

@@ -36,10 +36,11 @@ use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
 
 pub(crate) use client::{Client, Prepared};
-pub(crate) use refusal::Refusal;
+pub(crate) use refusal::{Refusal, outcome};
 
 use crate::broker::Broker;
 use crate::cluster::Endpoint;
+use crate::quotas::Meter;
 use crate::requests::refused_batches::RefusedBatches;
 use crate::security::Access;
 use crate::server::alarm::SharedAlarm;
@@ -52,6 +53,7 @@ pub(crate) struct Caller {
     pub session: Session,
     pub access: Access,
     alarm: SharedAlarm,
+    meter: Meter,
     refused_batches: RefusedBatches,
 }
 
@@ -65,6 +67,7 @@ impl Caller {
     fn new(broker: Arc<Broker>, session: Session) -> Arc<Caller> {
         let access = broker.security.access(&session.principal, session.peer.ip());
         Arc::new(Caller {
+            meter: Meter::new(broker.quotas.clone(), &session),
             broker,
             session,
             access,
@@ -83,9 +86,18 @@ impl Deref for Call {
 }
 
 impl Call {
-    /// A topic's partition, if this broker leads it.
+    /// A partition that may be changed, if this broker leads it.
     pub(crate) fn partition(&self, topic: &str, index: i32) -> Result<Arc<TopicPartition>, ResponseError> {
-        self.broker.topics.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?.led(index).cloned()
+        self.broker.topics.writable(topic).map_err(|refusal| refusal.error())?.led(index).cloned()
+    }
+
+    /// A partition that may be read, if this broker leads it.
+    pub(crate) fn readable_partition(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<Arc<TopicPartition>, ResponseError> {
+        self.broker.topics.readable(topic).ok_or(ResponseError::UnknownTopicOrPartition)?.led(index).cloned()
     }
 
     /// Makes sure that a partition's last stable offset accounts for the transactions in its log.
@@ -124,7 +136,7 @@ impl Call {
 }
 
 /// The items that a request names more than once.
-fn duplicates<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>) -> HashSet<T> {
+pub(crate) fn duplicates<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>) -> HashSet<T> {
     let mut seen = HashSet::new();
     items.filter(|item| !seen.insert(*item)).collect()
 }

@@ -39,7 +39,7 @@ async fn end_of(
     if !call.access.allows(Operation::Describe, Resource::Topic(topic)) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
-    let partition = call.partition(topic, asked.partition)?;
+    let partition = call.readable_partition(topic, asked.partition)?;
     partition.check_epoch(asked.current_leader_epoch)?;
     Ok(partition.end_of_epoch(asked.leader_epoch).await?.unwrap_or((-1, -1)))
 }

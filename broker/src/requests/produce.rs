@@ -172,7 +172,7 @@ fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>,
     if !call.access.allows(Operation::Write, Resource::Topic(name)) {
         return Err(Refusal::of(ResponseError::TopicAuthorizationFailed));
     }
-    call.broker.topics.topic(name).ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))
+    call.broker.topics.writable(name)
 }
 
 /// Rejects a batch that uses what its request does not allow.

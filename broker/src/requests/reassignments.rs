@@ -23,6 +23,7 @@ use crate::security::{Operation, Resource};
 
 /// A partition that exists.
 pub(super) fn find(call: &Call, topic: &str, index: i32) -> Result<PartitionKey, Refusal> {
+    call.broker.topics.check_not_internal(topic)?;
     let topic = call.broker.topics.topic(topic).filter(|topic| topic.partition(index).is_some());
     topic.map(|topic| key_of(&topic, index)).ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))
 }

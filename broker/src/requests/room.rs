@@ -57,6 +57,7 @@ pub(super) fn only_looks(request: &RequestKind) -> bool {
         | RequestKind::DescribeConfigs(_)
         | RequestKind::DescribeLogDirs(_)
         | RequestKind::DescribeAcls(_)
+        | RequestKind::DescribeClientQuotas(_)
         | RequestKind::DescribeUserScramCredentials(_) => true,
         _ => false,
     }
@@ -88,7 +89,7 @@ pub(super) async fn answer(
         let bytes = frame.len();
         if let Some(room) = answers.fit(room, bytes) {
             timed.end(&made);
-            return Answer { pieces: vec![frame], close: None, room };
+            return Answer { pieces: vec![frame], room, ..Answer::default() };
         }
         drop(frame);
         let told = told(made);
@@ -136,7 +137,7 @@ async fn send(call: &Call, key: ApiKey, correlation_id: i32, response: ResponseK
 /// leave of its request, which bounds it.
 pub(super) async fn send_frame(call: &Call, frame: Bytes) -> Answer {
     let room = call.broker.answers.wait(frame.len()).await;
-    Answer { pieces: vec![frame], close: None, room }
+    Answer { pieces: vec![frame], room, ..Answer::default() }
 }
 
 /// A response that can't be written is a mistake of ours: the client finds out by the end of the connection.

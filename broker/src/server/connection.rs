@@ -92,9 +92,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// `stops` says whether the broker stops, and `stopping` resolves when it does.
-    async fn step(&mut self, stops: bool, stopping: Pin<&mut impl Future<Output = ()>>) -> Result<(), End> {
+    async fn step(
+        &mut self,
+        stops: bool,
+        mut stopping: Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<(), End> {
         self.begin_waiting();
-        match self.next_event(stops, stopping).await? {
+        match self.next_event(stops, stopping.as_mut()).await? {
             Event::Arrived(Arrived::End) => return Err(End::Closed),
             // There is another deadline now.
             Event::Arrived(Arrived::Part) => {}
@@ -106,9 +110,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.broker.metrics.traffic.received_bytes.add(4 + frame.bytes.len() as u64);
                 self.waiting = Some(self.client.prepare(frame, self.last).map_err(End::Refused)?);
             }
-            Event::Answer(answer) => self.write(answer).await?,
+            Event::Answer(answer) => {
+                let paused_until = answer.paused_until;
+                self.write(answer).await?;
+                if let Some(until) = paused_until {
+                    self.pause(until, stopping).await?;
+                }
+            }
             Event::Quiet(end) => return Err(end),
         }
+        Ok(())
+    }
+
+    /// Reads nothing for a while. No request is in progress: none begins behind one that causes a pause.
+    async fn pause(
+        &mut self,
+        until: Instant,
+        stopping: Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<(), End> {
+        tokio::select! {
+            () = self.alarm.ring(until) => {}
+            () = stopping => return Err(End::Stopping),
+        }
+        // The pause does not count against the client's timeouts.
+        self.last = Instant::now();
+        self.reader.go_on();
         Ok(())
     }
 

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -23,6 +24,8 @@ pub(crate) struct Answer {
     pub close: Option<String>,
     /// Memory that others may wait for, held until all of it is written.
     pub room: Held,
+    /// A quota pauses the connection after it, until this time (KIP-219).
+    pub paused_until: Option<Instant>,
 }
 
 /// A request being answered.
@@ -109,6 +112,7 @@ impl Queue {
                     Some(together) => {
                         together.pieces.extend(answer.pieces);
                         together.close = answer.close;
+                        together.paused_until = together.paused_until.max(answer.paused_until);
                         together.room.add(answer.room);
                     }
                 }

@@ -63,6 +63,9 @@ pub(super) struct Known {
     pub named_by_id: HashSet<Uuid>,
     /// Rises with every change.
     pub version: u64,
+    /// The view `__consumer_offsets`, and whether it is among all topics yet.
+    pub offsets_topic: Option<Arc<Topic>>,
+    pub lists_offsets_topic: bool,
 }
 
 impl Known {
@@ -244,7 +247,7 @@ impl Catalog {
     /// [`TopicError`] says why not.
     pub fn check_new(&self, name: &str, partitions: i32) -> Result<(), TopicError> {
         name::check(name).map_err(TopicError::BadName)?;
-        if self.topic(name).is_some() {
+        if self.readable(name).is_some() {
             return Err(TopicError::Exists(name.to_owned()));
         }
         self.check_count(name, partitions, 1)

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{Ack, FetchError, FetchOptions, Offset, Partition, ReadFrom, Watermarks};
+use thalweg::{Ack, BatchView, FetchError, FetchOptions, Offset, Partition, ReadFrom, Watermarks};
 use thalweg_remote::modes::WalPartition;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batch::{self, BatchHeader};
 use crate::producers::{Producers, ProducersSnapshot, Stamp, Verdict};
-use crate::topics::{Appending, Commit, Leader, LeaderEpochs};
+use crate::topics::{Appending, Commit, Leader, LeaderEpochs, offsets_records};
 
 /// Bytes appended to a partition after which its producers are noted again: so much is read at most to know
 /// them after a crash.
@@ -49,6 +49,8 @@ pub struct TopicPartition {
     noted_ms: AtomicI64,
     /// Whether the metadata log has something about its producers.
     noted: AtomicBool,
+    /// Whether it belongs to `__consumer_offsets`. Clients must then never see the stored bytes.
+    is_view: bool,
 }
 
 /// Where a batch went.
@@ -98,7 +100,22 @@ impl TopicPartition {
             unnoted_bytes: AtomicU64::new(0),
             noted_ms: AtomicI64::new(now_ms()),
             noted: AtomicBool::new(false),
+            is_view: false,
         }
+    }
+
+    /// Makes it a partition of `__consumer_offsets`, which has no producers and no transactions to learn of.
+    pub(super) fn into_view(self) -> TopicPartition {
+        TopicPartition { is_view: true, known: OnceCell::new_with(Some(())), ..self }
+    }
+
+    /// The Kafka batch that clients get for a stored one. An empty one stands for records that another
+    /// replica has compacted.
+    pub(crate) fn kafka_batch(&self, stored: &BatchView) -> Option<Bytes> {
+        if self.is_view {
+            return Some(offsets_records::translate(stored));
+        }
+        (!stored.body().is_empty()).then(|| stored.body_bytes())
     }
 
     /// Whether this broker leads it. A single broker does, except while it opens a hybrid or diskless one. If
@@ -329,12 +346,12 @@ impl TopicPartition {
         while let Some(found) = reader.next_batch().await {
             let found = found.map_err(|error| self.fetch_failed(&error))?;
             let (base_offset, newest_ms) = (found.base_offset().0 as i64, found.header().max_timestamp_ms);
-            if (0..timestamp_ms).contains(&newest_ms) || found.body().is_empty() {
+            if (0..timestamp_ms).contains(&newest_ms) {
                 continue;
             }
+            let Some(bytes) = self.kafka_batch(&found) else { continue };
             // A record before the log start offset is gone, though its batch is there.
-            let first =
-                batch::find_by_time(found.body(), timestamp_ms, self.log_start() - base_offset, newest_ms);
+            let first = batch::find_by_time(&bytes, timestamp_ms, self.log_start() - base_offset, newest_ms);
             if let Some((delta, time)) = first.map_err(|_| ResponseError::CorruptMessage)? {
                 return Ok(Some((base_offset + i64::from(delta), time)));
             }

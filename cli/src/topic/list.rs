@@ -10,6 +10,14 @@ use crate::Global;
 use crate::broker::{BrokerArgs, topics};
 use crate::output::{Out, remark, table};
 
+/// Arguments of `thalweg topic list`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    /// Also list internal topics, such as __consumer_offsets
+    #[arg(long)]
+    internal: bool,
+}
+
 /// For `--json`.
 #[derive(Serialize)]
 struct JsonTopic {
@@ -31,9 +39,10 @@ impl From<MetadataResponseTopic> for JsonTopic {
 }
 
 /// Lists the topics by name.
-pub(crate) fn run(global: &Global, broker: &BrokerArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ListArgs) -> anyhow::Result<ExitCode> {
     let found = broker.run(async |cluster| topics(cluster, None).await)?;
-    let found: Vec<JsonTopic> = found.into_iter().map(JsonTopic::from).collect();
+    let shown = found.into_iter().filter(|topic| args.internal || !topic.is_internal);
+    let found: Vec<JsonTopic> = shown.map(JsonTopic::from).collect();
     let mut out = Out::new()?;
     if global.json {
         found.iter().try_for_each(|topic| out.json(topic))?;

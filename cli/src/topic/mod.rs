@@ -23,7 +23,7 @@ pub(crate) enum TopicCommand {
     Create(create::CreateArgs),
     /// List the topics
     #[command(visible_alias = "ls")]
-    List,
+    List(list::ListArgs),
     /// Show a topic's partitions and the settings that differ from the defaults
     Describe(describe::DescribeArgs),
     /// Change a topic's settings, or add partitions
@@ -37,7 +37,7 @@ impl TopicCommand {
     pub(crate) fn run(self, global: &Global, broker: &BrokerArgs) -> anyhow::Result<ExitCode> {
         match self {
             TopicCommand::Create(args) => create::run(global, broker, &args),
-            TopicCommand::List => list::run(global, broker),
+            TopicCommand::List(args) => list::run(global, broker, &args),
             TopicCommand::Describe(args) => describe::run(global, broker, &args),
             TopicCommand::Alter(args) => alter::run(global, broker, &args),
             TopicCommand::Delete(args) => delete::run(global, broker, &args),

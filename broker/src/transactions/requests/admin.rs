@@ -115,7 +115,7 @@ pub(super) async fn describe_producers(
                 if !call.access.allows(Operation::Read, Resource::Topic(&topic.name)) {
                     return Err(ResponseError::TopicAuthorizationFailed);
                 }
-                call.partition(&topic.name, index)?.active_producers().await
+                call.readable_partition(&topic.name, index)?.active_producers().await
             };
             let response = PartitionResponse::default().with_partition_index(index);
             partitions.push(match timeout_at(deadline, describing).await {

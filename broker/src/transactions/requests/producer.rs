@@ -65,6 +65,7 @@ pub(super) async fn add_partitions(
         if !call.access.allows(Operation::Write, Resource::Topic(name)) {
             return Err(ResponseError::TopicAuthorizationFailed);
         }
+        call.broker.topics.check_not_internal(name).map_err(|refusal| refusal.error())?;
         let topic = call.broker.topics.topic(name).filter(|topic| topic.partition(index).is_some());
         Ok(Participant::Partition(topic.ok_or(ResponseError::UnknownTopicOrPartition)?.id, index))
     };
@@ -115,8 +116,7 @@ pub(super) async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest
             error => error,
         })
     };
-    let exists =
-        |topic: &str, index| broker.topics.topic(topic).is_some_and(|it| it.partition(index).is_some());
+    let exists = |topic: &str, index| broker.topics.has_readable(topic, index);
     broker.groups.txn_offset_commit(&call.access, &exists, request, verification).await
 }
 

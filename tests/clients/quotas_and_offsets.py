@@ -1,0 +1,262 @@
+"""Quotas and `__consumer_offsets` with real clients: on a stateless broker, a single one, and its cluster.
+
+    target/clients/venv/bin/python3 tests/clients/quotas_and_offsets.py --thalweg BINARY
+"""
+
+import argparse
+import contextlib
+import io
+import os
+import re
+import signal
+import struct
+import tempfile
+import time
+from http.client import HTTPConnection
+
+import kafka
+from cluster_operations import CLIENT, Operated
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from network import split
+from nodes import TIMEOUT_SECONDS, free_address, until
+
+OFFSETS = "__consumer_offsets"
+SECRET_USER, PASSWORD = "hidden-user", "not-a-secret"
+RATE = 50_000
+#: The burst is 10 s of the rate, so these records take at least 1 s before the last one's pause.
+RECORDS, RECORD_BYTES = 60, 10_000
+
+
+class Rig(Operated):
+    def __init__(self, thalweg, folder):
+        super().__init__(thalweg, folder, ["groups.initial_rebalance_delay_ms=0"], tls=False)
+        self.admin_address, self.flags = free_address(), []
+        self.own[1] += ["admin.enabled=true", f"admin.address={self.admin_address}"]
+
+    def settings(self, node):
+        return super().settings(node) + self.flags
+
+    def single(self, *flags):
+        self.flags = ["--set=cluster.enabled=false", *flags]
+        self.start(1)
+        self.flags = []
+        until("the broker", self.is_ready)
+
+    def is_ready(self):
+        return self.attempt("topic", "list", "--broker", self.bootstrap()).returncode == 0
+
+    def client(self, **settings):
+        own = {name.replace("_", "."): value for name, value in settings.items()}
+        return {**CLIENT, "bootstrap.servers": self.bootstrap(), "socket.nagle.disable": True, **own}
+
+    def consumer(self, group, **settings):
+        return Consumer(self.client(group_id=group, enable_auto_commit=False, fetch_wait_max_ms=50,
+                                    auto_offset_reset="earliest", check_crcs=True, **settings))
+
+    def commit(self, group, offset):
+        with self.consumer(group) as consumer:
+            [done] = consumer.commit(offsets=[TopicPartition("orders", 0, offset)], asynchronous=False)
+        assert not done.error, done.error
+
+    def listing(self, *words, node=None):
+        return self.run(*words, "--broker", self.addresses[node or max(self.running)][0])
+
+    def metric(self, series):
+        with contextlib.closing(HTTPConnection(*split(self.admin_address), timeout=TIMEOUT_SECONDS)) as http:
+            http.request("GET", "/metrics")
+            text = http.getresponse().read().decode()
+        return float(re.search(rf"^{re.escape(series)} (\S+)", text, re.M)[1])
+
+
+class Fields(io.BytesIO):
+    """Reads a key or a value in Kafka's format."""
+
+    def number(self, kind):
+        return struct.unpack(">" + kind, self.read(struct.calcsize(kind)))[0]
+
+    def text(self):
+        return None if (length := self.number("h")) < 0 else self.read(length).decode()
+
+
+def decode(key, value):
+    """An offset by (group, topic, partition), or the client ids of the members by group."""
+    assert SECRET_USER.encode() not in key + (value or b""), key
+    key, fields = Fields(key), Fields(value or b"")
+    kind = key.number("h")
+    name = {1: lambda: (key.text(), key.text(), key.number("i")), 2: key.text}[kind]()
+    if value is None:
+        return name, None
+    assert fields.number("h") == 3
+    if kind == 1:
+        found, _, _, time_ms = fields.number("q"), fields.number("i"), fields.text(), fields.number("q")
+    else:
+        _type, _generation, _protocol, _ = fields.text(), fields.number("i"), fields.text(), fields.text()
+        time_ms, found = fields.number("q"), []
+        for _ in range(fields.number("i")):
+            found.append([fields.text() for _ in range(4)][2])
+            fields.read(8)
+            for _ in "subscription", "assignment":
+                assert b"orders" in fields.read(fields.number("i"))
+    assert abs(time.time() - time_ms / 1000) < 3600 and not key.read() and not fields.read()
+    return name, found
+
+
+def read_with_librdkafka(rig, partitions):
+    """The last value of each key. It reads with read_committed, up to the end of every partition."""
+    found, ended = {}, set()
+    with rig.consumer("monitor", enable_partition_eof=True) as consumer:
+        consumer.assign([TopicPartition(OFFSETS, index, OFFSET_BEGINNING) for index in range(partitions)])
+
+        def is_at_end():
+            for message in consumer.consume(1000, 0.05):
+                if error := message.error():
+                    assert error.code() == KafkaError._PARTITION_EOF, error
+                    ended.add(message.partition())
+                else:
+                    found.update([decode(message.key(), message.value())])
+            return len(ended) == partitions
+        until(f"the end of {OFFSETS}", is_at_end)
+    return found
+
+
+def read_with_kafka_python(rig, partitions):
+    found, places = {}, [kafka.TopicPartition(OFFSETS, index) for index in range(partitions)]
+    consumer = kafka.KafkaConsumer(bootstrap_servers=rig.bootstrap(), auto_offset_reset="earliest",
+                                   fetch_max_wait_ms=50)
+    with contextlib.closing(consumer):
+        consumer.assign(places)
+        ends = consumer.end_offsets(places)
+
+        def is_at_end():
+            found.update(decode(it.key, it.value) for some in consumer.poll(50).values() for it in some)
+            return all(consumer.position(place) >= end for place, end in ends.items())
+        until(f"the end of {OFFSETS}", is_at_end)
+    return found
+
+
+def the_offsets_topic_shows_groups_and_only_committed_offsets(rig):
+    rig.single()
+    rig.ask("topic", "create", "orders")
+    rig.commit("plain", 3)
+    rig.commit("deleted", 4)
+    rig.ask("group", "delete", "deleted", "--yes")
+    producer = Producer(rig.client(transactional_id=SECRET_USER, retry_backoff_ms=20))
+    producer.init_transactions(TIMEOUT_SECONDS)
+    for group, end in ("kept", producer.commit_transaction), ("aborted", producer.abort_transaction):
+        with rig.consumer(group) as consumer:
+            producer.begin_transaction()
+            offsets = [TopicPartition("orders", 0, 5), TopicPartition(OFFSETS, 0, 1)]
+            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), TIMEOUT_SECONDS)
+            end(TIMEOUT_SECONDS)
+    with rig.consumer("members", client_id="reader") as member:
+        member.subscribe(["orders"])
+        until("an assignment", lambda: member.poll(0.05) or member.assignment())
+        (password := rig.folder / "password").write_text(PASSWORD)
+        rig.ask("user", "create", SECRET_USER, "--new-password-file", str(password))
+        wanted = {("plain", "orders", 0): 3, ("deleted", "orders", 0): None, ("kept", "orders", 0): 5,
+                  ("kept", OFFSETS, 0): 1, "members": ["reader"]}
+        for read in read_with_librdkafka, read_with_kafka_python:
+            assert (found := read(rig, 1)) == wanted, f"{read.__name__}: {found}"
+    assert [it["topic"] for it in rig.listing("topic", "list")] == ["orders"]
+    listed = [(it["topic"], it["internal"]) for it in rig.listing("topic", "list", "--internal")]
+    assert listed == [(OFFSETS, True), ("orders", False)], listed
+    assert rig.ask("topic", "describe", OFFSETS)["partitions"][0]["log_end"] > 0
+
+
+def assert_producer_is_throttled(rig, topic):
+    pauses, errors = [], []
+    producer = Producer(rig.client(client_id="slow", batch_size=2 * RECORD_BYTES, throttle_cb=pauses.append))
+    producer.list_topics(topic, TIMEOUT_SECONDS)
+    start = time.monotonic()
+    for _ in range(RECORDS):
+        producer.produce(topic, bytes(RECORD_BYTES), callback=lambda error, _: errors.append(error))
+    assert producer.flush(TIMEOUT_SECONDS) == 0 and errors == [None] * RECORDS, errors
+    assert (seconds := time.monotonic() - start) > 1, seconds
+    assert any(pause.throttle_time > 0 for pause in pauses), pauses
+
+
+def quotas_slow_down_producers_and_consumers(rig):
+    rig.ask("quota", "set", "--client-id=slow", f"--producer-byte-rate={RATE}",
+            f"--consumer-byte-rate={RATE}")
+    assert_producer_is_throttled(rig, "orders")
+    for client_id, is_throttled in ("fast", False), ("slow", True):
+        pauses, offsets, start = [], [], time.monotonic()
+        with rig.consumer("none", client_id=client_id, max_partition_fetch_bytes=2 * RECORD_BYTES,
+                          throttle_cb=pauses.append) as consumer:
+            consumer.assign([TopicPartition("orders", 0, 0)])
+            until("all records", lambda consumer=consumer, offsets=offsets:
+                  offsets.extend(it.offset() for it in consumer.consume(100, 0.05))
+                  or len(offsets) >= RECORDS)
+        assert offsets == list(range(RECORDS)), offsets
+        assert any(pause.throttle_time > 0 for pause in pauses) == is_throttled, pauses
+    assert (seconds := time.monotonic() - start) > 1, seconds
+    for quota in "producer_byte_rate", "consumer_byte_rate":
+        for name in "requests", "seconds":
+            assert rig.metric(f'thalweg_quota_throttled_{name}_total{{quota="{quota}"}}') > 0
+    assert rig.metric("thalweg_quota_entities") == 1
+
+
+def a_cluster_keeps_and_replicates_the_quotas_of_its_founder(rig):
+    before = rig.listing("quota", "list")
+    rig.stop(1)
+    rig.form()
+    assert before and all(rig.listing("quota", "list", node=node) == before for node in rig.running)
+    rig.ask("quota", "delete", "--client-id=slow", "--yes", node=2)
+    wanted = rig.ask("quota", "set", "--default-user", "--client-id=slow", f"--producer-byte-rate={RATE}",
+                     node=3)
+    for node in rig.running:
+        until(f"the quota on node {node}",
+              lambda node=node: rig.listing("quota", "list", node=node) == [wanted])
+    rig.ask("topic", "create", "spread")
+    assert_producer_is_throttled(rig, "spread")
+
+
+def the_offsets_topic_of_a_cluster_follows_its_leaders(rig):
+    wanted = {(f"group-{number}", "orders", 0): number for number in range(4)}
+    for (group, _, _), offset in wanted.items():
+        rig.commit(group, offset)
+    wanted["plain", "orders", 0] = 3
+    assert wanted.items() <= (found := read_with_kafka_python(rig, 16)).items(), found
+    rig.stop(rig.leader(OFFSETS), signal.SIGTERM)
+    assert wanted.items() <= (found := read_with_librdkafka(rig, 16)).items(), found
+
+
+def a_stateless_broker_keeps_quotas_and_offsets_in_its_store(rig):
+    (bucket := rig.folder / "bucket").mkdir()
+    flags = "--stateless", f"--set=store.url=file://{bucket}"
+    rig.single(*flags)
+    rig.ask("topic", "create", "orders")
+    quota = rig.ask("quota", "set", "--for-user", SECRET_USER, "--consumer-byte-rate=1MiB")
+    rig.commit("before", 1)
+    rig.stop(1)
+    rig.single(*flags)
+    rig.commit("after", 2)
+    assert rig.listing("quota", "list") == [quota]
+    wanted = {("before", "orders", 0): 1, ("after", "orders", 0): 2}
+    assert (found := read_with_librdkafka(rig, 1)) == wanted, found
+    rig.stop(1)
+
+
+def main():
+    arguments = argparse.ArgumentParser(description=__doc__)
+    arguments.add_argument("--thalweg", required=True, type=os.path.abspath, help="the binary")
+    #: Each test continues with the data of those before it.
+    tests = [a_stateless_broker_keeps_quotas_and_offsets_in_its_store,
+             the_offsets_topic_shows_groups_and_only_committed_offsets,
+             quotas_slow_down_producers_and_consumers,
+             a_cluster_keeps_and_replicates_the_quotas_of_its_founder,
+             the_offsets_topic_of_a_cluster_follows_its_leaders]
+    with tempfile.TemporaryDirectory() as folder, Rig(arguments.parse_args().thalweg, folder) as rig:
+        for test in tests:
+            start = time.monotonic()
+            try:
+                test(rig)
+            except BaseException:
+                print(f"test {test.__name__} ... FAILED\n{rig.log(1).read_text()[-2000:]}")
+                raise
+            print(f"test {test.__name__} ... ok ({time.monotonic() - start:.1f} s)", flush=True)
+    print(f"test result: ok. {len(tests)} passed; 0 failed; 0 ignored")
+
+
+if __name__ == "__main__":
+    main()
