@@ -1,5 +1,6 @@
 """Hybrid and diskless topics on a single broker that has a disk."""
 
+import contextlib
 import signal
 
 import kafka
@@ -109,8 +110,14 @@ def diskless_records_never_reach_the_disk(rig):
         return rig.counter("io", "write_bytes") - before
 
     def is_on_disk():
-        return any(value(7) in file.read_bytes() for file in rig.data(1).rglob("*") if file.is_file())
-    numbers = range(16_000)
+        for file in rig.data(1).rglob("*"):
+            # Sealing renames and removes files.
+            with contextlib.suppress(FileNotFoundError):
+                if file.is_file() and value(7) in file.read_bytes():
+                    return True
+        return False
+    # A change of the metadata counts as up to 256 KiB, and a few fall into the measurement.
+    numbers = range(64_000)
     size = len(numbers) * len(value(0))
     rig.single("--set=tier.upload_age_max_ms=500")
     rig.create("diskless", "storage.mode=diskless")
@@ -118,7 +125,7 @@ def diskless_records_never_reach_the_disk(rig):
     diskless = written("diskless")
     assert not is_on_disk(), "a diskless record is in the data directory"
     local = written("local")
-    assert is_on_disk(), "a local record is not found in the data directory"
+    until("a local record in the data directory", is_on_disk)
     report(f"bytes written to disk for {size} bytes of records: diskless {diskless}, local {local}")
     if not local:
         report("!! NOT RUN: the write counter of a diskless topic (the file system counts no writes)")

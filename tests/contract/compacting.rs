@@ -158,16 +158,19 @@ pub(crate) async fn a_batch_that_its_format_can_not_read_is_kept_and_told(mut ho
 /// Appends a batch for each key and value, and returns the offsets that are left after compaction.
 async fn compact<H: Host>(host: &mut H, p: &Partition, records: &[(&str, &str)]) -> Vec<u64> {
     let before = host.stats().await.segments_merged;
-    for (key, value) in records {
-        host.append(p, batch([((*key).to_owned(), Some((*value).to_owned()))].into_iter())).await;
+    // Submitted together, so that they are sealed together.
+    let one = |(key, value): &(&str, &str)| batch([(key.to_string(), Some(value.to_string()))].into_iter());
+    let appends: Vec<_> = records.iter().map(|record| p.append(one(record))).collect();
+    for append in appends {
+        host.drive(append).await.unwrap();
     }
-    host.until("compacted", |stats| stats.segments_merged > before && stats.unsealed_bytes == 0).await;
+    host.until("compacted", |stats| stats.segments_merged > before).await;
     host.settled().await;
     batches(host, p, 0).await.iter().map(|batch| batch.base_offset().0).collect()
 }
 
 pub(crate) async fn compaction_drops_aborted_records_and_stops_at_an_open_transaction(mut host: impl Host) {
-    host.config().segment.seal_age_max_ms = 100;
+    host.config().segment.seal_age_max_ms = 1000;
     let p = open(&mut host).await;
     let large = "v".repeat(2000);
     let first = [

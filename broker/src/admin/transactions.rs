@@ -11,7 +11,7 @@ pub(super) fn families(figures: &TransactionFigures) -> Vec<Family> {
     let label = |key, value: &str| vec![(key, value.to_owned())];
     let ended = ["committed", "aborted", "timed_out"].map(|outcome| label("outcome", outcome));
     let ages = [("coordinator", figures.oldest_ms), ("partition", figures.oldest_in_partition_ms)];
-    let ages = ages.map(|(place, ms)| (label("seen_by", place), Value::Measure(ms as f64 / 1e3)));
+    let ages = ages.map(|(place, ms)| (label("observer", place), Value::Measure(ms as f64 / 1e3)));
     vec![
         gauge("transactional_ids", "Transactional ids that this broker coordinates.", None, one(figures.ids)),
         gauge("transactions_open", "Their transactions that have not ended.", None, one(figures.open)),

@@ -116,6 +116,8 @@ impl Record {
         match self.state {
             State::Ongoing => Ok(Step::Change),
             state if (is_retry || !bumps) && state == (State::Ended { is_commit }) => Ok(Step::Retry),
+            // Only the coordinator aborts behind a producer's back, after a timeout.
+            State::Ended { is_commit: false } if is_retry => Err(ResponseError::ProducerFenced),
             _ if bumps && !is_retry && !is_commit => Ok(Step::Change),
             _ => Err(ResponseError::InvalidTxnState),
         }
@@ -173,7 +175,7 @@ mod tests {
             (State::Empty, 4, true, Err(ProducerFenced), Err(ProducerFenced)),
             (committed, 5, true, Ok(Step::Change), Err(InvalidTxnState)),
             (committed, 4, true, Err(InvalidTxnState), Ok(Step::Retry)),
-            (aborted, 4, true, Ok(Step::Retry), Err(InvalidTxnState)),
+            (aborted, 4, true, Ok(Step::Retry), Err(ProducerFenced)),
             (aborted, 3, true, Err(ProducerFenced), Err(ProducerFenced)),
         ];
         for (state, epoch, bumps, abort, commit) in table {

@@ -56,6 +56,8 @@ def value(kind, draw):
         return draw.randbytes(draw.randint(0, 9))
     if issubclass(kind, str):
         return draw.choice(WORDS)
+    if issubclass(kind, float):
+        return draw.random() * 1e9
     return draw.randint(kind.__low__, kind.__high__)
 
 

@@ -74,7 +74,7 @@ fn the_client_id_of_a_flexible_header_has_a_plain_length() {
 fn produce_is_advertised_from_version_0() {
     assert_eq!(advertised(0), 0..=12);
     let told = api_versions().api_keys.into_iter().find(|api| api.api_key == 0).unwrap();
-    assert_eq!((told.min_version, told.max_version), (0, 11));
+    assert_eq!((told.min_version, told.max_version), (0, 12));
 }
 
 #[test]
