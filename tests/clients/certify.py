@@ -28,6 +28,7 @@ from pathlib import Path
 from bucket import KEYS, Bucket, program
 from replicated import MODES, certify_on_cluster
 from suite import CLUSTER_FEATURES, FEATURES, Driver, Unsupported, create_topic, same
+from suite_consumer_protocol import CONSUMER_PROTOCOL_SETTINGS
 from wire import topic_configs
 
 HERE = Path(__file__).resolve().parent
@@ -130,7 +131,7 @@ class SaslBroker(Broker):
         settings = [f"listeners.1.address={self.sasl_address}", "listeners.1.authentication=true",
                     f"security.first_user.name={USER}",
                     f"security.first_user.password_file={folder}/password"]
-        super().__init__(thalweg, folder, command, control, [*settings, *more])
+        super().__init__(thalweg, folder, command, control, [*settings, *CONSUMER_PROTOCOL_SETTINGS, *more])
 
     def logged_in(self, mechanism: str) -> Driver:
         """One more of the client under test, which logs in with this mechanism."""
@@ -231,7 +232,8 @@ def main():
     control = next(iter(known.values()))
     with storage_settings(asked, folder) as storage:
         if asked.cluster:
-            results = certify_on_cluster(known, folder, asked, control, (USER, PASSWORD), storage("cluster"))
+            settings = [*CONSUMER_PROTOCOL_SETTINGS, *storage("cluster")]
+            results = certify_on_cluster(known, folder, asked, control, (USER, PASSWORD), settings)
         else:
             with ThreadPoolExecutor(TOGETHER) as pool:
                 running = {client: pool.submit(certify, client, command, folder, asked, control, storage)

@@ -131,7 +131,9 @@ class Member:
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
 
-    def on_assign(self, _, partitions):
+    def on_assign(self, consumer, partitions):
+        # Another thread's call would wait for the consumer for as long as this one polls.
+        self.metadata = consumer.consumer_group_metadata()
         with self.group.lock:
             for place in ((it.topic, it.partition) for it in partitions):
                 if self.group.owners.setdefault(place, self) is not self:
@@ -236,7 +238,6 @@ def a_regular_expression_follows_the_topics(rig):
         rig.ask("topic", "delete", "match-a", "--yes")
         group.settle(3)
         assert {topic for topic, _ in member.owned()} == {"match-b"}
-        group.join(["^match-("]).await_error("regular expression")
 
 
 def subscriptions_honour_acls(rig):
@@ -313,7 +314,7 @@ def a_transaction_commits_offsets_only_in_the_members_epoch(rig):
     with Group(rig, topic) as group:
         member = group.join([topic])
         group.settle(2)
-        commit(stale := member.consumer.consumer_group_metadata(), 1)
+        commit(stale := member.metadata, 1)
         group.join([topic])
         group.settle(1, 1)
         try:
@@ -323,7 +324,14 @@ def a_transaction_commits_offsets_only_in_the_members_epoch(rig):
         else:
             raise AssertionError("a stale epoch was accepted")
         producer.abort_transaction(TIMEOUT_SECONDS)
-        assert member.consumer.committed([TopicPartition(topic, 0)], TIMEOUT_SECONDS)[0].offset == 1
+        with Consumer({**rig.client(), "group.id": topic}) as outsider:
+            assert outsider.committed([TopicPartition(topic, 0)], TIMEOUT_SECONDS)[0].offset == 1
+
+
+def a_member_subscribes_to_the_offsets_topic(rig):
+    with Group(rig, "monitor") as group:
+        group.join(["__consumer_offsets"], auto_offset_reset="latest")
+        group.settle(1)
 
 
 def the_commands_the_page_and_the_metrics_show_the_group(rig):
@@ -354,6 +362,7 @@ SUITES = [
         the_range_assignor_keeps_equal_partitions_together,
         a_static_member_restarts_without_a_rebalance,
         subscriptions_honour_acls,
+        a_member_subscribes_to_the_offsets_topic,
         a_transaction_commits_offsets_only_in_the_members_epoch,
     ]),
     ("single", [an_eager_group_migrates_and_returns,

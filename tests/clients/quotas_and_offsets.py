@@ -46,7 +46,7 @@ class Rig(Operated):
         return self.attempt("topic", "list", "--broker", self.bootstrap()).returncode == 0
 
     def client(self, **settings):
-        own = {name.replace("_", "."): value for name, value in settings.items()}
+        own = {name if callable(it) else name.replace("_", "."): it for name, it in settings.items()}
         return {**CLIENT, "bootstrap.servers": self.bootstrap(), "socket.nagle.disable": True, **own}
 
     def consumer(self, group, **settings):

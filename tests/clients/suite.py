@@ -12,6 +12,7 @@ import time
 from functools import partial
 
 from stored import CODECS, codec_at
+from suite_consumer_protocol import CONSUMER_PROTOCOL_FEATURES
 from suite_transactions import TRANSACTION_FEATURES
 from wire import serves_without_login, start_offset
 
@@ -328,6 +329,7 @@ FEATURES = {
     "group: rebalance, lost member": group_shares_and_survives,
     "group: subscribe by pattern": subscribe_by_pattern,
     "group: static member": static_member_comes_back,
+    **CONSUMER_PROTOCOL_FEATURES,
     "resume after kill -9": resume_after_kill,
 }
 CLUSTER_FEATURES = {**FEATURES, "resume after a failover": resume_after_failover}

@@ -69,7 +69,8 @@ impl BrokerHost {
             });
         }
         // The refresh in progress may have begun before this replica was reset to its leader's start.
-        let refreshes_min = self.0.history.as_ref().filter(|_| is_tiered).map_or(0, |it| it.refreshes() + 2);
+        let history = self.0.history.as_ref().filter(|_| is_tiered);
+        let refreshes_min = history.map(|it| (Arc::downgrade(it), it.refreshes() + 2));
         Some(self.cluster().leading(key, Commit::Replicas(leadership), marks, refreshes_min))
     }
 

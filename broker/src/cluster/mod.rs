@@ -76,7 +76,7 @@ impl Cluster {
         key: PartitionKey,
         commit: Commit,
         marks: Watermarks,
-        refreshes_min: u64,
+        refreshes_min: Option<(std::sync::Weak<crate::history::History>, u64)>,
     ) -> TopicPartition {
         let noted: Option<ProducersSnapshot> =
             self.node.metadata().get(&partition_record_key(PRODUCERS, key));

@@ -169,7 +169,10 @@ impl Kept {
     /// The changes to be written next, with one write. What goes needs a turn of its own, as it depends on
     /// those before.
     pub(super) fn next_round(&mut self) -> Vec<Queued> {
-        let forgets = |queued: &Queued| matches!(queued.0, Write::Forget(_));
+        let forgets = |(write, _): &Queued| match write {
+            Write::Commit(commits, _) => self.pending.replaced_by(commits).is_some(),
+            write => matches!(write, Write::Forget(_)),
+        };
         let count = match self.queue.iter().position(forgets) {
             Some(0) => 1,
             Some(at) => at,

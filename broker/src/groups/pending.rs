@@ -1,11 +1,11 @@
 //! Offsets that were sent in a transaction. They wait under keys of their own until its marker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{MutexGuard, PoisonError};
 
 use kafka_protocol::ResponseError;
 
-use super::entry::{Forget, Write};
+use super::entry::{Forget, Queued, Write};
 use super::offsets::{Committed, Offsets, TopicPartition};
 use super::store::{offset_key, parse_offset_key};
 use super::table::{Groups, Shared, durable};
@@ -16,6 +16,12 @@ pub(super) const PENDING: &str = "pending-offset/";
 
 fn key(producer: i64, (topic, partition): &TopicPartition, group: &str) -> String {
     format!("{PENDING}{producer}/{topic}/{partition}/{group}")
+}
+
+/// A change without effect. A marker that has no offsets writes it, because only a write proves that this
+/// broker is still the coordinator, and so that no other one has offsets for the marker.
+fn probe(producer: i64, group: &str) -> Change {
+    Change::delete(key(producer, &("".into(), -1), group))
 }
 
 /// The producer, the partition and the group in what follows [`PENDING`].
@@ -60,6 +66,9 @@ impl Pending {
     /// The changes that end a transaction. The deletions come last, so that it can be repeated after a crash.
     pub(super) fn ending(&self, group: &str, marker: &Marker) -> Vec<Change> {
         let id = marker.producer.id;
+        if self.all_of(id).next().is_none() {
+            return vec![probe(id, group)];
+        }
         let committed = self.all_of(id).filter(|_| marker.is_commit);
         let puts = committed.map(|(partition, it)| Change::put(offset_key(&partition, group), it));
         puts.chain(self.all_of(id).map(|(partition, _)| Change::delete(key(id, &partition, group)))).collect()
@@ -87,9 +96,20 @@ impl Pending {
         self.covered(forget).iter().map(|(producer, partition)| key(*producer, partition, group)).collect()
     }
 
-    pub(super) fn forget(&mut self, forget: &Forget) {
+    /// The pending offsets that plain `commits` replace, if any. As in Kafka, the later write wins.
+    pub(super) fn replaced_by(&self, commits: &[(TopicPartition, Committed)]) -> Option<Forget> {
+        let partitions =
+            commits.iter().map(|(it, _)| it).filter(|(topic, index)| self.contains(topic, *index));
+        Some(Vec::from_iter(partitions.cloned())).filter(|it| !it.is_empty()).map(Forget::Partitions)
+    }
+
+    /// Applies a deletion. It spares the offsets that were sent after it, whose writes are in the `queue`.
+    pub(super) fn forget(&mut self, forget: &Forget, queue: &VecDeque<Queued>) {
         for (producer, partition) in self.covered(forget) {
-            self.0.entry(producer).and_modify(|offsets| offsets.remove(&partition));
+            let is_later = |(write, _): &Queued| matches!(write, Write::Pending(id, all) if *id == producer && all.contains(&partition));
+            if !queue.iter().any(is_later) {
+                self.0.entry(producer).and_modify(|offsets| offsets.remove(&partition));
+            }
         }
         self.0.retain(|_, offsets| !offsets.is_empty());
     }
@@ -130,7 +150,12 @@ impl Groups {
         match writing.transpose()? {
             Some(writing) => durable(writing).await,
             // The group may be missing because it has just been unloaded.
-            None => check_epoch(),
+            None => {
+                let journal = self.shared.journal(group)?;
+                check_epoch()?;
+                let writing = journal.write(vec![probe(producer.id, group)]);
+                writing.await.map_err(|_| ResponseError::CoordinatorNotAvailable)
+            }
         }
     }
 }

@@ -220,7 +220,9 @@ fn changes(group: &str, kept: &Kept, write: &Write) -> Vec<Change> {
             let put = |(partition, committed): &(TopicPartition, Committed)| {
                 Change::put(offset_key(partition, group), committed)
             };
-            commits.iter().map(put).collect()
+            let replaced = kept.pending.replaced_by(commits);
+            let deletions = replaced.iter().flat_map(|it| kept.pending.deletions(group, it));
+            commits.iter().map(put).chain(deletions.map(Change::delete)).collect()
         }
         Write::Save(save) => vec![Change::put(group_key(group), &save.snapshot)],
         Write::Members => Vec::new(),
@@ -260,6 +262,9 @@ fn apply(kept: &mut Kept, now_ms: u64, write: Write, durable: bool) {
         _ if !durable => {}
         Write::Commit(commits, coming) => {
             drop(coming);
+            if let Some(replaced) = kept.pending.replaced_by(&commits) {
+                kept.pending.forget(&replaced, &kept.queue);
+            }
             for (partition, committed) in commits {
                 kept.offsets.insert(partition, committed);
             }
@@ -267,7 +272,7 @@ fn apply(kept: &mut Kept, now_ms: u64, write: Write, durable: bool) {
         Write::Members | Write::Pending(..) => {}
         Write::Marker(marker) => kept.pending.end(&marker, &mut kept.offsets),
         Write::Forget(forget) => {
-            kept.pending.forget(&forget);
+            kept.pending.forget(&forget, &kept.queue);
             for partition in forgotten(kept, &forget) {
                 kept.offsets.remove(&partition);
             }

@@ -108,7 +108,7 @@ impl Supervisor {
         let (id, index) = (Uuid::from_u128(key.topic), key.index.cast_signed());
         let partition = match (open.cloned(), &broker.cluster) {
             (Some(wal), Some(cluster)) => {
-                cluster.leading(key, Commit::Store(wal.clone()), wal.watermarks().clone(), 0)
+                cluster.leading(key, Commit::Store(wal.clone()), wal.watermarks().clone(), None)
             }
             (Some(wal), None) => {
                 let (marks, noted) = (

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// Producers in each of the two generations. A fence is needed only while a request is in flight.
 const GENERATION_MAX: usize = 10_000;
+/// How long a generation takes new producers.
+const GENERATION_MS: i64 = 15 * 60 * 1000;
 
 /// A producer id with its epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,11 +42,12 @@ pub(crate) struct Marker {
 pub(crate) struct Fences<K> {
     newer: HashMap<K, (i16, Stamp)>,
     older: HashMap<K, (i16, Stamp)>,
+    newer_since_ms: Option<i64>,
 }
 
 impl<K> Default for Fences<K> {
     fn default() -> Fences<K> {
-        Fences { newer: HashMap::new(), older: HashMap::new() }
+        Fences { newer: HashMap::new(), older: HashMap::new(), newer_since_ms: None }
     }
 }
 
@@ -63,5 +66,29 @@ impl<K: Eq + Hash> Fences<K> {
         }
         self.newer.insert(key, (epoch, stamp));
         Ok(())
+    }
+
+    /// Forgets the producers that have been silent for one or two generations.
+    pub(crate) fn expire(&mut self, now_ms: i64) {
+        if now_ms.saturating_sub(*self.newer_since_ms.get_or_insert(now_ms)) >= GENERATION_MS {
+            (self.older, self.newer_since_ms) = (std::mem::take(&mut self.newer), Some(now_ms));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fence_lasts_for_at_least_one_generation_and_at_most_two() {
+        let mut fences = Fences::default();
+        fences.expire(0);
+        fences.pass(7, 0, Stamp { coordinator_epoch: 1, number: 2 }).unwrap();
+        fences.expire(GENERATION_MS);
+        fences.expire(2 * GENERATION_MS - 1);
+        assert!(fences.pass(7, 0, Stamp { coordinator_epoch: 1, number: 1 }).is_err());
+        fences.expire(2 * GENERATION_MS);
+        assert_eq!(fences.get(&7), None);
     }
 }

@@ -182,6 +182,10 @@ impl Producers {
         transactions.open.values().map(|open| open.first).chain(ending).fold(high_watermark, u64::min)
     }
 
+    pub(crate) fn expire_fences(&mut self, now_ms: i64) {
+        self.transactions.iter_mut().for_each(|it| it.fences.expire(now_ms));
+    }
+
     /// When the oldest open transaction began, ms since the Unix epoch.
     pub(crate) fn oldest_open_ms(&self) -> Option<i64> {
         self.transactions.as_ref()?.open.values().map(|open| open.started_ms).min()

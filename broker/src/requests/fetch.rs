@@ -11,7 +11,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::protocol::StrBytes;
-use thalweg::{FetchError, FetchOptions, Fetched, Offset};
+use thalweg::{BatchView, FetchError, FetchOptions, Fetched, Offset};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -204,7 +204,7 @@ fn look_up(
         // Who names a partition a thousand times would wait there a thousand times.
         let is_new = |one: &&FetchPartition| named.insert((&asked.topic, asked.topic_id, one.partition));
         places.extend(
-            asked.partitions.iter().filter(is_new).map(|one| Place::new(call, &topic, one, read_committed)),
+            asked.partitions.iter().filter(is_new).map(|one| Place::new(&topic, one, read_committed)),
         );
         topics.push((asked.topic.0.clone(), asked.topic_id, places.len() - before));
     }
@@ -288,20 +288,13 @@ async fn grow(places: &mut [Place], budget: &mut Budget, deadline: Instant) -> u
 }
 
 impl Place {
-    fn new(
-        call: &Call,
-        topic: &Result<Arc<Topic>, ResponseError>,
-        asked: &FetchPartition,
-        read_committed: bool,
-    ) -> Place {
+    fn new(topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition, read_committed: bool) -> Place {
         let found = topic.as_ref().map_err(|error| *error).and_then(|topic| {
             let partition = topic.led(asked.partition)?;
             partition.check_epoch(asked.current_leader_epoch)?;
             match (partition.log_start()..=partition.fetch_end()).contains(&asked.fetch_offset) {
                 true => Ok(partition.clone()),
-                false if !partition.knows_log_start(call.broker.history.as_deref()) => {
-                    Err(ResponseError::NotLeaderOrFollower)
-                }
+                false if !partition.knows_log_start() => Err(ResponseError::NotLeaderOrFollower),
                 false => Err(ResponseError::OffsetOutOfRange),
             }
         });
@@ -385,7 +378,9 @@ impl Place {
         let end = if self.read_committed { Offset(partition.stable_offset() as u64) } else { fetched.next };
         let next = fetched.next.min(end);
         let is_first = self.answer.batches.is_empty() && self.bytes_max > 0;
-        let is_gap = self.next < next && fetched.batches.iter().all(|it| it.base_offset() >= end);
+        // A replica stores a range that its leader has compacted away as an empty batch.
+        let is_unsent = |batch: &BatchView| batch.base_offset() >= end || batch.body().is_empty();
+        let is_gap = self.next < next && fetched.batches.iter().all(is_unsent);
         if self.read_committed && is_first && is_gap {
             self.skipped = Some(next.0 as i64 - 1);
         }

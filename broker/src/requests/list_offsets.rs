@@ -62,7 +62,7 @@ async fn find(
     }
     let partition = call.readable_partition(topic, asked.partition_index)?;
     partition.check_epoch(asked.current_leader_epoch)?;
-    let has_start = asked.timestamp == LATEST || partition.knows_log_start(call.broker.history.as_deref());
+    let has_start = asked.timestamp == LATEST || partition.knows_log_start();
     let needs_end = !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL);
     if !has_start || (needs_end && !partition.has_watermark().await?) {
         return Err(if call.version >= 5 {

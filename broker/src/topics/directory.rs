@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::catalog::{Catalog, Known};
 use crate::groups::Topics;
 
+/// `__consumer_offsets` can be subscribed to by its name, but matches no pattern.
 struct Directory(Arc<RwLock<Known>>);
 
 impl Catalog {
@@ -28,11 +29,15 @@ impl Topics for Directory {
     }
 
     fn find(&self, name: &str) -> Option<(Uuid, i32)> {
-        self.read().by_name.get(name).map(|topic| (topic.id, topic.partitions.len() as i32))
+        let known = self.read();
+        let view = known.offsets_topic.as_ref().filter(|view| &*view.name == name);
+        known.by_name.get(name).or(view).map(|topic| (topic.id, topic.partitions.len() as i32))
     }
 
     fn name(&self, id: Uuid) -> Option<Arc<str>> {
-        self.read().names.get(&id).cloned()
+        let known = self.read();
+        let view = known.offsets_topic.as_ref().filter(|view| view.id == id);
+        known.names.get(&id).or(view.map(|view| &view.name)).cloned()
     }
 
     fn names(&self) -> Vec<Arc<str>> {

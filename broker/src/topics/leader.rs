@@ -1,6 +1,7 @@
 //! What differs for a partition that is replicated or is in an object store: commits, leader epochs, and the
 //! end of its leadership.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -14,6 +15,7 @@ use crate::errors;
 use crate::history::History;
 use crate::producers::ProducersSnapshot;
 use crate::topics::{Commit, TopicPartition};
+use crate::transactions::IN_USE;
 
 /// How long an offset query waits for a new leader to learn the high watermark.
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,8 +25,9 @@ const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Leader {
     pub key: PartitionKey,
     pub node: Node,
-    /// The refreshes of the remote manifest after which the node knows what the object store has.
-    pub refreshes_min: u64,
+    /// For a tiered partition, the refreshes of the remote manifest after which the node knows what the
+    /// object store has.
+    pub refreshes_min: Option<(Weak<History>, u64)>,
 }
 
 impl TopicPartition {
@@ -111,11 +114,19 @@ impl TopicPartition {
 
     /// Whether the log start is certain. With an old remote manifest, a new leader does not know that the
     /// object store has the records before its disk's, and a consumer that was told so would skip them.
-    pub(crate) fn knows_log_start(&self, history: Option<&History>) -> bool {
-        let is_current = |(leader, history): (&Leader, &History)| history.refreshes() >= leader.refreshes_min;
+    pub(crate) fn knows_log_start(&self) -> bool {
+        let is_current = |(history, min): &(Weak<History>, u64)| {
+            history.upgrade().is_none_or(|history| history.refreshes() >= *min)
+        };
         self.log_start() == 0
             || self.log_start() < self.local_start()
-            || self.leader.as_ref().zip(history).is_none_or(is_current)
+            || self.leader.as_ref().and_then(|leader| leader.refreshes_min.as_ref()).is_none_or(is_current)
+    }
+
+    /// Whether an open transaction may begin in the object store, before what seems to be the log start.
+    pub(super) fn may_hide_transactions(&self) -> bool {
+        let has_transactions = |leader: &Leader| leader.node.metadata().get::<bool>(IN_USE).is_some();
+        !self.knows_log_start() && self.leader.as_ref().is_some_and(has_transactions)
     }
 
     /// The highest offset that a consumer may ask for. A new leader's high watermark is behind at first.

@@ -177,6 +177,9 @@ impl TopicPartition {
         let read = || async {
             let noted_end = Offset(self.producers().snapshot().end_offset);
             let log_start = self.mark(Watermarks::log_start);
+            if log_start > noted_end && self.may_hide_transactions() {
+                return Err(ResponseError::NotLeaderOrFollower);
+            }
             let unnoted_bytes = self.replay(noted_end.max(log_start)).await?;
             let compacts = self.log().describe().await.is_some_and(|info| info.config.compact);
             // A broker that is killed again and again would otherwise read more each time.

@@ -9,7 +9,12 @@ impl Catalog {
     pub async fn bound_producers(&self, most: usize) {
         let topics = self.topics();
         let partitions = || topics.iter().flat_map(|topic| &topic.partitions);
-        let known: usize = partitions().map(|partition| partition.producers().count()).sum();
+        let (now_ms, mut known) = (crate::topics::now_ms(), 0);
+        for partition in partitions() {
+            let mut producers = partition.producers();
+            producers.expire_fences(now_ms);
+            known += producers.count();
+        }
         if known <= most {
             return;
         }

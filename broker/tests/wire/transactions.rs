@@ -1,7 +1,16 @@
 //! Transactions on a single broker. `tests/clients/transactions.py` has real clients, clusters and faults.
 
 use bytes::Bytes;
-use kafka_protocol::messages::{EndTxnRequest, InitProducerIdRequest, ProducerId, TransactionalId};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{
+    EndTxnRequest, GroupId, InitProducerIdRequest, OffsetCommitRequest, OffsetFetchRequest, ProducerId,
+    TransactionalId, TxnOffsetCommitRequest,
+};
 
 use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, produce};
 use crate::records::{append, sending};
@@ -114,6 +123,39 @@ async fn outcomes_that_memory_has_dropped_are_found_in_the_log() {
         world = world.restart().await;
         client = world.client().await;
     }
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_commit_after_a_transactions_offset_wins() {
+    let mut world = World::start().await;
+    let mut client = world.client().await;
+    let mut producer = Producer::start(&mut client, "a", 600_000).await;
+    assert_eq!(producer.write(&mut client, 12).await, (0, 0));
+    let (group, topic) = (GroupId("g".into()), produce(b"").topic_data[0].name.clone());
+    let offsets = vec![TxnOffsetCommitRequestPartition::default().with_committed_offset(5)];
+    let request = TxnOffsetCommitRequest::default()
+        .with_transactional_id(producer.name.clone())
+        .with_producer_id(ProducerId(producer.id))
+        .with_producer_epoch(producer.epoch)
+        .with_group_id(group.clone())
+        .with_topics(vec![
+            TxnOffsetCommitRequestTopic::default().with_name(topic.clone()).with_partitions(offsets),
+        ]);
+    assert_eq!(client.call(&request, 5).await.topics[0].partitions[0].error_code, 0);
+    let offsets = vec![OffsetCommitRequestPartition::default().with_committed_offset(10)];
+    let request = OffsetCommitRequest::default()
+        .with_group_id(group.clone())
+        .with_topics(vec![OffsetCommitRequestTopic::default().with_name(topic).with_partitions(offsets)]);
+    assert_eq!(client.call(&request, 8).await.topics[0].partitions[0].error_code, 0);
+    world = world.restart().await;
+    client = world.client().await;
+    assert_eq!(producer.end(&mut client, true).await, 0);
+    await_stable(&mut client, 2).await;
+    let request =
+        OffsetFetchRequest::default().with_group_id(group).with_topics(None).with_require_stable(true);
+    let found = client.call(&request, 7).await.topics.remove(0).partitions.remove(0);
+    assert_eq!((found.error_code, found.committed_offset), (0, 10));
     world.end().await;
 }
 

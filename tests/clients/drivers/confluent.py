@@ -111,13 +111,18 @@ class Confluent:
         consumer.close()
         return records
 
-    def join(self, group, topic, instance=None, start="earliest", pattern=False):
+    def join(self, group, topic, instance=None, start="earliest", pattern=False, protocol="classic"):
         settings = {"group.id": group, "auto.offset.reset": start, "enable.auto.commit": False,
-                    "session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
+                    "group.protocol": protocol}
+        if protocol == "classic":
+            settings |= {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
         if instance:
             settings["group.instance.id"] = instance
         self.member = Consumer({**self.common, **settings})
         self.member.subscribe([topic])  # a name that begins with ^ is a pattern
+
+    def join_consumer_protocol(self, **arguments):
+        self.join(**arguments, protocol="consumer")
 
     def poll(self, count, seconds=20):
         return take(self.member, count, seconds)

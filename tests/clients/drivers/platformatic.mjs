@@ -6,6 +6,7 @@ const { Admin, ConfigResourceTypes, Consumer, IncrementalAlterConfigOperationTyp
   Producer, compressionsAlgorithms } = await load("@platformatic/kafka");
 // The default of three retries, a second apart, can end before a cluster has restarted.
 const common = { clientId: "certify", bootstrapBrokers: [broker], retries: 30, ...(sasl && { sasl }) };
+const CLASSIC = { sessionTimeout: 6000, heartbeatInterval: 500 };
 const reading = { autocommit: false, maxWaitTime: 100 };
 const admin = new Admin(common);
 
@@ -114,14 +115,18 @@ await serve({
     return records;
   },
 
-  async join({ group, topic, instance, start = "earliest", pattern = false }) {
+  async join({ group, topic, instance, start = "earliest", pattern = false }, protocol = CLASSIC) {
     if (pattern) throw new Unsupported("it subscribes by name only");
     Object.assign(this, { topic, inbox: new Inbox(), next: new Map() });
-    this.member = new Consumer({ ...common, groupId: group, sessionTimeout: 6000, heartbeatInterval: 500,
+    this.member = new Consumer({ ...common, groupId: group, ...protocol,
       ...(instance && { groupInstanceId: instance }) });
     this.stream = await this.member.consume({ topics: [topic], mode: "committed", fallbackMode: start,
       ...reading });
     this.stream.on("data", (record) => this.inbox.records.push(found(record)));
+  },
+
+  join_consumer_protocol(command) {
+    return this.join(command, { groupProtocol: "consumer" });
   },
 
   async poll({ count, seconds = 20 }) {

@@ -66,7 +66,8 @@ public final class Driver {
             case "poll":
                 return member.take(command.path("count").asInt(), command.path("seconds").asDouble(20));
             case "assigned": return member.assigned();
-            case "join": join(topic, command); return null;
+            case "join": join(topic, command, true); return null;
+            case "join_consumer_protocol": join(topic, command, false); return null;
             case "commit": member.consumer.commitSync(member.next); return null;
             case "leave": member.consumer.close(); return null;
             case "init": transactions.init(common, command); return null;
@@ -167,17 +168,21 @@ public final class Driver {
         }
     }
 
-    private void join(String topic, JsonNode command) {
+    private void join(String topic, JsonNode command, boolean isClassic) {
         var settings = new HashMap<>(common);
         settings.put("group.id", command.path("group").asText());
         settings.put("auto.offset.reset", command.path("start").asText("earliest"));
         settings.put("enable.auto.commit", false);
-        settings.putAll(Map.of("session.timeout.ms", 6000, "heartbeat.interval.ms", 500));
+        settings.putAll(isClassic ? Map.of("session.timeout.ms", 6000, "heartbeat.interval.ms", 500)
+                                  : Map.of("group.protocol", "consumer"));
         if (command.has("instance")) {
             settings.put("group.instance.id", command.get("instance").asText());
         }
         member = new Reader(settings);
-        if (command.path("pattern").asBoolean(false)) {
+        boolean isPattern = command.path("pattern").asBoolean(false);
+        if (isPattern && !isClassic) {
+            member.consumer.subscribe(new SubscriptionPattern(topic));
+        } else if (isPattern) {
             member.consumer.subscribe(Pattern.compile(topic));
         } else {
             member.consumer.subscribe(List.of(topic));

@@ -54,6 +54,8 @@ func (d *driver) run(c command) (done interface{}, err error) {
         return d.consume(c)
     case "init":
         return nil, unsupported("it has no transactional producer")
+    case "join_consumer_protocol":
+        return nil, unsupported("it has no call for that")
     case "join":
         d.member, err = join(d.brokers, c)
         return nil, err

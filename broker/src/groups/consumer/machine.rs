@@ -234,7 +234,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Adds a member or changes its profile. If its topics exceed a limit, it is removed.
+    /// Adds a member or changes its profile. If its topics exceed a limit, a new member is removed. An old one
+    /// keeps its profile, because it still reads its partitions.
     pub(super) fn admit(
         &mut self,
         now_ms: u64,
@@ -253,14 +254,22 @@ impl ConsumerGroup {
         let slot =
             slot.unwrap_or_else(|| self.members.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1)));
         let matched = profile.pattern.clone().zip(matches);
-        let member = self.take(slot).unwrap_or_default();
+        let old = self.take(slot);
+        let before = old.as_ref().filter(|_| is_new_subscription).map(|it| (it.profile.clone(), it.is_away));
+        let member = old.unwrap_or_default();
         self.insert(slot, Member { profile, is_away: false, is_unsaved: true, ..member });
         self.is_unsaved = true;
         let matched = matched.map_or(Ok(()), |(pattern, matches)| self.set_matches(pattern, matches));
         if is_new_subscription {
             self.next_epoch();
             self.topics_version = None;
-            matched.and_then(|()| self.load_topics(topics)).inspect_err(|_| self.remove(now_ms, slot))?;
+            matched.and_then(|()| self.load_topics(topics)).inspect_err(|_| match before {
+                None => self.remove(now_ms, slot),
+                Some((profile, is_away)) => {
+                    let member = self.take(slot).unwrap_or_default();
+                    self.insert(slot, Member { profile, is_away, ..member });
+                }
+            })?;
         }
         Ok(slot)
     }

@@ -71,6 +71,7 @@ impl ConsumerGroup {
         if !group.is_empty() {
             group.next_epoch();
         }
+        group.load_topics(topics)?;
         group.is_unsaved = true;
         classic.dismiss_waiting();
         Ok(group)

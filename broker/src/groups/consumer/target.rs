@@ -14,6 +14,7 @@ use super::pattern::{Matches, Pattern};
 /// The most topics and partitions of one group. A single member with all of them must fit into one batch.
 const TOPICS_MAX: usize = 20_000;
 pub(crate) const PARTITIONS_MAX: usize = 200_000;
+const POOL_ENTRIES_MAX: usize = 4_000_000;
 /// Approximate memory of a subscribed topic without its name, and of a partition, bytes.
 const TOPIC_BYTES: usize = 96;
 const PARTITION_BYTES: usize = 112;
@@ -127,6 +128,7 @@ impl ConsumerGroup {
                 "a group may subscribe to at most {TOPICS_MAX} topics with {PARTITIONS_MAX} partitions"
             )));
         }
+        self.check_pools(found.len())?;
         let names: usize = found.keys().map(|name| TOPIC_BYTES + name.len()).sum();
         let bytes = (names + partitions * PARTITION_BYTES) as u64;
         self.may_hold(bytes.saturating_sub(self.topics_bytes))?;
@@ -147,12 +149,34 @@ impl ConsumerGroup {
         }
     }
 
+    /// After a restart, a group that is over a limit goes on with the partitions that its members hold.
+    fn assume_held_topics(&mut self, topics: &dyn Topics) {
+        let mut counts = BTreeMap::<Uuid, i32>::new();
+        for (id, index) in self.members().flat_map(|it| it.assigned.iter().chain(&it.revoking)) {
+            let count = counts.entry(*id).or_default();
+            *count = (*count).max(index + 1);
+        }
+        let named = |(id, count)| Some((topics.name(id)?.to_string(), (id, count)));
+        self.topics = counts.into_iter().filter_map(named).collect();
+    }
+
+    /// Each pool of topics lists its subscribers, and a pattern's members may be in all pools.
+    fn check_pools(&self, topics: usize) -> Result<(), Rejection> {
+        let named: BTreeSet<_> = self.members().flat_map(|member| &member.profile.topics).collect();
+        let pools = topics.min(named.len() + (1 << self.patterns.len().min(20)));
+        let subscribers = self.members().filter(|member| member.profile.pattern.is_some()).count();
+        match pools * subscribers <= POOL_ENTRIES_MAX {
+            true => Ok(()),
+            false => Err(Rejection::too_large("the members' subscriptions differ in too many ways")),
+        }
+    }
+
     /// Computes a new target if one is due.
     pub(super) fn update_target(&mut self, now_ms: u64, topics: &dyn Topics) {
         if let Err(rejection) = self.load_topics(topics) {
             self.report_limit(&rejection);
             if self.topics.is_empty() {
-                return;
+                self.assume_held_topics(topics);
             }
         }
         let is_recent = self.targeted_ms.is_some_and(|at_ms| now_ms < at_ms + LARGE_GROUP_INTERVAL_MS);

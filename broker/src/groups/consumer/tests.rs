@@ -236,6 +236,15 @@ fn a_member_that_exceeds_a_limit_is_refused_and_the_others_go_on() {
 }
 
 #[test]
+fn a_member_keeps_its_partitions_when_its_new_subscription_is_refused() {
+    let mut it = Fixture::with(GroupsConfig { group_bytes_max: 10_000, ..GroupsConfig::default() });
+    let (epoch, all) = it.told(join("x"));
+    it.topics.set("wide", 1000);
+    assert_eq!(it.send(full("x", epoch, &["wide"], &all)), Err(GroupMaxSizeReached));
+    assert_eq!(it.told(join("y")).1, Partitions::new());
+}
+
+#[test]
 fn a_large_group_gets_one_target_for_members_that_join_together() {
     let mut it = Fixture::new();
     let epochs: Vec<_> = (0..150).map(|index| it.told(join(&format!("m{index}"))).0).collect();

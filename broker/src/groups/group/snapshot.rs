@@ -154,6 +154,10 @@ impl Group {
             group.leader = Some(leader);
         }
         group.enter(State::Stable, now_ms);
+        // It was saved during its conversion from the consumer protocol.
+        if group.leader.is_none() {
+            group.prepare(now_ms);
+        }
         Ok(group)
     }
 }

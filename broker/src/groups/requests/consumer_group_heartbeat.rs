@@ -98,7 +98,10 @@ impl Groups {
             None if heartbeat.epoch > 0 => group?.pattern_of(&heartbeat.member_id),
             given => given.as_ref()?.as_ref(),
         }?;
-        let is_current = |it: &Matches| it.is_current(self.shared.topics(), self.shared.clock.now_ms());
+        // A member's session must not expire behind other clients' expressions, so older matches will do.
+        let is_busy = heartbeat.epoch > 0 && self.shared.resolvers.available_permits() == 0;
+        let is_current =
+            |it: &Matches| is_busy || it.is_current(self.shared.topics(), self.shared.clock.now_ms());
         (!group.and_then(|group| group.matches(pattern)).is_some_and(is_current)).then(|| pattern.clone())
     }
 

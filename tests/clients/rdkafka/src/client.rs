@@ -55,7 +55,8 @@ impl Client {
                 self.transactions.run(name, command, self.member.as_ref()).await
             }
             "consume" => self.consume(topic, command),
-            "join" => self.join(topic, command),
+            "join" => self.join(topic, command, "classic"),
+            "join_consumer_protocol" => self.join(topic, command, "consumer"),
             "leave" => Ok(json!(self.member.take().is_some())),
             _ => self.as_member(name, command),
         }
@@ -154,12 +155,14 @@ impl Client {
         Ok(records)
     }
 
-    fn join(&mut self, topic: &str, command: &Value) -> Answer {
+    fn join(&mut self, topic: &str, command: &Value, protocol: &str) -> Answer {
         let mut settings = self.common.clone();
         settings.set("group.id", command["group"].as_str().unwrap_or_default());
         settings.set("auto.offset.reset", command["start"].as_str().unwrap_or("earliest"));
-        settings.set("enable.auto.commit", "false");
-        settings.set("session.timeout.ms", "6000").set("heartbeat.interval.ms", "500");
+        settings.set("enable.auto.commit", "false").set("group.protocol", protocol);
+        if protocol == "classic" {
+            settings.set("session.timeout.ms", "6000").set("heartbeat.interval.ms", "500");
+        }
         if let Some(instance) = command["instance"].as_str() {
             settings.set("group.instance.id", instance);
         }
