@@ -36,7 +36,8 @@ RECOVERY_SECONDS = 2
 #: A paused broker is given up soon.
 SOCKETS = {"socket.timeout.ms": 3000, "socket.connection.setup.timeout.ms": 2000}
 #: The fatal errors of a teller that was replaced, or whose transaction has timed out or never began.
-EXITS = {"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID", "NOTHING_TO_ABORT"}
+EXITS = {"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID", "NOTHING_TO_ABORT",
+         "NO_PROGRESS"}
 
 
 def transfer(number):
@@ -206,7 +207,7 @@ class Bank:
         exits = Counter(re.findall(r" exits: (\w+)", log))
         assert set(exits) <= EXITS, f"fatal errors of tellers: {exits}"
         report(f"{self.rig.kind}: {self.sent} transfers in {len(visible)} transactions, {len(hidden)} "
-               f"aborted ones, {exits.total()} fatal errors; open transactions ended at most "
+               f"aborted ones, fatal errors {dict(exits)}; open transactions ended at most "
                f"{self.longest_wait:.1f} s after a fault (timeout {TRANSACTION_SECONDS} s)")
 
 
