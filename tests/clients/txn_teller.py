@@ -10,13 +10,13 @@ import json
 import os
 import random
 import sys
-import time
+import threading
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 TRANSFERS_MAX, ABORTED_SHARE, FEE = 20, 0.2, 1
 BANK = 0
-CALL_SECONDS, STUCK_SECONDS = 10, 19
+CALL_SECONDS, STUCK_SECONDS = 10, 20
 
 
 def entries(transfer):
@@ -28,18 +28,20 @@ def entries(transfer):
 def retrying(call, *arguments):
     """Gives up a producer that makes no progress, as Kafka Streams does.
 
-    librdkafka 2.16 can keep a coordinator that has left the metadata, and then sends no request any more. The
-    next teller has the same transactional id, so a broker that is stuck still fails the test.
+    After a broker has left the metadata, librdkafka 2.16 may stop sending requests, and may ignore a call's
+    timeout. The next teller has the same transactional id, so a broker that is stuck still fails the test.
     """
-    end = time.monotonic() + STUCK_SECONDS
-    while True:
-        try:
-            return call(*arguments, CALL_SECONDS)
-        except KafkaException as failure:
-            if not failure.args[0].retriable():
-                raise
-            if time.monotonic() > end:
-                leave("a teller", "NO_PROGRESS", failure.args[0].str())
+    watchdog = threading.Timer(STUCK_SECONDS, leave, ["a teller", "NO_PROGRESS", call.__name__])
+    watchdog.start()
+    try:
+        while True:
+            try:
+                return call(*arguments, CALL_SECONDS)
+            except KafkaException as failure:
+                if not failure.args[0].retriable():
+                    raise
+    finally:
+        watchdog.cancel()
 
 
 class Teller:
