@@ -37,7 +37,7 @@ RECOVERY_SECONDS = 2
 SOCKETS = {"socket.timeout.ms": 3000, "socket.connection.setup.timeout.ms": 2000}
 #: The fatal errors of a teller that was replaced, or whose transaction has timed out or never began.
 EXITS = {"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID", "NOTHING_TO_ABORT",
-         "NO_PROGRESS"}
+         "NO_PROGRESS", "NO_OFFSETS"}
 
 
 def transfer(number):

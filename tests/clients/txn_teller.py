@@ -72,6 +72,11 @@ class Teller:
                 # Only the text has the consumer's own error.
                 is_fenced = "Static consumer fenced" in error.str()
                 leave(self.name, "FENCED_INSTANCE_ID" if is_fenced else error.name(), error.str())
+            elif "Failed to fetch committed offsets" in error.str():
+                # librdkafka does not ask again, so these partitions would never be read.
+                leave(self.name, "NO_OFFSETS", error.str())
+            else:
+                print(f"{self.name}: {error}", file=sys.stderr)
             if len(self.batch) >= TRANSFERS_MAX:
                 return
 

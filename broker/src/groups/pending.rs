@@ -106,7 +106,10 @@ impl Pending {
     /// Applies a deletion. It spares the offsets that were sent after it, whose writes are in the `queue`.
     pub(super) fn forget(&mut self, forget: &Forget, queue: &VecDeque<Queued>) {
         for (producer, partition) in self.covered(forget) {
-            let is_later = |(write, _): &Queued| matches!(write, Write::Pending(id, all) if *id == producer && all.contains(&partition));
+            let is_later = |(write, _): &Queued| match write {
+                Write::Pending(id, all) => *id == producer && all.contains(&partition),
+                _ => false,
+            };
             if !queue.iter().any(is_later) {
                 self.0.entry(producer).and_modify(|offsets| offsets.remove(&partition));
             }

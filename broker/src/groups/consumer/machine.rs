@@ -234,8 +234,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Adds a member or changes its profile. If its topics exceed a limit, a new member is removed. An old one
-    /// keeps its profile, because it still reads its partitions.
+    /// Adds a member or changes its profile. If its topics exceed a limit, a new member is removed. An old
+    /// one keeps its profile, because it still reads its partitions.
     pub(super) fn admit(
         &mut self,
         now_ms: u64,
