@@ -22,6 +22,8 @@ use crate::session::Session;
 const NAME_BYTES_MAX: usize = 249;
 /// The heartbeat interval of a member that waits for partitions, so that they are not idle for long.
 const WAITING_INTERVAL_MS: u32 = 250;
+/// The clients' default for `max.poll.interval.ms`.
+const REBALANCE_TIMEOUT_MS: u64 = 300_000;
 
 impl Groups {
     /// A member joins, reconciles or leaves. The response waits until what it tells is durable.
@@ -133,9 +135,8 @@ fn validate(version: i16, request: &ConsumerGroupHeartbeatRequest) -> Result<(),
         (request.rack_id.as_ref().is_some_and(is_bad), "the rack id must have 1 to 249 bytes"),
         (epoch < LEAVE_STATIC, "the member epoch is less than -2"),
         (epoch == LEAVE_STATIC && request.instance_id.is_none(), "epoch -2 requires an instance id"),
-        (joins && request.rebalance_timeout_ms < 0, "a joining member must send its rebalance timeout"),
         (joins && !subscribes, "a joining member must send topic names or a regular expression"),
-        (joins && owned.is_none_or(|it| !it.is_empty()), "a joining member must send no owned partitions"),
+        (joins && owned.is_some_and(|it| !it.is_empty()), "a joining member must send no owned partitions"),
         (owned_count > PARTITIONS_MAX, "the member claims more partitions than a group may have"),
     ];
     faults.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, message)| Err(message))
@@ -155,6 +156,11 @@ fn read(session: &Session, request: &ConsumerGroupHeartbeatRequest) -> Result<He
     let owned = request.topic_partitions.as_ref().map(|topics| {
         topics.iter().flat_map(|it| it.partitions.iter().map(|index| (it.topic_id, *index))).collect()
     });
+    // librdkafka leaves both out if it subscribes again just after it has left.
+    let joins = request.member_epoch == 0;
+    let owned = owned.or_else(|| joins.then(Default::default));
+    let rebalance_timeout_ms = u64::try_from(request.rebalance_timeout_ms).ok();
+    let rebalance_timeout_ms = rebalance_timeout_ms.or(joins.then_some(REBALANCE_TIMEOUT_MS));
     Ok(Heartbeat {
         member_id: match request.member_id.as_str() {
             "" => Uuid::new_v4().to_string(),
@@ -165,7 +171,7 @@ fn read(session: &Session, request: &ConsumerGroupHeartbeatRequest) -> Result<He
         rack: request.rack_id.as_deref().map(str::to_owned),
         client_id: session.client_id.to_string(),
         client_host: format!("/{}", session.peer.ip().to_canonical()),
-        rebalance_timeout_ms: u64::try_from(request.rebalance_timeout_ms).ok(),
+        rebalance_timeout_ms,
         topics: names.map(|names| names.iter().map(|name| name.to_string()).collect::<BTreeSet<_>>()),
         pattern: request.subscribed_topic_regex.as_ref().map(pattern),
         assignor: assignor.transpose()?,

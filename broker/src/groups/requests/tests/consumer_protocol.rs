@@ -91,9 +91,8 @@ async fn invalid_heartbeats_are_refused_and_create_no_group() {
         (joining(&"x".repeat(250)), InvalidRequest),
         (joining("x").with_group_id(id("")), InvalidRequest),
         (joining("x").with_instance_id(Some(text(""))), InvalidRequest),
-        (joining("x").with_rebalance_timeout_ms(-1), InvalidRequest),
         (joining("x").with_subscribed_topic_names(None), InvalidRequest),
-        (joining("x").with_topic_partitions(None), InvalidRequest),
+        (joining("x").with_topic_partitions(Some(vec![Default::default()])), InvalidRequest),
         (plain("x", -2), InvalidRequest),
         (plain("x", -3), InvalidRequest),
         (plain("x", 1), UnknownMemberId),
@@ -108,6 +107,14 @@ async fn invalid_heartbeats_are_refused_and_create_no_group() {
     world.access = Access::nothing(Principal::anonymous());
     assert_eq!(world.send(joining("x")).await.error_code, GroupAuthorizationFailed.code());
     assert_eq!(world.describe().error_code, GroupAuthorizationFailed.code());
+}
+
+#[tokio::test]
+async fn a_member_may_join_with_its_subscription_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (world, _) = open(dir.path());
+    let request = joining("x").with_rebalance_timeout_ms(-1).with_topic_partitions(None);
+    assert_eq!(count(&world.send(request).await), Some(4));
 }
 
 #[tokio::test]
