@@ -10,11 +10,12 @@
 //! | [`UringBackend`] | our own io_uring: the default |
 //! | [`BlockingBackend`] | `pwritev2`/`fdatasync` on the shard's thread: where io_uring is forbidden |
 //! | `GlommioBackend` | inside a glommio executor (feature `glommio`) |
+//! | `TokioUringBackend` | inside a tokio-uring runtime (feature `tokio-uring`) |
 //! | [`MemoryBackend`] | files in memory, for a log that an object store makes durable |
 //! | [`sim::SimBackend`] | a deterministic disk in memory, with everything a power cut may do to it |
 //!
 //! [`Reactor`] turns a backend into futures and [`boot`] chooses a backend for this host.
-//! This is the only crate of the workspace that contains `unsafe`.
+//! Besides the C binding, this is the only crate of the workspace that contains `unsafe`.
 
 pub mod allocations;
 mod arena;
@@ -43,16 +44,21 @@ pub mod priority;
 mod pwrite;
 pub mod reactor;
 mod real_files;
+pub mod shared;
 pub mod sim;
 pub mod spin;
 mod stat;
 pub mod time_sync;
+#[cfg(feature = "tokio-uring")]
+pub mod tokio_uring;
 mod transfer;
 pub mod uring;
 pub mod wake;
 
 #[cfg(feature = "glommio")]
 pub use crate::glommio::GlommioBackend;
+#[cfg(feature = "tokio-uring")]
+pub use crate::tokio_uring::TokioUringBackend;
 pub use backend::{
     BLOCK, Backend, Buffer, CommitStrategy, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode,
     Presence, Reply, Tag,
@@ -63,6 +69,6 @@ pub use in_memory::MemoryBackend;
 pub use lock::DirLock;
 pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
 pub use reactor::{Bell, Pending, Reactor};
-pub use real_files::wall_ms;
+pub use real_files::{monotonic, wall_ms};
 pub use uring::UringBackend;
 pub use wake::Wake;

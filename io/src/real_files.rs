@@ -350,7 +350,8 @@ fn above(dir: &Path) -> &Path {
 }
 
 /// The monotonic clock, the same for every thread of the host.
-pub(crate) fn monotonic() -> Nanos {
+#[must_use]
+pub fn monotonic() -> Nanos {
     let now = rustix::time::clock_gettime(ClockId::Monotonic);
     let nanos = now.tv_sec.unsigned_abs().saturating_mul(1_000_000_000);
     Nanos(nanos.saturating_add(now.tv_nsec.unsigned_abs()))

@@ -259,6 +259,21 @@ impl UringBackend {
     }
 }
 
+/// For a runtime that waits for the ring itself.
+#[cfg(feature = "tokio-uring")]
+impl UringBackend {
+    /// Lets every completion signal the descriptor of [`Backend::wake`].
+    pub(crate) fn wake_on_completion(&self) -> io::Result<()> {
+        self.ring.submitter().register_eventfd(std::os::fd::AsRawFd::as_raw_fd(&self.wake.fd()))
+    }
+
+    /// Submits what is queued, and returns how long the thread may then sleep. `None` is without end.
+    pub(crate) fn idle_nanos(&mut self, deadline: Option<Nanos>) -> Option<u64> {
+        let retry = (!self.turn()).then(|| self.now().plus_us(RETRY_PAUSE_US));
+        if self.done.is_empty() { self.sleep_nanos(deadline.into_iter().chain(retry).min()) } else { Some(0) }
+    }
+}
+
 fn substitute(buffer: &Buffer) -> Buffer {
     match buffer {
         Buffer::Aligned(buf) => Buffer::Aligned(AlignedBuf::zeroed(buf.len())),

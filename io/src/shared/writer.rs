@@ -1,0 +1,75 @@
+//! The writing end of a ring. It keeps its own state, and reads nothing from the shared memory.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{Ordering, fence};
+
+use memmap2::MmapOptions;
+
+use super::file::Files;
+use super::{CLOSED, Field, HEADER_BYTES, MAGIC, Map, RUNNING, WORD};
+
+/// Writes a ring. Dropping it closes the ring and removes its files.
+pub struct RingWriter {
+    map: Map,
+    written: u64,
+    _files: Files,
+}
+
+impl RingWriter {
+    /// Creates a ring of at least `bytes`, which readers find through the file `name` in the data directory
+    /// `root`. The caller must hold the directory's lock.
+    ///
+    /// # Errors
+    /// The host's, such as a full `/dev/shm`.
+    pub fn create(root: &Path, name: &str, bytes: u64) -> io::Result<RingWriter> {
+        let page = HEADER_BYTES as u64;
+        let len = bytes.max(page).checked_next_multiple_of(page).and_then(|len| len.checked_add(page));
+        let mut files = Files::create(root, name, len.ok_or(io::ErrorKind::FileTooLarge)?)?;
+        let map = Map(MmapOptions::new().populate().map_raw(&files.memory)?);
+        map.field(Field::Magic).store(MAGIC, Ordering::Release);
+        files.publish()?;
+        Ok(RingWriter { map, written: 0, _files: files })
+    }
+
+    /// Appends `bytes`, and returns the position after them.
+    ///
+    /// # Panics
+    /// Unless their length is a multiple of 8 and fits the ring.
+    pub fn write(&mut self, bytes: &[u8]) -> u64 {
+        let (mut words, rest) = bytes.as_chunks::<WORD>();
+        assert!(rest.is_empty() && bytes.len() as u64 <= self.map.capacity());
+        let end = self.written + bytes.len() as u64;
+        self.map.field(Field::Reserved).store(end, Ordering::Relaxed);
+        // A reader that sees any of the new bytes also sees the reservation.
+        fence(Ordering::Release);
+        for part in self.map.span(self.written, bytes.len()) {
+            for (to, from) in part.iter().zip(words) {
+                to.store(u64::from_ne_bytes(*from), Ordering::Relaxed);
+            }
+            words = &words[part.len()..];
+        }
+        self.map.field(Field::Written).store(end, Ordering::Release);
+        self.written = end;
+        end
+    }
+
+    /// Tells readers that the bytes before `position` are committed, with a number of the caller's.
+    pub fn commit(&mut self, position: u64, sequence: u64) {
+        debug_assert!(position <= self.written);
+        self.map.field(Field::Sequence).store(sequence, Ordering::Release);
+        self.map.field(Field::Committed).store(position, Ordering::Release);
+        self.map.field(Field::State).store(RUNNING, Ordering::Release);
+    }
+
+    /// Publishes a second number of the caller's.
+    pub fn set_generation(&mut self, generation: u64) {
+        self.map.field(Field::Generation).store(generation, Ordering::Release);
+    }
+}
+
+impl Drop for RingWriter {
+    fn drop(&mut self) {
+        self.map.field(Field::State).store(CLOSED, Ordering::Release);
+    }
+}
