@@ -3,6 +3,7 @@
 pub(crate) mod codec;
 mod commit;
 mod partition;
+mod small;
 pub(crate) mod trigger;
 
 use std::path::PathBuf;
@@ -117,7 +118,7 @@ impl From<BackendSetting> for BackendChoice {
 pub struct ThreadConfig {
     /// The I/O backend.
     pub backend: BackendSetting,
-    /// Pin shard `i` to the `i`-th core the process may use. Default: yes, a shard that moves
+    /// Pin each shard to the core with the fewest shards of this process. Default: yes, a shard that moves
     /// loses its caches.
     pub pin: bool,
     /// The longest that a shard looks for a commit's end or the next request instead of sleeping,

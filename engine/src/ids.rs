@@ -1,6 +1,7 @@
 //! The numbers of a log, each its own type. Ends are exclusive everywhere.
 
 use std::fmt;
+use std::ops::{Add, AddAssign, Sub};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
@@ -60,6 +61,30 @@ impl Offset {
     #[must_use]
     pub fn plus(self, count: u64) -> Offset {
         Offset(self.0.saturating_add(count))
+    }
+}
+
+/// As [`Offset::plus`].
+impl Add<u64> for Offset {
+    type Output = Offset;
+
+    fn add(self, count: u64) -> Offset {
+        self.plus(count)
+    }
+}
+
+impl AddAssign<u64> for Offset {
+    fn add_assign(&mut self, count: u64) {
+        *self = self.plus(count);
+    }
+}
+
+/// The offset `count` records earlier, or 0.
+impl Sub<u64> for Offset {
+    type Output = Offset;
+
+    fn sub(self, count: u64) -> Offset {
+        Offset(self.0.saturating_sub(count))
     }
 }
 

@@ -33,7 +33,9 @@
 //! |---|---|---|
 //! | [`Engine`] | a pinned thread per shard | any program, any async runtime or none |
 //! | [`OwnedShard`] | your loop calls [`turn`](OwnedShard::turn) | the last microsecond: no hand-over |
-//! | [`OwnedShard::open_within`] | a glommio executor | programs that live in one (feature `glommio`) |
+//! | [`OwnedShard::open_within`] | a glommio or tokio-uring runtime | programs that live in one |
+//!
+//! Other processes read a running log with a [`SharedReader`].
 //!
 //! # What is promised
 //! - A ticket that resolves without error under [`Ack::Flushed`] (the default) names an offset at
@@ -85,16 +87,20 @@ pub mod superblock;
 pub mod wal;
 pub mod wire;
 
+pub use api::deadline::DeadlineError;
 pub use api::engine::Engine;
 pub use api::feed::Feed;
 pub use api::fetching::{FetchOptions, Fetched, Fetching};
 pub use api::log::{AtomicAppendResult, Creating, Log};
+pub use api::lookup::{Lookup, PartitionError};
 pub use api::owned::OwnedShard;
 pub use api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
 pub use api::reader::{Reader, Records, Streaming};
 pub use api::replica::{OpeningReplica, Replica};
+pub use api::shared::{AttachError, SharedReader};
 pub use api::ticket::Ticket;
 pub use api::write::ReplicaWrite;
+pub use bytes::Bytes;
 pub use config::trigger::CompactionTrigger;
 pub use config::{Config, ConfigError, PartitionConfig, Retention};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};

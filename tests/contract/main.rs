@@ -15,6 +15,7 @@ mod joint;
 mod keeping;
 mod latest;
 mod limits;
+mod lookups;
 mod reading;
 mod replicas;
 mod sealing;
@@ -24,7 +25,7 @@ mod untimed;
 use std::future::Future;
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg_tests::{Owned, Sim, Threads, block_on, small};
+use thalweg_tests::{Owned, Sim, Threads, TokioUring, block_on, small};
 
 /// Makes a test of every case for a host.
 macro_rules! contract {
@@ -84,6 +85,9 @@ macro_rules! contract {
                 joint::joint_appends_past_a_full_queue_keep_their_order
                 joint::joint_appends_survive_reopening
                 joint::a_joint_append_that_can_not_be_is_refused_whole
+                lookups::one_record_and_the_last_few_are_found
+                lookups::a_flush_makes_accepted_appends_survive_a_crash
+                lookups::an_atomic_append_takes_all_its_expected_offsets_or_nothing
                 keeping::trimming_moves_only_forward
                 keeping::trimming_survives_a_restart
                 keeping::a_trim_inside_a_batch_keeps_the_rest_of_it
@@ -192,6 +196,10 @@ fn glommio<F: Future<Output = ()>>(case: impl Fn(thalweg_tests::Glommio) -> F) {
     thalweg_tests::Glommio::run(case(thalweg_tests::Glommio::new(small())));
 }
 
+fn tokio_uring<F: Future<Output = ()>>(case: impl Fn(TokioUring) -> F) {
+    thalweg_io::tokio_uring::runtime::start(case(TokioUring::new(small())));
+}
+
 contract!(uring);
 contract!(uring_write_then_sync);
 contract!(blocking_dsync);
@@ -200,5 +208,6 @@ contract!(one_thread);
 contract!(three_threads);
 contract!(three_threads_blocking);
 contract!(sim);
+contract!(tokio_uring);
 #[cfg(feature = "glommio")]
 contract!(glommio);

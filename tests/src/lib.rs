@@ -19,6 +19,7 @@ pub use hosts::glommio::Glommio;
 pub use hosts::owned::Owned;
 pub use hosts::sim::Sim;
 pub use hosts::threads::Threads;
+pub use hosts::tokio_uring::TokioUring;
 pub use hosts::{Directory, small};
 pub use skip::not_run;
 pub use truth::{Found, Sent, Truth, in_order, is_as};

@@ -12,12 +12,12 @@ use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pi
 use crate::api::in_memory;
 use crate::api::log::Log;
 use crate::api::partition::ShardLink;
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::SlotPool;
-use crate::probe::{CommitChoice, Settled, first_core, settle};
+use crate::probe::{CommitChoice, Settled, settle};
 use crate::recovery::open::{
     AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_joint, superblock,
 };
@@ -54,12 +54,11 @@ pub struct Engine {
     chosen: Chosen,
     commit: CommitChoice,
     // Last: let go of when the threads have ended.
-    _lock: Option<Arc<DirLock>>,
+    _held: Option<(Arc<DirLock>, pin::Claim)>,
 }
 
 struct Starting {
     thread: JoinHandle<()>,
-    core: Option<usize>,
     read: Receiver<Result<AtomicsOfShard, RecoverError>>,
     decide: Sender<Option<GroupNumber>>,
     opened: Receiver<Result<Opened, RecoverError>>,
@@ -72,7 +71,23 @@ impl Engine {
     /// # Errors
     /// [`OpenError`]. Damage to acknowledged records is refused, with the place.
     pub fn open(config: Config) -> Result<Engine, OpenError> {
-        Engine::open_as(config, OpenMode::ReadWrite)
+        Engine::open_as(config, OpenMode::ReadWrite, None)
+    }
+
+    /// As [`open`](Self::open), but pins the shards to `cores` in turn, whatever `threads.pin` says. `open`
+    /// takes the cores that the fewest shards of this process use.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open); [`OpenError::Config`] if there is no core, or one that the process cannot
+    /// use.
+    pub fn open_on_cores(config: Config, cores: &[usize]) -> Result<Engine, OpenError> {
+        // The calling thread's own affinity does not count: isolated cores are never in it.
+        let usable = || !cores.is_empty() && cores.iter().all(|core| pin::pin_to(*core).is_ok());
+        if !std::thread::scope(|scope| scope.spawn(usable).join().unwrap_or(false)) {
+            let rule = "must be one or more cores that this process may use".to_owned();
+            return Err(ConfigError { key: "cores", value: format!("{cores:?}"), rule }.into());
+        }
+        Engine::open_as(config, OpenMode::ReadWrite, Some(cores))
     }
 
     /// Opens an existing data directory for reading, and writes nothing to it: it may be a read-only copy, or
@@ -84,7 +99,7 @@ impl Engine {
     /// # Errors
     /// As [`open`](Self::open); [`OpenError::Io`] if there is no data directory.
     pub fn open_read_only(config: Config) -> Result<Engine, OpenError> {
-        Engine::open_as(config, OpenMode::Read)
+        Engine::open_as(config, OpenMode::Read, None)
     }
 
     /// Opens an empty log of one shard in memory, and touches no file. **Nothing in it survives the
@@ -106,10 +121,10 @@ impl Engine {
         let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
         let (strategy, why) = (CommitStrategy::Blocking, "the log is in memory".to_owned());
         let commit = CommitChoice { strategy, polls: false, why, profile: None };
-        Ok(Engine { log, threads: vec![thread], reports: vec![opened.report], chosen, commit, _lock: None })
+        Ok(Engine { log, threads: vec![thread], reports: vec![opened.report], chosen, commit, _held: None })
     }
 
-    fn open_as(mut config: Config, mode: OpenMode) -> Result<Engine, OpenError> {
+    fn open_as(mut config: Config, mode: OpenMode, cores: Option<&[usize]>) -> Result<Engine, OpenError> {
         config.validate()?;
         let root = config.data_dir.clone();
         let io = |source| OpenError::Io { path: root.clone(), source };
@@ -133,20 +148,19 @@ impl Engine {
                 false => reactor.block_on(existing_superblock(&reactor, &config))?,
             }
         };
-        let settled =
-            if writes { settle(&config, chosen.kind, first_core(&config)) } else { Settled::read_only() };
+        let claim = claim_cores(&config, cores, superblock.shards.into());
+        let core = |shard: u16| claim.cores().get(usize::from(shard)).copied();
+        let settled = if writes { settle(&config, chosen.kind, core(0)) } else { Settled::read_only() };
         if !settled.choice.polls {
             config.threads.poll_us = 0;
         }
         let config = fixed_config(&config, &superblock)?;
         let device = Device::of_host(boot::device_of(&root).map_err(io)?);
-        let cores = pin::allowed_cores().unwrap_or_default();
         let mut starting = Vec::new();
         for shard in 0..superblock.shards {
             let (read_to, read) = mpsc::channel();
             let (decide, decide_from) = mpsc::channel();
             let (opened_to, opened) = mpsc::channel();
-            let core = (config.threads.pin && !cores.is_empty()).then(|| cores[shard as usize % cores.len()]);
             let start = ThreadStart {
                 shard: ShardId(shard),
                 superblock,
@@ -155,37 +169,40 @@ impl Engine {
                 kind: chosen.kind,
                 strategy: settled.choice.strategy,
                 lock: lock.clone(),
-                core,
+                core: core(shard),
                 device: device.clone(),
                 channels: Channels { read: read_to, decide: decide_from, opened: opened_to },
             };
             let name = format!("thalweg-{shard}");
             let spawned = std::thread::Builder::new().name(name).spawn(move || run(start));
             let thread = spawned.map_err(io)?;
-            starting.push(Starting { thread, core, read, decide, opened });
+            starting.push(Starting { thread, read, decide, opened });
         }
-        Engine::finish_open(config, starting, chosen, settled, lock)
+        let engine = Engine::finish_open(&config, starting, chosen, settled, (lock, claim))?;
+        if writes {
+            engine.owns_directory(&config);
+        }
+        Ok(engine)
     }
 
     fn finish_open(
-        config: Arc<Config>,
+        config: &Arc<Config>,
         starting: Vec<Starting>,
         chosen: Chosen,
         settled: Settled,
-        lock: Arc<DirLock>,
+        held: (Arc<DirLock>, pin::Claim),
     ) -> Result<Engine, OpenError> {
         let mut opened = Vec::new();
         let atomics = open_shards(&starting, &mut opened);
-        let made = atomics.and_then(|atomics| make_log(&config, &opened, next_joint(&atomics)));
-        let cores = starting.iter().filter_map(|each| each.core).collect();
+        let made = atomics.and_then(|atomics| make_log(config, &opened, next_joint(&atomics)));
         let threads = starting.into_iter().map(|each| each.thread);
         match made {
             Ok(log) => {
-                log.runs_on(cores);
+                log.runs_on(held.1.cores().to_vec());
                 let reports = opened.into_iter().map(|opened| opened.report).collect();
                 settled.store(&config.data_dir);
                 let (threads, commit) = (threads.collect(), settled.choice);
-                Ok(Engine { log, threads, reports, chosen, commit, _lock: Some(lock) })
+                Ok(Engine { log, threads, reports, chosen, commit, _held: Some(held) })
             }
             Err(error) => {
                 // Shards that are open already hold the directory.
@@ -253,6 +270,16 @@ impl Drop for Engine {
     }
 }
 
+fn claim_cores(config: &Config, given: Option<&[usize]>, shards: usize) -> pin::Claim {
+    match given {
+        Some(cores) => pin::Claim::in_order(cores, shards),
+        None if config.threads.pin => {
+            pin::Claim::least_used(&pin::allowed_cores().unwrap_or_default(), shards)
+        }
+        None => pin::Claim::in_order(&[], 0),
+    }
+}
+
 /// Reads every shard, decides what is between them, and opens them. Those that open are in `opened`
 /// also if another does not.
 fn open_shards(starting: &[Starting], opened: &mut Vec<Opened>) -> Result<Vec<AtomicsOfShard>, OpenError> {
@@ -291,6 +318,7 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64)
         write_pool: Arc::new(SlotPool::new(WRITE_SLOTS_KEPT_MAX, config.threads.poll_us)),
         limits: limits.clone(),
         fetch_bytes_max: config.read.fetch_bytes_max,
+        group_bytes_max: config.group.bytes_max,
         ahead: AheadBudget::new(
             config.read.ahead_bytes_max,
             config.read.fetch_bytes_max.max(config.limits.batch_bytes_max),
@@ -325,7 +353,8 @@ mod tests {
             pin::allowed_cores().unwrap()
         });
         // Where there is one core only it is for all.
-        let others = if cores.len() > 1 { &cores[1..] } else { &cores[..] };
+        let others = cores.iter().copied().filter(|core| cores.len() == 1 || engine.cores() != [*core]);
+        let others = Vec::from_iter(others);
         assert_eq!(left.join().unwrap(), others);
         engine.close().unwrap();
     }

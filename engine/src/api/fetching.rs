@@ -71,7 +71,7 @@ impl Fetching {
         options: FetchOptions,
         past_watermark: bool,
     ) -> Fetching {
-        let ticket = send(partition, &link, start, options, past_watermark, false);
+        let ticket = send(partition, &link, ReadFrom::Offset(start), options, past_watermark, false);
         Fetching { partition, link, options, past_watermark, start, from: start, ticket }
     }
 
@@ -103,21 +103,27 @@ impl Fetching {
 
     fn ask(&mut self, from: Offset, check: bool) {
         self.from = from;
-        self.ticket = send(self.partition, &self.link, from, self.options, self.past_watermark, check);
+        self.ticket = send(
+            self.partition,
+            &self.link,
+            ReadFrom::Offset(from),
+            self.options,
+            self.past_watermark,
+            check,
+        );
     }
 }
 
-fn send(
+pub(super) fn send(
     partition: PartitionId,
     link: &ShardLink,
-    from: Offset,
+    from: ReadFrom,
     options: FetchOptions,
     past_watermark: bool,
     check: bool,
 ) -> Ticket<Result<Found, FetchError>> {
     let FetchOptions { bytes_max, wait, level, for_history } = options;
     let slot = Arc::new(Slot::new());
-    let from = ReadFrom::Offset(from);
     let request = FetchRequest {
         partition,
         from,

@@ -1,63 +1,50 @@
 //! The log: partitions by name, over all shards. What an [`Engine`](crate::Engine) and an
 //! [`OwnedShard`](crate::OwnedShard) have in common.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::thread::ThreadId;
 
-use smallvec::SmallVec;
 use thalweg_io::{pin, priority};
 
 use crate::api::feed::Feed;
 use crate::api::partition::{Partition, ShardLink};
 use crate::api::replica::OpeningReplica;
+use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
-use crate::append::admit::check_batch_shape;
-use crate::config::{LimitsConfig, PartitionConfig};
-use crate::ids::{FileNumber, PartitionId, ShardId};
+use crate::config::{Config, LimitsConfig, PartitionConfig};
+use crate::ids::{FileNumber, PartitionId};
 use crate::mailbox::Request;
-use crate::mailbox::append::{Ack, AppendError, Appended};
-use crate::mailbox::atomic::{AtomicPart, Joint};
+use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::directory::{Directory, Naming, check_name};
-use crate::mailbox::loss::{Refusal, RefusedBy};
 use crate::mailbox::query::{CheckedSegment, QueryRequest};
 use crate::mailbox::remote::UploadBacklog;
-use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, Part};
-use crate::mailbox::slot::{Slot, this_thread};
+use crate::mailbox::request::ControlError;
+use crate::mailbox::slot::{Driver, Slot};
 use crate::mailbox::write::ReplicaError;
 use crate::metrics::ShardStats;
-use crate::record::Batch;
 use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
 
 /// Partitions by name. Cheap to clone, shared freely between threads and tasks.
 #[derive(Clone)]
 pub struct Log {
-    inner: Arc<Inner>,
+    pub(super) inner: Arc<Inner>,
 }
 
-struct Inner {
-    links: Vec<ShardLink>,
+pub(super) struct Inner {
+    pub links: Vec<ShardLink>,
     /// Identity of the data directory.
     identity: u128,
-    directory: Arc<Directory>,
-    limits: Arc<LimitsConfig>,
+    pub directory: Arc<Directory>,
+    pub limits: Arc<LimitsConfig>,
     /// Joint appends reach every mailbox in one order, which recovery relies on.
-    joint: Mutex<()>,
-    next_joint: AtomicU64,
-    /// The thread that turns an owned shard: it must not wait for itself.
-    turned_by: OnceLock<ThreadId>,
+    pub joint: Mutex<()>,
+    pub next_joint: AtomicU64,
+    /// Held by [`Log::open_or_create`] while it creates.
+    creating: Mutex<()>,
+    sharing: OnceLock<Sharing>,
     /// The cores that shards are pinned to.
     cores: OnceLock<Vec<usize>>,
-}
-
-/// One shard's batches of an atomic append.
-struct ShardParts {
-    shard: ShardId,
-    /// For each batch, its index in the append as the caller gave it.
-    indexes: Vec<usize>,
-    parts: SmallVec<[Part; 1]>,
-    loss_epoch: u64,
 }
 
 /// The result of an atomic append: where each batch went, in the order given.
@@ -78,7 +65,8 @@ impl Log {
             limits,
             joint: Mutex::new(()),
             next_joint: AtomicU64::new(next_joint),
-            turned_by: OnceLock::new(),
+            creating: Mutex::new(()),
+            sharing: OnceLock::new(),
             cores: OnceLock::new(),
         };
         Log { inner: Arc::new(inner) }
@@ -86,7 +74,22 @@ impl Log {
 
     /// This thread turns the log's one shard.
     pub(crate) fn turned_here(&self) {
-        self.inner.turned_by.get_or_init(this_thread);
+        self.inner.links.iter().for_each(|link| _ = link.mailbox.driver.set(Driver::here()));
+    }
+
+    /// The log has locked its data directory for writing.
+    pub(crate) fn owns_directory(&self, config: &Arc<Config>) {
+        self.inner.sharing.get_or_init(|| Sharing::new(config));
+    }
+
+    pub(super) fn sharing(&self) -> Option<&Sharing> {
+        self.inner.sharing.get()
+    }
+
+    /// The core of each shard; empty if they are not pinned.
+    #[must_use]
+    pub fn cores(&self) -> &[usize] {
+        self.inner.cores.get().map_or(&[], Vec::as_slice)
     }
 
     /// Its shards are pinned to these cores.
@@ -125,7 +128,7 @@ impl Log {
     /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
     #[must_use]
     pub fn spare_cores(&self) -> usize {
-        let pinned = self.inner.cores.get().map_or(&[][..], Vec::as_slice);
+        let pinned = self.cores();
         let allowed = pin::allowed_cores().unwrap_or_default();
         let others = allowed.iter().filter(|core| !pinned.contains(core)).count();
         others.saturating_sub(self.shards().saturating_sub(pinned.len())).max(1)
@@ -138,7 +141,7 @@ impl Log {
     }
 
     fn check_may_wait(&self) -> Result<(), ControlError> {
-        let here = self.inner.turned_by.get().is_some_and(|thread| *thread == this_thread());
+        let here = self.inner.links.iter().any(|link| link.mailbox.is_driven_here());
         if here { Err(ControlError::WouldWaitForItself) } else { Ok(()) }
     }
 
@@ -184,6 +187,19 @@ impl Log {
     pub fn create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
         self.check_may_wait()?;
         self.start_create(name, config).wait()
+    }
+
+    /// The partition of that name, which is created with `config` if it does not exist. An existing one keeps
+    /// its settings.
+    ///
+    /// # Errors
+    /// As [`create`](Self::create).
+    pub fn open_or_create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
+        self.partition(name).or_else(|_| {
+            self.check_may_wait()?;
+            let _one_at_a_time = self.inner.creating.lock().unwrap_or_else(PoisonError::into_inner);
+            self.create(name, config).or_else(|error| self.partition(name).map_err(|_| error))
+        })
     }
 
     /// Starts to make a partition: many can be under way at once.
@@ -277,117 +293,6 @@ impl Log {
         let partition = self.partition(name)?;
         let naming = Naming::taken(&self.inner.directory, partition.name);
         Ok(partition.link.name(Control::Delete { partition: partition.id }, naming))
-    }
-
-    /// Appends to several partitions: all of it is stored, or nothing, also after a crash.
-    ///
-    /// Over several shards this costs each shard a group, and holds up what comes behind it there
-    /// until the slowest shard has it on disk. If one of them has stopped already, or has no room, it is
-    /// refused at once and takes no offset; the other shards go on.
-    pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<AtomicAppendResult> {
-        let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
-        // Ids begin at 0 in each log, so a partition of another log must not count as one of this.
-        let ours = || partitions.iter().filter(|partition| self.owns(partition));
-        let all = || ours().map(|partition| (partition.link.mailbox.losses(), partition.id));
-        let refuse = |error| Ticket::refused(Refusal::new(error, RefusedBy::Caller, all()));
-        let by_shard = match self.split_by_shard(&partitions, batches) {
-            Ok(by_shard) if by_shard.is_empty() => return Ticket::ready(Ok(Vec::new())),
-            Ok(by_shard) => by_shard,
-            Err(error) => return refuse(error),
-        };
-        if let Err(refusal) = all().try_for_each(|(losses, id)| losses.check_new(id)) {
-            return Ticket::refused(refusal.also_for(RefusedBy::Caller, all()));
-        }
-        self.send_joint(partitions.len(), by_shard).unwrap_or_else(refuse)
-    }
-
-    fn owns(&self, partition: &Partition) -> bool {
-        let ours = self.inner.links.get(usize::from(partition.link.mailbox.shard().0));
-        ours.is_some_and(|link| Arc::ptr_eq(&link.mailbox, &partition.link.mailbox))
-    }
-
-    /// Checks the batches of an atomic append, and sorts them by shard.
-    fn split_by_shard(
-        &self,
-        partitions: &[Partition],
-        batches: Vec<Batch>,
-    ) -> Result<Vec<ShardParts>, AppendError> {
-        if let Some(gone) = self.find_deleted(partitions) {
-            return Err(AppendError::NoSuchPartition(gone));
-        }
-        let (mut total, limit) = (0, self.inner.limits.batch_bytes_max);
-        let mut by_shard: Vec<ShardParts> = Vec::new();
-        for (index, (partition, batch)) in partitions.iter().zip(batches).enumerate() {
-            let bytes_max = check_batch_shape(&self.inner.limits, partition.id, &batch)?;
-            total += bytes_max;
-            if total > u64::from(limit) {
-                return Err(AppendError::BatchTooLarge { partition: partition.id, size: total, limit });
-            }
-            if !self.owns(partition) {
-                return Err(AppendError::NoSuchPartition(partition.id));
-            }
-            let mailbox = &partition.link.mailbox;
-            let part = Part { partition: partition.id, batch, expected: None, bytes_max };
-            match by_shard.iter_mut().find(|known| known.shard == mailbox.shard()) {
-                Some(known) => {
-                    known.indexes.push(index);
-                    known.parts.push(part);
-                }
-                None => by_shard.push(ShardParts {
-                    shard: mailbox.shard(),
-                    indexes: vec![index],
-                    parts: smallvec::smallvec![part],
-                    loss_epoch: mailbox.losses().epoch(),
-                }),
-            }
-        }
-        Ok(by_shard)
-    }
-
-    /// A partition of a joint append that was deleted. Over several shards nobody can refuse any
-    /// more once the first part is sent.
-    fn find_deleted(&self, partitions: &[Partition]) -> Option<PartitionId> {
-        let known = |partition: &Partition| {
-            let found = self.inner.directory.find(&partition.name);
-            found.is_some_and(|(_, id)| id == partition.id)
-        };
-        let spans =
-            partitions.windows(2).any(|pair| pair[0].link.mailbox.shard() != pair[1].link.mailbox.shard());
-        partitions.iter().find(|partition| spans && !known(partition)).map(|partition| partition.id)
-    }
-
-    fn send_joint(
-        &self,
-        count: usize,
-        by_shard: Vec<ShardParts>,
-    ) -> Result<Ticket<AtomicAppendResult>, AppendError> {
-        let slot = Arc::new(Slot::new());
-        let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
-        let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
-        let _one_order = self.inner.joint.lock().unwrap_or_else(PoisonError::into_inner);
-        // Once a part is sent all of them must be.
-        if let Some(error) = mailboxes.iter().find_map(|mailbox| mailbox.refusal()) {
-            return Err(error);
-        }
-        mailboxes.iter().try_for_each(|mailbox| mailbox.check_backlog())?;
-        let spans = by_shard.len() > 1;
-        // What is stored on one shard would hold up everything behind it until another has room.
-        if let Some(error) = mailboxes.iter().filter(|_| spans).find_map(|mailbox| mailbox.full()) {
-            return Err(error);
-        }
-        let transaction = if spans { self.inner.next_joint.fetch_add(1, Ordering::Relaxed) } else { 0 };
-        let joint = Joint::new(transaction, mailboxes, count, slot.clone());
-        let mut waiting = Vec::new();
-        for ShardParts { shard, indexes, parts, loss_epoch } in by_shard {
-            let budget = parts.iter().map(|part| part.bytes_max).sum();
-            let reply = AppendReply::Joint(AtomicPart { joint: joint.clone(), indexes: indexes.into() });
-            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
-            match link(shard).mailbox.send(Request::Append(request)) {
-                Ok(in_line) => waiting.extend(in_line),
-                Err((request, error)) => request.refuse(error),
-            }
-        }
-        Ok(Ticket::sent_in_parts(slot, waiting))
     }
 
     /// A snapshot of a shard's counters and latencies; none if it has ended.

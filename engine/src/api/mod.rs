@@ -1,14 +1,19 @@
 //! The handles that programs hold. They send requests to a shard's mailbox and wait for the responses.
 
+mod atomic;
+pub(crate) mod deadline;
+mod debug;
 pub(crate) mod engine;
 pub(crate) mod feed;
 pub(crate) mod fetching;
 mod in_memory;
 pub(crate) mod log;
+pub(crate) mod lookup;
 pub(crate) mod owned;
 pub(crate) mod partition;
 pub(crate) mod reader;
 pub(crate) mod replica;
+pub(crate) mod shared;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;

@@ -85,7 +85,7 @@ pub(super) fn settled<B: Backend>(reactor: Reactor<B>) -> Pin<Box<dyn Future<Out
 /// Call [`turn`](Self::turn) in your loop; it never blocks. Appends and reads go through
 /// [`log`](Self::log) as with an [`Engine`](crate::Engine), but their tickets resolve only while
 /// somebody turns: look at [`Ticket::is_ready`](crate::Ticket::is_ready), or let
-/// [`block_on`](Self::block_on) turn for you. Never `wait` for a ticket on this thread.
+/// [`block_on`](Self::block_on) turn for you. A `wait` on this thread fails instead.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -183,7 +183,7 @@ impl OwnedShard {
         reactor.block_on(OwnedShard::open_async(&reactor, config, lock, device))
     }
 
-    /// Opens a shard inside somebody's executor, whose thread must not block: glommio's.
+    /// Opens a shard inside somebody's executor, whose thread must not block: glommio's or tokio-uring's.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -234,6 +234,9 @@ impl OwnedShard {
         }
         let log = make_log(&config, &opened, next_joint(&atomics))?;
         log.turned_here();
+        if lock.is_some() {
+            log.owns_directory(&config);
+        }
         let shard: Box<dyn Turn> = match shards.len() {
             1 => Box::new(shards.remove(0)),
             _ => Box::new(Together { reactor: reactor.clone(), shards }),

@@ -43,6 +43,7 @@ pub(crate) struct ShardLink {
     pub write_pool: Arc<SlotPool<WriteResult>>,
     pub limits: Arc<LimitsConfig>,
     pub fetch_bytes_max: u32,
+    pub group_bytes_max: u32,
     pub ahead: Arc<AheadBudget>,
 }
 
@@ -137,7 +138,7 @@ impl Partition {
         let (request, slot) = self.request(batch.into(), options).map_err(Refusal::received)?;
         let sent = slot.clone();
         match self.link.mailbox.try_send(Request::Append(request)) {
-            Ok(()) => Ok(Ticket::sent(sent, self.link.pool.clone())),
+            Ok(()) => Ok(Ticket::sent(&self.link.mailbox, sent, self.link.pool.clone())),
             Err(Refused::Ended(_, error)) => Err(error.into()),
             Err(Refused::Full(Request::Append(mut request))) => {
                 let part = request.parts.pop().expect("a request has its batch");

@@ -35,6 +35,7 @@ pub struct Reader {
     level: ReadLevel,
     /// Stop at the end instead of waiting.
     to_end: bool,
+    is_strict: bool,
     /// The time still looked for: batches before it are not shown.
     seeking: Option<i64>,
     /// Records before it are not shown: the first batch may begin earlier.
@@ -80,6 +81,7 @@ impl Reader {
             from,
             level,
             to_end: false,
+            is_strict: false,
             seeking,
             start,
             buffered: VecDeque::new(),
@@ -104,6 +106,14 @@ impl Reader {
     #[must_use]
     pub fn to_end(mut self) -> Reader {
         self.to_end = true;
+        self
+    }
+
+    /// Fails with [`FetchError::BelowLogStart`] if records were trimmed before it could read them, instead of
+    /// skipping them.
+    #[must_use]
+    pub fn strict(mut self) -> Reader {
+        self.is_strict = true;
         self
     }
 
@@ -140,6 +150,9 @@ impl Reader {
     /// # Errors
     /// [`FetchError`]; after it the reader ends.
     pub fn spin_next(&mut self) -> Option<Result<BatchView, FetchError>> {
+        if self.link.mailbox.is_driven_here() {
+            return self.next();
+        }
         let mut context = Context::from_waker(Waker::noop());
         loop {
             if let Poll::Ready(next) = self.poll_batch(&mut context) {
@@ -219,7 +232,9 @@ impl Reader {
                     (self.from, self.start) = (ReadFrom::Offset(found.next), found.end);
                 }
                 Ok(fetched) => self.take(fetched),
-                Err(FetchError::BelowLogStart { log_start, wanted, .. }) => {
+                Err(FetchError::BelowLogStart { log_start, wanted, .. })
+                    if !self.is_strict || log_start <= self.start =>
+                {
                     self.skipped += log_start.0.saturating_sub(wanted.max(self.start).0);
                     (self.from, self.start) = (ReadFrom::Offset(log_start), log_start.max(self.start));
                     self.checked_to = log_start;
@@ -301,6 +316,12 @@ fn first_at(batch: &BatchView, wanted: i64, start: Offset) -> Option<Offset> {
     found.map(|record| record.offset.max(start))
 }
 
+impl std::fmt::Debug for Reader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Reader({}, from {:?})", self.partition, self.from)
+    }
+}
+
 impl Iterator for Reader {
     type Item = Result<BatchView, FetchError>;
 
@@ -311,6 +332,7 @@ impl Iterator for Reader {
 
 /// Records one by one, copied out of their batches. An [`Iterator`] for blocking programs;
 /// [`stream`](Records::stream) for async ones.
+#[derive(Debug)]
 pub struct Records {
     reader: Reader,
     batch: VecDeque<(Offset, Record)>,
@@ -367,6 +389,7 @@ impl Iterator for Records {
 }
 
 /// A [`Reader`] or its [`Records`] as a [`Stream`]. A type of its own, so that `next` means one thing.
+#[derive(Debug)]
 pub struct Streaming<T>(T);
 
 impl<T> Streaming<T> {

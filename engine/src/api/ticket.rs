@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use crate::mailbox::append::AppendError;
 use crate::mailbox::loss::Refusal;
-use crate::mailbox::slot::{Slot, SlotPool, block_on};
+use crate::mailbox::slot::{Driver, Slot, SlotPool, block_on};
 use crate::mailbox::{Mailbox, Request, Waiting};
 
 /// An answer on its way. Resolves once; dropping it forgets the answer, not the request.
@@ -25,6 +25,32 @@ pub struct Ticket<T> {
     pool: Option<Arc<SlotPool<T>>>,
     /// The parts of the request that found the queue full.
     waiting: Vec<Arc<Waiting>>,
+    own_thread: Option<OwnThread<T>>,
+}
+
+/// The thread that drives an owned shard, and what it gets if it blocks on a ticket.
+type OwnThread<T> = (Driver, fn() -> T);
+
+/// What a shard responds with.
+pub(crate) trait Response: Sized {
+    fn would_wait_for_itself() -> Self;
+
+    fn own_thread(mailbox: &Mailbox) -> Option<OwnThread<Self>> {
+        Some((*mailbox.driver.get()?, Self::would_wait_for_itself))
+    }
+}
+
+impl<T, E: From<AppendError>> Response for Result<T, E> {
+    fn would_wait_for_itself() -> Self {
+        Err(AppendError::WouldWaitForItself.into())
+    }
+}
+
+impl<T> Response for Option<T> {
+    fn would_wait_for_itself() -> Self {
+        tracing::error!("{}", AppendError::WouldWaitForItself);
+        None
+    }
 }
 
 impl<T> Ticket<T> {
@@ -34,29 +60,43 @@ impl<T> Ticket<T> {
         slot: Arc<Slot<T>>,
         pool: Option<Arc<SlotPool<T>>>,
         request: Request,
-    ) -> Ticket<T> {
+    ) -> Ticket<T>
+    where
+        T: Response,
+    {
         let waiting = mailbox.send(request).unwrap_or_else(|(request, error)| {
             request.refuse(error);
             None
         });
-        Ticket { slot: Some(slot), pool, waiting: Vec::from_iter(waiting) }
+        Ticket {
+            slot: Some(slot),
+            pool,
+            waiting: Vec::from_iter(waiting),
+            own_thread: T::own_thread(mailbox),
+        }
     }
 
     /// A ticket for a request that is sent already.
-    pub(crate) fn sent(slot: Arc<Slot<T>>, pool: Arc<SlotPool<T>>) -> Ticket<T> {
-        Ticket { slot: Some(slot), pool: Some(pool), waiting: Vec::new() }
+    pub(crate) fn sent(mailbox: &Mailbox, slot: Arc<Slot<T>>, pool: Arc<SlotPool<T>>) -> Ticket<T>
+    where
+        T: Response,
+    {
+        Ticket { slot: Some(slot), pool: Some(pool), waiting: Vec::new(), own_thread: T::own_thread(mailbox) }
     }
 
     /// A ticket for a request in several parts, of which `waiting` found the queue full.
-    pub(crate) fn sent_in_parts(slot: Arc<Slot<T>>, waiting: Vec<Arc<Waiting>>) -> Ticket<T> {
-        Ticket { slot: Some(slot), pool: None, waiting }
+    pub(crate) fn sent_in_parts(any: &Mailbox, slot: Arc<Slot<T>>, waiting: Vec<Arc<Waiting>>) -> Ticket<T>
+    where
+        T: Response,
+    {
+        Ticket { slot: Some(slot), pool: None, waiting, own_thread: T::own_thread(any) }
     }
 
     /// A ticket whose answer is known already.
     pub(crate) fn ready(value: T) -> Ticket<T> {
         let slot = Arc::new(Slot::new());
         slot.fill(value);
-        Ticket { slot: Some(slot), pool: None, waiting: Vec::new() }
+        Ticket { slot: Some(slot), pool: None, waiting: Vec::new(), own_thread: None }
     }
 
     /// Whether the answer is there. Costs one atomic load.
@@ -67,6 +107,9 @@ impl<T> Ticket<T> {
 
     /// Blocks until the result is there. A caller that waits for an append spins first, if commits end within
     /// `threads.poll_us` and the machine has a core for it; otherwise it sleeps.
+    ///
+    /// On the thread that drives an [`OwnedShard`](crate::OwnedShard), a result that is not there yet is
+    /// [`AppendError::WouldWaitForItself`], or none where the result is an `Option`.
     pub fn wait(self) -> T {
         let pool = if self.is_ready() { None } else { self.pool.clone() };
         let _waiter = pool.as_ref().map(|pool| pool.spin.spin(|| self.is_ready()));
@@ -76,6 +119,9 @@ impl<T> Ticket<T> {
     /// Looks for the answer without sleeping, giving the core to whoever else wants it: for
     /// programs that would rather burn a core than pay a wake-up.
     pub fn spin(mut self) -> T {
+        if self.own_thread.is_some_and(|(driver, _)| driver.is_here()) {
+            return block_on(self);
+        }
         let mut context = Context::from_waker(std::task::Waker::noop());
         loop {
             if let Poll::Ready(value) = Pin::new(&mut self).poll(&mut context) {
@@ -95,7 +141,7 @@ impl<T> Ticket<Result<T, AppendError>> {
         let slot = Arc::new(Slot::new());
         slot.attach(refusal.receipts);
         slot.fill(Err(refusal.error));
-        Ticket { slot: Some(slot), pool: None, waiting: Vec::new() }
+        Ticket { slot: Some(slot), pool: None, waiting: Vec::new(), own_thread: None }
     }
 }
 
@@ -105,6 +151,12 @@ impl<T> Future for Ticket<T> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let slot = self.slot.as_ref().expect("a ticket is polled until it resolves, and not after");
         let answer = slot.poll(context);
+        if answer.is_pending()
+            && let Some((driver, failure)) = self.own_thread
+            && driver.would_sleep(context.waker())
+        {
+            return Poll::Ready(failure());
+        }
         if answer.is_ready()
             && let (Some(pool), Some(slot)) = (self.pool.take(), self.slot.take())
         {

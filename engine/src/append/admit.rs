@@ -31,8 +31,7 @@ pub(crate) fn admit(
     request: &AppendRequest,
     keyed_opaque: bool,
 ) -> Result<(), AppendError> {
-    let mut promised: smallvec::SmallVec<[(PartitionId, u64); 4]> = smallvec::SmallVec::new();
-    for part in &request.parts {
+    for (index, part) in request.parts.iter().enumerate() {
         let Some(partition) = partitions.get_open(part.partition) else {
             return Err(AppendError::NoSuchPartition(part.partition));
         };
@@ -40,13 +39,11 @@ pub(crate) fn admit(
             return Err(AppendError::KeyRequired(part.partition));
         }
         let Some(expected) = part.expected else { continue };
-        let before: u64 =
-            promised.iter().filter(|(id, _)| *id == part.partition).map(|(_, count)| count).sum();
-        let actual = partition.log_end.plus(before);
+        let before = request.parts[..index].iter().filter(|earlier| earlier.partition == part.partition);
+        let actual = partition.log_end.plus(before.map(|earlier| u64::from(earlier.batch.count())).sum());
         if actual != expected && !planted(Planted::ExpectationIgnored) {
             return Err(AppendError::UnexpectedOffset { partition: part.partition, expected, actual });
         }
-        promised.push((part.partition, u64::from(part.batch.count())));
     }
     Ok(())
 }

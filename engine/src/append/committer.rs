@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use thalweg_io::shared::RingWriter;
 use thalweg_io::{Backend, Nanos};
 
 use crate::append::formed::{Formed, InFlight};
@@ -10,6 +12,7 @@ use crate::append::group::Assigned;
 use crate::append::precheck::Precheck;
 use crate::append::watchdog::Watchdog;
 use crate::mailbox::append::AppendError;
+use crate::mailbox::atomic::Joint;
 use crate::state::Core;
 
 /// Whether recovery could prove that the last commit group was durable.
@@ -63,6 +66,10 @@ pub(crate) struct Committer<B: Backend> {
     pub(crate) admission: Admission,
     pub(crate) watchdog: Watchdog,
     pub(super) precheck: Option<Precheck>,
+    /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
+    pub(super) voted: Option<Arc<Joint>>,
+    /// The ring of readers in other processes.
+    pub(super) shared: Option<RingWriter>,
     /// Whether this shard has made format version 2 durable since it was opened.
     pub(super) is_upgraded: bool,
     /// Allocations that the next group reuses.
@@ -83,6 +90,8 @@ impl<B: Backend> Committer<B> {
             admission: Admission::Accepting,
             watchdog: Watchdog::new(core.config.commit.stuck_ms),
             precheck: None,
+            voted: None,
+            shared: None,
             is_upgraded: false,
             assigned: Vec::new(),
             formed_pool: Vec::new(),

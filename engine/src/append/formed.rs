@@ -47,6 +47,8 @@ pub(crate) struct Formed {
     /// Bytes written, padding included.
     pub bytes: u64,
     pub marker: bool,
+    /// Where it ends in the shared ring, if that has all groups from here on.
+    pub shared_end: Option<u64>,
 }
 
 impl Formed {

@@ -20,4 +20,6 @@ mod precheck;
 mod publish;
 mod reject;
 mod replica;
+mod share;
+mod vote;
 pub(crate) mod watchdog;

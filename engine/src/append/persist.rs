@@ -80,6 +80,7 @@ impl<B: Backend> Committer<B> {
         let early = state.take_early_readers(&formed.placed);
         update_wal_backlog(&core, &state.wal);
         self.record_submission(&mut formed, total as u64);
+        self.share(&view[lead..], &mut formed);
         let (buf, durability) = (Buffer::View(view), group_durability());
         let pending = core.reactor.start(Op::Write { file, position: at, buf, durability });
         if planted(Planted::SyncBeforeWriteEnds) {

@@ -1,5 +1,5 @@
-//! What must happen before a write to replicas can join a commit group. Later requests wait behind it, so
-//! that they keep their order. All three cases are rare and short.
+//! What must happen before a request can join a commit group. Later requests wait behind it, so that they
+//! keep their order. All cases are rare and short.
 
 use std::io;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use thalweg_io::Backend;
 
 use crate::append::committer::Committer;
 use crate::append::replica::admit_write;
+use crate::append::vote::unapproved;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
 use crate::mailbox::request::{Arrival, Queued};
@@ -29,6 +30,8 @@ pub(super) enum Need {
     Flush,
     /// Only the segment knows whether a batch starts at this offset.
     Boundary(PartitionId, Offset),
+    /// Every shard of an atomic append has to approve its expected offsets.
+    Votes,
 }
 
 /// The I/O that is in flight for the first queued request.
@@ -47,7 +50,9 @@ fn is_known_boundary(partition: &Partition, offset: Offset) -> bool {
 impl<B: Backend> Committer<B> {
     /// What the first queued request waits for, if anything. One that will be refused needs nothing.
     pub(super) fn need(&self, state: &State) -> Option<Need> {
-        let Arrival::Write(request) = &state.arrivals.front()?.arrival else { return None };
+        let Arrival::Write(request) = &state.arrivals.front()?.arrival else {
+            return unapproved(state).map(|_| Need::Votes);
+        };
         if request.replicate.is_none() && request.replicas.iter().all(|ops| ops.removal.is_none()) {
             return None;
         }
@@ -79,6 +84,7 @@ impl<B: Backend> Committer<B> {
         let need = self.need(&self.core.state())?;
         self.precheck = match need {
             Need::Flush => return Some(false),
+            Need::Votes => return Some(self.vote()),
             Need::Upgrade => Some(self.start_upgrade()),
             Need::Boundary(partition, offset) => Some(self.start_boundary_check(partition, offset)),
         };

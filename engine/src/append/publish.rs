@@ -41,6 +41,7 @@ impl<B: Backend> Committer<B> {
 
     fn publish(&mut self, mut formed: Formed) {
         let core = self.core.clone();
+        self.publish_shared(&formed);
         {
             let mut state = core.state_mut();
             for placed in &formed.placed {
@@ -83,6 +84,7 @@ impl<B: Backend> Committer<B> {
             durable: self.last_durable,
             published: core.reactor.now(),
         };
+        core.mailbox.forecast.published(times.published);
         match formed.marker {
             true => core.metrics.borrow_mut().marker_published(formed.bytes),
             false => core.metrics.borrow_mut().group_published(formed.bytes, formed.records, &times),

@@ -39,7 +39,10 @@ pub enum AppendError {
     #[error("partition {0} does not exist")]
     NoSuchPartition(PartitionId),
     /// The batch is larger than `limits.batch_bytes_max`.
-    #[error("{partition}: a batch of up to {size} B is over the limit of {limit} B (limits.batch_bytes_max)")]
+    #[error(
+        "partition {partition}: a batch of up to {size} B is over the limit of {limit} B \
+         (limits.batch_bytes_max)"
+    )]
     BatchTooLarge {
         /// The partition.
         partition: PartitionId,
@@ -126,6 +129,13 @@ pub enum AppendError {
         /// The job, and its error.
         reason: Arc<str>,
     },
+    /// A blocking call was made on the thread that drives the [`OwnedShard`](crate::OwnedShard). The request
+    /// stays queued, as if its ticket had been dropped.
+    #[error(
+        "this thread drives the shard, so waiting would deadlock: use OwnedShard::block_on or \
+         OwnedShard::drive; the request stays queued"
+    )]
+    WouldWaitForItself,
 }
 
 impl AppendError {

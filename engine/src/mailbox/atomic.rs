@@ -31,6 +31,8 @@ pub(crate) struct Joint {
     /// Their mailboxes: a shard may have to be woken to publish.
     pub mailboxes: Vec<Arc<Mailbox>>,
     state: Mutex<State>,
+    /// Shards that have yet to approve their expected offsets.
+    votes_left: AtomicU32,
     parts_left: AtomicU32,
     unpublished: AtomicU32,
 }
@@ -46,17 +48,31 @@ impl Joint {
         transaction: u64,
         mailboxes: Vec<Arc<Mailbox>>,
         batches: usize,
+        needs_votes: bool,
         slot: JointSlot,
     ) -> Arc<Joint> {
         let shards: Vec<_> = mailboxes.iter().map(|mailbox| mailbox.shard()).collect();
         Arc::new(Joint {
             transaction,
+            votes_left: AtomicU32::new(if needs_votes { shards.len() as u32 } else { 0 }),
             parts_left: AtomicU32::new(shards.len() as u32),
             unpublished: AtomicU32::new(shards.len() as u32),
             shards,
             mailboxes,
             state: Mutex::new(State { appended: vec![None; batches], failed: None, slot: Some(slot) }),
         })
+    }
+
+    /// One shard has found that it can take its part.
+    pub(crate) fn approve(&self) {
+        if self.votes_left.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.mailboxes.iter().for_each(|mailbox| mailbox.wake());
+        }
+    }
+
+    /// Whether the shards may write their parts.
+    pub(crate) fn is_approved(&self) -> bool {
+        self.votes_left.load(Ordering::Acquire) == 0
     }
 
     /// Whether every part is durable, or one will never be.

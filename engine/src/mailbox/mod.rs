@@ -7,6 +7,7 @@ pub(crate) mod atomic;
 pub(crate) mod directory;
 pub(crate) mod feed;
 pub(crate) mod fetch;
+pub(crate) mod forecast;
 pub(crate) mod loss;
 pub(crate) mod query;
 mod queue;

@@ -31,6 +31,7 @@ pub(crate) enum QueryRequest {
     /// Raises a replica's high watermark. The response is where it is now.
     HighWatermark(PartitionId, Offset, Arc<Slot<Option<Offset>>>),
     Feed(FeedSender, Arc<Slot<Option<()>>>),
+    Share(Box<thalweg_io::shared::RingWriter>),
 }
 
 /// Answers with nothing if finding the answer is cut short, as it is when the engine closes.
@@ -57,6 +58,7 @@ impl QueryRequest {
             QueryRequest::DescribeReplica(_, slot) => slot.fill(None),
             QueryRequest::HighWatermark(_, _, slot) => slot.fill(None),
             QueryRequest::Feed(_, slot) => slot.fill(None),
+            QueryRequest::Share(_) => {}
         }
     }
 }

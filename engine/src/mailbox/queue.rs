@@ -10,9 +10,11 @@ use thalweg_io::Wake;
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
+use crate::mailbox::forecast::Forecast;
 use crate::mailbox::loss::Losses;
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{AppendRequest, Arrival, ControlRequest};
+use crate::mailbox::slot::Driver;
 use crate::mailbox::write::WriteRequest;
 use crate::scheduler::SharedPolicy;
 
@@ -115,6 +117,9 @@ impl Lane {
 /// `limits.queue_bytes_max` bytes of appends that are not acknowledged yet.
 pub(crate) struct Mailbox {
     pub io_policy: Arc<SharedPolicy>,
+    pub forecast: Forecast,
+    /// The thread that drives an owned shard.
+    pub driver: OnceLock<Driver>,
     shard: ShardId,
     arrivals: Lane,
     /// Reads and questions, which go on while appends have to wait.
@@ -144,6 +149,8 @@ impl Mailbox {
     pub(crate) fn new(shard: ShardId, requests_max: u32, bytes_max: u64, wake: Arc<Wake>) -> Mailbox {
         Mailbox {
             io_policy: Arc::default(),
+            forecast: Forecast::default(),
+            driver: OnceLock::new(),
             shard,
             arrivals: Lane::new(requests_max),
             reads: Lane::new(requests_max),
@@ -161,6 +168,16 @@ impl Mailbox {
 
     pub(crate) fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    /// Whether the calling thread drives the shard, and so must not block on it.
+    pub(crate) fn is_driven_here(&self) -> bool {
+        self.driver.get().is_some_and(|driver| driver.is_here())
+    }
+
+    /// Bytes of appends that are not acknowledged yet.
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// The shard's lost appends.

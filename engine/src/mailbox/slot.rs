@@ -118,9 +118,24 @@ impl<T> SlotPool<T> {
     }
 }
 
-/// Who asks.
-pub(crate) fn this_thread() -> ThreadId {
-    std::thread::current().id()
+/// The thread that drives an owned shard.
+#[derive(Clone, Copy)]
+pub(crate) struct Driver(ThreadId);
+
+impl Driver {
+    pub(crate) fn here() -> Driver {
+        Driver(std::thread::current().id())
+    }
+
+    pub(crate) fn is_here(self) -> bool {
+        self.0 == Driver::here().0
+    }
+
+    /// Whether it polls with `waker` inside [`block_on`], where it would sleep for ever.
+    pub(crate) fn would_sleep(self, waker: &Waker) -> bool {
+        PARKED.with_borrow(|parked| parked.as_ref().is_some_and(|it| it.data() == waker.data()))
+            && self.is_here()
+    }
 }
 
 struct Parked(Thread);

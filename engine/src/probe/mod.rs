@@ -30,5 +30,4 @@ pub use thalweg_io::boot::BackendKind;
 pub use thalweg_io::{CommitStrategy, Device, WriteCache};
 
 pub(crate) use measure::keep_workers_off;
-pub(crate) use report::first_core;
 pub(crate) use settle::{Settled, settle};

@@ -67,22 +67,27 @@ impl Record {
 }
 
 macro_rules! record_from {
-    ($($from:ty),*) => {$(
-        impl From<$from> for Record {
-            fn from(value: $from) -> Record {
-                Record::new(value)
+    ($value:ident => $bytes:expr; $($from:ty $(where $n:ident)?),*) => {$(
+        impl$(<const $n: usize>)? From<$from> for Record {
+            fn from($value: $from) -> Record {
+                Record::new($bytes)
             }
         }
 
-        impl From<$from> for Batch {
+        impl$(<const $n: usize>)? From<$from> for Batch {
             fn from(value: $from) -> Batch {
-                Batch::One(Record::new(value))
+                Batch::One(value.into())
             }
         }
     )*};
 }
 
-record_from!(Bytes, Vec<u8>, String, &'static str, &'static [u8]);
+record_from!(value => value; Bytes, Vec<u8>, String);
+// Borrowed bytes are copied, because an append may outlive them.
+record_from!(
+    value => Bytes::copy_from_slice(AsRef::<[u8]>::as_ref(&value));
+    &str, &[u8], &String, &Vec<u8>, [u8; N] where N, &[u8; N] where N
+);
 
 /// What one append carries: it gets consecutive offsets and is stored whole or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,6 +145,12 @@ impl Batch {
 impl From<Vec<Record>> for Batch {
     fn from(records: Vec<Record>) -> Batch {
         Batch::Many(records)
+    }
+}
+
+impl<const N: usize> From<[Record; N]> for Batch {
+    fn from(records: [Record; N]) -> Batch {
+        Batch::Many(records.into())
     }
 }
 

@@ -1,7 +1,9 @@
 //! Opening a data directory: creates a new one, or rebuilds each shard's state from its files.
 
+mod footer;
 pub(crate) mod format;
 pub(crate) mod leftovers;
+pub(crate) mod live;
 pub(crate) mod open;
 pub(crate) mod quarantine;
 pub(crate) mod recover;

@@ -17,12 +17,12 @@ use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
 use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
 use crate::metrics::Metrics;
+use crate::recovery::footer::read_footer;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::quarantine::Quarantine;
 use crate::recovery::replay::{Found, FoundSegment, check_revision};
-use crate::scheduler::{Class, Device, Limits, Scheduler};
+use crate::scheduler::{Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
-use crate::segment::{SegmentReader, read_trailer};
 use crate::state::core::ManifestPair;
 use crate::state::polling::Polling;
 use crate::state::{Core, State};
@@ -99,6 +99,17 @@ impl ShardPlace {
     }
 }
 
+/// Which WAL files and groups count, by the manifest.
+pub(super) fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdentity {
+    WalIdentity {
+        shard: place.shard,
+        directory: place.superblock.directory,
+        file_bytes: place.superblock.wal_file_bytes,
+        floor: manifest.floor,
+        floor_group: manifest.floor_group,
+    }
+}
+
 /// A part of a joint append found in a WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FoundAtomic {
@@ -162,6 +173,7 @@ pub(crate) struct Recovering<B: Backend> {
     mode: OpenMode,
     decision: Decision,
     footers: Vec<FoundSegment>,
+    has_writer: bool,
 }
 
 impl<B: Backend> Recovering<B> {
@@ -183,14 +195,11 @@ impl<B: Backend> Recovering<B> {
     ) -> Result<Self, RecoverError> {
         let directory = place.superblock.directory;
         let loaded = load_stored(reactor, &place.dir, place.shard, directory, mode).await?;
-        let footers = read_footers(reactor, &place, &loaded.manifest).await?;
-        let identity = WalIdentity {
-            shard: place.shard,
-            directory,
-            file_bytes: place.superblock.wal_file_bytes,
-            floor: loaded.manifest.floor,
-            floor_group: loaded.manifest.floor_group,
-        };
+        let mut footers = Vec::with_capacity(loaded.manifest.segments.len());
+        for meta in loaded.manifest.segments.values() {
+            footers.push(read_footer(reactor, &place, meta).await?);
+        }
+        let identity = wal_identity(&place, &loaded.manifest);
         let outside = loaded.manifest.durable_group();
         let files = loaded.manifest.wal_files.iter().copied();
         let io = |source| RecoverError::Io { path: place.dir.clone(), source };
@@ -206,7 +215,30 @@ impl<B: Backend> Recovering<B> {
             });
         }
         check_revision(&place, &loaded, &scan)?;
-        Ok(Recovering { place, reactor: reactor.clone(), config, loaded, scan, mode, decision, footers })
+        Ok(Recovering {
+            place,
+            reactor: reactor.clone(),
+            config,
+            loaded,
+            scan,
+            mode,
+            decision,
+            footers,
+            has_writer: false,
+        })
+    }
+
+    /// A read-only shard of files that another process is writing. All groups of `scan` are durable.
+    pub(super) fn beside_writer(
+        reactor: &Reactor<B>,
+        place: ShardPlace,
+        config: Arc<Config>,
+        loaded: StoredManifest,
+        scan: Scan,
+        footers: Vec<FoundSegment>,
+    ) -> Self {
+        let (reactor, mode, decision) = (reactor.clone(), OpenMode::Read, Decision::End);
+        Recovering { place, reactor, config, loaded, scan, mode, decision, footers, has_writer: true }
     }
 
     /// The shard.
@@ -306,7 +338,7 @@ impl<B: Backend> Recovering<B> {
     ) -> Recovered<B> {
         // A killed writer's last group may not be durable yet, and what was read must not be lost later. A
         // read-only file system may refuse the sync: it has nothing to flush.
-        for (_, file, _) in self.scan.live() {
+        for (_, file, _) in self.scan.live().filter(|_| !self.has_writer) {
             let _ = self.reactor.run(Op::Sync { file: file.id }).await;
         }
         Recovered { core: self.into_core(state, device, mailbox, None), report, tail: None }
@@ -418,48 +450,4 @@ async fn start_file<B: Backend>(core: &Rc<Core<B>>) -> Result<(), RecoverError> 
     let (salt, now_ms) = (core.reactor.random(), core.reactor.wall_ms());
     core.state_mut().wal.roll(salt, now_ms);
     Ok(())
-}
-
-/// The runs of every segment in the manifest, each footer checked.
-async fn read_footers<B: Backend>(
-    reactor: &Reactor<B>,
-    place: &ShardPlace,
-    manifest: &Manifest,
-) -> Result<Vec<FoundSegment>, RecoverError> {
-    let scheduler = Scheduler::offline(reactor.clone());
-    let mut footers = Vec::with_capacity(manifest.segments.len());
-    for meta in manifest.segments.values() {
-        let path = file_path(&place.dir, meta.file);
-        let opened = reactor.open(&path, OpenMode::Read).await;
-        let (file, len) = opened.map_err(|source| RecoverError::Io { path: path.clone(), source })?;
-        let read = async || {
-            let trailer = read_trailer(reactor, file, len).await?;
-            let ours = (trailer.directory, trailer.shard, trailer.file)
-                == (place.superblock.directory, place.shard, meta.file);
-            if !ours || trailer.footer_crc != meta.footer_crc || len != meta.file_bytes {
-                return Err(crate::segment::ReadError::new(
-                    len,
-                    "the segment does not match its manifest entry",
-                ));
-            }
-            let footer =
-                SegmentReader::new(&scheduler, Class::Maintenance, file, len).footer(&trailer).await?;
-            Ok(FoundSegment { file: meta.file, created_ms: trailer.created_ms, runs: footer.runs })
-        };
-        let found = match read().await {
-            // The device may have misread it.
-            Err(_) => read().await,
-            found => found,
-        };
-        reactor
-            .run(Op::Close { file })
-            .await
-            .map_err(|source| RecoverError::Io { path: path.clone(), source })?;
-        footers.push(found.map_err(|error| RecoverError::Damaged {
-            path,
-            position: error.position,
-            reason: error.reason,
-        })?);
-    }
-    Ok(footers)
 }

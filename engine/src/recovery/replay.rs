@@ -25,6 +25,7 @@ use crate::wal::ring::{SpareFile, WalFile, WalRing};
 use crate::wal::scan::{FoundGroup, Scan, Witnessed};
 
 /// What the footer of a segment says.
+#[derive(Clone)]
 pub(crate) struct FoundSegment {
     pub file: FileNumber,
     /// When it was made, ms since the Unix epoch.

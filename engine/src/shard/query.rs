@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use thalweg_io::Backend;
 
+use crate::append::committer::Committer;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
@@ -19,8 +20,13 @@ use crate::state::partitions::Partition;
 use crate::state::{Core, State};
 
 /// Answers a question.
-pub(crate) fn serve_query<B: Backend>(core: &Rc<Core<B>>, request: QueryRequest) {
+pub(crate) fn serve_query<B: Backend>(
+    core: &Rc<Core<B>>,
+    committer: &mut Committer<B>,
+    request: QueryRequest,
+) {
     match request {
+        QueryRequest::Share(ring) => committer.start_sharing(*ring),
         QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state, id)),
         QueryRequest::Watermarks(id, slot) => slot.fill(watermarks(&core.state, id)),
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),

@@ -15,7 +15,7 @@ impl<B: Backend> Shard<B> {
 
     /// Whether somebody else has left it something to do.
     pub(crate) fn has_more(&self) -> bool {
-        self.has_mail() || self.can_publish()
+        self.has_mail() || self.can_publish() || self.committer.has_vote_result()
     }
 
     /// There was something to do.

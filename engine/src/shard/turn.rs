@@ -51,10 +51,12 @@ impl<B: Backend> Shard<B> {
             self.awake();
         }
         busy |= reaped || drained || ended;
+        self.committer.forget_ended_vote();
         if self.committer.start_group() {
             self.core.polling.borrow_mut().sent();
             busy = true;
         }
+        self.core.mailbox.forecast.set_busy(self.has_commits(), now);
         busy |= self.core.reactor.run_tasks(TASK_STEPS_MAX) > 0;
         busy |= self.core.reactor.poll_io();
         busy
@@ -108,7 +110,7 @@ impl<B: Backend> Shard<B> {
                 let for_history = request.for_history;
                 return serve_fetch(&self.core, request) && !for_history;
             }
-            Request::Query(request) => serve_query(&self.core, request),
+            Request::Query(request) => serve_query(&self.core, &mut self.committer, request),
         }
         true
     }
@@ -178,10 +180,13 @@ impl<B: Backend> Shard<B> {
 
     /// Whether nothing is on its way to the disk.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.committer.in_flight.is_empty()
+        !self.has_commits() && self.core.mailbox.is_empty()
+    }
+
+    fn has_commits(&self) -> bool {
+        !(self.committer.in_flight.is_empty()
             && self.committer.durable.is_empty()
-            && self.core.state().arrivals.is_empty()
-            && self.core.mailbox.is_empty()
+            && self.core.state().arrivals.is_empty())
     }
 }
 

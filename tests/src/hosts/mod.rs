@@ -11,6 +11,7 @@ pub(crate) mod glommio;
 pub(crate) mod owned;
 pub(crate) mod sim;
 pub(crate) mod threads;
+pub(crate) mod tokio_uring;
 
 /// A data directory of its own, removed at the end. `THALWEG_TEST_DIR` says where.
 #[derive(Debug)]

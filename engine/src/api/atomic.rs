@@ -1,0 +1,154 @@
+//! Sends an append to several partitions. `mailbox/atomic.rs` describes how the shards decide it.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use smallvec::SmallVec;
+
+use crate::api::log::{AtomicAppendResult, Log};
+use crate::api::partition::Partition;
+use crate::api::ticket::Ticket;
+use crate::append::admit::check_batch_shape;
+use crate::ids::{Offset, PartitionId, ShardId};
+use crate::mailbox::Request;
+use crate::mailbox::append::{Ack, AppendError};
+use crate::mailbox::atomic::{AtomicPart, Joint};
+use crate::mailbox::loss::{Refusal, RefusedBy};
+use crate::mailbox::request::{AppendReply, AppendRequest, Part};
+use crate::mailbox::slot::Slot;
+use crate::record::Batch;
+
+/// One shard's batches of an atomic append.
+struct ShardParts {
+    shard: ShardId,
+    /// For each batch, its index in the append as the caller gave it.
+    indexes: Vec<usize>,
+    parts: SmallVec<[Part; 1]>,
+    loss_epoch: u64,
+}
+
+impl Log {
+    /// Appends to several partitions: all of it is stored, or nothing, also after a crash.
+    ///
+    /// Over several shards this costs each shard a group, and holds up what comes behind it there
+    /// until the slowest shard has it on disk. If one of them has stopped already, or has no room, it is
+    /// refused at once and takes no offset; the other shards go on.
+    pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<AtomicAppendResult> {
+        self.append_atomic_if(batches.into_iter().map(|(partition, batch)| (partition, None, batch)))
+    }
+
+    /// As [`append_atomic`](Self::append_atomic), but only if each batch with an expected offset gets it.
+    /// Otherwise nothing is stored, and the error is [`AppendError::UnexpectedOffset`].
+    ///
+    /// Across shards, each shard also waits until this append is first in the others' queues.
+    pub fn append_atomic_if(
+        &self,
+        batches: impl IntoIterator<Item = (Partition, Option<Offset>, Batch)>,
+    ) -> Ticket<AtomicAppendResult> {
+        let split = |(partition, expected, batch)| (partition, (expected, batch));
+        let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().map(split).unzip();
+        // Ids begin at 0 in each log, so a partition of another log must not count as one of this.
+        let ours = || partitions.iter().filter(|partition| self.owns(partition));
+        let all = || ours().map(|partition| (partition.link.mailbox.losses(), partition.id));
+        let refuse = |error| Ticket::refused(Refusal::new(error, RefusedBy::Caller, all()));
+        let by_shard = match self.split_by_shard(&partitions, batches) {
+            Ok(by_shard) if by_shard.is_empty() => return Ticket::ready(Ok(Vec::new())),
+            Ok(by_shard) => by_shard,
+            Err(error) => return refuse(error),
+        };
+        if let Err(refusal) = all().try_for_each(|(losses, id)| losses.check_new(id)) {
+            return Ticket::refused(refusal.also_for(RefusedBy::Caller, all()));
+        }
+        self.send_joint(partitions.len(), by_shard).unwrap_or_else(refuse)
+    }
+
+    fn owns(&self, partition: &Partition) -> bool {
+        let ours = self.inner.links.get(usize::from(partition.link.mailbox.shard().0));
+        ours.is_some_and(|link| Arc::ptr_eq(&link.mailbox, &partition.link.mailbox))
+    }
+
+    /// Checks the batches of an atomic append, and sorts them by shard.
+    fn split_by_shard(
+        &self,
+        partitions: &[Partition],
+        batches: Vec<(Option<Offset>, Batch)>,
+    ) -> Result<Vec<ShardParts>, AppendError> {
+        if let Some(gone) = self.find_deleted(partitions) {
+            return Err(AppendError::NoSuchPartition(gone));
+        }
+        let (mut total, limit) = (0, self.inner.limits.batch_bytes_max);
+        let mut by_shard: Vec<ShardParts> = Vec::new();
+        for (index, (partition, (expected, batch))) in partitions.iter().zip(batches).enumerate() {
+            let bytes_max = check_batch_shape(&self.inner.limits, partition.id, &batch)?;
+            total += bytes_max;
+            if total > u64::from(limit) {
+                return Err(AppendError::BatchTooLarge { partition: partition.id, size: total, limit });
+            }
+            if !self.owns(partition) {
+                return Err(AppendError::NoSuchPartition(partition.id));
+            }
+            let mailbox = &partition.link.mailbox;
+            let part = Part { partition: partition.id, batch, expected, bytes_max };
+            match by_shard.iter_mut().find(|known| known.shard == mailbox.shard()) {
+                Some(known) => {
+                    known.indexes.push(index);
+                    known.parts.push(part);
+                }
+                None => by_shard.push(ShardParts {
+                    shard: mailbox.shard(),
+                    indexes: vec![index],
+                    parts: smallvec::smallvec![part],
+                    loss_epoch: mailbox.losses().epoch(),
+                }),
+            }
+        }
+        Ok(by_shard)
+    }
+
+    /// A partition of a joint append that was deleted. Over several shards nobody can refuse any
+    /// more once the first part is sent.
+    fn find_deleted(&self, partitions: &[Partition]) -> Option<PartitionId> {
+        let known = |partition: &Partition| {
+            let found = self.inner.directory.find(&partition.name);
+            found.is_some_and(|(_, id)| id == partition.id)
+        };
+        let spans =
+            partitions.windows(2).any(|pair| pair[0].link.mailbox.shard() != pair[1].link.mailbox.shard());
+        partitions.iter().find(|partition| spans && !known(partition)).map(|partition| partition.id)
+    }
+
+    fn send_joint(
+        &self,
+        count: usize,
+        by_shard: Vec<ShardParts>,
+    ) -> Result<Ticket<AtomicAppendResult>, AppendError> {
+        let slot = Arc::new(Slot::new());
+        let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
+        let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
+        let _one_order = self.inner.joint.lock().unwrap_or_else(PoisonError::into_inner);
+        // Once a part is sent all of them must be.
+        if let Some(error) = mailboxes.iter().find_map(|mailbox| mailbox.refusal()) {
+            return Err(error);
+        }
+        mailboxes.iter().try_for_each(|mailbox| mailbox.check_backlog())?;
+        let spans = by_shard.len() > 1;
+        // What is stored on one shard would hold up everything behind it until another has room.
+        if let Some(error) = mailboxes.iter().filter(|_| spans).find_map(|mailbox| mailbox.full()) {
+            return Err(error);
+        }
+        let transaction = if spans { self.inner.next_joint.fetch_add(1, Ordering::Relaxed) } else { 0 };
+        let needs_votes = spans && by_shard.iter().flat_map(|it| &it.parts).any(|it| it.expected.is_some());
+        let joint = Joint::new(transaction, mailboxes, count, needs_votes, slot.clone());
+        let mut waiting = Vec::new();
+        for ShardParts { shard, indexes, parts, loss_epoch } in by_shard {
+            let budget = parts.iter().map(|part| part.bytes_max).sum();
+            let reply = AppendReply::Joint(AtomicPart { joint: joint.clone(), indexes: indexes.into() });
+            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
+            match link(shard).mailbox.send(Request::Append(request)) {
+                Ok(in_line) => waiting.extend(in_line),
+                Err((request, error)) => request.refuse(error),
+            }
+        }
+        Ok(Ticket::sent_in_parts(&joint.mailboxes[0], slot, waiting))
+    }
+}

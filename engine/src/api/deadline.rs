@@ -1,0 +1,56 @@
+//! Appends with a deadline.
+
+use std::time::Duration;
+
+use crate::api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
+use crate::api::ticket::Ticket;
+use crate::mailbox::append::AppendError;
+use crate::record::Batch;
+
+/// Why [`Partition::append_within`] did not take a batch. Nothing was written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DeadlineError {
+    /// The append would probably be late.
+    #[error("partition {partition:?}: the append would miss its deadline: it may take {expected:?}")]
+    #[non_exhaustive]
+    TooSlow {
+        /// The partition's name.
+        partition: std::sync::Arc<str>,
+        /// The batch, for a retry.
+        batch: Box<Batch>,
+        /// How long the append might have taken. If the queue is full, it may be less than the deadline.
+        expected: Duration,
+    },
+    /// It would be refused with any deadline.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+}
+
+impl Partition {
+    /// Appends if the batch is likely to be durable within `deadline`, and otherwise refuses at once.
+    ///
+    /// The estimate comes from the shard's queue and its recent commits. An accepted append is never
+    /// cancelled, so it can be late if the device stalls without warning. A refusal does not stop later
+    /// appends.
+    ///
+    /// # Errors
+    /// [`DeadlineError`].
+    pub fn append_within(
+        &self,
+        deadline: Duration,
+        batch: impl Into<Batch>,
+    ) -> Result<Ticket<AppendResult>, DeadlineError> {
+        let (batch, mailbox) = (batch.into(), &self.link.mailbox);
+        let groups_ahead = mailbox.queued_bytes().div_ceil(self.link.group_bytes_max.into());
+        let expected = Duration::from_nanos(mailbox.forecast.expect(groups_ahead, thalweg_io::monotonic()));
+        let too_slow = |batch| DeadlineError::TooSlow { partition: self.name.clone(), batch, expected };
+        if expected >= deadline {
+            return Err(mailbox.refusal().map_or_else(|| too_slow(Box::new(batch)), DeadlineError::Append));
+        }
+        self.try_append(batch, AppendOptions::default()).map_err(|error| match error {
+            TryAppendError::WouldBlock(batch) => too_slow(batch),
+            TryAppendError::Append(error) => error.into(),
+        })
+    }
+}

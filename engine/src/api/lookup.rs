@@ -1,0 +1,136 @@
+//! Small questions about a partition: one record, the last few, and the end of the earlier appends.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use crate::api::fetching::{FetchOptions, send};
+use crate::api::partition::Partition;
+use crate::ids::Offset;
+use crate::mailbox::fetch::{FetchError, ReadFrom};
+use crate::mailbox::slot::block_on;
+use crate::record::{BatchView, Record, RecordView};
+
+/// An error with the name of its partition. The engine's own errors have only the id.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{partition:?}: {source}")]
+#[non_exhaustive]
+pub struct PartitionError<E: std::error::Error + 'static> {
+    /// The partition's name.
+    pub partition: Arc<str>,
+    /// What went wrong.
+    pub source: E,
+}
+
+type Answer<T> = Result<T, PartitionError<FetchError>>;
+
+/// A read that starts when it is awaited or waited for. It needs no runtime.
+#[must_use = "await or wait for it to get the result"]
+pub struct Lookup<T>(Pin<Box<dyn Future<Output = Answer<T>> + Send>>);
+
+impl<T> Lookup<T> {
+    fn new(
+        partition: Partition,
+        read: impl Future<Output = Result<T, FetchError>> + Send + 'static,
+    ) -> Lookup<T> {
+        Lookup(Box::pin(async move { read.await.map_err(|error| partition.named(error)) }))
+    }
+
+    /// Blocks until the result is there.
+    ///
+    /// # Errors
+    /// [`FetchError`], with the partition's name.
+    pub fn wait(self) -> Answer<T> {
+        block_on(self)
+    }
+}
+
+impl<T> Future for Lookup<T> {
+    type Output = Answer<T>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer<T>> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+impl Partition {
+    /// Adds this partition's name to an error: `.map_err(|error| orders.named(error))`.
+    pub fn named<E: std::error::Error>(&self, error: E) -> PartitionError<E> {
+        PartitionError { partition: self.name.clone(), source: error }
+    }
+
+    /// The durable record at `offset`. None if it was trimmed, compacted away or not written yet. An opaque
+    /// batch is one record, at its first offset.
+    pub fn get(&self, offset: Offset) -> Lookup<Option<Record>> {
+        let this = self.clone();
+        Lookup::new(self.clone(), async move {
+            let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
+            let batches = match this.fetch(offset, options).await {
+                Err(FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. }) => return Ok(None),
+                fetched => fetched?.batches,
+            };
+            let first = batches.iter().flat_map(records).next().transpose()?;
+            Ok(first.filter(|record| record.offset == offset).map(|record| record.to_owned()))
+        })
+    }
+
+    /// The last `count` durable records, oldest first; fewer if the partition has no more.
+    pub fn last(&self, count: usize) -> Lookup<Vec<(Offset, Record)>> {
+        let this = self.clone();
+        Lookup::new(self.clone(), async move {
+            let end = this.latest().await?.start;
+            // Compaction leaves offsets without records, so the first try may find too few.
+            let mut span = count as u64;
+            loop {
+                let (from, mut last) = (end - span, VecDeque::new());
+                let mut reader = this.read(ReadFrom::Offset(from)).to_end();
+                while let Some(batch) = reader.next_batch().await.transpose()? {
+                    for record in records(&batch) {
+                        let record = record?;
+                        last.extend((record.offset < end).then(|| (record.offset, record.to_owned())));
+                        last.drain(..last.len().saturating_sub(count));
+                    }
+                    if batch.end_offset() >= end {
+                        break;
+                    }
+                }
+                if last.len() == count || from == Offset(0) || reader.skipped() > 0 {
+                    return Ok(last.into());
+                }
+                span = span.saturating_mul(4);
+            }
+        })
+    }
+
+    /// Waits until the earlier appends are durable or refused, also those with [`Ack::Accepted`], and
+    /// returns the offset after them. For a replica it returns the high watermark.
+    ///
+    /// [`Ack::Accepted`]: crate::Ack::Accepted
+    pub fn flush(&self) -> Lookup<Offset> {
+        let this = self.clone();
+        Lookup::new(self.clone(), async move {
+            let mut unflushed = this.latest().await?;
+            while !unflushed.is_empty() {
+                let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
+                unflushed.start = match this.fetch(unflushed.start, options).await {
+                    Err(FetchError::BelowLogStart { log_start, .. }) => log_start,
+                    fetched => fetched?.end,
+                };
+            }
+            Ok(unflushed.end)
+        })
+    }
+
+    /// From the durable end to the end of the appends that were made before.
+    async fn latest(&self) -> Result<std::ops::Range<Offset>, FetchError> {
+        let found = send(self.id, &self.link, ReadFrom::Latest, FetchOptions::default(), false, true).await?;
+        Ok(found.next..found.end)
+    }
+}
+
+fn records(batch: &BatchView) -> impl Iterator<Item = Result<RecordView<'_>, FetchError>> {
+    let (partition, offset) = (batch.header().partition, batch.base_offset());
+    let malformed = move |reason| FetchError::Malformed { partition, offset, reason };
+    batch.records().map(move |record| record.map_err(|error| malformed(error.to_string())))
+}

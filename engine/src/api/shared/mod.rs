@@ -1,0 +1,80 @@
+//! Readers in other processes: a ring in shared memory for the tail, and the files for the rest.
+
+mod error;
+mod reader;
+mod snapshot;
+mod tail;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+pub use error::AttachError;
+pub use reader::SharedReader;
+use thalweg_io::shared::{RingWriter, remove_abandoned};
+
+use crate::api::log::Log;
+use crate::config::Config;
+use crate::ids::ShardId;
+use crate::mailbox::Request;
+use crate::mailbox::query::QueryRequest;
+
+/// The file in the data directory that names a shard's ring.
+fn ring_name(shard: ShardId) -> String {
+    format!("SHARED-{shard}")
+}
+
+/// What a log that has locked its data directory needs to share its tail.
+pub(crate) struct Sharing {
+    root: PathBuf,
+    bytes_min: u64,
+    is_on: Mutex<bool>,
+}
+
+impl Sharing {
+    /// Also frees the memory of a writer that was killed.
+    pub(crate) fn new(config: &Arc<Config>) -> Sharing {
+        for shard in (0..config.shards.unwrap_or(1)).map(ShardId) {
+            remove_abandoned(&config.data_dir, &ring_name(shard));
+        }
+        let root = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+        Sharing { root, bytes_min: config.cache_bytes_min(), is_on: false.into() }
+    }
+}
+
+impl Log {
+    /// Lets other processes read this log with a [`SharedReader`], until it is closed. A second call changes
+    /// nothing.
+    ///
+    /// Each shard copies its commits to a ring of `bytes` in `/dev/shm`, or of
+    /// [`Config::cache_bytes_min`] if that is more. Whoever may read the data directory's files may attach.
+    ///
+    /// # Errors
+    /// The host's, such as a full `/dev/shm`; `Unsupported` if the log is read-only or has no directory.
+    pub fn share_tail(&self, bytes: u64) -> io::Result<()> {
+        let unsupported = "only a log that writes a data directory can share its tail";
+        let Sharing { root, bytes_min, is_on } =
+            self.sharing().ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, unsupported))?;
+        let (mut is_on, bytes) =
+            (is_on.lock().unwrap_or_else(PoisonError::into_inner), bytes.max(*bytes_min));
+        if *is_on {
+            return Ok(());
+        }
+        let create = |shard| RingWriter::create(root, &ring_name(shard), bytes);
+        let mut rings = Vec::new();
+        for link in self.links() {
+            // After the end, another process may own the directory.
+            link.mailbox.refusal().map_or(Ok(()), |ended| Err(io::Error::other(ended)))?;
+            rings.push(create(link.mailbox.shard()).map_err(|error| {
+                let what = format!("cannot share {bytes} B of {} in /dev/shm: {error}", root.display());
+                io::Error::new(error.kind(), what)
+            })?);
+        }
+        for (link, ring) in self.links().iter().zip(rings) {
+            let sent = link.mailbox.send(Request::Query(QueryRequest::Share(Box::new(ring))));
+            sent.map_err(|(_, ended)| io::Error::other(ended))?;
+        }
+        *is_on = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! Expected offsets in an atomic append across shards.
+//!
+//! Once one shard has written its part, no other may refuse. So each shard checks its part when that is first
+//! in its queue, and then takes nothing until all have voted. Atomic appends have the same order on every
+//! shard, so no two wait for each other.
+
+use thalweg_io::Backend;
+
+use crate::append::admit::admit;
+use crate::append::committer::Committer;
+use crate::mailbox::atomic::AtomicPart;
+use crate::mailbox::loss::Refusal;
+use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Queued};
+use crate::state::State;
+
+/// The first queued request, if it is a part of an atomic append that some shard has yet to approve.
+pub(super) fn unapproved(state: &State) -> Option<(&AppendRequest, &AtomicPart)> {
+    let Arrival::Append(request) = &state.arrivals.front()?.arrival else { return None };
+    let AppendReply::Joint(part) = &request.reply else { return None };
+    (!part.joint.is_approved()).then_some((request, part))
+}
+
+impl<B: Backend> Committer<B> {
+    /// Votes once, and drops the part if any shard has refused its own. Returns whether anything happened.
+    pub(super) fn vote(&mut self) -> bool {
+        let (core, state) = (&self.core, self.core.state());
+        // The last vote may have come just now.
+        let Some((request, part)) = unapproved(&state) else { return true };
+        let has_voted = self.voted.as_ref().is_some_and(|it| it.transaction == part.joint.transaction);
+        let refusal = match part.failure() {
+            Some(error) => Refusal { error, receipts: Vec::new() },
+            None if has_voted => return false,
+            None => {
+                let losses = core.mailbox.losses();
+                let admitted = admit(&state.partitions, request, core.config.opaque.is_some());
+                let admitted = admitted.map_err(|error| request.refusal(error, losses));
+                let Err(refusal) = request.check_losses(losses).and(admitted) else {
+                    self.voted = Some(part.joint.clone());
+                    part.joint.approve();
+                    return true;
+                };
+                refusal
+            }
+        };
+        drop(state);
+        self.voted = None;
+        self.refuse_part(refusal);
+        true
+    }
+
+    fn refuse_part(&self, refusal: Refusal) {
+        let mut state = self.core.state_mut();
+        let Some(Queued { arrival, .. }) = state.arrivals.pop_front() else { return };
+        state.arrival_bytes -= arrival.bytes_max();
+        drop(state);
+        let Arrival::Append(request) = arrival else { unreachable!("only an append gets a vote") };
+        let budget = request.budget;
+        request.refuse_with(refusal);
+        self.core.mailbox.release(budget);
+    }
+
+    /// Called before the next group starts, so that a result keeps the shard awake for one turn only.
+    pub(crate) fn forget_ended_vote(&mut self) {
+        if self.has_vote_result() {
+            self.voted = None;
+        }
+    }
+
+    /// Whether the vote that this shard waits for has ended.
+    pub(crate) fn has_vote_result(&self) -> bool {
+        self.voted.as_ref().is_some_and(|joint| joint.is_approved() || joint.is_settled())
+    }
+}

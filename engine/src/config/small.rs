@@ -1,0 +1,19 @@
+//! The preset for tests.
+
+use std::path::PathBuf;
+
+use crate::config::{CommitSetting, Config};
+
+impl Config {
+    /// Settings for tests, in `data_dir`: a few MiB of memory and disk, and batches of up to 256 KiB. It is
+    /// as durable as the defaults, but does not measure the device, pin its thread or busy-poll.
+    pub fn small(data_dir: impl Into<PathBuf>) -> Config {
+        let mut config = Config::new(data_dir);
+        (config.threads.pin, config.threads.poll_us) = (false, 0);
+        config.commit.strategy = CommitSetting::Dsync;
+        (config.wal.file_bytes, config.cache.bytes) = (1 << 20, 2 << 20);
+        (config.group.bytes_max, config.limits.batch_bytes_max) = (256 << 10, 256 << 10);
+        (config.limits.queue_requests_max, config.limits.queue_bytes_max) = (1024, 4 << 20);
+        config
+    }
+}

@@ -1,0 +1,38 @@
+//! Reads the footer of a segment that the manifest names.
+
+use thalweg_io::{Backend, Op, OpenMode, Reactor};
+
+use crate::files::names::file_path;
+use crate::manifest::SegmentMeta;
+use crate::recovery::recover::{RecoverError, ShardPlace};
+use crate::recovery::replay::FoundSegment;
+use crate::scheduler::{Class, Scheduler};
+use crate::segment::{ReadError, SegmentReader, read_trailer};
+
+/// The segment's runs, checked against its manifest entry.
+pub(super) async fn read_footer<B: Backend>(
+    reactor: &Reactor<B>,
+    place: &ShardPlace,
+    meta: &SegmentMeta,
+) -> Result<FoundSegment, RecoverError> {
+    let (scheduler, path) = (Scheduler::offline(reactor.clone()), file_path(&place.dir, meta.file));
+    let io = |source| RecoverError::Io { path: path.clone(), source };
+    let (file, len) = reactor.open(&path, OpenMode::Read).await.map_err(io)?;
+    let read = async || {
+        let trailer = read_trailer(reactor, file, len).await?;
+        let ours = (trailer.directory, trailer.shard, trailer.file)
+            == (place.superblock.directory, place.shard, meta.file);
+        if !ours || trailer.footer_crc != meta.footer_crc || len != meta.file_bytes {
+            return Err(ReadError::new(len, "the segment does not match its manifest entry"));
+        }
+        let footer = SegmentReader::new(&scheduler, Class::Maintenance, file, len).footer(&trailer).await?;
+        Ok(FoundSegment { file: meta.file, created_ms: trailer.created_ms, runs: footer.runs })
+    };
+    let found = match read().await {
+        // The device may have misread it.
+        Err(_) => read().await,
+        found => found,
+    };
+    reactor.run(Op::Close { file }).await.map_err(io)?;
+    found.map_err(|ReadError { position, reason }| RecoverError::Damaged { path, position, reason })
+}

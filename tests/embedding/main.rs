@@ -1,0 +1,84 @@
+//! What programs that embed the log rely on: readers in other processes, deadlines, cores and presets.
+
+#![forbid(unsafe_code)]
+
+mod processes;
+mod shared;
+
+use std::time::Duration;
+
+use thalweg::{AppendError, Config, DeadlineError, Engine, FetchError, Offset, OwnedShard, ReadFrom};
+use thalweg_io::pin;
+use thalweg_tests::Directory;
+
+#[test]
+fn waiting_on_the_shards_own_thread_fails_and_the_request_goes_on() {
+    let directory = Directory::new();
+    let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();
+    let log = shard.log().clone();
+    let p = shard.block_on(log.start_create("p", Default::default())).unwrap();
+    assert_eq!(p.append("a").wait(), Err(AppendError::WouldWaitForItself));
+    assert_eq!(p.append("b").spin(), Err(AppendError::WouldWaitForItself));
+    let failure = FetchError::Ended(AppendError::WouldWaitForItself);
+    assert_eq!(p.read(ReadFrom::Earliest).next().unwrap().unwrap_err(), failure);
+    assert_eq!(p.read(ReadFrom::Earliest).spin_next().unwrap().unwrap_err(), failure);
+    assert_eq!((p.get(Offset(0)).wait().unwrap_err().source, p.describe().wait()), (failure, None));
+    assert_eq!(shard.block_on(p.flush()).unwrap(), Offset(2));
+    let other = std::thread::spawn(move || p.append("c").wait());
+    while !other.is_finished() {
+        shard.turn();
+    }
+    assert_eq!(other.join().unwrap().unwrap().base_offset, Offset(2));
+}
+
+#[test]
+fn an_append_that_would_be_late_is_given_back_and_takes_no_offset() {
+    let directory = Directory::new();
+    let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();
+    let p = shard.block_on(shard.log().start_create("p", Default::default())).unwrap();
+    let is_refused = |deadline| match p.append_within(deadline, "late") {
+        Err(DeadlineError::TooSlow { batch, .. }) => *batch == "late".into(),
+        _ => false,
+    };
+    assert!(is_refused(Duration::from_nanos(1)));
+    let first = p.append_within(Duration::from_secs(3600), "first").unwrap();
+    // The shard starts the write, and then stalls.
+    shard.turn();
+    std::thread::sleep(Duration::from_millis(100));
+    assert!(is_refused(Duration::from_millis(50)));
+    assert_eq!(shard.block_on(first).unwrap().base_offset, Offset(0));
+    assert_eq!(shard.block_on(p.append("second")).unwrap().base_offset, Offset(1));
+    shard.close().unwrap();
+    assert_eq!(p.append_within(Duration::ZERO, "x").unwrap_err(), AppendError::Closed.into());
+}
+
+#[test]
+fn engines_of_one_process_spread_over_the_cores_or_take_the_given_ones() {
+    let (cores, directories) = (pin::allowed_cores().unwrap(), [(); 3].map(|()| Directory::new()));
+    let [first, second, third] = directories.each_ref().map(|directory| {
+        let mut config = Config::small(directory.path());
+        config.threads.pin = true;
+        config
+    });
+    let (first, second) = (Engine::open(first).unwrap(), Engine::open(second).unwrap());
+    assert_eq!([first.cores(), second.cores()].concat(), [cores[0], cores[1 % cores.len()]]);
+    for unusable in [&[][..], &[cores[0], 100_000]] {
+        assert!(
+            Engine::open_on_cores(third.clone(), unusable).unwrap_err().to_string().starts_with("cores=")
+        );
+    }
+    let last = &cores[cores.len() - 1..];
+    assert_eq!(Engine::open_on_cores(third, last).unwrap().cores(), last);
+}
+
+#[test]
+fn a_small_log_is_small_and_threads_that_create_one_name_get_one_partition() {
+    let directory = Directory::new();
+    let engine = Engine::open(Config::small(directory.path())).unwrap();
+    let open = || engine.open_or_create("p", Default::default()).unwrap().id();
+    let ids = std::thread::scope(|scope| [(); 8].map(|()| scope.spawn(open)).map(|it| it.join().unwrap()));
+    assert_eq!((ids, engine.partitions().len()), ([open(); 8], 1));
+    let files = std::fs::read_dir(directory.path().join("shard-0")).unwrap();
+    assert!(files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>() < 4 << 20);
+    assert!(format!("{engine:?}").starts_with("Engine { log: Log { shards: 1"));
+}

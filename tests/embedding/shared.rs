@@ -1,0 +1,100 @@
+//! A shared reader, step by step, in the writer's own process.
+
+use std::time::{Duration, Instant};
+
+use thalweg::{
+    AttachError, BatchView, Config, Engine, FetchError, Offset, OwnedShard, ReadFrom, ReadLevel, Record,
+    SharedReader,
+};
+use thalweg_tests::Directory;
+
+fn offset(batch: Option<BatchView>) -> Option<u64> {
+    Some(batch?.records().next().unwrap().unwrap().offset.0)
+}
+
+#[test]
+fn a_reader_sees_only_durable_records_unless_it_asks() {
+    let directory = Directory::new();
+    let attach = || SharedReader::attach(directory.path(), "p", ReadFrom::Latest);
+    let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();
+    let p = shard.block_on(shard.log().start_create("p", Default::default())).unwrap();
+    assert!(matches!(attach(), Err(AttachError::NotShared(_))));
+    // Sharing begins while a commit is in flight.
+    let early = p.append("early");
+    shard.turn();
+    shard.log().share_tail(0).unwrap();
+    shard.block_on(early).unwrap();
+    let (mut durable, mut eager) = (attach().unwrap(), attach().unwrap().with_level(ReadLevel::Accepted));
+    let ticket = p.append("x");
+    while offset(eager.try_next().unwrap()) != Some(1) {
+        shard.turn();
+    }
+    assert!(!ticket.is_ready() && durable.try_next().unwrap().is_none());
+    shard.block_on(ticket).unwrap();
+    shard.close().unwrap();
+    assert_eq!(offset(durable.try_next().unwrap()), Some(1));
+    assert!(matches!(durable.next(), Some(Err(AttachError::WriterStopped(_)))) && durable.next().is_none());
+    assert!(matches!(attach(), Err(AttachError::NotShared(_))));
+}
+
+#[test]
+fn a_reader_starts_where_it_is_told_and_learns_of_trims_and_deletions() {
+    let directory = Directory::new();
+    let attach = |name, from| SharedReader::attach(directory.path(), name, from);
+    let engine = Engine::open(Config { shards: Some(2), ..Config::small(directory.path()) }).unwrap();
+    engine.share_tail(0).unwrap();
+    let [replica, p] = ["replica", "p"].map(|name| engine.create(name, Default::default()).unwrap());
+    replica.to_replica().wait().unwrap();
+    p.append([10, 20, 30, 40].map(|ms| Record::new("x").at_ms(ms))).wait().unwrap();
+    p.trim(Offset(1)).wait().unwrap();
+    for (from, first) in
+        [(ReadFrom::Earliest, 1), (ReadFrom::Timestamp(25), 2), (ReadFrom::Offset(Offset(3)), 3)]
+    {
+        let batches = attach("p", from).unwrap().to_end().map(|batch| offset(batch.ok()));
+        assert_eq!(Vec::from_iter(batches), [Some(first)], "{from:?}");
+    }
+    let mut reader = attach("p", ReadFrom::Offset(Offset(0))).unwrap();
+    assert_eq!((offset(reader.try_next().unwrap()), reader.skipped()), (Some(1), 1));
+    let strict = attach("p", ReadFrom::Offset(Offset(0))).unwrap().strict().try_next();
+    assert!(
+        matches!(strict, Err(AttachError::Fetch(it)) if matches!(it.source, FetchError::BelowLogStart { .. }))
+    );
+    assert!(matches!(attach("p", ReadFrom::Offset(Offset(5))), Err(AttachError::Fetch(_))));
+    assert!(matches!(attach("q", ReadFrom::Latest), Err(AttachError::NoSuchPartition(_))));
+    assert!(matches!(attach("replica", ReadFrom::Latest), Err(AttachError::Replica(_))));
+    engine.delete("p").unwrap();
+    engine.create("p", Default::default()).unwrap().append(vec![Record::new("new"); 9]).wait().unwrap();
+    assert!(matches!(reader.try_next(), Err(AttachError::NoSuchPartition(_))));
+}
+
+#[test]
+fn a_reader_whose_files_have_been_recycled_misses_nothing() {
+    let directory = Directory::new();
+    let engine = Engine::open(Config { data_dir: directory.path(), ..thalweg_tests::small() }).unwrap();
+    engine.share_tail(0).unwrap();
+    let [rare, bulk] = ["rare", "bulk"].map(|name| engine.create(name, Default::default()).unwrap());
+    let recycled = || engine.stats(0).wait().unwrap().files_recycled;
+    // Only a file without a live record is recycled, so `bulk` goes on alone until one is.
+    let write = |records| {
+        let (before, timeout) = (recycled(), Instant::now() + Duration::from_secs(60));
+        for round in 0.. {
+            if round < records {
+                drop(rare.append("x"));
+            } else if recycled() > before {
+                break;
+            }
+            assert!(Instant::now() < timeout, "no file is recycled");
+            let end = bulk.append(vec![0; 30_000]).wait().unwrap().end_offset();
+            bulk.trim(end - 40).wait().unwrap();
+        }
+    };
+    write(50);
+    let attach = || SharedReader::attach(directory.path(), "rare", ReadFrom::Earliest).unwrap();
+    let mut readers = [(); 8].map(|()| attach());
+    for (index, reader) in readers.iter_mut().enumerate() {
+        write(100);
+        for expected in 0..150 + 100 * index as u64 {
+            assert_eq!(offset(reader.try_next().unwrap()), Some(expected));
+        }
+    }
+}
