@@ -1,4 +1,4 @@
-//! Remote storage for the log: object stores, tiered storage, storage modes and leases.
+//! Remote storage for the log: object stores, tiered storage, storage modes, leases and subscriptions.
 
 #![forbid(unsafe_code)]
 
@@ -8,6 +8,7 @@ mod memory;
 pub mod modes;
 pub mod store;
 mod stretches;
+pub mod subscriptions;
 mod threads;
 mod throttle;
 pub mod tier;

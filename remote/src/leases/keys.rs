@@ -70,6 +70,11 @@ pub fn progress(subscription: &str, partition: &str) -> String {
     format!("{}{partition}", subscription_prefix(subscription))
 }
 
+/// The id of the partition that a cursor in the log belongs to.
+pub(crate) fn subscribed(subscription: &str, partition: &str) -> String {
+    format!("{ROOT}subscribed/{}/{partition}", escaped(subscription))
+}
+
 /// Above the partitions of a subscription.
 #[must_use]
 pub fn subscription_prefix(subscription: &str) -> String {

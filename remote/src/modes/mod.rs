@@ -10,6 +10,7 @@
 
 mod components;
 mod mode;
+mod object_cursors;
 mod object_log;
 mod pending;
 mod registry;
@@ -20,6 +21,7 @@ pub use components::{Components, Durability, LocalSegments, SegmentBackend, WalB
 pub use mode::{PartitionOptions, StorageMode};
 pub use object_log::{ObjectLog, ObjectLogConfig, ObjectPartition};
 pub use pending::Pending;
+pub(crate) use pending::block_on;
 pub use storage::{ModeStats, Storage, StorageConfig};
 pub use table::Table;
 

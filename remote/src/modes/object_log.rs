@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 use thalweg::{Batch, Config, Engine, Offset, ReadFrom, Reader, Retention};
 use tokio::runtime::Handle;
 
+use super::object_cursors::{self, CURSORS, ObjectCursors};
 use super::{
     Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig, StorageMode, Table,
 };
 use crate::store::{ObjectStore, RetryConfig};
+use crate::subscriptions::{DurableLog, Operation, Subscription};
 use crate::tier::TierConfig;
 use crate::wal::{WalError, WalLimits};
 
@@ -109,7 +111,10 @@ pub struct ObjectLog {
     disk: Option<Engine>,
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, WalError>>) -> Result<T, WalError> {
+pub(super) async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, WalError>>,
+) -> Result<T, WalError> {
     tokio::time::timeout(limit, work).await.unwrap_or(Err(WalError::Timeout))
 }
 
@@ -135,7 +140,7 @@ impl ObjectLog {
         let (runtime, opener) = (storage.runtime()?.clone(), storage.clone());
         let table = Pending::spawn(&runtime, async move { Table::open(&opener, PARTITIONS).await }).wait()?;
         let mut partitions = BTreeMap::new();
-        for (key, value) in table.values() {
+        for (key, value) in table.values().into_iter().filter(|(key, _)| !key.starts_with(CURSORS)) {
             let entry = serde_json::from_slice::<Entry>(&value).ok().zip(key.strip_prefix(KEYS));
             let unknown = || WalError::Invalid(format!("the log's key {key:?} is from a newer version"));
             let (entry, name) = entry.ok_or_else(unknown)?;
@@ -209,8 +214,13 @@ impl ObjectLog {
         let (inner, storage, name) = (self.inner.clone(), self.storage.clone(), name.to_owned());
         let deleting = async move {
             let _changing = inner.changing.lock().await;
-            if inner.partitions().contains_key(&name) {
-                inner.table.write(vec![(format!("{KEYS}{name}"), None)]).await?;
+            let stored_name = inner.partitions().get(&name).map(|known| known.entry.stored_name(&name));
+            if let Some(prefix) = stored_name.as_deref().map(object_cursors::prefix) {
+                let cursors = inner.table.values().into_keys().filter(|key| key.starts_with(&prefix));
+                inner
+                    .table
+                    .write(cursors.chain([format!("{KEYS}{name}")]).map(|key| (key, None)).collect())
+                    .await?;
             }
             let Some(Known { entry, open }) = inner.partitions().remove(&name) else { return Ok(()) };
             let wal = open.and_then(|open| open.components.object_wal);
@@ -286,7 +296,12 @@ impl Inner {
         options: &PartitionOptions,
     ) -> Result<ObjectPartition, WalError> {
         let components = storage.open(&entry.stored_name(name), options).await?;
-        let open = ObjectPartition { components, runtime: Handle::current(), timeout: self.timeout };
+        let open = ObjectPartition {
+            components,
+            table: self.table.clone(),
+            runtime: Handle::current(),
+            timeout: self.timeout,
+        };
         self.partitions().insert(name.to_owned(), Known { entry, open: Some(open.clone()) });
         Ok(open)
     }
@@ -296,6 +311,7 @@ impl Inner {
 #[derive(Clone)]
 pub struct ObjectPartition {
     components: Components,
+    table: Table,
     runtime: Handle,
     timeout: Duration,
 }
@@ -354,5 +370,24 @@ impl ObjectPartition {
     pub fn trim(&self, to: Offset) -> Pending<()> {
         let Components { wal, segments, .. } = self.components.clone();
         self.run(async move { segments.trim(wal.partition(), to).await })
+    }
+}
+
+/// Its cursors are in the object store too.
+impl DurableLog for ObjectPartition {
+    fn append(&self, batch: Batch) -> Operation<Range<Offset>> {
+        let appending = ObjectPartition::append(self, batch);
+        Operation::new(async move { Ok(appending.await?) })
+    }
+
+    fn flush(&self) -> Operation<()> {
+        let flushing = ObjectPartition::flush(self);
+        Operation::new(async move { Ok(flushing.await?) })
+    }
+
+    fn subscription(&self, name: &str) -> Subscription {
+        let ObjectPartition { components, table, runtime, timeout } = self.clone();
+        let cursors = Arc::new(ObjectCursors { table, runtime, timeout });
+        Subscription::new(cursors, name, components.wal.partition().clone())
     }
 }

@@ -36,15 +36,20 @@ impl<T: Send + 'static> Pending<T> {
     ///
     /// # Errors
     /// Those of the operation.
-    pub fn wait(mut self) -> Result<T, WalError> {
-        let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
-        loop {
-            // Inside a tokio task, an exhausted budget would keep the result from ever being seen.
-            let mut polled = tokio::task::unconstrained(&mut self);
-            match Pin::new(&mut polled).poll(&mut Context::from_waker(&waker)) {
-                Poll::Ready(result) => return result,
-                Poll::Pending => std::thread::park(),
-            }
+    pub fn wait(self) -> Result<T, WalError> {
+        block_on(self)
+    }
+}
+
+/// Runs a future on this thread.
+pub(crate) fn block_on<F: Future + Unpin>(future: F) -> F::Output {
+    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+    // Inside a tokio task, an exhausted budget would keep the result from ever being seen.
+    let mut future = tokio::task::unconstrained(future);
+    loop {
+        match Pin::new(&mut future).poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(result) => return result,
+            Poll::Pending => std::thread::park(),
         }
     }
 }

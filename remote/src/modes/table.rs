@@ -23,9 +23,11 @@ const RUNS_MAX: usize = 32;
 /// A checkpoint is written in batches of about this size.
 const BATCH_BYTES: usize = 256 << 10;
 
+pub(super) type Values = BTreeMap<String, Bytes>;
+
 #[derive(Default)]
 struct State {
-    values: BTreeMap<String, Bytes>,
+    values: Values,
     bytes: usize,
     /// Written since the last checkpoint.
     changes_bytes: usize,
@@ -103,16 +105,30 @@ impl Table {
     /// [`WalError`]. After [`WalError::Fenced`], or if the future is dropped, the changes may still take
     /// effect.
     pub async fn write(&self, changes: Vec<(String, Option<Bytes>)>) -> Result<(), WalError> {
-        let batch = Vec::from_iter(changes.iter().map(|(key, value)| record(key, value.as_ref())));
-        let batch = Batch::from(batch);
-        // A checkpoint must not bring back changes that the engine has refused.
-        let (size, limit) = (batch.encoded_len_max(), self.batch_bytes_max);
-        if size > u64::from(limit) {
-            let partition = self.partition.partition().id();
-            return Err(WalError::Engine(AppendError::BatchTooLarge { partition, size, limit }.into()));
-        }
+        self.update(|_| Ok(changes)).await
+    }
+
+    /// The value of a key, including a change that is not committed yet.
+    pub(super) fn get(&self, key: &str) -> Option<Bytes> {
+        self.state().values.get(key).cloned()
+    }
+
+    /// As [`write`](Self::write), with changes that depend on the present values.
+    pub(super) async fn update(
+        &self,
+        changes: impl FnOnce(&Values) -> Result<Vec<(String, Option<Bytes>)>, WalError>,
+    ) -> Result<(), WalError> {
         let ticket = {
             let mut state = self.state();
+            let changes = changes(&state.values)?;
+            let batch = Vec::from_iter(changes.iter().map(|(key, value)| record(key, value.as_ref())));
+            let batch = Batch::from(batch);
+            // A checkpoint must not bring back changes that the engine has refused.
+            let (size, limit) = (batch.encoded_len_max(), self.batch_bytes_max);
+            if size > u64::from(limit) {
+                let partition = self.partition.partition().id();
+                return Err(WalError::Engine(AppendError::BatchTooLarge { partition, size, limit }.into()));
+            }
             let ticket = self.partition.append_urgent(batch)?;
             changes.into_iter().for_each(|(key, value)| state.apply(key, value));
             self.checkpoint_if_due(&mut state);

@@ -7,6 +7,7 @@ mod conformance;
 #[path = "../tier/faulty.rs"]
 mod faulty;
 mod object_log;
+mod subscriptions;
 
 fn small_engine() -> thalweg::Config {
     let mut config = thalweg::Config::default();

@@ -1,0 +1,142 @@
+//! Where subscriptions keep their cursors.
+
+use std::sync::Arc;
+
+use thalweg::{Log, Offset, Partition, PartitionId};
+use tokio::runtime::Handle;
+
+use super::{LogError, Operation, Subscription};
+use crate::leases::progress::{self, Progress};
+use crate::leases::{Condition, Embedded, Metadata, MetadataError, OpenError, Put, keys};
+
+/// A change to a cursor.
+#[derive(Clone, Copy)]
+pub(crate) enum Move {
+    /// Only reads it.
+    Nowhere,
+    /// Raises it, unless it is further already.
+    Forward(Offset),
+    To(Offset),
+    Delete,
+}
+
+pub(crate) trait CursorStore: Send + Sync {
+    /// Changes a cursor durably, and returns where it is then.
+    fn apply(&self, subscription: &str, partition: &Partition, change: Move) -> Operation<Option<Offset>>;
+}
+
+/// The cursors of a log's subscriptions. Cheap to clone.
+#[derive(Clone)]
+pub struct Cursors {
+    metadata: Arc<dyn Metadata>,
+    /// Runs the requests to a store outside the log.
+    runtime: Option<Handle>,
+}
+
+impl Cursors {
+    /// Keeps the cursors in the log itself. Call it once for each engine, and clone the result. It blocks
+    /// while it reads them.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn in_log(log: &Log) -> Result<Cursors, OpenError> {
+        Ok(Cursors { metadata: Arc::new(Embedded::open(log)?), runtime: None })
+    }
+
+    /// Keeps the cursors in a shared store, such as `Etcd`, whose requests run on `runtime`. They go by the
+    /// partition's name alone, so they outlast the data directory.
+    pub fn in_store(metadata: Arc<dyn Metadata>, runtime: Handle) -> Cursors {
+        Cursors { metadata, runtime: Some(runtime) }
+    }
+
+    /// The subscription `name` of a partition. Nothing is stored before its first checkpoint.
+    #[must_use]
+    pub fn subscription(&self, name: &str, partition: &Partition) -> Subscription {
+        Subscription::new(Arc::new(self.clone()), name, partition.clone())
+    }
+}
+
+impl CursorStore for Cursors {
+    fn apply(&self, subscription: &str, partition: &Partition, change: Move) -> Operation<Option<Offset>> {
+        let (Cursors { metadata, runtime }, subscription) = (self.clone(), subscription.to_owned());
+        let (name, id) = (partition.name().to_owned(), runtime.is_none().then(|| partition.id()));
+        let work = async move {
+            let cursor = Cursor { metadata: &*metadata, subscription: &subscription, partition: &name };
+            cursor.apply(id, change).await
+        };
+        Operation::new(async move {
+            let Some(runtime) = runtime else { return Ok(work.await?) };
+            let stopped = |error: tokio::task::JoinError| {
+                let store = "the cursors' runtime".to_owned();
+                LogError::from(MetadataError::Unavailable { store, reason: error.to_string() })
+            };
+            Ok(runtime.spawn(work).await.map_err(stopped)??)
+        })
+    }
+}
+
+struct Cursor<'a> {
+    metadata: &'a dyn Metadata,
+    subscription: &'a str,
+    partition: &'a str,
+}
+
+impl Cursor<'_> {
+    async fn apply(&self, id: Option<PartitionId>, change: Move) -> Result<Option<Offset>, MetadataError> {
+        let Cursor { metadata, subscription, partition } = *self;
+        let key = keys::progress(subscription, partition);
+        if let Some(id) = id
+            && !self.belongs_to(id, matches!(change, Move::Forward(_) | Move::To(_))).await?
+        {
+            return Ok(None);
+        }
+        let progress = match change {
+            Move::Nowhere => progress::get(metadata, subscription, partition).await?,
+            Move::Forward(Offset(offset)) => {
+                Some(progress::advance(metadata, subscription, partition, Progress { offset }).await?)
+            }
+            Move::To(Offset(offset)) => {
+                let value = serde_json::to_vec(&Progress { offset }).expect("progress is JSON");
+                metadata.put_if(Put::new(key, value), &[]).await?;
+                Some(Progress { offset })
+            }
+            Move::Delete => {
+                metadata.delete_if(&key, &[]).await?;
+                metadata.delete_if(&keys::subscribed(subscription, partition), &[]).await?;
+                None
+            }
+        };
+        Ok(progress.map(|progress| Offset(progress.offset)))
+    }
+
+    /// Whether the cursor is of this partition, and not of a deleted one with the same name. If the caller
+    /// `takes` it, a cursor of another partition is dropped first.
+    async fn belongs_to(&self, id: PartitionId, takes: bool) -> Result<bool, MetadataError> {
+        let (key, id) = (keys::subscribed(self.subscription, self.partition), id.to_string());
+        loop {
+            let found = self.metadata.get(&key).await?;
+            let is_ours = found.as_ref().is_none_or(|entry| entry.value == id);
+            if !takes || (is_ours && found.is_some()) {
+                return Ok(is_ours);
+            }
+            let unchanged = [Condition::unchanged(key.as_str(), found.as_ref())];
+            let taking = async {
+                if !is_ours {
+                    let cursor = keys::progress(self.subscription, self.partition);
+                    self.metadata.delete_if(&cursor, &unchanged).await?;
+                }
+                self.metadata.put_if(Put::new(key.as_str(), id.clone()), &unchanged).await
+            };
+            match taking.await {
+                Err(MetadataError::Conflict { .. }) => {}
+                taken => return taken.map(|_| true),
+            }
+        }
+    }
+}
+
+impl std::fmt::Debug for Cursors {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Cursors").field("in_log", &self.runtime.is_none()).finish()
+    }
+}

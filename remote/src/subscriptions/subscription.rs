@@ -1,0 +1,106 @@
+//! One named cursor on one partition.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use thalweg::{FetchError, Offset, Partition, ReadFrom, Reader};
+
+use super::{CursorStore, LogError, Move, Operation};
+
+const NAME_BYTES_MAX: usize = 249;
+
+/// A named, durable position in a partition. Records between the last checkpoint and a crash are read again.
+/// It does not hold back retention. Cheap to clone.
+#[derive(Clone)]
+pub struct Subscription {
+    store: Arc<dyn CursorStore>,
+    name: Arc<str>,
+    partition: Partition,
+}
+
+impl Subscription {
+    pub(crate) fn new(store: Arc<dyn CursorStore>, name: &str, partition: Partition) -> Subscription {
+        Subscription { store, name: name.into(), partition }
+    }
+
+    /// The next offset to read; none before the first checkpoint.
+    pub fn position(&self) -> Operation<Option<Offset>> {
+        self.apply(Move::Nowhere)
+    }
+
+    /// A reader from the position, or from the start of the partition. It skips records that were trimmed
+    /// meanwhile, unless it is made [`strict`](Reader::strict).
+    pub fn reader(&self) -> Operation<Reader> {
+        let this = self.clone();
+        Operation::new(async move {
+            let Some(position) = this.position().await? else {
+                return Ok(this.partition.read(ReadFrom::Earliest));
+            };
+            this.check_within(position).await?;
+            Ok(this.partition.read(ReadFrom::Offset(position)))
+        })
+    }
+
+    /// Records that everything before `next` is processed, and returns the position. That never moves back:
+    /// a late or repeated checkpoint changes nothing.
+    pub fn checkpoint(&self, next: Offset) -> Operation<Offset> {
+        let moving = self.apply(Move::Forward(next));
+        Operation::new(async move { Ok(moving.await?.unwrap_or(next)) })
+    }
+
+    /// Sets the position, also to an earlier one.
+    pub fn seek(&self, next: Offset) -> Operation<()> {
+        let moving = self.apply(Move::To(next));
+        Operation::new(async move { moving.await.map(drop) })
+    }
+
+    /// Removes the cursor.
+    pub fn delete(&self) -> Operation<()> {
+        let deleting = self.apply(Move::Delete);
+        Operation::new(async move { deleting.await.map(drop) })
+    }
+
+    /// How many readable offsets lie after the position.
+    pub fn lag(&self) -> Operation<u64> {
+        let this = self.clone();
+        Operation::new(async move {
+            let (position, readable) = (this.position().await?, this.readable().await?);
+            Ok(readable.end.0.saturating_sub(position.unwrap_or_default().max(readable.start).0))
+        })
+    }
+
+    fn apply(&self, change: Move) -> Operation<Option<Offset>> {
+        let this = self.clone();
+        Operation::new(async move {
+            if !(1..=NAME_BYTES_MAX).contains(&this.name.len()) || this.name.contains(char::is_control) {
+                return Err(LogError::BadName(this.name.to_string()));
+            }
+            if let Move::Forward(offset) | Move::To(offset) = change {
+                this.check_within(offset).await?;
+            }
+            this.store.apply(&this.name, &this.partition, change).await
+        })
+    }
+
+    async fn readable(&self) -> Result<Range<Offset>, LogError> {
+        let gone = || self.partition.named(FetchError::NoSuchPartition(self.partition.id()));
+        let marks = self.partition.watermarks().await.ok_or_else(gone)?;
+        Ok(marks.log_start()..marks.high_watermark())
+    }
+
+    /// A cursor beyond the durable end would skip the records that get those offsets after a crash.
+    async fn check_within(&self, offset: Offset) -> Result<(), LogError> {
+        let end = self.readable().await?.end;
+        if offset <= end {
+            return Ok(());
+        }
+        let (subscription, partition) = (self.name.clone(), self.partition.name().to_owned());
+        Err(LogError::BeyondEnd { subscription, partition, offset, end })
+    }
+}
+
+impl std::fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Subscription({:?}, of {:?})", self.name, self.partition.name())
+    }
+}

@@ -1,0 +1,85 @@
+//! One program against a local, a tiered and an object log.
+
+use std::sync::Arc;
+
+use thalweg::{Config, Engine, Offset, PartitionConfig};
+use thalweg_remote::modes::{ObjectLog, ObjectLogConfig, PartitionOptions, StorageMode};
+use thalweg_remote::store::Memory;
+use thalweg_remote::subscriptions::{Cursors, DurableLog, LocalLog, LogError, TieredLog};
+use thalweg_remote::tier::{Tier, TierConfig};
+
+fn offsets(log: &dyn DurableLog, subscription: &str) -> Vec<u64> {
+    let reader = log.create_reader(subscription).wait().unwrap();
+    reader.to_end().records().map(|record| record.unwrap().0.0).collect()
+}
+
+fn before_the_restart(log: &dyn DurableLog) {
+    (0..4).for_each(|_| drop(log.append("x".into())));
+    log.flush().wait().unwrap();
+    assert_eq!(log.append("x".into()).wait().unwrap(), Offset(4)..Offset(5));
+    assert_eq!((offsets(log, "a/b").len(), log.subscription("a/b").lag().wait().unwrap()), (5, 5));
+    assert_eq!(log.checkpoint("a/b", Offset(3)).wait().unwrap(), Offset(3));
+    assert_eq!(log.checkpoint("a/b", Offset(1)).wait().unwrap(), Offset(3));
+    assert!(matches!(log.checkpoint("a/b", Offset(6)).wait(), Err(LogError::BeyondEnd { .. })));
+    assert!(matches!(log.checkpoint("", Offset(1)).wait(), Err(LogError::BadName(_))));
+}
+
+fn after_the_restart(log: &dyn DurableLog) {
+    let subscription = log.subscription("a/b");
+    assert_eq!((offsets(log, "a/b"), subscription.lag().wait().unwrap()), (vec![3, 4], 2));
+    assert_eq!(offsets(log, "a").len(), 5);
+    subscription.seek(Offset(2)).wait().unwrap();
+    assert_eq!(offsets(log, "a/b"), [2, 3, 4]);
+    subscription.delete().wait().unwrap();
+    assert_eq!(subscription.position().wait().unwrap(), None);
+    log.checkpoint("a/b", Offset(5)).wait().unwrap();
+}
+
+fn after_deleting_the_partition(log: &dyn DurableLog) {
+    log.append("x".into()).wait().unwrap();
+    assert_eq!(offsets(log, "a/b"), [0]);
+    assert_eq!(log.checkpoint("a/b", Offset(1)).wait().unwrap(), Offset(1));
+}
+
+#[test]
+fn a_local_log_keeps_its_cursors() {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = [before_the_restart, after_the_restart, after_deleting_the_partition];
+    for (index, step) in steps.into_iter().enumerate() {
+        let engine = Engine::open(Config::small(dir.path())).unwrap();
+        if index == 2 {
+            engine.delete("p").unwrap();
+        }
+        let partition = engine.open_or_create("p", PartitionConfig::default()).unwrap();
+        step(&LocalLog::new(partition, Cursors::in_log(&engine).unwrap()));
+    }
+}
+
+#[test]
+fn a_tiered_log_keeps_its_cursors_and_flushes_to_the_store() {
+    let (dir, store, copy) = (tempfile::tempdir().unwrap(), Memory::default(), Memory::default());
+    for step in [before_the_restart, after_the_restart] {
+        let engine = Engine::open(Config::small(dir.path())).unwrap();
+        let config = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+        let partition = engine.open_or_create("p", config).unwrap();
+        let (store, copy) = (Arc::new(store.clone()), Arc::new(copy.clone()));
+        let tier = Arc::new(Tier::start(&engine, store, copy, TierConfig::default(), false).unwrap());
+        step(&TieredLog::new(partition.clone(), Cursors::in_log(&engine).unwrap(), tier.clone()));
+        assert!(tier.remote_range(partition.id()).unwrap().end >= Offset(4));
+    }
+}
+
+#[test]
+fn an_object_log_keeps_its_cursors_in_the_store() {
+    let bucket = Memory::default();
+    let steps = [before_the_restart, after_the_restart, after_deleting_the_partition];
+    for (index, step) in steps.into_iter().enumerate() {
+        let mut config = ObjectLogConfig::default();
+        config.engine = crate::small_engine();
+        let log = ObjectLog::open(Arc::new(bucket.clone()), config).unwrap();
+        if index == 2 {
+            log.delete("p").wait().unwrap();
+        }
+        step(&log.partition("p", PartitionOptions::new(StorageMode::Diskless)).wait().unwrap());
+    }
+}
