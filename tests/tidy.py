@@ -20,18 +20,20 @@ from posixpath import dirname, join, normpath
 SELF = "tests/tidy.py"  # names what it looks for
 NAMES = {"utils", "common", "helpers", "impls", "misc", "v2"}
 TOP = set("""Cargo.toml Cargo.lock README.md ARCHITECTURE.md LICENSE rust-toolchain.toml rustfmt.toml
-    clippy.toml deny.toml io engine raft remote cluster broker cli tuning bench tests docs""".split())
+    clippy.toml deny.toml io engine raft remote cluster broker cli tuning bindings bench tests docs""".split())
 MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend on
     "io": set(), "engine": {"io"}, "raft": {"engine", "io"}, "remote": {"engine", "io"},
     "cluster": {"raft", "remote", "engine", "io"},
     "broker": {"cluster", "remote", "engine", "io"},
-    "tuning": {"engine", "io"}, "bench": {"broker", "cluster", "raft", "remote", "engine", "io"},
+    "tuning": {"engine", "io"}, "bindings": {"engine", "io"},
+    "bench": {"bindings", "broker", "cluster", "raft", "remote", "engine", "io"},
     "cli": {"bench", "broker", "cluster", "remote", "engine", "io", "tuning"}, "tests": TOP,
 }
 ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import only those before it
     "ids", "wire", "planted", "record", "files", "scheduler", "config", "superblock", "manifest", "segment", "wal",
     "metrics", "mailbox", "state", "read", "maintain", "append", "recovery", "probe", "inspect", "shard", "api", "stages",
 ]
+UNSAFE = ("io/", "bindings/c/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
     r"\b(?:Instant|SystemTime|UNIX_EPOCH)\b(?:::\w+)?", r"\bHash(?:Map|Set)\b|\bRandomState\b",
@@ -39,14 +41,16 @@ ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's seco
     r"\.(?:(?:try_)?exists|is_file|is_dir|canonicalize|read_dir)\(\)",
 ])
 ENGINE_MAY = {  # file: what it may use, and why
-    "engine/src/api/engine.rs": ("std::thread::Builder::new std::thread::JoinHandle", "the pinned threads"),
+    "engine/src/api/engine.rs": (
+        "std::thread::Builder::new std::thread::JoinHandle std::thread::scope", "the pinned threads"),
     "engine/src/inspect/mod.rs": (".exists()", "no lock file may be made in a folder that is not ours"),
     "engine/src/probe/measure.rs": ("std::thread::scope", "measuring where a shard would run"),
     "engine/src/probe/slice.rs": ("std::thread::yield_now", "it waits as a shard's thread does"),
     "engine/src/shard/turn.rs": ("std::thread::panicking", "who waits hears why the shard is gone"),
     "engine/src/mailbox/slot.rs": (
         "std::thread::Thread std::thread::ThreadId std::thread::current std::thread::park", "a caller waits"),
-    "engine/src/api/log.rs": ("std::thread::ThreadId", "who turns a shard must not wait for it"),
+    "engine/src/api/shared/snapshot.rs": ("std::thread::Builder::new std::thread::JoinHandle", "it reads files"),
+    "engine/src/api/shared/reader.rs": ("std::thread::sleep", "the writer wakes nobody"),
     "engine/src/api/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
     "engine/src/api/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
 }
@@ -154,14 +158,14 @@ def planted(tree):
             yield manifest, line, f"`{name}` switches planted bugs on: only tests/ may"
 
 def unsafe_explained(tree):
-    for path, line, _, match in find(tree.code.items(), r"\bunsafe\b(\s+(?:extern\s+)?fn\s+\w)?"):
+    for path, line, _, match in find(tree.code.items(), r"(?<!#\[)\bunsafe\b(\s+(?:extern\s+)?fn\s+\w)?"):
         lines, above = list(zip(tree.text[path].split("\n"), tree.code[path].split("\n"))), ""
         for text, rust in reversed(lines[:line - 1]):  # up to the statement before
             if not text.strip() or re.search(r"[;}]\s*$|\bfn\b", rust):
                 break
             above += text[len(rust.rstrip()):]
         wanted = "# Safety" if match.group(1) else "SAFETY:"
-        if path.startswith("io/") and wanted not in above:
+        if path.startswith(UNSAFE) and wanted not in above:
             yield path, line, f"`unsafe` without `{wanted}` right above: say why it holds"
 
 def engine_bans(tree):
@@ -235,10 +239,10 @@ RULES = {  # each gives path, line, and what is wrong and what to do
                                for path in tree.paths if path.split("/")[0] not in TOP and path[0] != "."),
     "imports": imports,
     "planted": planted,
-    "unsafe_place": lambda tree: find((file for file in tree.code.items() if file[0][:3] != "io/"),
+    "unsafe_place": lambda tree: find((file for file in tree.code.items() if not file[0].startswith(UNSAFE)),
                                       r"\bunsafe\b", "`unsafe` outside io/: move it behind a safe function there"),
     "unsafe_forbidden": lambda tree: ((root, 1, "lacks `#![forbid(unsafe_code)]`: add it") for root in tree.roots
-                                      if root[:3] != "io/" and "#![forbid(unsafe_code)]" not in tree.code.get(root, "")),
+                                      if not root.startswith(UNSAFE) and "#![forbid(unsafe_code)]" not in tree.code.get(root, "")),
     "unsafe_explained": unsafe_explained,
     "engine_bans": engine_bans,
     "engine_layers": engine_layers,
@@ -283,7 +287,7 @@ impl<B: Backend> Turn<B> for Shard<B> {}
 impl<B: Backend> Shard<B> {} // ~engine_impls
 == engine/src/api/ticket.rs: // does not need what the list allows ~engine_bans
 == engine/src/inspect/mod.rs: fn a() { b.exists(); std::thread::sleep(a) } // ~engine_bans
-== engine/src/api/log.rs: // std::thread::ThreadId is not used ~engine_bans
+== engine/src/api/log.rs: // empty
 == engine/src/wal/long.rs: // ~file_lines
 <500 lines>
 == engine/src/wal/not_long.rs: <500 lines>

@@ -284,6 +284,8 @@ def compare(listed: set[Fact], crates: list[Json], features: set[Fact]) -> list[
     """What programs that rely on the listed facts would miss in these crates."""
     subjects = {subject for subject, _ in listed}
     current = {*Api(crates, subjects).facts(), *features}
+    # A conversion from any reference covers that from a static one.
+    current |= {(subject, fact.replace("impl From<&", "impl From<&'static ")) for subject, fact in current}
     remaining = {subject for subject, _ in current}
     breaks = [f"{subject}: removed" for subject in subjects - remaining]
     for subject, fact in listed ^ current:

@@ -1,0 +1,15 @@
+//! The C API. `include/thalweg.h` is generated from this crate, and `docs/c-api.md` is its guide.
+//!
+//! Every function runs inside `status::guard`, so no panic reaches C. A null pointer is an error. Any other
+//! pointer must be valid, and a handle must not be used after it was closed or freed.
+
+#![allow(unreachable_pub, reason = "the items are exported to C, and not to Rust")]
+
+mod log;
+mod pointers;
+mod queue;
+mod reader;
+mod record;
+#[doc(hidden)]
+pub mod round_trip;
+mod status;

@@ -1,0 +1,62 @@
+//! Checks the pointers that come from C.
+
+use std::ffi::{CStr, OsStr, c_char};
+use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use crate::status::{Failure, Status, guard};
+
+pub(crate) fn required<T>(value: Option<T>, name: &str) -> Result<T, Failure> {
+    value.ok_or_else(|| Failure::new(Status::Invalid, format!("{name} is null")))
+}
+
+/// Where a function stores a result. C's null is none.
+pub(crate) type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
+
+/// Makes a handle, or stores null if that fails.
+pub(crate) fn create<T>(out: Out<'_, *mut T>, make: impl FnOnce() -> Result<T, Failure>) -> Status {
+    guard(|| {
+        let out = required(out, "the result pointer")?.write(std::ptr::null_mut());
+        *out = Box::into_raw(Box::new(make()?));
+        Ok(Status::Ok)
+    })
+}
+
+/// Frees a handle, if there is one.
+pub(crate) fn free<T>(handle: Option<Box<T>>) {
+    guard(|| {
+        drop(handle);
+        Ok(Status::Ok)
+    });
+}
+
+/// # Safety
+/// `text` is null, or a C string that outlives `'a`.
+pub(crate) unsafe fn path<'a>(text: *const c_char, name: &str) -> Result<&'a Path, Failure> {
+    required((!text.is_null()).then_some(()), name)?;
+    // SAFETY: it is not null, so it is a C string.
+    Ok(Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(text) }.to_bytes())))
+}
+
+/// # Safety
+/// As for [`path`].
+pub(crate) unsafe fn name<'a>(text: *const c_char) -> Result<&'a str, Failure> {
+    // SAFETY: as the caller promises.
+    let name = unsafe { path(text, "the partition's name") }?.to_str();
+    name.ok_or_else(|| Failure::new(Status::Invalid, "the partition's name is not UTF-8"))
+}
+
+/// None for a null pointer without a length.
+///
+/// # Safety
+/// `start` is null, or points to `len` values that outlive `'a`.
+pub(crate) unsafe fn slice<'a, T>(start: *const T, len: usize) -> Result<Option<&'a [T]>, Failure> {
+    match (start.is_null(), len) {
+        (true, 0) => Ok(None),
+        (true, _) => Err(Failure::new(Status::Invalid, format!("a null pointer has the length {len}"))),
+        _ if len > u32::MAX as usize => Err(Failure::new(Status::Invalid, format!("{len} is too long"))),
+        // SAFETY: it is not null, so it points to so many values.
+        _ => Ok(Some(unsafe { std::slice::from_raw_parts(start, len) })),
+    }
+}

@@ -1,0 +1,26 @@
+//! Lets the benchmarks, which have no `unsafe`, append as a C program does.
+
+use std::ffi::CStr;
+
+use thalweg::Partition;
+
+use crate::log::{ThalwegPartition, thalweg_append};
+use crate::record::{ThalwegBytes, ThalwegRecord};
+use crate::status::{Status, thalweg_error_message};
+
+/// Appends one value with `thalweg_append`.
+///
+/// # Errors
+/// The call's message.
+pub fn append(partition: &Partition, value: &[u8]) -> Result<(), String> {
+    let (key, value) = (ThalwegBytes::of(None), ThalwegBytes::of(Some(value)));
+    let headers = std::ptr::null();
+    let record = ThalwegRecord { key, value, headers, header_count: 0, timestamp_ms: 0, offset: 0 };
+    // SAFETY: the record and its value outlive the call, and the message is a C string until the next one.
+    unsafe {
+        match thalweg_append(Some(&ThalwegPartition(partition.clone())), &raw const record, 1, None) {
+            Status::Ok => Ok(()),
+            _ => Err(CStr::from_ptr(thalweg_error_message()).to_string_lossy().into_owned()),
+        }
+    }
+}

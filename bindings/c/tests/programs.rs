@@ -1,0 +1,56 @@
+//! Builds C programs against the installed libraries, and runs them under sanitizers.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+fn source(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+}
+
+fn output(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn run(program: &str, is_static: bool) -> String {
+    let prefix = tempfile::tempdir().unwrap();
+    let (prefix, test) = (prefix.path(), std::env::current_exe().unwrap());
+    output(Command::new(source("install")).arg(prefix).arg(test.parent().unwrap()));
+    if is_static {
+        std::fs::remove_file(prefix.join("lib/libthalweg_c.so")).unwrap();
+    }
+    let mut config = Command::new("pkg-config");
+    config.env("PKG_CONFIG_PATH", prefix.join("lib/pkgconfig")).args(is_static.then_some("--static"));
+    let flags = output(config.args(["--cflags", "--libs", "thalweg"]));
+    let strict = "-std=c11 -Wall -Wextra -Werror -g -fsanitize=address,undefined -fno-sanitize-recover=all";
+    let binary = prefix.join("program");
+    let mut compiler = Command::new("cc");
+    compiler.args(strict.split(' ')).arg(source(program)).args(flags.split_whitespace());
+    output(compiler.arg("-o").arg(&binary));
+    output(Command::new(binary).arg(prefix.join("data")).env("LD_LIBRARY_PATH", prefix.join("lib")))
+}
+
+#[test]
+fn the_example_runs_with_either_library() {
+    for is_static in [false, true] {
+        assert_eq!(run("examples/orders.c", is_static), "read 1000 records\n1000: paid\n");
+    }
+}
+
+#[test]
+fn bad_input_gets_a_status_and_a_message() {
+    assert_eq!(run("tests/errors.c", false), "");
+}
+
+#[test]
+fn the_header_is_what_the_source_generates() {
+    let config = cbindgen::Config::from_file(source("cbindgen.toml")).unwrap();
+    let header = cbindgen::Builder::new().with_config(config).with_src(source("src/lib.rs")).generate();
+    let (mut generated, path) = (Vec::new(), source("include/thalweg.h"));
+    header.unwrap().write(&mut generated);
+    if std::env::var_os("THALWEG_WRITE_HEADER").is_some() {
+        std::fs::write(&path, &generated).unwrap();
+    }
+    assert!(std::fs::read(path).unwrap() == generated, "run this test with THALWEG_WRITE_HEADER=1");
+}
