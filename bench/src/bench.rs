@@ -76,7 +76,12 @@ impl Bench<'_> {
         let mut config = self.config(name);
         change(&mut config);
         run_at(Place::Anywhere); // the engine chooses from the cores of whoever opens it
-        Ok(Engine::open(config)?)
+        // The first shard is at `Place::Shard`, whichever other engines are open.
+        let cores = CORES.get().filter(|cores| config.threads.pin && !cores.is_empty());
+        Ok(match cores {
+            Some(cores) => Engine::open_on_cores(config, cores),
+            None => Engine::open(config),
+        }?)
     }
 
     /// Removes the folder of an engine that is closed.

@@ -13,6 +13,7 @@ pub mod bound;
 mod catch_up;
 pub mod clock;
 pub mod columns;
+pub mod embed;
 pub mod floor;
 pub mod kafka;
 pub mod load;

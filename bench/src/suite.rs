@@ -12,8 +12,8 @@ use crate::machine::Machine;
 use crate::report::Recorded;
 use crate::result::{Effort, Report};
 use crate::{
-    Result, append, catch_up, kafka, mixed, partitions, peers, read, recover, strategies, sustained, tail,
-    tier,
+    Result, append, catch_up, embed, kafka, mixed, partitions, peers, read, recover, strategies, sustained,
+    tail, tier,
 };
 
 /// A benchmark.
@@ -153,10 +153,12 @@ pub enum Task {
     Waiting,
     /// Raft storage.
     Raft,
+    /// Readers in other processes, deadlines, the C API and tokio-uring.
+    Embed,
 }
 
 impl Task {
-    const OWN: [Task; 4] = [Task::CatchUp, Task::Sustained, Task::Waiting, Task::Raft];
+    const OWN: [Task; 5] = [Task::CatchUp, Task::Sustained, Task::Waiting, Task::Raft, Task::Embed];
 
     /// The tasks of a full run, in order.
     pub fn all() -> impl Iterator<Item = Task> {
@@ -193,6 +195,7 @@ impl Task {
                 ("waiting", "Callers that wait for each append, compared with write and fdatasync")
             }
             Task::Raft => ("raft", "Raft storage: synced saves to 1, 100 and 10,000 groups, and reopening"),
+            Task::Embed => ("embed", "Readers in other processes, deadlines, the C API and tokio-uring"),
         }
     }
 
@@ -203,6 +206,7 @@ impl Task {
             Task::Sustained => sustained::run(bench, duration),
             Task::Waiting => peers::waiting::run(bench),
             Task::Raft => peers::raft::run(bench),
+            Task::Embed => embed::run(bench),
         }
     }
 }

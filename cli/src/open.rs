@@ -90,7 +90,7 @@ fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     let hint = match &error {
         OpenError::Lock(thalweg::LockError::Held { .. }) => Some(
             "only one process at a time can open a data directory: stop the other process, or wait for it \
-             to exit",
+             to exit; `log read` and `log tail` can run beside one that has --share-tail",
         ),
         OpenError::NoSpace { .. } => Some(
             "free some disk space, or create the directory with a smaller wal.file_bytes in the --config \

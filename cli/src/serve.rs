@@ -36,6 +36,8 @@ pub(crate) struct ServeArgs {
     tiering_region: Option<String>,
     #[command(flatten)]
     config: ConfigArgs,
+    #[command(flatten)]
+    share: crate::log::ShareArgs,
 }
 
 /// What is said when clients can come.
@@ -87,6 +89,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
             Running::start_with(config, topic_defaults).await?
         };
         running.engine().set_io_policy(io_policy);
+        args.share.apply(running.engine())?;
         running.configure_consumer_groups(consumer_groups)?;
         running.configure_transactions(transactions)?;
         say(global, &Ready::of(&running))?;

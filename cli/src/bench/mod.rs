@@ -88,6 +88,9 @@ enum BenchCommand {
     /// Internal: open Raft logs as specified on stdin and print the cost, for the `raft` benchmark
     #[command(hide = true)]
     ReopenRaft { dir: PathBuf },
+    /// Internal: follow a shared tail and print when each record came, for the `embed` benchmark
+    #[command(hide = true)]
+    Follow { dir: PathBuf, count: usize },
 }
 
 pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode> {
@@ -102,6 +105,10 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         }
         Some(BenchCommand::ReopenRaft { dir }) => {
             peers::reopen_raft(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Some(BenchCommand::Follow { dir, count }) => {
+            thalweg_bench::embed::follow(dir, *count).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
         }
         None => {}

@@ -13,6 +13,7 @@ use thalweg::{AppendError, Batch, Engine, Header, Partition, Record};
 use crate::Global;
 use crate::errors::WithHint;
 use crate::interrupt::Interrupt;
+use crate::log::ShareArgs;
 use crate::log::framing::Framing;
 use crate::log::input::{self, BatchShape, Source};
 use crate::log::window::{Acked, Window};
@@ -47,6 +48,8 @@ pub(crate) struct AppendArgs {
     /// Create the partition if it does not exist
     #[arg(long)]
     create: bool,
+    #[command(flatten)]
+    share: ShareArgs,
 }
 
 fn parse_header(text: &str) -> Result<Header, String> {
@@ -76,6 +79,7 @@ pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode>
     let limit = config.limits.batch_bytes_max;
     let engine = if args.create { open::open_or_make(config) } else { open::open_existing(config) }?;
     let partition = find(&engine, &args)?;
+    args.share.apply(&engine)?;
     let log_end = open::describe(&engine, &partition)?.log_end;
     let printer = Printer { out: Out::new()?, printed: log_end.0, json: global.json, failed: None };
     let mut appending = Appending { window: Window::new(&partition, log_end), printer };

@@ -14,10 +14,11 @@ use crate::Global;
 use crate::escape::write_json;
 use crate::interrupt::Interrupt;
 use crate::log::framing::{Framing, NO_NEWLINE_HEADER};
+use crate::log::origin::Origin;
 use crate::log::records::{Place, Start};
 use crate::log::sink::Sink;
 use crate::open;
-use crate::output::{Out, remark};
+use crate::output::{JsonRecord, Out, remark};
 use crate::progress::{Progress, ProgressKind, Unit};
 
 /// Arguments of `thalweg log export`.
@@ -79,9 +80,8 @@ struct Summary<'a> {
 
 /// Writes the values of a partition to a file.
 pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_read_only(open::config(global)?)?;
-    let partition = open::partition_to_read(&engine, &args.name)?;
-    let info = open::describe(&engine, &partition)?;
+    let mut origin = Origin::open(open::config(global)?, &args.name)?;
+    let info = origin.info.clone();
     let (from, to) = (args.from.resolve(&info)?, args.to.resolve(&info)?);
     ensure!(from <= to, "--from {from} is after --to {to}");
     let start = Instant::now();
@@ -93,7 +93,7 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let mut written = Written::default();
     let to_stdout = sink.is_stdout();
     if from < to {
-        Start::Offset(from).visit(&partition, &mut |record| {
+        origin.visit(Start::Offset(from), &mut |record| {
             if record.offset >= to || stopped() {
                 return Ok(ControlFlow::Break(()));
             }
@@ -102,7 +102,7 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
             Ok(ControlFlow::Continue(()))
         })?;
     }
-    engine.close()?;
+    origin.close()?;
     progress.finish(|| progress_line(&written));
     if let Some(interrupt) = interrupt.filter(Interrupt::is_set) {
         drop(sink);
@@ -179,6 +179,13 @@ impl Written {
                     self.bytes += part.len() as u64;
                 }
                 self.newline_due = bare;
+            }
+            Framing::Jsonl => {
+                let mut line = Vec::new();
+                write_json(&mut line, &JsonRecord::from(record))?;
+                line.push(b'\n');
+                sink.write_all(&line)?;
+                self.bytes += line.len() as u64;
             }
             Framing::LengthPrefixed => {
                 let len = u32::try_from(value.len()).map_err(io::Error::other)?.to_be_bytes();

@@ -19,6 +19,9 @@ pub(crate) enum Framing {
     Lines,
     /// Each record is preceded by its length as 4 bytes, big-endian
     LengthPrefixed,
+    /// Each line is a JSON object with a record's key, value, headers and timestamp
+    #[value(alias = "json")]
+    Jsonl,
 }
 
 /// What the front of some input is.
@@ -40,7 +43,7 @@ impl Framing {
             return Cut::Empty;
         }
         match self {
-            Framing::Lines => match memchr::memchr(b'\n', &input[scanned..]) {
+            Framing::Lines | Framing::Jsonl => match memchr::memchr(b'\n', &input[scanned..]) {
                 Some(at) => Cut::Record { value: 0..scanned + at, len: scanned + at + 1 },
                 None => Cut::Unfinished { value_len: None },
             },
@@ -61,7 +64,7 @@ impl Framing {
     /// What people call the `number`-th record of such a file, counted from 1.
     pub(crate) fn name_of(self, number: u64) -> String {
         match self {
-            Framing::Lines => format!("line {number}"),
+            Framing::Lines | Framing::Jsonl => format!("line {number}"),
             Framing::LengthPrefixed => format!("record {number}"),
         }
     }

@@ -13,6 +13,7 @@ use thalweg::{Batch, Config, Offset, PartitionId, Record};
 
 use crate::Global;
 use crate::interrupt::Interrupt;
+use crate::log::ShareArgs;
 use crate::log::append::explain;
 use crate::log::framing::Framing;
 use crate::log::input::{self, BatchShape, Batches, InputBatch, InputError, Source};
@@ -47,6 +48,8 @@ pub(crate) struct ImportArgs {
     /// Append a line with the last acknowledged offset to this file each time that offset advances
     #[arg(long, value_name = "FILE")]
     acks: Option<PathBuf>,
+    #[command(flatten)]
+    share: ShareArgs,
 }
 
 /// What an import did, for `--json`.
@@ -80,7 +83,7 @@ pub(crate) fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<ExitCode
     let progress = Progress::start(args.progress, Unit::Bytes, source.len);
     let batches = input::start(source, shape, interrupt.clone())?;
     let (stored, done) = match batches.recv() {
-        Ok(Ok(first)) => store(config, &args.name, first, batches, acks, progress)?,
+        Ok(Ok(first)) => store(config, args, first, batches, acks, progress)?,
         nothing => {
             progress.finish(|| progress_line(&NOTHING.acked));
             (NOTHING, nothing.map_or(Ok(()), |failed| failed.map(drop).map_err(Into::into)))
@@ -117,14 +120,15 @@ const NOTHING: Stored =
 /// Appends `first` and the batches after it. Returns what was acknowledged, and why that is not all.
 fn store(
     config: Config,
-    name: &str,
+    args: &ImportArgs,
     first: InputBatch,
     batches: Batches,
     acks: Option<File>,
     progress: Progress,
 ) -> anyhow::Result<(Stored, anyhow::Result<()>)> {
     let engine = open::open_or_make(config)?;
-    let partition = open::partition_or_make(&engine, name)?;
+    let partition = open::partition_or_make(&engine, &args.name)?;
+    args.share.apply(&engine)?;
     let log_end = open::describe(&engine, &partition)?.log_end;
     let window = Window::new(&partition, log_end);
     let mut import = Import { window, first: Some(first), batches, acks, progress, written: log_end.0 };

@@ -15,6 +15,7 @@ use thalweg::{Batch, Header, Record};
 
 use crate::interrupt::Interrupt;
 use crate::log::framing::{Cut, Framing, NO_NEWLINE_HEADER, PREFIX_BYTES};
+use crate::log::jsonl;
 
 /// Bytes asked for in one read.
 const READ_BYTES: usize = 256 << 10;
@@ -45,6 +46,9 @@ pub(crate) enum InputError {
         room: u64,
         limit: u32,
     },
+    /// A line of JSON is not a record.
+    #[error("{path}: {record}, at byte {position}: {reason}")]
+    Malformed { path: String, record: String, position: u64, reason: String },
     /// A length-prefixed file ends inside a record.
     #[error("{path}: ends inside {record}, at byte {position}: only {found} of {wanted} B are present")]
     CutOff { path: String, record: String, position: u64, found: u64, wanted: u64 },
@@ -161,6 +165,7 @@ impl Pump {
                         return Ok(());
                     }
                 }
+                Step::Blank => {}
                 Step::Input => {
                     // While there is no more to come, what is here need not wait for company.
                     let stopped = !self.cutter.source.has_input(Duration::ZERO) && self.wait_for_input();
@@ -216,6 +221,8 @@ impl Pump {
 enum Step {
     /// A record, and the bytes of the input it took.
     Record(Record, u64),
+    /// A line of JSON Lines without a record.
+    Blank,
     /// More has to be read first.
     Input,
     /// There are no more.
@@ -255,7 +262,7 @@ impl Cutter {
                 Err(self.too_long(len as u64, ""))
             }
             Cut::Unfinished { .. } if self.at_end => self.last(),
-            Cut::Unfinished { value_len: None } if self.buf.len() as u64 > u64::from(self.shape.limit) => {
+            Cut::Unfinished { value_len: None } if self.buf.len() as u64 > self.line_bytes_max() => {
                 Err(self.measure_long_line())
             }
             Cut::Empty if self.at_end => Ok(Step::End),
@@ -270,7 +277,7 @@ impl Cutter {
     fn last(&mut self) -> Result<Step, InputError> {
         let rest = self.buf.split().freeze();
         let len = rest.len() as u64;
-        if self.shape.framing == Framing::Lines {
+        if self.shape.framing != Framing::LengthPrefixed {
             return self.record(rest, len, self.shape.mark_no_newline);
         }
         let wanted = match rest.first_chunk::<PREFIX_BYTES>() {
@@ -284,19 +291,32 @@ impl Cutter {
 
     fn record(&mut self, value: Bytes, source_bytes: u64, no_newline: bool) -> Result<Step, InputError> {
         let size = value.len() as u64;
-        let mut record = Record { value: Some(value), ..self.shape.template.clone() };
-        if no_newline {
-            record
-                .headers
-                .push(Header { name: Bytes::from_static(NO_NEWLINE_HEADER.as_bytes()), value: None });
-        }
-        if self.overhead + encoded_len_max(&record) as u64 > u64::from(self.shape.limit) {
+        let record = match self.shape.framing {
+            Framing::Jsonl => jsonl::parse(&value).map_err(|reason| InputError::Malformed {
+                path: self.source.path.clone(),
+                record: self.shape.framing.name_of(self.count + 1),
+                position: self.position,
+                reason,
+            })?,
+            Framing::Lines | Framing::LengthPrefixed => {
+                let mut record = Record { value: Some(value), ..self.shape.template.clone() };
+                let name = Bytes::from_static(NO_NEWLINE_HEADER.as_bytes());
+                record.headers.extend(no_newline.then_some(Header { name, value: None }));
+                Some(record)
+            }
+        };
+        if self.overhead + record.as_ref().map_or(0, encoded_len_max) as u64 > u64::from(self.shape.limit) {
             return Err(self.too_long(size, ""));
         }
         self.scanned = 0;
         self.count += 1;
         self.position += source_bytes;
-        Ok(Step::Record(record, source_bytes))
+        Ok(record.map_or(Step::Blank, |record| Step::Record(record, source_bytes)))
+    }
+
+    /// In JSON, one byte may take six characters.
+    fn line_bytes_max(&self) -> u64 {
+        u64::from(self.shape.limit) * if self.shape.framing == Framing::Jsonl { 8 } else { 1 }
     }
 
     fn fill(&mut self) -> Result<(), InputError> {

@@ -6,15 +6,19 @@ mod create;
 mod delete;
 mod describe;
 mod export;
+mod follow;
 mod framing;
 mod import;
 mod info;
 mod input;
+mod jsonl;
 mod list;
+mod origin;
 mod read;
 mod records;
 mod settings;
 mod sink;
+mod subscription;
 mod tail;
 mod trim;
 mod window;
@@ -23,6 +27,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 pub(crate) use info::size;
+pub(crate) use origin::ShareArgs;
 
 use crate::Global;
 
@@ -42,11 +47,11 @@ pub(crate) enum LogCommand {
     Append(append::AppendArgs),
     /// Print records up to the end of the log
     Read(read::ReadArgs),
-    /// Print the last records
+    /// Print the last records, and with -f those that follow
     Tail(tail::TailArgs),
     /// Append each line of a file as one record
     Import(import::ImportArgs),
-    /// Write the values of records to a file
+    /// Write records to a file
     Export(export::ExportArgs),
     /// Delete the records before an offset
     Trim(trim::TrimArgs),

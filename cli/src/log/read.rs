@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use crate::Global;
-use crate::log::records::{Place, RecordFormat, Start};
+use crate::log::origin::Origin;
+use crate::log::records::{Place, Printer, RecordFormat, Start};
+use crate::log::subscription::SubscriptionArgs;
 use crate::open;
 use crate::values::{number, time};
 
@@ -31,18 +33,23 @@ pub(crate) struct ReadArgs {
     /// How to print a record [default: value, or json with --json]
     #[arg(long, value_enum)]
     format: Option<RecordFormat>,
+    #[command(flatten)]
+    cursor: SubscriptionArgs,
 }
 
 /// Prints records up to the end of the log.
 pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_read_only(open::config(global)?)?;
-    let partition = open::partition_to_read(&engine, &args.name)?;
+    let config = open::config(global)?;
+    let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
+    if args.cursor.subscription.is_some() {
+        return args.cursor.read(config, &args.name, &mut printer).map(|()| ExitCode::SUCCESS);
+    }
+    let mut origin = Origin::open(config, &args.name)?;
     let start = match args.from_timestamp {
         Some(timestamp_ms) => Start::Timestamp(timestamp_ms),
-        None => Start::Offset(args.from.resolve(&open::describe(&engine, &partition)?)?),
+        None => Start::Offset(args.from.resolve(&origin.info)?),
     };
-    let format = RecordFormat::chosen(args.format, global.json);
-    start.print(&partition, format, args.max)?;
-    engine.close()?;
+    printer.print(&mut origin, start)?;
+    origin.close()?;
     Ok(ExitCode::SUCCESS)
 }

@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 
 use anyhow::Context;
 use clap::ValueEnum;
-use thalweg::{BatchView, Offset, Partition, PartitionInfo, ReadFrom, Reader, RecordView};
+use thalweg::{BatchView, Offset, PartitionInfo, ReadFrom, RecordView};
 
-use crate::output::{JsonRecord, Out, remark};
+use crate::log::origin::Origin;
+use crate::output::{JsonRecord, Out};
 use crate::values::number;
 
 /// How records are printed.
@@ -96,14 +97,6 @@ pub(crate) enum Start {
 }
 
 impl Start {
-    /// A reader from here on.
-    fn reader(self, partition: &Partition) -> Reader {
-        partition.read(match self {
-            Start::Offset(offset) => ReadFrom::Offset(offset),
-            Start::Timestamp(timestamp_ms) => ReadFrom::Timestamp(timestamp_ms),
-        })
-    }
-
     fn shows(&mut self, record: &RecordView<'_>) -> bool {
         match *self {
             Start::Offset(offset) => record.offset >= offset,
@@ -115,30 +108,11 @@ impl Start {
         }
     }
 
-    /// Prints the records of a partition from here to its end, `max` at most.
-    pub(crate) fn print(
-        self,
-        partition: &Partition,
-        format: RecordFormat,
-        max: Option<u64>,
-    ) -> anyhow::Result<()> {
-        let mut out = Out::new()?;
-        let mut left = max.unwrap_or(u64::MAX);
-        if left > 0 {
-            self.visit(partition, &mut |record| {
-                format.print(&mut out, record)?;
-                left -= 1;
-                Ok(if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-            })?;
-        }
-        Ok(out.flush()?)
-    }
-
     /// Visits the records of a batch from the start on, until `visit` breaks.
-    fn visit_batch(
+    pub(crate) fn visit_batch(
         &mut self,
         batch: &BatchView,
-        visit: &mut dyn FnMut(&RecordView<'_>) -> anyhow::Result<ControlFlow<()>>,
+        visit: &mut Visit<'_>,
     ) -> anyhow::Result<ControlFlow<()>> {
         for record in batch.records() {
             let record = record.with_context(|| format!("batch at offset {}", batch.base_offset()))?;
@@ -148,32 +122,51 @@ impl Start {
         }
         Ok(ControlFlow::Continue(()))
     }
+}
 
-    /// Visits the records of a partition from here to its end, until `visit` breaks.
-    pub(crate) fn visit(
-        mut self,
-        partition: &Partition,
-        visit: &mut dyn FnMut(&RecordView<'_>) -> anyhow::Result<ControlFlow<()>>,
-    ) -> anyhow::Result<()> {
-        let mut reader = self.reader(partition).to_end();
-        for batch in reader.by_ref() {
-            let batch = batch.with_context(|| format!("cannot read {:?}", partition.name()))?;
-            if self.visit_batch(&batch, visit)?.is_break() {
-                break;
-            }
+impl From<Start> for ReadFrom {
+    fn from(start: Start) -> ReadFrom {
+        match start {
+            Start::Offset(offset) => ReadFrom::Offset(offset),
+            Start::Timestamp(timestamp_ms) => ReadFrom::Timestamp(timestamp_ms),
         }
-        warn_if_skipped(&reader, partition);
-        Ok(())
     }
 }
 
-/// Retention may overtake a reader.
-fn warn_if_skipped(reader: &Reader, partition: &Partition) {
-    if reader.skipped() > 0 {
-        remark(format_args!(
-            "warning: {:?}: {} offsets were trimmed before they were read",
-            partition.name(),
-            reader.skipped()
-        ));
+/// Called for each record, until it breaks.
+pub(crate) type Visit<'a> = dyn FnMut(&RecordView<'_>) -> anyhow::Result<ControlFlow<()>> + 'a;
+
+/// Prints records, up to a number.
+pub(crate) struct Printer {
+    out: Out,
+    format: RecordFormat,
+    left: u64,
+}
+
+impl Printer {
+    pub(crate) fn new(format: RecordFormat, max: Option<u64>) -> anyhow::Result<Printer> {
+        Ok(Printer { out: Out::new()?, format, left: max.unwrap_or(u64::MAX) })
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.left == 0
+    }
+
+    pub(crate) fn record(&mut self, record: &RecordView<'_>) -> anyhow::Result<ControlFlow<()>> {
+        self.format.print(&mut self.out, record)?;
+        self.left -= 1;
+        Ok(if self.is_done() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    /// Prints the records from `start` to the end.
+    pub(crate) fn print(&mut self, origin: &mut Origin, start: Start) -> anyhow::Result<()> {
+        if !self.is_done() {
+            origin.visit(start, &mut |record| self.record(record))?;
+        }
+        self.flush()
+    }
+
+    pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
+        Ok(self.out.flush()?)
     }
 }

@@ -1,4 +1,4 @@
-//! Tail: the last records. And the lock, which is why it follows nobody.
+//! Tail: the last records. And the lock of a writer that does not share its tail.
 
 use std::process::{Child, Stdio};
 

@@ -6,13 +6,10 @@ use std::path::Path;
 use crate::{blocks, page};
 
 fn readme(dir: &Path) -> Result<(), Box<dyn Error>> {
-    use thalweg::{Config, ControlError, Engine, PartitionConfig, ReadFrom};
+    use thalweg::{Config, Engine, PartitionConfig, ReadFrom};
 
     let engine = Engine::open(Config::new(dir))?;
-    let events = match engine.partition("events") {
-        Err(ControlError::NoSuchPartition(_)) => engine.create("events", PartitionConfig::default())?,
-        found => found?,
-    };
+    let events = engine.open_or_create("events", PartitionConfig::default())?;
 
     let appended = events.append("hello").wait()?; // or `.await`, in any async runtime
     println!("durable at offset {}", appended.base_offset);
@@ -26,13 +23,10 @@ fn readme(dir: &Path) -> Result<(), Box<dyn Error>> {
 }
 
 fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
-    use thalweg::{Config, ControlError, Engine, PartitionConfig, ReadFrom, Record};
+    use thalweg::{Config, Engine, PartitionConfig, ReadFrom, Record};
 
     let engine = Engine::open(Config::new(dir))?;
-    let open = |name| match engine.partition(name) {
-        Err(ControlError::NoSuchPartition(_)) => engine.create(name, PartitionConfig::default()),
-        found => found,
-    };
+    let open = |name| engine.open_or_create(name, PartitionConfig::default());
     let (orders, audit) = (open("orders")?, open("audit")?);
 
     let order = |n| Record::new(format!("order {n}")).with_key("customer-7");
@@ -44,10 +38,38 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     let both = vec![(orders.clone(), Record::new("paid").into()), (audit, Record::new("seen").into())];
     engine.append_atomic(both).wait()?;
 
+    match orders.append_within(std::time::Duration::from_millis(50), "urgent") {
+        Ok(ticket) => println!("durable at offset {}", ticket.wait()?.base_offset),
+        Err(thalweg::DeadlineError::TooSlow { expected, .. }) => {
+            println!("refused: it may take {expected:?}")
+        }
+        Err(other) => return Err(other.into()),
+    }
+
     for record in orders.read(ReadFrom::Earliest).to_end().records() {
         let (offset, record) = record?;
         println!("{offset}: {:?}", record.value);
     }
+
+    let [(newest, record)] = &orders.last(1).wait()?[..] else { unreachable!("there are orders") };
+    assert_eq!(orders.get(*newest).wait()?.as_ref(), Some(record));
+    assert_eq!(orders.get(*newest + 1).wait()?, None);
+
+    engine.share_tail(32 << 20)?; // in the writer
+    let mut reader = thalweg::SharedReader::attach(dir, "orders", ReadFrom::Latest)?; // in any process
+    orders.append("news").wait()?;
+    if let Some(batch) = reader.spin_next() {
+        println!("another process has read offset {}", batch?.base_offset());
+    }
+
+    use thalweg_remote::subscriptions::{Cursors, DurableLog, LocalLog};
+
+    let log = LocalLog::new(orders.clone(), Cursors::in_log(&engine)?);
+    for batch in log.create_reader("billing").wait()?.to_end() {
+        let batch = batch?; // process its records, and then:
+        log.checkpoint("billing", batch.end_offset()).wait()?;
+    }
+    assert_eq!(log.subscription("billing").lag().wait()?, 0);
 
     let drafts = open("drafts")?.to_replica().wait()?;
     drafts.partition().append("kept").wait()?;
@@ -81,5 +103,7 @@ fn rust_examples_run_twice_on_one_directory() {
         let partition = engine.partition(name).expect("an example created it");
         partition.read(thalweg::ReadFrom::Earliest).to_end().records().count()
     };
-    assert_eq!([count("events"), count("orders"), count("audit")], [2, 202, 2]);
+    assert_eq!([count("events"), count("audit")], [2, 2]);
+    // A slow disk refuses the urgent orders.
+    assert!((204..=206).contains(&count("orders")));
 }

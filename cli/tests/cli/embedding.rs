@@ -1,0 +1,76 @@
+//! Reading beside a writer, subscriptions, and JSON Lines.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Stdio};
+
+use crate::home::{Home, signal, wait_for, wait_until};
+
+fn sharing_writer(home: &Home, lines: &str) -> Child {
+    let mut writer = home.command(["log", "append", "p", "--share-tail=8MiB"]);
+    let mut writer = writer.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    writer.stdin.as_mut().unwrap().write_all(lines.as_bytes()).unwrap();
+    let acks = BufReader::new(writer.stdout.as_mut().unwrap()).lines();
+    assert_eq!(acks.take(lines.lines().count()).count(), lines.lines().count());
+    writer
+}
+
+#[test]
+fn a_tail_follows_writers_that_come_and_go() {
+    let home = Home::new();
+    home.feed("log append p --create", b"0\n1\n").quiet();
+    let mut tail = home.command(["log", "tail", "p", "-f", "-n", "1", "--max", "5"]);
+    let mut tail = tail.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(tail.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "1");
+    let mut writer = sharing_writer(&home, "2\n3\n");
+    assert_eq!([lines.next().unwrap(), lines.next().unwrap()], ["2", "3"]);
+    assert_eq!(home.run("log read p --from 1").quiet(), "1\n2\n3\n");
+    assert_eq!(home.run("log tail p -n 2").quiet(), "2\n3\n");
+    assert_eq!(home.run("log export p -").quiet(), "0\n1\n2\n3\n");
+    home.run("log read q").fails(1, &["there is no partition \"q\""]);
+    signal(&writer, "KILL");
+    wait_for(&mut writer);
+    home.run("log append p 4 5 6").quiet();
+    assert_eq!(Vec::from_iter(lines), ["4", "5"]);
+    assert_eq!(wait_for(&mut tail), Some(0));
+    wait_until("the killed writer's memory is freed", || !home.path("data/SHARED-0").exists());
+}
+
+#[test]
+fn a_subscription_resumes_and_is_shown() {
+    let home = Home::new();
+    home.feed("log append p --create", b"0\n1\n2\n").quiet();
+    assert_eq!(home.run("log read p --subscription s --max 2").quiet(), "0\n1\n");
+    let shown = home.run("meta dump --json").json();
+    let cursor = shown.iter().find(|it| it["key"] == "/thalweg/subscriptions/s/p").unwrap();
+    assert_eq!(cursor["value"], "{\"offset\":2}");
+    assert_eq!(home.run("log read p --subscription s --max 0").quiet(), "");
+    assert_eq!(home.run("log read p --subscription s").quiet(), "2\n");
+    assert_eq!(home.run("log read p --subscription s").quiet(), "");
+    assert_eq!(home.run("log read p --subscription t").quiet(), "0\n1\n2\n");
+    home.run("log read p --subscription s --from 0").fails(2, &["cannot be used with"]);
+}
+
+#[test]
+fn json_lines_keep_keys_headers_and_timestamps() {
+    let home = Home::new();
+    let lines = [
+        r#"{"key":"k","value":null,"timestamp_ms":-5,"headers":[{"name":"h"},{"name":"h","value":"größe"}]}"#,
+        "",
+        r#"{"value":{"base64":"/wAK"},"timestamp":"2001-09-09T01:46:40Z"}"#,
+    ];
+    home.feed("log import p - --format jsonl", format!("\u{feff}{}", lines.join("\r\n")).as_bytes())
+        .succeeds();
+    let exported = home.run("log export p - --format jsonl");
+    let [first, second] = &exported.json()[..] else { panic!("{}", exported.text()) };
+    assert_eq!((&first["key"], &first["timestamp_ms"]), (&"k".into(), &(-5).into()));
+    assert!(first["value"].is_null() && first["headers"][1]["value"] == "größe");
+    assert!(second["value"]["base64"] == "/wAK" && second["timestamp_ms"] == 1_000_000_000_000_i64);
+    home.feed("log import q - --format jsonl", exported.text().as_bytes()).succeeds();
+    assert_eq!(home.run("log export q - --format jsonl").quiet(), exported.text());
+    for (line, cause) in [(r#"{"price":1}"#, "price"), (r#"{"value":1}"#, "a string"), ("[", "EOF")] {
+        let input = format!("{{\"value\":\"kept\"}}\n{line}\n");
+        home.feed("log import r - --format jsonl", input.as_bytes()).fails(1, &["line 2", cause]);
+    }
+    assert_eq!(home.run("log read r").quiet(), "kept\n".repeat(3));
+}
