@@ -56,7 +56,8 @@ class Rig(Operated):
         if self.running:
             self.stop(1)
         self.start(1)
-        until("the broker", lambda: not self.attempt("topic", "list", "--broker", self.bootstrap()).returncode)
+        listing = ("topic", "list", "--broker", self.bootstrap())
+        until("the broker", lambda: not self.attempt(*listing).returncode)
 
     def topic(self, name, partitions):
         self.ask("topic", "create", name, f"--partitions={partitions}")
