@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks the licence of every dependency, and that the embedded default stays small.
 
-Reads `cargo metadata` only. The list of licences is that of docs/dependencies.md.
+Reads `cargo metadata` and `cargo tree` only. The list of licences is that of docs/dependencies.md.
 """
 
 import json
@@ -68,20 +68,10 @@ def main():
         if package["source"] and not excepted and not (licence and allowed(licence)):
             bad.append(f"{package['name']} {package['version']}: licence {licence!r} is not on the list")
 
-    default = metadata()
-    names = {package["id"]: package["name"] for package in default["packages"]}
-    nodes = {node["id"]: node for node in default["resolve"]["nodes"]}
-    engine = next(id for id, name in names.items() if name == "thalweg")
-    reached, queue = set(), [engine]
-    while queue:
-        node = queue.pop()
-        if node in reached:
-            continue
-        reached.add(node)
-        for dependency in nodes[node]["deps"]:
-            if any(kind["kind"] is None for kind in dependency["dep_kinds"]):
-                queue.append(dependency["pkg"])
-    crates = sorted(names[id] for id in reached)
+    # Not from the metadata, which includes the features that other members of the workspace turn on.
+    tree = ["cargo", "tree", "--locked", "-p", "thalweg", "-e", "normal", "--target", "all", "--prefix", "none"]
+    lines = subprocess.run(tree, check=True, stdout=subprocess.PIPE, text=True).stdout.splitlines()
+    crates = [name for name, _ in sorted({tuple(line.split()[:2]) for line in lines})]
     for name in BANNED_BY_DEFAULT.intersection(crates):
         bad.append(f"{name} is in the default build of the engine")
     if len(crates) > ENGINE_CRATES_MAX:
