@@ -113,9 +113,9 @@ fn a_directory_has_one_owner_and_others_are_told_who() {
     let mut config = host.config().clone();
     std::thread::scope(|scope| {
         let other = config.clone();
-        scope.spawn(|| told(Engine::open(other).err().expect("the directory is taken")));
+        scope.spawn(|| told(Engine::open(other).expect_err("the directory is taken")));
         config.threads.backend = BackendSetting::Blocking;
-        told(OwnedShard::open(config).err().expect("the directory is taken"));
+        told(OwnedShard::open(config).expect_err("the directory is taken"));
     });
     block_on(async {
         let p = host.create("p").await;
