@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, FlockOperation, flock};
+use rustix::fs::{FallocateFlags, FlockOperation, flock, getxattr};
 use rustix::io::retry_on_intr;
 
 use crate::owner::Owner;
@@ -35,12 +35,16 @@ pub(super) fn open(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// The memory that `pointer` names, if it is this directory's.
+/// The memory that `pointer` names, if it is this directory's and ready to be read.
 pub(super) fn find(pointer: &Path) -> io::Result<Option<PathBuf>> {
+    named(pointer, |name| name.strip_suffix('\n'))
+}
+
+fn named(pointer: &Path, strip: fn(&str) -> Option<&str>) -> io::Result<Option<PathBuf>> {
     let Some(file) = open(pointer)? else { return Ok(None) };
     let mut name = String::new();
     file.take(NAME_BYTES_MAX).read_to_string(&mut name)?;
-    let Some(name) = name.strip_suffix('\n') else { return Ok(None) };
+    let Some(name) = strip(&name) else { return Ok(None) };
     let is_random = |rest: &str| rest.bytes().all(|byte| byte.is_ascii_hexdigit());
     Ok(name.strip_prefix(&prefix(pointer)?).is_some_and(is_random).then(|| memory_path(name)))
 }
@@ -49,10 +53,30 @@ pub(super) fn find(pointer: &Path) -> io::Result<Option<PathBuf>> {
 pub fn remove_abandoned(root: &Path, name: &str) {
     let pointer = root.join(name);
     // A failure costs only memory, until the host restarts.
-    if let Ok(Some(memory)) = find(&pointer) {
+    if let Ok(Some(memory)) = named(&pointer, |name| Some(name.trim_end())) {
         let _ = fs::remove_file(memory);
     }
     let _ = fs::remove_file(pointer);
+}
+
+/// The read permissions for the memory: those of `file`, less the classes that may not reach `file`. Everyone
+/// can search `/dev/shm`, so no directory protects the memory.
+fn readers(file: &Path) -> io::Result<u32> {
+    let like = fs::metadata(file)?;
+    let mut readers = like.mode() & 0o444;
+    for path in file.ancestors() {
+        // With an ACL, the mode does not tell who has access.
+        if getxattr(path, "system.posix_acl_access", &mut [0u8; 0][..]).is_ok() {
+            return Ok(0o400);
+        }
+    }
+    for directory in file.ancestors().skip(1) {
+        let directory = fs::metadata(directory)?;
+        let others = directory.mode() & 0o001;
+        let group = if directory.gid() == like.gid() { directory.mode() & 0o010 } else { others << 3 };
+        readers &= 0o400 | ((group | others) << 2);
+    }
+    Ok(readers)
 }
 
 /// The files of a ring, which are removed with it. The writer locks the memory for as long as it lives.
@@ -67,12 +91,15 @@ impl Files {
     pub(super) fn create(root: &Path, name: &str, len: u64) -> io::Result<Files> {
         remove_abandoned(root, name);
         let pointer_path = fs::canonicalize(root)?.join(name);
-        let memory_path = memory_path(&format!("{}{:016x}", prefix(&pointer_path)?, random()));
+        let memory_name = format!("{}{:016x}", prefix(&pointer_path)?, random());
+        let memory_path = memory_path(&memory_name);
         let new = |mode| OpenOptions::new().read(true).write(true).create_new(true).mode(mode).clone();
-        let pointer = new(FILE_MODE.bits()).open(&pointer_path)?;
+        let mut pointer = new(FILE_MODE.bits()).open(&pointer_path)?;
         if let Some(owner) = Owner::of(File::open(root)?.as_fd()) {
             owner.give(pointer.as_fd());
         }
+        // Before the memory exists, so that the next writer finds it if this one is killed.
+        pointer.write_all(memory_name.as_bytes())?;
         let files = Files { memory: new(0).open(&memory_path)?, memory_path, pointer, pointer_path };
         flock(&files.memory, FlockOperation::NonBlockingLockExclusive)?;
         // Without this, a full /dev/shm would be a SIGBUS later.
@@ -80,16 +107,15 @@ impl Files {
         Ok(files)
     }
 
-    /// Lets those read the memory who may read the data directory's files, and then names it.
+    /// Lets those read the memory who may read the data directory's files, and then marks it as ready.
     pub(super) fn publish(&mut self) -> io::Result<()> {
         let like = self.pointer.metadata()?;
         let readers = match fchown(&self.memory, Some(like.uid()), Some(like.gid())) {
-            Ok(()) => like.mode() & 0o444,
+            Ok(()) => readers(&self.pointer_path)?,
             Err(_) => 0o400,
         };
         self.memory.set_permissions(Permissions::from_mode(readers))?;
-        let name = self.memory_path.file_name().unwrap_or_default().display();
-        self.pointer.write_all(format!("{name}\n").as_bytes())
+        self.pointer.write_all(b"\n")
     }
 }
 

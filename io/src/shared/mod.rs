@@ -93,6 +93,28 @@ mod tests {
     }
 
     #[test]
+    fn a_private_directory_has_a_private_ring() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("data");
+        std::fs::create_dir(&root).unwrap();
+        std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o700)).unwrap();
+        let _writer = RingWriter::create(&root, "RING", 4096).unwrap();
+        let memory = file::find(&root.join("RING")).unwrap().unwrap();
+        assert_eq!(memory.metadata().unwrap().permissions().mode() & 0o777, 0o400);
+    }
+
+    #[test]
+    fn memory_that_was_never_published_is_removed_too() {
+        let dir = tempfile::tempdir().unwrap();
+        std::mem::forget(file::Files::create(dir.path(), "RING", 4096).unwrap());
+        let name = std::fs::read_to_string(dir.path().join("RING")).unwrap();
+        let memory = std::path::Path::new("/dev/shm").join(name);
+        assert!(memory.is_file() && file::find(&dir.path().join("RING")).unwrap().is_none());
+        remove_abandoned(dir.path(), "RING");
+        assert!(!memory.exists());
+    }
+
+    #[test]
     fn nobody_may_write_the_memory_and_a_copy_of_the_directory_leaves_it_alone() {
         let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let _writer = RingWriter::create(dir.path(), "RING", 4096).unwrap();
