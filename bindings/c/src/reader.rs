@@ -35,6 +35,8 @@ pub struct ThalwegReader {
     records: VecDeque<(Offset, Record)>,
     /// What the last record that C got points into.
     lent: (Record, Vec<ThalwegHeader>),
+    /// Every later call repeats it, so that an error is never followed by the end or by a gap.
+    failure: Option<Failure>,
 }
 
 struct Unpark(Thread);
@@ -47,7 +49,7 @@ impl Wake for Unpark {
 
 impl ThalwegReader {
     fn new(source: Source) -> ThalwegReader {
-        ThalwegReader { source, records: VecDeque::new(), lent: Default::default() }
+        ThalwegReader { source, records: VecDeque::new(), lent: Default::default(), failure: None }
     }
 
     fn of(
@@ -58,6 +60,17 @@ impl ThalwegReader {
         let partition = required(partition, "partition")?.0.clone();
         let reader = end(partition.read(start(from)?).strict());
         Ok(ThalwegReader::new(Source::Own(partition, Box::new(reader))))
+    }
+
+    /// Takes the records of the next batch. It returns `Again` or `End` if there is none.
+    fn refill(&mut self, deadline: Option<Instant>) -> Result<Status, Failure> {
+        let Poll::Ready(batch) = self.next_batch(deadline)? else { return Ok(Status::Again) };
+        let Some(batch) = batch else { return Ok(Status::End) };
+        for record in batch.records() {
+            let record = record.map_err(|error| Failure::new(Status::Storage, error))?;
+            self.records.push_back((record.offset, record.to_owned()));
+        }
+        Ok(Status::Ok)
     }
 
     /// Pending if there is no batch by `deadline`, and none at the end.
@@ -146,17 +159,17 @@ pub extern "C" fn thalweg_next(
     guard(|| {
         let (reader, out) = (required(reader, "reader")?, required(record, "record")?);
         let deadline = u64::try_from(timeout_ms).ok().map(|ms| Instant::now() + Duration::from_millis(ms));
+        reader.failure.clone().map_or(Ok(()), Err)?;
         loop {
             if let Some((offset, record)) = reader.records.pop_front() {
                 reader.lent.0 = record;
                 out.write(ThalwegRecord::of(offset.0, &reader.lent.0, &mut reader.lent.1));
                 return Ok(Status::Ok);
             }
-            let Poll::Ready(batch) = reader.next_batch(deadline)? else { return Ok(Status::Again) };
-            let Some(batch) = batch else { return Ok(Status::End) };
-            for record in batch.records() {
-                let record = record.map_err(|error| Failure::new(Status::Storage, error))?;
-                reader.records.push_back((record.offset, record.to_owned()));
+            match reader.refill(deadline) {
+                Ok(Status::Ok) => {}
+                Ok(status) => return Ok(status),
+                Err(failure) => return Err(reader.failure.insert(failure).clone()),
             }
         }
     })

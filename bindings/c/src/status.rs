@@ -34,6 +34,7 @@ pub enum Status {
     Internal = -8,
 }
 
+#[derive(Clone)]
 pub(crate) struct Failure {
     pub status: Status,
     pub message: String,

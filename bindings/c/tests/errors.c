@@ -48,6 +48,7 @@ int main(int argc, char **argv) {
     ThalwegReader *beyond;
     IS(thalweg_read(orders, 5, &beyond), OK);
     FAILS(thalweg_next(beyond, -1, &found), OUT_OF_RANGE, "beyond the end");
+    FAILS(thalweg_next(beyond, -1, &found), OUT_OF_RANGE, "beyond the end"); /* and not the end */
     thalweg_reader_free(beyond);
 
     IS(thalweg_close(log), OK);
