@@ -110,6 +110,8 @@ pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 pub use mailbox::query::{CheckedSegment, DamagedSegment, PartitionInfo};
 pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
 pub use mailbox::request::ControlError;
+#[doc(hidden)]
+pub use mailbox::slot::block_on;
 pub use mailbox::watermarks::Watermarks;
 pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 pub use metrics::{Latency, ShardStats};

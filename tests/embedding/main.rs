@@ -32,6 +32,23 @@ fn waiting_on_the_shards_own_thread_fails_and_the_request_goes_on() {
 }
 
 #[test]
+fn an_unnoticed_refusal_of_an_atomic_append_fences_its_partitions_on_every_shard() {
+    let directory = Directory::new();
+    let engine = Engine::open(Config { shards: Some(2), ..Config::small(directory.path()) }).unwrap();
+    let keyed = thalweg::PartitionConfig { compact: true, ..Default::default() };
+    let (a, b) = (engine.create("a", keyed).unwrap(), engine.create("b", Default::default()).unwrap());
+    assert_ne!(a.shard(), b.shard());
+    let ticket = engine.append_atomic_if([(a, Some(Offset(0)), "x".into()), (b.clone(), None, "x".into())]);
+    while !ticket.is_ready() {
+        std::thread::yield_now();
+    }
+    // The shard has let go of the refusal when it responds to a later request.
+    (0..2).for_each(|shard| _ = engine.stats(shard).wait());
+    drop(ticket);
+    assert!(matches!(b.append("y").wait(), Err(AppendError::EarlierAppendLost { .. })));
+}
+
+#[test]
 fn an_append_that_would_be_late_is_given_back_and_takes_no_offset() {
     let directory = Directory::new();
     let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();

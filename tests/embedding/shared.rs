@@ -60,11 +60,16 @@ fn a_reader_starts_where_it_is_told_and_learns_of_trims_and_deletions() {
         matches!(strict, Err(AttachError::Fetch(it)) if matches!(it.source, FetchError::BelowLogStart { .. }))
     );
     assert!(matches!(attach("p", ReadFrom::Offset(Offset(5))), Err(AttachError::Fetch(_))));
+    let mut early = attach("p", ReadFrom::Latest).unwrap();
+    p.append(["later", "latest"].map(Record::new)).wait().unwrap();
+    early.seek(ReadFrom::Offset(Offset(5))).unwrap();
+    assert_eq!(offset(early.try_next().unwrap()), Some(5));
     assert!(matches!(attach("q", ReadFrom::Latest), Err(AttachError::NoSuchPartition(_))));
     assert!(matches!(attach("replica", ReadFrom::Latest), Err(AttachError::Replica(_))));
     engine.delete("p").unwrap();
     engine.create("p", Default::default()).unwrap().append(vec![Record::new("new"); 9]).wait().unwrap();
-    assert!(matches!(reader.try_next(), Err(AttachError::NoSuchPartition(_))));
+    assert!(matches!(reader.find_map(Result::err), Some(AttachError::NoSuchPartition(_))));
+    assert_eq!(reader.position(), Offset(6));
 }
 
 #[test]

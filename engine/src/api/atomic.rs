@@ -59,7 +59,7 @@ impl Log {
         if let Err(refusal) = all().try_for_each(|(losses, id)| losses.check_new(id)) {
             return Ticket::refused(refusal.also_for(RefusedBy::Caller, all()));
         }
-        self.send_joint(partitions.len(), by_shard).unwrap_or_else(refuse)
+        self.send_joint(&partitions, by_shard).unwrap_or_else(refuse)
     }
 
     fn owns(&self, partition: &Partition) -> bool {
@@ -119,7 +119,7 @@ impl Log {
 
     fn send_joint(
         &self,
-        count: usize,
+        partitions: &[Partition],
         by_shard: Vec<ShardParts>,
     ) -> Result<Ticket<AtomicAppendResult>, AppendError> {
         let slot = Arc::new(Slot::new());
@@ -138,7 +138,8 @@ impl Log {
         }
         let transaction = if spans { self.inner.next_joint.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let needs_votes = spans && by_shard.iter().flat_map(|it| &it.parts).any(|it| it.expected.is_some());
-        let joint = Joint::new(transaction, mailboxes, count, needs_votes, slot.clone());
+        let partitions = partitions.iter().map(|it| (it.link.mailbox.losses().clone(), it.id)).collect();
+        let joint = Joint::new(transaction, mailboxes, partitions, needs_votes, slot.clone());
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts, loss_epoch } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();

@@ -12,7 +12,7 @@ use crate::api::ticket::Ticket;
 use crate::mailbox::Request;
 use crate::mailbox::feed::{FeedItem, FeedQueue, FeedSender};
 use crate::mailbox::query::QueryRequest;
-use crate::mailbox::slot::{Slot, block_on};
+use crate::mailbox::slot::{Driver, Slot, block_on};
 
 /// The batches and truncations of a shard's replicas, each commit group as its write starts: a leader can
 /// send them to its followers while it syncs them. It ends when the shard does.
@@ -22,13 +22,15 @@ pub struct Feed {
     queue: Arc<FeedQueue>,
     /// Until the shard has taken the feed.
     subscribing: Option<Ticket<Option<()>>>,
+    driver: Option<Driver>,
 }
 
 impl Feed {
     pub(super) fn new(link: &ShardLink, bytes_max: u64) -> Feed {
         let (queue, slot) = (FeedQueue::new(bytes_max), Arc::new(Slot::new()));
         let request = Request::Query(QueryRequest::Feed(FeedSender(queue.clone()), slot.clone()));
-        Feed { queue, subscribing: Some(Ticket::send(&link.mailbox, slot, None, request)) }
+        let subscribing = Some(Ticket::send(&link.mailbox, slot, None, request));
+        Feed { queue, subscribing, driver: link.mailbox.driver.get().copied() }
     }
 
     /// Resolves when the shard has taken the feed. It then has every write that is submitted afterwards.
@@ -44,9 +46,13 @@ impl Feed {
         poll_fn(|context| self.queue.poll(context)).await
     }
 
-    /// The next item, for blocking programs.
+    /// The next item, for blocking programs. On the thread that drives an
+    /// [`OwnedShard`](crate::OwnedShard) it cannot wait, and returns none if no item is there.
     pub fn wait(&mut self) -> Option<FeedItem> {
-        block_on(self.next_item())
+        block_on(poll_fn(|context| match self.queue.poll(context) {
+            Poll::Pending if self.driver.is_some_and(Driver::is_here) => Poll::Ready(None),
+            polled => polled,
+        }))
     }
 }
 

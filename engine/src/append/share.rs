@@ -19,6 +19,11 @@ impl<B: Backend> Committer<B> {
         }
     }
 
+    /// Closes the ring of a halted shard, so that its readers do not wait for ever.
+    pub(crate) fn stop_sharing_if_halted(&mut self) {
+        self.shared.take_if(|_| self.core.state().halted.is_some());
+    }
+
     /// Copies the batches of a group that is about to be written.
     pub(super) fn share(&mut self, group: &[u8], formed: &mut Formed) {
         let Some(ring) = &mut self.shared else { return };

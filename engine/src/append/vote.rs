@@ -4,12 +4,14 @@
 //! in its queue, and then takes nothing until all have voted. Atomic appends have the same order on every
 //! shard, so no two wait for each other.
 
+use std::sync::Arc;
+
 use thalweg_io::Backend;
 
 use crate::append::admit::admit;
 use crate::append::committer::Committer;
 use crate::mailbox::atomic::AtomicPart;
-use crate::mailbox::loss::Refusal;
+use crate::mailbox::loss::{Refusal, RefusedBy};
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Queued};
 use crate::state::State;
 
@@ -33,8 +35,13 @@ impl<B: Backend> Committer<B> {
             None => {
                 let losses = core.mailbox.losses();
                 let admitted = admit(&state.partitions, request, core.config.opaque.is_some());
-                let admitted = admitted.map_err(|error| request.refusal(error, losses));
-                let Err(refusal) = request.check_losses(losses).and(admitted) else {
+                // A refusal loses the parts of the other shards too.
+                let all = || part.joint.partitions.iter().map(|(losses, id)| (losses, *id));
+                let others = all().filter(|(other, _)| !Arc::ptr_eq(other, losses));
+                let unfenced =
+                    request.check_losses(losses).map_err(|it| it.also_for(RefusedBy::Shard, others));
+                let admit = |()| admitted.map_err(|error| Refusal::new(error, RefusedBy::Shard, all()));
+                let Err(refusal) = unfenced.and_then(admit) else {
                     self.voted = Some(part.joint.clone());
                     part.joint.approve();
                     return true;

@@ -14,9 +14,10 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::ids::ShardId;
+use crate::ids::{PartitionId, ShardId};
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::{AppendError, Appended};
+use crate::mailbox::loss::Losses;
 use crate::mailbox::slot::{Receipts, Slot};
 
 /// Where the answer to a joint append goes.
@@ -30,6 +31,8 @@ pub(crate) struct Joint {
     pub shards: Vec<ShardId>,
     /// Their mailboxes: a shard may have to be woken to publish.
     pub mailboxes: Vec<Arc<Mailbox>>,
+    /// The partition of each batch, with its shard's record of lost appends.
+    pub partitions: Vec<(Arc<Losses>, PartitionId)>,
     state: Mutex<State>,
     /// Shards that have yet to approve their expected offsets.
     votes_left: AtomicU32,
@@ -47,7 +50,7 @@ impl Joint {
     pub(crate) fn new(
         transaction: u64,
         mailboxes: Vec<Arc<Mailbox>>,
-        batches: usize,
+        partitions: Vec<(Arc<Losses>, PartitionId)>,
         needs_votes: bool,
         slot: JointSlot,
     ) -> Arc<Joint> {
@@ -59,7 +62,12 @@ impl Joint {
             unpublished: AtomicU32::new(shards.len() as u32),
             shards,
             mailboxes,
-            state: Mutex::new(State { appended: vec![None; batches], failed: None, slot: Some(slot) }),
+            state: Mutex::new(State {
+                appended: vec![None; partitions.len()],
+                failed: None,
+                slot: Some(slot),
+            }),
+            partitions,
         })
     }
 

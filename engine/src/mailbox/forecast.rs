@@ -48,7 +48,9 @@ impl Forecast {
     /// The average and the peak, less what has faded since the last commit.
     fn faded(&self, now: Nanos) -> [u64; 2] {
         let age = now.since(Nanos(self.measured_at.load(Relaxed)));
-        [&self.average, &self.peak].map(|it| fade(it.load(Relaxed), age).max(self.fastest.load(Relaxed)))
+        // The fastest commit fades too, but slowly: it may have met a busy disk.
+        let floor = fade(self.fastest.load(Relaxed), age / 16);
+        [&self.average, &self.peak].map(|it| fade(it.load(Relaxed), age).max(floor))
     }
 
     /// How long an append may take that has so many full commit groups ahead of it, ns.
@@ -83,6 +85,6 @@ mod tests {
         forecast.published(at(110));
         forecast.set_busy(false, at(110));
         assert_eq!((forecast.expect(0, at(110)), forecast.expect(0, at(360))), (100 * MS, 50 * MS));
-        assert_eq!(forecast.expect(0, at(60_000)), MS);
+        assert!(forecast.expect(0, at(60_000)) < MS / 10);
     }
 }

@@ -155,7 +155,7 @@ thread_local! {
 }
 
 /// Runs a future on this thread, which sleeps while there is nothing to do. No runtime is needed.
-pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+pub fn block_on<F: Future>(future: F) -> F::Output {
     let waker = PARKED.with_borrow_mut(|waker| {
         waker.get_or_insert_with(|| Waker::from(Arc::new(Parked(std::thread::current())))).clone()
     });

@@ -59,6 +59,7 @@ impl<B: Backend> Shard<B> {
         self.core.mailbox.forecast.set_busy(self.has_commits(), now);
         busy |= self.core.reactor.run_tasks(TASK_STEPS_MAX) > 0;
         busy |= self.core.reactor.poll_io();
+        self.committer.stop_sharing_if_halted();
         busy
     }
 

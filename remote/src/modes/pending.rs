@@ -1,9 +1,7 @@
 //! The result of an [`ObjectLog`](super::ObjectLog)'s operation, for async and for blocking programs.
 
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::Thread;
+use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -15,14 +13,6 @@ use crate::wal::WalError;
 #[must_use = "the operation has succeeded only when this resolves without an error"]
 #[derive(Debug)]
 pub struct Pending<T>(JoinHandle<Result<T, WalError>>);
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
 
 impl<T: Send + 'static> Pending<T> {
     pub(super) fn spawn(
@@ -42,16 +32,9 @@ impl<T: Send + 'static> Pending<T> {
 }
 
 /// Runs a future on this thread.
-pub(crate) fn block_on<F: Future + Unpin>(future: F) -> F::Output {
-    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     // Inside a tokio task, an exhausted budget would keep the result from ever being seen.
-    let mut future = tokio::task::unconstrained(future);
-    loop {
-        match Pin::new(&mut future).poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(result) => return result,
-            Poll::Pending => std::thread::park(),
-        }
-    }
+    thalweg::block_on(tokio::task::unconstrained(future))
 }
 
 impl<T> Future for Pending<T> {

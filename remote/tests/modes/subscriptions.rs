@@ -13,6 +13,15 @@ fn offsets(log: &dyn DurableLog, subscription: &str) -> Vec<u64> {
     reader.to_end().records().map(|record| record.unwrap().0.0).collect()
 }
 
+#[test]
+fn waiting_on_the_shards_own_thread_fails() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut shard = thalweg::OwnedShard::open(Config::small(directory.path().join("data"))).unwrap();
+    let p = shard.block_on(shard.log().start_create("p", Default::default())).unwrap();
+    let waiting = thalweg_remote::subscriptions::Operation::new(async move { Ok(p.append("x").await.err()) });
+    assert_eq!(waiting.wait().unwrap(), Some(thalweg::AppendError::WouldWaitForItself));
+}
+
 fn before_the_restart(log: &dyn DurableLog) {
     (0..4).for_each(|_| drop(log.append("x".into())));
     log.flush().wait().unwrap();

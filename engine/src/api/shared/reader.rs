@@ -154,7 +154,7 @@ impl SharedReader {
                 check_writer_at: Nanos(0),
                 has_failed: false,
             };
-            return reader.seek(from).map(|()| reader);
+            return reader.seek_in_files(from).map(|()| reader);
         }
         Err(AttachError::NoSuchPartition(name.to_owned()))
     }
@@ -203,6 +203,12 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`], also for an offset beyond the end.
     pub fn seek(&mut self, from: ReadFrom) -> Result<(), AttachError> {
+        // The log has grown since the last snapshot.
+        self.files.take_if(|_| !self.to_end);
+        self.seek_in_files(from)
+    }
+
+    fn seek_in_files(&mut self, from: ReadFrom) -> Result<(), AttachError> {
         self.next = self.with_files(|files, _| {
             let PartitionInfo { id: partition, log_start, flushed: end, .. } = files.info;
             match from {
@@ -250,7 +256,9 @@ impl SharedReader {
             // A gap is compaction's, unless a segment's file has been recycled and holds other records now.
             let follows = |at, batch: &BatchView| (batch.base_offset() <= at).then(|| batch.end_offset());
             let has_gap = fetched.batches.iter().try_fold(from, follows) != Some(fetched.next);
-            Ok((Fetched { log_start: from, ..fetched }, has_gap && ring.generation() != files.generation))
+            // A later writer does not count its recycled files in this ring.
+            let may_be_recycled = || ring.generation() != files.generation || !ring.has_writer();
+            Ok((Fetched { log_start: from, ..fetched }, has_gap && may_be_recycled()))
         })?;
         if is_stale {
             self.files = None;
