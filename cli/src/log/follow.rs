@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
-use thalweg::{AttachError, Config, Offset, ReadFrom, SharedReader};
+use thalweg::{AttachError, BatchView, Config, Offset, PartitionInfo, ReadFrom, SharedReader};
 use thalweg_io::lock::LOCK_FILE;
 
 use crate::log::origin::{self, Origin, warn_if_skipped};
@@ -17,12 +17,17 @@ const WRITER_PAUSE: Duration = Duration::from_millis(200);
 /// Prints the records from `next` on, until the printer has had enough.
 pub(super) fn follow(
     config: &Config,
-    name: &str,
+    partition: &PartitionInfo,
     mut next: Offset,
     printer: &mut Printer,
 ) -> anyhow::Result<()> {
     // Each writer writes the lock file as it starts. The directory is not kept open, which would lock it.
     let last_start = || config.data_dir.join(LOCK_FILE).metadata().and_then(|it| it.modified()).ok();
+    let name = &partition.name;
+    let check = |now: &PartitionInfo| {
+        anyhow::ensure!(now.id == partition.id, "{name:?} was deleted and created again");
+        Ok(())
+    };
     let mut read_after: Option<SystemTime> = None;
     while !printer.is_done() {
         printer.flush()?;
@@ -30,18 +35,28 @@ pub(super) fn follow(
         // This also gives a writer that is starting the time to share its tail.
         sleep(WRITER_PAUSE);
         if let Some(reader) = origin::attach(config, name, ReadFrom::Offset(next))? {
+            check(reader.info())?;
             (next, read_after) = (follow_writer(reader, printer)?, None);
         } else if started != read_after {
             let mut origin = match Origin::open(config.clone(), name) {
                 Err(_) if origin::attach(config, name, ReadFrom::Latest)?.is_some() => continue,
                 opened => opened?,
             };
-            printer.print(&mut origin, Start::Offset(next))?;
-            (next, read_after) = (origin.info.flushed, started);
+            check(&origin.info)?;
+            let (batches, end) = (origin.batches(next)?, origin.info.flushed);
+            // Before printing, which may block: the open directory locks a writer out.
             origin.close()?;
+            let mut start = Start::Offset(next);
+            for batch in &batches {
+                if start.visit_batch(batch, &mut |record| printer.record(record))?.is_break() {
+                    break;
+                }
+            }
+            next = batches.last().map_or(end, BatchView::end_offset);
+            read_after = started.filter(|_| next >= end);
         }
     }
-    Ok(())
+    printer.flush()
 }
 
 /// Returns where to go on when the writer has stopped.

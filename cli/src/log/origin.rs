@@ -1,12 +1,16 @@
 //! Where a reading command gets its records: a data directory, or a running writer that shares its tail.
 
 use anyhow::Context;
-use thalweg::{AttachError, BatchView, Config, Engine, Partition, PartitionInfo, ReadFrom, SharedReader};
+use thalweg::{
+    AttachError, BatchView, Config, Engine, Offset, Partition, PartitionInfo, ReadFrom, SharedReader,
+};
 
 use crate::log::records::{Start, Visit};
 use crate::open;
 use crate::output::remark;
 use crate::values::size;
+
+const BATCHES_BYTES_MAX: usize = 64 << 20;
 
 /// The flag of the commands that write.
 #[derive(Debug, clap::Args)]
@@ -86,12 +90,39 @@ impl Origin {
         Ok(())
     }
 
+    /// The batches from `next` on, up to the end or to about `BATCHES_BYTES_MAX`.
+    pub(crate) fn batches(&mut self, next: Offset) -> anyhow::Result<Vec<BatchView>> {
+        warn_if_skipped(&self.info.name, self.info.log_start.0.saturating_sub(next.0));
+        let from = ReadFrom::Offset(next.max(self.info.log_start));
+        let batches = match &mut self.access {
+            Access::Directory(_, partition) => take_some(partition.read(from).to_end()),
+            Access::Writer(reader) => {
+                reader.seek(from)?;
+                take_some(&mut *reader)
+            }
+        };
+        batches.with_context(|| format!("cannot read {:?}", self.info.name))
+    }
+
     pub(crate) fn close(self) -> anyhow::Result<()> {
         match self.access {
             Access::Directory(engine, _) => Ok(engine.close()?),
             Access::Writer(_) => Ok(()),
         }
     }
+}
+
+fn take_some<E: std::error::Error + Send + Sync + 'static>(
+    mut batches: impl Iterator<Item = Result<BatchView, E>>,
+) -> anyhow::Result<Vec<BatchView>> {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    while bytes < BATCHES_BYTES_MAX
+        && let Some(batch) = batches.next().transpose()?
+    {
+        bytes += batch.bytes().len();
+        taken.push(batch);
+    }
+    Ok(taken)
 }
 
 fn visit_all<E: std::error::Error + Send + Sync + 'static>(

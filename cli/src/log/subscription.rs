@@ -53,8 +53,12 @@ fn read(
     let partition = open::partition(&engine, name)?;
     let subscription = cursors.subscription(subscription, &partition);
     let mut origin = Origin::of(engine, partition)?;
-    let (mut next, end) =
-        (subscription.position().wait()?.unwrap_or(origin.info.log_start), origin.info.flushed);
+    let (position, start) = (subscription.position().wait()?, origin.info.log_start);
+    if origin.info.config.tiered && position.unwrap_or(Offset(0)) < start {
+        let error = anyhow::anyhow!("the records of {name:?} before offset {start} are not on this disk");
+        return Err(error).hint("this command does not read tiered storage, and would skip them");
+    }
+    let (mut next, end) = (position.unwrap_or(start), origin.info.flushed);
     if next > end {
         let error = anyhow::anyhow!("the subscription is at offset {next}, but {name:?} ends at {end}");
         return Err(error).hint("it belongs to another log; use a new name");

@@ -39,13 +39,15 @@ pub(crate) struct TailArgs {
 pub(crate) fn run(global: &Global, args: &TailArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
     let mut origin = Origin::open(config.clone(), &args.name)?;
-    let start = Start::Offset(start_of_last(&mut origin, args.lines)?);
+    let start = start_of_last(&mut origin, args.lines)?;
     let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
-    printer.print(&mut origin, start)?;
-    let end = origin.info.flushed;
-    origin.close()?;
     if args.follow {
-        follow(&config, &args.name, end, &mut printer)?;
+        let partition = origin.info.clone();
+        origin.close()?;
+        follow(&config, &partition, start, &mut printer)?;
+    } else {
+        printer.print(&mut origin, Start::Offset(start))?;
+        origin.close()?;
     }
     Ok(ExitCode::SUCCESS)
 }

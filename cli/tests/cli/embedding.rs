@@ -37,6 +37,19 @@ fn a_tail_follows_writers_that_come_and_go() {
 }
 
 #[test]
+fn a_tail_that_nobody_reads_does_not_lock_a_writer_out() {
+    let home = Home::new();
+    home.feed("log import p -", format!("{}\n", "x".repeat(999)).repeat(1000).as_bytes()).succeeds();
+    let mut tail = home.command(["log", "tail", "p", "-f", "-n", "1000", "--max", "1001"]);
+    let mut tail = tail.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(tail.stdout.take().unwrap()).lines().map(Result::unwrap);
+    lines.next().unwrap();
+    home.feed("log append p", b"last\n").quiet();
+    assert_eq!(lines.nth(999).unwrap(), "last");
+    assert!(tail.wait().unwrap().success());
+}
+
+#[test]
 fn a_subscription_resumes_and_is_shown() {
     let home = Home::new();
     home.feed("log append p --create", b"0\n1\n2\n").quiet();

@@ -100,3 +100,17 @@ fn the_latency_of_etcd_requests_is_a_metric() {
     let writes = r#"thalweg_etcd_request_duration_seconds_count{operation="txn"}"#;
     crate::home::wait_until("a write is counted", || broker.metric(writes) >= 1.0);
 }
+
+#[test]
+fn a_subscription_in_etcd_resumes_and_leaves_the_log_alone() {
+    let home = Home::new();
+    let Some(Server { address, .. }) = &Server::start(&home) else { return };
+    let dump = || home.run(&format!("meta dump --etcd {address}"));
+    crate::home::wait_until("etcd answers", || dump().code == Some(0));
+    home.feed("log append p --create", b"0\n1\n2\n").quiet();
+    let read = |more: &str| home.run(&format!("log read p --subscription s --etcd {address}{more}"));
+    assert_eq!(read(" --max 2").quiet(), "0\n1\n");
+    assert_eq!(read("").quiet(), "2\n");
+    assert!(dump().text().contains("/thalweg/subscriptions/s/p"));
+    assert_eq!(home.run("log read p --subscription s").quiet(), "0\n1\n2\n");
+}
