@@ -71,6 +71,8 @@ def migration(client, broker, topic):
     try:
         pass_record(broker, client, topic, "a")
         client("commit")
+        # kcat commits by joining again, and exits if the group's conversion fails its pending JoinGroup.
+        await_shares([client], 2)
         other = broker.control
         other(JOIN, group=topic, topic=topic)
         try:

@@ -1,5 +1,7 @@
 // kafkajs. It reads only as a member of a group, and knows no static members.
 
+import { setTimeout as sleep } from "node:timers/promises";
+
 import { broker, filled, Inbox, load, sasl, serve, text, Unsupported } from "../driver.mjs";
 
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka } = await load("kafkajs");
@@ -158,7 +160,16 @@ await serve({
   async commit() {
     const places = [...this.next].map(([partition, offset]) =>
       ({ topic: this.topic, partition, offset: String(offset) }));
-    await this.member.commitOffsets(places);
+    // A consumer that has crashed on a dead coordinator drops commits silently until it has restarted.
+    let isCommitted = false;
+    const forget = this.member.on(this.member.events.COMMIT_OFFSETS, () => { isCommitted = true; });
+    for (const end = Date.now() + 60_000; ; await sleep(200)) {
+      await this.member.commitOffsets(places).catch((error) => {
+        if (!error.message.includes("was not initialized")) throw error;
+      });
+      if (isCommitted || !places.length) return forget();
+      if (Date.now() > end) throw new Error("kafkajs sends no commit");
+    }
   },
 
   leave() {
