@@ -20,13 +20,17 @@ from xml.etree import ElementTree
 
 ALLOWED = Path(__file__).with_name("allowed-skips")
 NOTICE = re.compile(r"!! NOT RUN: (.*)")
-SLOWEST_SHOWN = 8
+#: A script's report of a failed test, up to the next test's line.
+FAILURE = re.compile(r"^test .* \.\.\. (?:FAILED|failed).*(?:\n(?!test ).*)*", re.M)
+SLOWEST_SHOWN, CAUSES_SHOWN, CAUSE_LINES = 8, 6, 20
 
 
 @dataclass
 class Results:
     passed: int = 0
     failed: list[str] = field(default_factory=list)
+    #: The output that explains each failure. The summary repeats it, because CI systems cut long logs.
+    causes: list[str] = field(default_factory=list)
     #: The notices of each test that did not run, or did not run whole.
     skipped: list[list[str]] = field(default_factory=list)
 
@@ -35,6 +39,7 @@ class Results:
             name = f"{case.get('classname')} {case.get('name')}"
             if case.find("failure") is not None or case.find("error") is not None:
                 self.failed.append(name)
+                self.causes.append(f"{name}\n{case.findtext('failure') or case.findtext('error') or ''}")
             elif case.find("skipped") is not None:
                 self.skipped.append([f"{name} (ignored)"])
             elif notices := NOTICE.findall("\n".join(case.itertext())):
@@ -53,6 +58,8 @@ class Results:
             self.failed += [step] * int(failed)
         if not totals and not notices and code == 0:
             self.passed += 1
+        if code != 0:
+            self.causes += FAILURE.findall(log) or ["\n".join([step, *log.splitlines()[1 - CAUSE_LINES:]])]
 
     def add_step(self, step: str, files: Path, code: int) -> None:
         failed_before = len(self.failed)
@@ -91,6 +98,8 @@ def main() -> int:
     for took, step in sorted(times, reverse=True)[:SLOWEST_SHOWN]:
         print(f"{took:5} s  {step}")
     print_counted("SKIPPED", ["; ".join(notices) for notices in results.skipped])
+    for cause in results.causes[:CAUSES_SHOWN]:
+        print("\n  | ".join(line[:300] for line in cause.splitlines()[:CAUSE_LINES]))
     print_counted("FAILED", results.failed)
     print(f"{results.passed} passed, {len(results.failed)} failed, {len(results.skipped)} skipped")
     return 1 if results.failed else 0

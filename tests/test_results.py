@@ -10,8 +10,8 @@ from pathlib import Path
 HOST = "doctor --fix on this host (THALWEG_CHANGE_HOST=1 is not set)"
 
 
-def summary(log="", code=0, cases=None, no_skips=False):
-    """The last line and the exit code for a run of one step."""
+def run(log="", code=0, cases=None, no_skips=False):
+    """Summarizes a run of one step."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "steps").write_text(f"1 {code} 0 a step\n")
         Path(folder, "1.log").write_text(log)
@@ -20,8 +20,13 @@ def summary(log="", code=0, cases=None, no_skips=False):
             Path(folder, "1.xml").write_text(f"<testsuites><testsuite>{report}</testsuite></testsuites>")
         env = {**os.environ, "THALWEG_NO_SKIPS": str(int(no_skips))}
         command = [sys.executable, Path(__file__).with_name("results.py"), folder]
-        ran = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
-        return ran.stdout.splitlines()[-1], ran.returncode
+        return subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+
+
+def summary(*arguments, **options):
+    """The last line and the exit code."""
+    ran = run(*arguments, **options)
+    return ran.stdout.splitlines()[-1], ran.returncode
 
 
 def notice(text):
@@ -50,3 +55,9 @@ class Summary(unittest.TestCase):
         log = "test a ... ignored\ntest result: ok. 3 passed; 0 failed;\n"
         log += "test result: FAILED. 1 passed; 2 failed;"
         self.assertEqual(summary(log, 1), ("4 passed, 2 failed, 1 skipped", 1))
+
+    def test_the_cause_of_each_failure_is_repeated(self):
+        shown = run("test a ... ok\ntest b ... FAILED\nthe cause\ntest c ... ok", 1).stdout
+        self.assertIn("test b ... FAILED\n  | the cause\nFAILED: ", shown)
+        self.assertIn("c n\n  | it panicked\n", run(cases=["<failure>it panicked</failure>"]).stdout)
+        self.assertIn("a step\n  | cannot compile\n", run("cannot compile", 101).stdout)
