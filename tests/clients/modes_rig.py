@@ -17,6 +17,7 @@ from kills import compare
 from load import PARTITIONS, Producers, read_all
 from network import split
 from nodes import TIMEOUT_SECONDS, free_address, until
+from offsets import committed
 from store_proxy import StoreProxy
 from wire import metadata
 
@@ -115,7 +116,7 @@ class Rig(Operated):
 
     def committed(self, group, topic):
         with Consumer({**CLIENT, "bootstrap.servers": self.bootstrap(), "group.id": group}) as consumer:
-            return consumer.committed([TopicPartition(topic, 0)], TIMEOUT_SECONDS)[0].offset
+            return committed(consumer, [TopicPartition(topic, 0)], TIMEOUT_SECONDS)[0]
 
     def metric(self, name, mode):
         """The sum of the series `thalweg_storage_NAME` that have this mode."""

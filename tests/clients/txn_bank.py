@@ -20,6 +20,7 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer, TopicPartition
 from modes_rig import report
 from nodes import TIMEOUT_SECONDS, until
+from offsets import committed
 from txn_rig import QUICK, READER
 from txn_teller import entries
 from txn_wire import GROUP, coordinator, leader, list_offset
@@ -184,7 +185,7 @@ class Bank:
         with Consumer({**READER, "bootstrap.servers": self.rig.bootstrap(), "group.id": TELLERS}) as consumer:
             wanted = [TopicPartition(TRANSFERS, index) for index in range(PARTITIONS)]
             until(f"the group's offsets to be {ends}",
-                  lambda: [it.offset for it in consumer.committed(wanted, TIMEOUT_SECONDS)] == ends)
+                  lambda: committed(consumer, wanted, TIMEOUT_SECONDS) == ends)
         self.await_open_transactions()
         ledgers = self.read("read_committed")
         until("the auditor", lambda: all(len(self.audited[it]) >= len(ledgers[it]) for it in ledgers))

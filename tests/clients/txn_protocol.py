@@ -4,6 +4,7 @@ import copy
 import time
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+from offsets import committed
 from txn_rig import READER
 from txn_wire import (
     GROUP,
@@ -130,7 +131,7 @@ def pending_offsets_survive_a_failover_of_the_group_coordinator(rig):
     def fetch(isolation, seconds):
         with Consumer({**READER, "bootstrap.servers": rig.bootstrap(), "group.id": group,
                        "isolation.level": isolation}) as consumer:
-            return [it.offset for it in consumer.committed([TopicPartition(it, 0) for it in topics], seconds)]
+            return committed(consumer, [TopicPartition(it, 0) for it in topics], seconds)
     topics, group = ["pending-committed", "pending-aborted"], "pending"
     producers = [started(rig, topic) for topic in topics]
     for topic, producer in zip(topics, producers, strict=True):

@@ -9,6 +9,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.admin import NewPartitions, NewTopic
 from driver import filled, headers, librdkafka_login, serve, text
+from offsets import committed
 
 
 class Confluent:
@@ -95,7 +96,7 @@ class Confluent:
     def committed(self, group, topic):
         """Waits for the outcome of offsets that are in a transaction."""
         with Consumer({**self.common, "group.id": group, "isolation.level": "read_committed"}) as consumer:
-            return consumer.committed([TopicPartition(topic, 0)], 60)[0].offset
+            return committed(consumer, [TopicPartition(topic, 0)], 60)[0]
 
     def consume(self, topic, start, count, partition=0, isolation="read_committed", linger=0):
         consumer = Consumer({**self.common, "group.id": "alone", "enable.auto.commit": False,
