@@ -171,6 +171,8 @@ pub struct ShardStats {
     pub group_bytes: u64,
     /// Bytes read and written in the background.
     pub background_bytes: u64,
+    /// Background jobs in progress, such as sealing, merging and preparing a WAL file.
+    pub background_jobs: u64,
     /// Bytes of segments that wait to be compacted, rewritten or removed.
     pub maintenance_backlog_bytes: u64,
     /// The total time that reads from disk have waited for the I/O scheduler while commits were active.

@@ -178,8 +178,10 @@ fn a_device_that_never_answers_ends_the_shard_while_it_is_still_there() {
     let creating = shard.log().start_create("p", PartitionConfig::default());
     let partition = shard.block_on(creating).unwrap();
     // The background does what it still has to do.
-    for _ in 0..50 {
-        while shard.turn() {}
+    let mut idle_looks = 0;
+    while idle_looks < 50 {
+        let stats = shard.block_on(shard.log().stats(0)).unwrap();
+        idle_looks += u32::from(stats.background_jobs == 0);
         std::thread::sleep(Duration::from_millis(1));
     }
     mount.store().fail_next(Fault::Stuck);

@@ -199,6 +199,7 @@ pub trait HostExt: Host {
             total.markers += other.markers;
             total.wal_files += other.wal_files;
             total.unsealed_bytes += other.unsealed_bytes;
+            total.background_jobs += other.background_jobs;
             total.files_sealed += other.files_sealed;
             total.files_promoted += other.files_promoted;
             total.files_recycled += other.files_recycled;
@@ -223,13 +224,14 @@ pub trait HostExt: Host {
         panic!("waited in vain: {what}; {stats:?}");
     }
 
-    /// Runs the log until nothing more happens in the background.
+    /// Runs the log until nothing more happens in the background. On a slow disk one job can outlast the
+    /// whole quiet period, so the counters of finished jobs are not enough.
     async fn settled(&mut self) {
         let mut quiet = 0;
         let mut before = self.stats().await;
         while quiet < 10 {
             self.pause(30).await;
-            let after = self.stats().await;
+            let after = self.until("no background job runs", |stats| stats.background_jobs == 0).await;
             let same = (before.files_sealed, before.segments_merged, before.segments_removed)
                 == (after.files_sealed, after.segments_merged, after.segments_removed);
             quiet = if same { quiet + 1 } else { 0 };

@@ -154,6 +154,7 @@ async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
     }
     let mut event = Box::pin(core.maintain.listen());
     let mut sleep = Box::pin(core.reactor.sleep_us(micros));
+    core.idle_tasks.set(core.idle_tasks.get() + 1);
     std::future::poll_fn(|context| {
         if event.as_mut().poll(context).is_ready() || sleep.as_mut().poll(context).is_ready() {
             return std::task::Poll::Ready(());
@@ -161,6 +162,7 @@ async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
         std::task::Poll::Pending
     })
     .await;
+    core.idle_tasks.set(core.idle_tasks.get() - 1);
 }
 
 /// Keeps spare WAL files ready.

@@ -425,6 +425,7 @@ impl<B: Backend> Recovering<B> {
             revision: Cell::new(revision),
             wal_files_max: files.clamp(least, most) as usize,
             maintenance_tasks: 0.into(),
+            idle_tasks: 0.into(),
             polling: Polling::new(config.threads.poll_us).into(),
             config,
             reactor,

@@ -100,6 +100,7 @@ pub(crate) fn stats<B: Backend>(core: &Core<B>) -> ShardStats {
         unsealed_bytes: state.wal.unsealed_bytes(),
         waiting_fetches: state.waiting_count as u64,
         background_bytes: core.scheduler.bytes(),
+        background_jobs: (core.maintenance_tasks.get() - core.idle_tasks.get()).into(),
         maintenance_backlog_bytes: core.scheduler.backpressure.segment_backlog(),
         reads_throttled_ns: core.scheduler.throttled_ns(Class::Read),
         maintenance_throttled_ns: core.scheduler.throttled_ns(Class::Maintenance),

@@ -53,6 +53,8 @@ pub(crate) struct Core<B: Backend> {
     /// Most files in the WAL ring.
     pub wal_files_max: usize,
     pub maintenance_tasks: Cell<u32>,
+    /// How many of them wait for work.
+    pub idle_tasks: Cell<u32>,
     /// Decides between busy-polling and sleeping.
     pub polling: RefCell<Polling>,
 }
