@@ -4,6 +4,7 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use tempfile::NamedTempFile;
@@ -120,11 +121,19 @@ fn heard(lines: impl Iterator<Item = String>) -> History {
     history
 }
 
+/// The event from which the delay of a power cut counts.
+#[derive(Clone, Copy, Debug)]
+enum Since {
+    Start,
+    /// On a slow machine, a process needs longer than any delay to get this far.
+    FirstAck,
+}
+
 /// One power cut after `ms`. Returns how many appends had been acknowledged.
 ///
 /// Before and after it the image has another device: a file system that another mount namespace of the host
 /// has copied lives on when it is unmounted here, and mounting its device again would show it without power.
-fn cut(kind: Kind, ms: u64) -> io::Result<Result<u64, String>> {
+fn cut(kind: Kind, since: Since, ms: u64) -> io::Result<Result<u64, String>> {
     let (image, at) = (NamedTempFile::new()?, tempfile::tempdir()?);
     let at = at.path();
     image.as_file().set_len(DEVICE_BYTES)?;
@@ -139,10 +148,18 @@ fn cut(kind: Kind, ms: u64) -> io::Result<Result<u64, String>> {
     let child = command.env(CHILD, &dir).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let mut child = Killed(child);
     let said = child.0.stdout.take().ok_or_else(|| io::Error::other("no pipe"))?;
+    let (acked, acks) = mpsc::channel();
     let listening = std::thread::spawn(move || {
-        let lines: Vec<String> = BufReader::new(said).lines().map_while(Result::ok).collect();
-        heard(lines.into_iter())
+        let lines = BufReader::new(said).lines().map_while(Result::ok);
+        heard(lines.inspect(|line| {
+            if line.starts_with("acked ") {
+                let _ = acked.send(());
+            }
+        }))
     });
+    if matches!(since, Since::FirstAck) && acks.recv_timeout(Duration::from_secs(60)).is_err() {
+        return Ok(Err("nothing was acknowledged before the cut".to_owned()));
+    }
     std::thread::sleep(Duration::from_millis(ms));
     power::cut(std::fs::File::open(at)?)?;
     // What is acknowledged from here on must be on the disk too.
@@ -176,10 +193,11 @@ fn cuts_of(kind: Kind, cuts: u64) -> io::Result<Cuts> {
     let mut all = Cuts::default();
     for round in 0..cuts {
         let ms = 10 + random.below(240);
+        let since = if round % 3 == 2 { Since::Start } else { Since::FirstAck };
         all.cuts += 1;
-        match cut(kind, ms)? {
+        match cut(kind, since, ms)? {
             Ok(acked) => all.acked += acked,
-            Err(why) => all.wrong.push(format!("{}, cut {round} after {ms} ms: {why}", kind.name)),
+            Err(why) => all.wrong.push(format!("{}, cut {round}, {ms} ms after {since:?}: {why}", kind.name)),
         }
     }
     Ok(all)
