@@ -23,6 +23,7 @@ fn waiting_on_the_shards_own_thread_fails_and_the_request_goes_on() {
     assert_eq!(p.read(ReadFrom::Earliest).next().unwrap().unwrap_err(), failure);
     assert_eq!(p.read(ReadFrom::Earliest).spin_next().unwrap().unwrap_err(), failure);
     assert_eq!((p.get(Offset(0)).wait().unwrap_err().source, p.describe().wait()), (failure, None));
+    assert!(log.feed(0, 1 << 20).unwrap().wait().is_none());
     assert_eq!(shard.block_on(p.flush()).unwrap(), Offset(2));
     let other = std::thread::spawn(move || p.append("c").wait());
     while !other.is_finished() {

@@ -8,6 +8,8 @@ use thalweg::{
 };
 use thalweg_tests::Directory;
 
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 fn offset(batch: Option<BatchView>) -> Option<u64> {
     Some(batch?.records().next().unwrap().unwrap().offset.0)
 }
@@ -73,33 +75,85 @@ fn a_reader_starts_where_it_is_told_and_learns_of_trims_and_deletions() {
 }
 
 #[test]
-fn a_reader_whose_files_have_been_recycled_misses_nothing() {
+fn a_reader_learns_that_its_shard_has_halted() {
     let directory = Directory::new();
-    let engine = Engine::open(Config { data_dir: directory.path(), ..thalweg_tests::small() }).unwrap();
-    engine.share_tail(0).unwrap();
-    let [rare, bulk] = ["rare", "bulk"].map(|name| engine.create(name, Default::default()).unwrap());
-    let recycled = || engine.stats(0).wait().unwrap().files_recycled;
-    // Only a file without a live record is recycled, so `bulk` goes on alone until one is.
-    let write = |records| {
-        let (before, timeout) = (recycled(), Instant::now() + Duration::from_secs(60));
-        for round in 0.. {
-            if round < records {
-                drop(rare.append("x"));
-            } else if recycled() > before {
-                break;
-            }
-            assert!(Instant::now() < timeout, "no file is recycled");
-            let end = bulk.append(vec![0; 30_000]).wait().unwrap().end_offset();
-            bulk.trim(end - 40).wait().unwrap();
+    let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();
+    shard.log().share_tail(0).unwrap();
+    let p = shard.block_on(shard.log().start_create("p", Default::default())).unwrap();
+    let mut reader = SharedReader::attach(directory.path(), "p", ReadFrom::Earliest).unwrap();
+    let (superblock, aside) = (directory.path().join("SUPERBLOCK"), directory.path().join("aside"));
+    std::fs::rename(&superblock, &aside).unwrap();
+    let timeout = Instant::now() + TIMEOUT;
+    while shard.block_on(p.append("x")).is_ok() {
+        assert!(Instant::now() < timeout, "the shard does not halt");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    std::fs::rename(&aside, &superblock).unwrap();
+    let error = loop {
+        assert!(Instant::now() < timeout, "the reader still waits");
+        shard.turn();
+        if let Err(error) = reader.try_next() {
+            break error;
         }
     };
-    write(50);
+    assert!(matches!(error, AttachError::WriterStopped(_)), "{error}");
+}
+
+fn open_small_files(directory: &Directory) -> Engine {
+    Engine::open(Config { data_dir: directory.path(), ..thalweg_tests::small() }).unwrap()
+}
+
+/// Appends `records` to the partition `rare`, among many to `bulk`. Only a file without a live record is
+/// recycled, so `bulk` goes on alone until one is.
+fn write_and_recycle(engine: &Engine, records: u64) {
+    let [rare, bulk] = ["rare", "bulk"].map(|name| engine.open_or_create(name, Default::default()).unwrap());
+    let recycled = || engine.stats(0).wait().unwrap().files_recycled;
+    let (before, timeout) = (recycled(), Instant::now() + TIMEOUT);
+    for round in 0.. {
+        if round < records {
+            drop(rare.append("x"));
+        } else if recycled() > before {
+            break;
+        }
+        assert!(Instant::now() < timeout, "no file is recycled");
+        let end = bulk.append(vec![0; 30_000]).wait().unwrap().end_offset();
+        bulk.trim(end - 40).wait().unwrap();
+    }
+}
+
+#[test]
+fn a_reader_whose_files_have_been_recycled_misses_nothing() {
+    let directory = Directory::new();
+    let engine = open_small_files(&directory);
+    engine.share_tail(0).unwrap();
+    write_and_recycle(&engine, 50);
     let attach = || SharedReader::attach(directory.path(), "rare", ReadFrom::Earliest).unwrap();
     let mut readers = [(); 8].map(|()| attach());
     for (index, reader) in readers.iter_mut().enumerate() {
-        write(100);
+        write_and_recycle(&engine, 100);
         for expected in 0..150 + 100 * index as u64 {
             assert_eq!(offset(reader.try_next().unwrap()), Some(expected));
+        }
+    }
+}
+
+#[test]
+fn a_reader_whose_files_a_later_writer_has_recycled_skips_nothing() {
+    let directory = Directory::new();
+    let engine = open_small_files(&directory);
+    engine.share_tail(0).unwrap();
+    write_and_recycle(&engine, 50);
+    let attach = || SharedReader::attach(directory.path(), "rare", ReadFrom::Earliest).unwrap().to_end();
+    let readers = [(); 4].map(|()| attach());
+    engine.close().unwrap();
+    let engine = open_small_files(&directory);
+    for reader in readers {
+        write_and_recycle(&engine, 100);
+        let found: Result<Vec<_>, _> =
+            reader.map(|batch| batch.map(|it| offset(Some(it)).unwrap())).collect();
+        match found {
+            Ok(offsets) => assert_eq!(offsets, Vec::from_iter(0..50)),
+            Err(error) => assert!(matches!(error, AttachError::WriterStopped(_)), "{error}"),
         }
     }
 }

@@ -3,7 +3,9 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 
-use crate::home::{Home, signal, wait_for, wait_until};
+use thalweg::{Config, Engine, PartitionConfig};
+
+use crate::home::{Home, Ran, signal, wait_for, wait_until};
 
 fn sharing_writer(home: &Home, lines: &str) -> Child {
     let mut writer = home.command(["log", "append", "p", "--share-tail=8MiB"]);
@@ -47,6 +49,31 @@ fn a_tail_that_nobody_reads_does_not_lock_a_writer_out() {
     home.feed("log append p", b"last\n").quiet();
     assert_eq!(lines.nth(999).unwrap(), "last");
     assert!(tail.wait().unwrap().success());
+}
+
+#[test]
+fn a_tail_does_not_go_on_in_another_partition_of_the_same_name() {
+    let home = Home::new();
+    home.feed("log append p --create", b"old\n").quiet();
+    let mut tail = home.spawn("log tail p -f --max 2", Stdio::null());
+    assert_eq!(BufReader::new(tail.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap(), "old");
+    signal(&tail, "STOP");
+    let replaced = [home.run("log delete p --yes"), home.run("log append p --create new newer")];
+    signal(&tail, "CONT");
+    replaced.iter().for_each(|ran| _ = ran.succeeds());
+    Ran::from(tail.wait_with_output().unwrap()).fails(1, &["was deleted and created again"]);
+}
+
+#[test]
+fn a_subscription_does_not_skip_records_that_may_be_in_tiered_storage() {
+    let home = Home::new();
+    home.write("config.toml", "");
+    let engine = Engine::open(Config::small(home.path("data"))).unwrap();
+    let p = engine.create("p", PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+    let [_, second] = ["0", "1"].map(|value| p.append(value).wait().unwrap().base_offset);
+    p.trim(second).wait().unwrap();
+    engine.close().unwrap();
+    home.run("log read p --subscription s").fails(1, &["before offset 1 are not on this disk"]);
 }
 
 #[test]
