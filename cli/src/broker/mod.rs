@@ -4,12 +4,14 @@ mod args;
 mod hints;
 mod offsets;
 mod password;
+mod retry;
 mod topics;
 
 pub(crate) use args::{BrokerArgs, Connector};
 pub(crate) use hints::Checked;
 pub(crate) use offsets::{At, Place, offsets};
 pub(crate) use password::Asked;
+pub(crate) use retry::retry_moves;
 pub(crate) use topics::{partitions, topics};
 
 /// How long a broker may take for a change, ms; less than we wait for its answer.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use thalweg_broker::client::Cluster;
 
 use crate::Global;
-use crate::broker::{At, BrokerArgs, offsets, partitions, topics};
+use crate::broker::{At, BrokerArgs, offsets, partitions, retry_moves, topics};
 use crate::errors::WithHint;
 use crate::group::committed::committed;
 use crate::group::members::{CLASSIC, Member, Members, members};
@@ -50,7 +50,7 @@ struct Progress {
 
 /// Shows a group.
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DescribeArgs) -> anyhow::Result<ExitCode> {
-    let info = broker.run(async |cluster| ask(cluster, &args.group).await)?;
+    let info = broker.run(async |cluster| retry_moves(async || ask(cluster, &args.group).await).await)?;
     let mut out = Out::new()?;
     if global.json {
         out.json(&info)?;

@@ -15,7 +15,7 @@ use thalweg_broker::client::{Cluster, To};
 
 use crate::Global;
 use crate::ask::Consent;
-use crate::broker::{At, BrokerArgs, Checked, Place, offsets, partitions, topics};
+use crate::broker::{At, BrokerArgs, Checked, Place, offsets, partitions, retry_moves, topics};
 use crate::errors::WithHint;
 use crate::group::committed::committed;
 use crate::group::members::members;
@@ -99,8 +99,8 @@ struct Reset<'a> {
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ResetArgs) -> anyhow::Result<ExitCode> {
     let group = &args.group;
     broker.run(async |cluster| {
-        require_no_members(cluster, group).await?;
-        let changes = plan(cluster, args).await?;
+        retry_moves(async || require_no_members(cluster, group).await).await?;
+        let changes = retry_moves(async || plan(cluster, args).await).await?;
         let mut out = Out::new()?;
         if !global.json {
             let row = |change: &Change| {

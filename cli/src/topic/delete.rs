@@ -10,7 +10,7 @@ use thalweg_broker::client::{Cluster, To};
 
 use crate::Global;
 use crate::ask::Consent;
-use crate::broker::{At, BrokerArgs, CHANGE_MS, Checked, offsets, partitions, topics};
+use crate::broker::{At, BrokerArgs, CHANGE_MS, Checked, offsets, partitions, retry_moves, topics};
 use crate::output::print_result;
 
 /// Arguments of `thalweg topic delete`.
@@ -31,21 +31,23 @@ struct Deleted<'a> {
     deleted: bool,
 }
 
+/// How many partitions and offsets a topic has.
+async fn size(cluster: &mut Cluster, name: &str) -> anyhow::Result<(usize, i64)> {
+    let places = partitions(&topics(cluster, Some(&[name.to_owned()])).await?);
+    let starts: i64 = offsets(cluster, &places, At::Start).await?.into_values().flatten().sum();
+    let ends: i64 = offsets(cluster, &places, At::End).await?.into_values().flatten().sum();
+    Ok((places.len(), ends - starts))
+}
+
 /// Deletes a topic.
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> anyhow::Result<ExitCode> {
     let name = &args.name;
     let (partitions, offsets) = broker.run(async |cluster| {
-        let places = partitions(&topics(cluster, Some(std::slice::from_ref(name))).await?);
-        let starts = offsets(cluster, &places, At::Start).await?;
-        let ends = offsets(cluster, &places, At::End).await?;
-        let sum = |offsets: std::collections::BTreeMap<_, Option<i64>>| {
-            offsets.into_values().flatten().sum::<i64>()
-        };
-        let count = sum(ends) - sum(starts);
-        let question = format!("Permanently delete {}?", what(name, places.len(), count));
+        let (partitions, count) = retry_moves(async || size(cluster, name).await).await?;
+        let question = format!("Permanently delete {}?", what(name, partitions, count));
         args.consent.require(&question, &format!("{name:?} was not deleted"))?;
         delete(cluster, name).await?;
-        Ok((places.len(), count))
+        Ok((partitions, count))
     })?;
     print_result(
         global,

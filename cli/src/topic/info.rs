@@ -12,7 +12,7 @@ use thalweg_broker::client::{ClientError, Cluster, To};
 use thalweg_remote::modes::StorageMode;
 
 use crate::Global;
-use crate::broker::{At, Place, offsets, partitions, topics};
+use crate::broker::{At, Place, offsets, partitions, retry_moves, topics};
 use crate::log::size;
 use crate::output::{Out, table};
 use crate::topic::settings::{Setting, changed};
@@ -47,6 +47,10 @@ struct PartitionInfo {
 impl TopicInfo {
     /// Asks for everything about a topic.
     pub(super) async fn ask(cluster: &mut Cluster, name: &str) -> anyhow::Result<TopicInfo> {
+        retry_moves(async || TopicInfo::ask_once(cluster, name).await).await
+    }
+
+    async fn ask_once(cluster: &mut Cluster, name: &str) -> anyhow::Result<TopicInfo> {
         let found = topics(cluster, Some(&[name.to_owned()])).await?;
         let places = partitions(&found);
         let topic = found

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use crate::Global;
-use crate::broker::BrokerArgs;
+use crate::broker::{BrokerArgs, retry_moves};
 use crate::output::{Out, remark, table};
 use crate::times;
 use crate::txn::coordinators::{self, Described};
@@ -26,11 +26,13 @@ pub(crate) struct DescribeArgs {
 pub(super) fn run(global: &Global, broker: &BrokerArgs, args: &DescribeArgs) -> anyhow::Result<()> {
     let mut out = Out::new()?;
     if let Some(id) = &args.id {
-        let found = broker.run(async |cluster| coordinators::describe(cluster, id).await)?;
+        let found = broker
+            .run(async |cluster| retry_moves(async || coordinators::describe(cluster, id).await).await)?;
         if global.json { out.json(&found) } else { print(&mut out, &found) }?;
     }
     if let Some(topic) = &args.topic {
-        let found = broker.run(async |cluster| open_in(cluster, topic, args.partition).await)?;
+        let found = broker
+            .run(async |cluster| retry_moves(async || open_in(cluster, topic, args.partition).await).await)?;
         if global.json {
             found.iter().try_for_each(|open| out.json(open))?;
         } else if found.is_empty() {
