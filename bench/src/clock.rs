@@ -84,7 +84,7 @@ impl Wake for Unpark {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::cell::{Cell, OnceCell};
 
     use thalweg::{Engine, PartitionConfig};
 
@@ -97,15 +97,15 @@ mod tests {
         let config = small_log(dir.path());
         let engine = Engine::open(config).unwrap();
         let partition = engine.create("0", PartitionConfig::default()).unwrap();
-        let (end, stalled) = (Instant::now() + Duration::from_millis(200), Cell::new(false));
+        let (first_due, stalled) = (OnceCell::new(), Cell::new(false));
         let go_on = |sent, due| {
             if sent == 20 && !stalled.replace(true) {
                 thread::sleep(Duration::from_millis(120));
             }
-            due < end
+            due < *first_due.get_or_init(|| due) + Duration::from_millis(200)
         };
         let loaded = open_while(&[partition], 1000.0, go_on).unwrap();
-        assert!((180..=200).contains(&loaded.records), "{}", loaded.records);
+        assert_eq!(loaded.records, 200);
         // Of 120 that were due in the stall, half waited for more than half of it.
         let late = loaded.latency.value_at_quantile(0.75);
         assert!(late > 50_000_000, "{late} ns");

@@ -138,6 +138,7 @@ fn an_idle_shard_sleeps_until_another_thread_notifies_it() {
     in_executor(async || {
         let mut backend = GlommioBackend::open(dir.path()).await.unwrap();
         let (wake, told) = (backend.wake(), Arc::new(AtomicBool::new(false)));
+        let started = Instant::now();
         let thread = std::thread::spawn({
             let (wake, told) = (wake.clone(), told.clone());
             move || {
@@ -146,7 +147,7 @@ fn an_idle_shard_sleeps_until_another_thread_notifies_it() {
                 wake.notify();
             }
         });
-        let (mut idles, started) = (0, Instant::now());
+        let mut idles = 0;
         loop {
             wake.prepare();
             if told.load(Ordering::Acquire) {

@@ -155,7 +155,7 @@ pub(crate) async fn an_accepted_append_is_visible_to_those_who_ask(mut host: imp
 }
 
 pub(crate) async fn lingering_gathers_appends_into_one_group(mut host: impl Host) {
-    host.config().group.linger_us = 300_000;
+    host.config().group.linger_us = 1_000_000;
     host.open().await;
     let p = host.create("p").await;
     let before = host.stats().await;

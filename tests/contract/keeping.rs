@@ -51,7 +51,6 @@ pub(crate) async fn trimming_survives_a_restart(mut host: impl Host) {
 }
 
 pub(crate) async fn a_trim_inside_a_batch_keeps_the_rest_of_it(mut host: impl Host) {
-    host.config().segment.seal_age_max_ms = 200;
     host.open().await;
     let p = host.create("p").await;
     let other = host.create("other").await;
@@ -61,6 +60,7 @@ pub(crate) async fn a_trim_inside_a_batch_keeps_the_rest_of_it(mut host: impl Ho
     assert_eq!(start(&mut host).await, 5);
     // The manifest hears of the trim while the batch is still in the WAL.
     host.drive(other.append("more")).await.unwrap();
+    host.config().segment.seal_age_max_ms = 200;
     host.reopen().await;
     check_filled(&mut host, "p", 5, 10).await;
     host.until("sealed", |stats| stats.files_sealed > 0).await;

@@ -23,6 +23,16 @@ fn status(address: &str, field: &str) -> u64 {
     status.split(' ').find_map(|pair| pair.strip_prefix(field)?.strip_prefix('=')?.parse().ok()).unwrap()
 }
 
+/// Waits for the end of an election.
+fn leader(address: &str) -> u64 {
+    let leader = std::cell::Cell::new(0);
+    until("there is a leader", || {
+        leader.set(status(address, "leader"));
+        leader.get() != 0
+    });
+    leader.get()
+}
+
 fn until(what: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !holds() {
@@ -66,7 +76,7 @@ fn three_processes_survive_a_kill_and_change_their_members() {
     ask(address(2), "put colour blue").unwrap();
     assert_eq!(ask(address(3), "get colour").unwrap(), "blue");
 
-    let killed = status(address(3), "leader");
+    let killed = leader(address(3));
     let survivor = address(killed % 3 + 1);
     let kill = format!("kill -9 {}", cluster.1[killed as usize - 1].0);
     assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
@@ -88,7 +98,7 @@ fn three_processes_survive_a_kill_and_change_their_members() {
         until("a node has caught up", || status(node, "applied") > 130 && status(node, "snapshot") > 50);
     }
 
-    let removed = status(new, "leader");
+    let removed = leader(new);
     ask(new, &format!("remove {removed}")).unwrap();
     let member = if removed == 4 { survivor } else { new };
     assert_eq!(ask(member, "get key-7").unwrap(), "value-7");

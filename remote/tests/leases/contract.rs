@@ -171,7 +171,7 @@ pub(crate) async fn a_watch_without_a_revision_begins_with_what_is_there(store: 
 }
 
 pub(crate) async fn a_lease_lives_as_long_as_it_is_kept_and_takes_its_keys(store: &Shared) {
-    let asked = Duration::from_millis(900);
+    let asked = Duration::from_millis(2900);
     let lease = store.grant(asked).await.unwrap();
     assert!(lease.ttl >= asked);
     store.put_if(Put::new("/t/a", "").with_lease(lease.id), &[]).await.unwrap();

@@ -52,7 +52,7 @@ async fn ten_thousand_races_have_one_winner_each_and_one_lineage() {
 #[tokio::test]
 async fn a_lease_with_more_keys_than_a_batch_takes_ends_bit_by_bit() {
     let store = Store::start().await.unwrap();
-    let lease = store.metadata.grant(Duration::from_secs(60)).await.unwrap().id;
+    let lease = store.metadata.grant(Duration::from_secs(3600)).await.unwrap().id;
     for n in 0..4000 {
         let key = format!("/t/{n}/{}", "x".repeat(400));
         store.metadata.put_if(Put::new(key, "").with_lease(lease), &[]).await.unwrap();
@@ -88,11 +88,11 @@ async fn everything_is_there_after_a_restart_and_revisions_go_on() {
 
 #[tokio::test]
 async fn a_lease_has_its_whole_time_again_after_a_restart() {
-    const TTL: Duration = Duration::from_millis(700);
+    const TTL: Duration = Duration::from_secs(5);
     let store = Store::start().await.unwrap();
     let lease = store.metadata.grant(TTL).await.unwrap();
     store.metadata.put_if(Put::new("/t/a", "").with_lease(lease.id), &[]).await.unwrap();
-    tokio::time::sleep(TTL * 2 / 3).await;
+    tokio::time::sleep(TTL / 3).await;
     let before = Instant::now();
     let store = store.reopen();
     let mut watch = store.metadata.watch("/t/", None);

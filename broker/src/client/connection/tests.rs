@@ -49,7 +49,7 @@ fn old(key: i16, version: i16, id: i32) -> Option<Vec<u8>> {
 }
 
 async fn open(answer: Answer) -> Result<Connection, ClientError> {
-    let settings = Settings { timeout: Duration::from_millis(200), ..Settings::default() };
+    let settings = Settings { timeout: Duration::from_secs(60), ..Settings::default() };
     Connection::open(&broker(answer).await, &settings).await
 }
 
@@ -69,6 +69,7 @@ async fn after_a_request_without_an_answer_no_other_takes_it() {
     let silent: Answer =
         |key, version, id| old(key, version, id).filter(|_| key == ApiKey::ApiVersions as i16);
     let mut connection = open(silent).await.unwrap();
+    tokio::time::pause();
     let late = connection.call(&ListGroupsRequest::default()).await.unwrap_err();
     assert!(matches!(late, ClientError::Late { .. }), "{late}");
     let closed = connection.call(&ListGroupsRequest::default()).await.unwrap_err();

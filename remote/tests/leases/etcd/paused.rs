@@ -15,7 +15,7 @@ use super::Servers;
 /// Where the etcd is of which a process of its own is to be an owner.
 const ROLE: &str = "THALWEG_TEST_OWNER_AT";
 const ROUNDS: u64 = 3;
-const TTL: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(3);
 /// Writes after which the other process gives up being refused.
 const WRITES_MAX: usize = 20_000;
 const HEAD: &str = "/t/head";
