@@ -15,7 +15,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -26,6 +25,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from bucket import KEYS, Bucket, program
+from nodes import free_address
 from replicated import MODES, certify_on_cluster
 from suite import CLUSTER_FEATURES, FEATURES, Driver, Unsupported, create_topic, same
 from suite_consumer_protocol import CONSUMER_PROTOCOL_SETTINGS
@@ -66,12 +66,6 @@ def clients(home, java=False):
 
 def output(*command):
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout
-
-
-def free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 class Broker:

@@ -126,6 +126,12 @@ class Operated(Cluster):
                 (it["state"] == "up") == (it["id"] in self.running) for it in status["nodes"])
         until(f"only nodes {sorted(self.running)} to be up", is_settled)
 
+        def has_applied(node):
+            with contextlib.suppress(ConnectionError, struct.error):
+                return set(wire.metadata(self.addresses[node][0], "any")[0]) == set(self.running)
+        # The status shows a silent node as down before the controller has fenced it.
+        until("every node to know of it", lambda: all(map(has_applied, self.running)))
+
     @contextlib.contextmanager
     def without(self, node):
         """Kills a node, and waits until it is fenced. Afterwards the cluster is healthy again."""

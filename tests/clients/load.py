@@ -9,6 +9,7 @@ import threading
 import time
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
+from wire import STALE_METADATA
 
 PARTITIONS, PRODUCERS, MEMBERS = 6, 3, 2
 #: A value has its producer, its number, and up to so many bytes besides.
@@ -147,11 +148,23 @@ class Group:
         self.skipped += sum(end - read for end, read in zip(ends, self.read))
 
 
+def end_offset(reader, place):
+    """librdkafka does not retry this query while the partition's leader is still opening it."""
+    end = time.monotonic() + PATIENCE_SECONDS
+    while True:
+        try:
+            return reader.get_watermark_offsets(place, PATIENCE_SECONDS)[1]
+        except KafkaException as failure:
+            if failure.args[0].code() not in STALE_METADATA or time.monotonic() > end:
+                raise
+        time.sleep(0.05)
+
+
 def read_all(address, topic):
     """By partition: producer and number of each record, in the order of offsets."""
     reader = Consumer({"bootstrap.servers": address, "group.id": "judge", "enable.auto.commit": False})
     places = [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)]
-    ends = [reader.get_watermark_offsets(place, PATIENCE_SECONDS)[1] for place in places]
+    ends = [end_offset(reader, place) for place in places]
     found, last = [[] for _ in places], time.monotonic()
     reader.assign(places)
     while [len(values) for values in found] != ends:

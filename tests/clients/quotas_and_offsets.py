@@ -23,8 +23,8 @@ from nodes import TIMEOUT_SECONDS, free_address, until
 OFFSETS = "__consumer_offsets"
 SECRET_USER, PASSWORD = "hidden-user", "not-a-secret"
 RATE = 50_000
-#: The burst is 10 s of the rate, so these records take at least 1 s before the last one's pause.
-RECORDS, RECORD_BYTES = 60, 10_000
+#: The burst is 10 s of the rate, so these records take 6 s more: only a slower machine would see no pause.
+RECORDS, RECORD_BYTES = 80, 10_000
 
 
 class Rig(Operated):
@@ -171,7 +171,7 @@ def assert_producer_is_throttled(rig, topic):
     for _ in range(RECORDS):
         producer.produce(topic, bytes(RECORD_BYTES), callback=lambda error, _: errors.append(error))
     assert producer.flush(TIMEOUT_SECONDS) == 0 and errors == [None] * RECORDS, errors
-    assert (seconds := time.monotonic() - start) > 1, seconds
+    assert (seconds := time.monotonic() - start) > 4, seconds
     assert any(pause.throttle_time > 0 for pause in pauses), pauses
 
 
@@ -189,7 +189,7 @@ def quotas_slow_down_producers_and_consumers(rig):
                   or len(offsets) >= RECORDS)
         assert offsets == list(range(RECORDS)), offsets
         assert any(pause.throttle_time > 0 for pause in pauses) == is_throttled, pauses
-    assert (seconds := time.monotonic() - start) > 1, seconds
+    assert (seconds := time.monotonic() - start) > 4, seconds
     for quota in "producer_byte_rate", "consumer_byte_rate":
         for name in "requests", "seconds":
             assert rig.metric(f'thalweg_quota_throttled_{name}_total{{quota="{quota}"}}') > 0
@@ -199,7 +199,10 @@ def quotas_slow_down_producers_and_consumers(rig):
 def a_cluster_keeps_and_replicates_the_quotas_of_its_founder(rig):
     before = rig.listing("quota", "list")
     rig.stop(1)
+    # An election at an unknown time could fail a commit, which librdkafka retries only twice.
+    rig.common.append("cluster.prefer_leaders=false")
     rig.form()
+    rig.ask("cluster", "elect")
     assert before and all(rig.listing("quota", "list", node=node) == before for node in rig.running)
     rig.ask("quota", "delete", "--client-id=slow", "--yes", node=2)
     wanted = rig.ask("quota", "set", "--default-user", "--client-id=slow", f"--producer-byte-rate={RATE}",
@@ -212,6 +215,7 @@ def a_cluster_keeps_and_replicates_the_quotas_of_its_founder(rig):
 
 
 def the_offsets_topic_of_a_cluster_follows_its_leaders(rig):
+    assert {it["leader"] for it in rig.ask("topic", "describe", OFFSETS)["partitions"]} == {1, 2, 3}
     wanted = {(f"group-{number}", "orders", 0): number for number in range(4)}
     for (group, _, _), offset in wanted.items():
         rig.commit(group, offset)

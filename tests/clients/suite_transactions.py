@@ -7,7 +7,7 @@ and `end`. `consume` takes an `isolation` level, and `linger`: seconds to wait f
 import re
 import time
 
-TIMEOUT_MS, SHORT_TIMEOUT_MS = 60_000, 5000
+TIMEOUT_MS, SHORT_TIMEOUT_MS = 60_000, 10_000
 #: How the clients word PRODUCER_FENCED and INVALID_PRODUCER_EPOCH.
 FENCED = re.compile("fenced|epoch", re.IGNORECASE)
 

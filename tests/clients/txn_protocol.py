@@ -109,7 +109,7 @@ def a_fenced_producer_stays_fenced_after_a_failover(rig):
 
 def a_transaction_times_out_under_a_new_coordinator(rig):
     """Another one, with a long timeout, stays open and commits."""
-    topics, seconds = rig.topics("expired"), 4
+    topics, seconds = rig.topics("expired"), 10
     assert RawProducer(rig, "too-long", timeout_ms=2**31 - 1).init() == INVALID_TRANSACTION_TIMEOUT
     patient, abandoned = started(rig, "patient"), started(rig, "expired", timeout_ms=seconds * 1000)
     began = time.monotonic()
