@@ -70,7 +70,7 @@ impl ConsumerGroup {
         let slot = self.slot_for(&profile).and_then(|it| self.admit(now_ms, topics, it, (profile, None)));
         let slot = slot.map_err(|rejection| refused(rejection.error))?;
         self.update_target(now_ms, topics);
-        self.reconcile(slot, Some(&Vec::from_iter(subscription.owned)));
+        self.reconcile(slot, Some(&Vec::from_iter(subscription.owned)), true);
         // The time for its SyncGroup starts now.
         self.members.entry(slot).and_modify(|member| member.rebalance_ends_ms = None);
         self.renew(now_ms, slot, true);

@@ -98,7 +98,7 @@ impl ConsumerGroup {
         let slot = self.update_member(now_ms, topics, &mut heartbeat)?;
         self.update_target(now_ms, topics);
         let epoch_before = self.members.get(&slot).map_or(0, |member| member.epoch);
-        let has_changed = self.reconcile(slot, heartbeat.owned.as_deref());
+        let has_changed = self.reconcile(slot, heartbeat.owned.as_deref(), heartbeat.epoch == 0);
         let member = self.members.get_mut(&slot).ok_or(ResponseError::UnknownMemberId)?;
         if member.epoch != epoch_before {
             member.previous_epoch = heartbeat.epoch;

@@ -275,9 +275,9 @@ impl ConsumerGroup {
     }
 
     /// Takes a member's next step towards its target. Returns whether its assignment has changed.
-    pub(super) fn reconcile(&mut self, slot: Slot, owned: Option<&[Partition]>) -> bool {
+    pub(super) fn reconcile(&mut self, slot: Slot, owned: Option<&[Partition]>, is_joining: bool) -> bool {
         let Some(member) = self.members.get_mut(&slot) else { return false };
-        let has_changed = member.reconcile(self.target_epoch, owned, &mut self.holders);
+        let has_changed = member.reconcile(self.target_epoch, owned, is_joining, &mut self.holders);
         self.is_unsaved |= member.is_unsaved;
         has_changed
     }

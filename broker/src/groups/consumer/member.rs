@@ -147,6 +147,7 @@ impl Member {
         &mut self,
         target_epoch: i32,
         owned: Option<&[Partition]>,
+        is_joining: bool,
         holders: &mut Holders,
     ) -> bool {
         let owns_any = |of: &Partitions| owned.is_none_or(|owned| owned.iter().any(|it| of.contains(it)));
@@ -157,7 +158,10 @@ impl Member {
         holders.release(&revoked);
         self.rebalance_ends_ms = None;
         let lost: Partitions = self.assigned.extract_if(.., |it| !self.target.contains(it)).collect();
-        if !lost.is_empty() && owns_any(&lost) {
+        // A member that lacks some of what it keeps may still be taking its last assignment, and so the lost
+        // partitions too. It will report again, because what it has must change.
+        let is_behind = |owned: &[Partition]| !self.assigned.is_subset(&owned.iter().copied().collect());
+        if !lost.is_empty() && (owns_any(&lost) || (!is_joining && owned.is_some_and(is_behind))) {
             (self.revoking, self.is_unsaved) = (lost, true);
             return true;
         }

@@ -77,8 +77,9 @@ impl World {
         match result {
             Ok(None) if !is_lost => {}
             Ok(Some((epoch, told))) if !is_lost => {
+                client.has_news = matches!(client.kind, Kind::Consumer(_)) && !told.is_subset(&client.owned);
                 client.owned.extend(&told);
-                (client.epoch, client.told, client.has_news) = (epoch, told, false);
+                (client.epoch, client.told) = (epoch, told);
             }
             Ok(_) | Err(ResponseError::RebalanceInProgress) => client.has_news = true,
             Err(ResponseError::UnknownMemberId) => {

@@ -159,6 +159,22 @@ fn a_partition_is_assigned_only_after_its_revocation_is_confirmed() {
     assert_eq!(it.group.state().1, "Stable");
 }
 
+/// librdkafka reports no partitions until it has the metadata for its first assignment.
+#[test]
+fn a_member_that_is_still_taking_its_partitions_must_confirm_their_revocation() {
+    let mut it = Fixture::new();
+    let (_, all) = it.told(join("x"));
+    it.told(join("y"));
+    let (epoch, kept) = it.told(full("x", 1, &["a"], &Partitions::new()));
+    assert_eq!((epoch, kept.len()), (1, 2));
+    for unconfirmed in [plain("x", 1), full("x", 1, &["a"], &all)] {
+        assert_eq!(it.send(unconfirmed).unwrap().epoch, 1);
+        assert_eq!(it.send(plain("y", 2)).unwrap().assignment, None);
+    }
+    assert_eq!(it.told(full("x", 1, &["a"], &kept)).0, 2);
+    assert_eq!(it.told(plain("y", 2)), (2, &all - &kept));
+}
+
 #[test]
 fn only_the_epoch_before_a_lost_response_is_accepted() {
     let mut it = Fixture::new();
