@@ -45,7 +45,8 @@ class Rig(Operated):
     def deploy(self, kind):
         self.kind, self.login, self.admin_address = kind, free_address(), free_address()
         # librdkafka's admin client does not follow a coordinator that moves back to its preferred node.
-        self.common += [*SETTINGS, f"cluster.{'prefer_leaders' if kind == 'cluster' else 'enabled'}=false"]
+        topology = "cluster.prefer_leaders=false" if kind == "cluster" else "cluster.enabled=false"
+        self.common += [*SETTINGS, topology]
         self.own[1] += [f"listeners.1.address={self.login}", "listeners.1.authentication=true",
                         "admin.enabled=true", f"admin.address={self.admin_address}"]
         if kind == "cluster":
