@@ -70,6 +70,11 @@ def key_of(crate: Json, id: int | None) -> Key:
     return (summary["kind"], *summary["path"]) if summary else ()
 
 
+def is_planted(key: Key) -> bool:
+    """Whether it is in a crate's module `planted`, which only this project's tests may use."""
+    return key[2:3] == ("planted",)
+
+
 def namespace(key: Key) -> str:
     """Rust resolves values, macros and types separately, so a function and a module can share a name."""
     kind = key[0] if key else ""
@@ -94,6 +99,7 @@ class Api:
             for crate in crates
             for data in crate["index"].values()
             if key_of(crate, data["id"]) and data["crate_id"] == 0
+            if not is_planted(key_of(crate, data["id"]))
         }
         self.paths: dict[Key, set[str]] = defaultdict(set)
         self.aliases: set[str] = set()
@@ -124,7 +130,7 @@ class Api:
         yield from ((name, key) for name, key in globbed if (name, namespace(key)) not in taken)
 
     def export(self, path: str, key: Key, parents: tuple[Key, ...]) -> None:
-        if not key or key in parents:
+        if not key or key in parents or is_planted(key):
             return
         if (target := self.renamed(key)) != key:
             self.aliases.add(path)
@@ -274,7 +280,7 @@ def document(cargo_arguments: list[str]) -> list[Json]:
 def feature_facts() -> Iterator[Fact]:
     command = ["cargo", "metadata", "--no-deps", "--format-version", "1"]
     for package in json.loads(subprocess.check_output(command, cwd=HERE))["packages"]:
-        if package["name"].replace("-", "_") != EXCLUDED:
+        if package["publish"] != []:
             subject, features = f"package {package['name']}", package["features"]
             yield from ((subject, f"feature {name}") for name in features if name != "default")
             yield from ((subject, f"default feature {name}") for name in features.get("default", []))

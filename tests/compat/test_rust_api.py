@@ -46,6 +46,10 @@ class Changes(unittest.TestCase):
     def setUpClass(cls):
         cls.listed = set(rust_api.Api(document(RELEASED), set()).facts())
 
+    def test_planted_bugs_are_not_promised(self):
+        planted = "pub mod planted { pub enum Planted { NoSalt } pub fn plant(_: Planted) {} }"
+        self.assertEqual(set(rust_api.Api(document(RELEASED + planted), set()).facts()), self.listed)
+
     def breaks(self, old, new):
         self.assertIn(old, RELEASED)
         return rust_api.compare(self.listed, document(RELEASED.replace(old, new)), set())
