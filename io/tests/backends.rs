@@ -1,11 +1,11 @@
 //! The contract on the backends that use a real file system.
 
-mod contract;
-
 use std::time::Duration;
 
-use contract::{Case, parking, polling};
 use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, MemoryBackend, UringBackend};
+
+use crate::contract;
+use crate::contract::{Case, parking, polling};
 
 fn uring_dsync(case: Case<UringBackend>) {
     parking(case, |root| UringBackend::open(root, CommitStrategy::Dsync));

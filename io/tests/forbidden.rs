@@ -25,7 +25,7 @@ fn in_child(name: &str, body: impl FnOnce()) {
         return body();
     }
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", name, "--nocapture"])
+        .args(["--exact", &format!("forbidden::{name}"), "--nocapture"])
         .env(CHILD, "1")
         .spawn()
         .unwrap();

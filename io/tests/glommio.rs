@@ -1,9 +1,5 @@
 //! The contract inside a glommio executor.
 
-#![cfg(feature = "glommio")]
-
-mod contract;
-
 use std::future::poll_fn;
 use std::os::fd::AsFd;
 use std::pin::Pin;
@@ -12,12 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use contract::Case;
 use glommio::{LocalExecutorBuilder, Placement};
 use thalweg_io::{
     AlignedBuf, BLOCK, Backend, Buffer, Completion, DirLock, Durability, GlommioBackend, Op, OpenMode,
     Reactor, Region, Reply, Tag,
 };
+
+use crate::contract;
+use crate::contract::Case;
 
 /// Runs `task` in an executor that fits into the memory an ordinary user may lock.
 fn in_executor(task: impl AsyncFnOnce()) {

@@ -42,7 +42,7 @@ fn the_directory_of_a_killed_owner_can_be_taken_over() {
     }
     let dir = tempfile::tempdir().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "the_directory_of_a_killed_owner_can_be_taken_over", "--nocapture"])
+        .args(["--exact", "killed::the_directory_of_a_killed_owner_can_be_taken_over", "--nocapture"])
         .env(CHILD, dir.path())
         .stdout(Stdio::piped())
         .spawn()

@@ -1,10 +1,10 @@
 //! The contract on the simulated disk.
 
-mod contract;
-
-use contract::Case;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimBackend, SimDisk, SimOptions};
 use thalweg_io::{Op, Reactor};
+
+use crate::contract;
+use crate::contract::Case;
 
 fn run(case: Case<SimBackend>, options: &SimOptions) {
     for seed in 0..4 {

@@ -3,7 +3,7 @@
 use thalweg::{AppendError, ControlError, FetchError, Offset, PartitionConfig, ReadFrom, Retention};
 use thalweg_tests::{Host, HostExt};
 
-use crate::storing::fill;
+use crate::contract::storing::fill;
 
 fn names<H: Host>(host: &H) -> Vec<String> {
     host.log().partitions().iter().map(|partition| partition.name().to_owned()).collect()

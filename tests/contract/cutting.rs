@@ -3,7 +3,7 @@
 use thalweg::{CompactionTrigger, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt};
 
-use crate::storing::{check_filled, fill};
+use crate::contract::storing::{check_filled, fill};
 
 const HOUR_MS: u64 = 3_600_000;
 

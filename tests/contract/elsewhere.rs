@@ -11,7 +11,7 @@ use thalweg::{
 };
 use thalweg_tests::{Host, HostExt, Row};
 
-use crate::storing::{check_filled, fill, value};
+use crate::contract::storing::{check_filled, fill, value};
 
 /// A history in memory.
 #[derive(Default)]

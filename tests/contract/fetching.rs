@@ -4,7 +4,7 @@ use futures_lite::future::poll_once;
 use thalweg::{Batch, FetchError, FetchOptions, Offset, Partition, ReadLevel, Record};
 use thalweg_tests::{Host, HostExt};
 
-use crate::storing::{fill, value};
+use crate::contract::storing::{fill, value};
 
 const NOW: FetchOptions =
     FetchOptions { bytes_max: 20_000, wait: false, level: ReadLevel::Flushed, for_history: false };

@@ -3,7 +3,7 @@
 use thalweg::{Offset, ReadFrom};
 use thalweg_tests::{Host, HostExt};
 
-use crate::storing::{fill, value};
+use crate::contract::storing::{fill, value};
 
 pub(crate) async fn a_reader_that_holds_every_view_never_stalls_appends(mut host: impl Host) {
     host.open().await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use thalweg::{ControlError, Offset, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt};
 
-use crate::storing::{check_filled, fill};
+use crate::contract::storing::{check_filled, fill};
 
 async fn start<H: Host>(host: &mut H) -> u64 {
     let p = host.partition("p");

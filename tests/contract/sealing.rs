@@ -3,7 +3,7 @@
 use thalweg::{Partition, ShardStats};
 use thalweg_tests::{Host, HostExt};
 
-use crate::storing::{check_filled, fill};
+use crate::contract::storing::{check_filled, fill};
 
 /// Partitions that share the WAL here.
 const SHARING: usize = 24;

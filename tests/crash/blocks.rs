@@ -12,18 +12,18 @@ use thalweg::Config;
 use thalweg::config::BackendSetting;
 use thalweg_tests::scoreboard;
 
-use crate::device::{EXT4, Kind, Loop, XFS};
-use crate::fuse::Mount;
-use crate::history::{History, Moment};
-use crate::image::{Block, Image, Survival, store};
-use crate::journal::Entry;
-use crate::opened::Opened;
-use crate::plays::{keeping, large, mixed};
-use crate::state::scratch;
-use crate::verdict::{acquit, open_dir, verify_dir};
-use crate::watch::Watch;
-use crate::work::{Life, Stopped, config};
-use crate::{not_run, setting};
+use crate::crash::device::{EXT4, Kind, Loop, XFS};
+use crate::crash::fuse::Mount;
+use crate::crash::history::{History, Moment};
+use crate::crash::image::{Block, Image, Survival, store};
+use crate::crash::journal::Entry;
+use crate::crash::opened::Opened;
+use crate::crash::plays::{keeping, large, mixed};
+use crate::crash::state::scratch;
+use crate::crash::verdict::{acquit, open_dir, verify_dir};
+use crate::crash::watch::Watch;
+use crate::crash::work::{Life, Stopped, config};
+use crate::crash::{not_run, setting};
 
 /// Length of the device: the smallest that both file systems make.
 const DEVICE_BYTES: u64 = 64 << 20;

@@ -17,8 +17,8 @@ use fuser::{
 use rustix::mount::{UnmountFlags, unmount};
 use tempfile::TempDir;
 
-use crate::fault::{Fault, Kind};
-use crate::store::{Node, Store};
+use crate::crash::fault::{Fault, Kind};
+use crate::crash::store::{Node, Store};
 
 /// How much later a delayed request is answered, and one that is late.
 const DELAY: Duration = Duration::from_millis(4);

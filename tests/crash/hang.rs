@@ -9,18 +9,18 @@ use thalweg::{AppendError, Config, OwnedShard, PartitionConfig};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::scoreboard;
 
-use crate::fault::{Fault, Kind, Plan};
-use crate::fuse::Mount;
-use crate::history::{History, Moment};
-use crate::journal::Entry;
-use crate::opened::Opened;
-use crate::replay::Replay;
-use crate::states::keep;
-use crate::sweep::short;
-use crate::verdict::{acquit, verify_disk};
-use crate::watch::Watch;
-use crate::work::{Stopped, config};
-use crate::{not_run, setting};
+use crate::crash::fault::{Fault, Kind, Plan};
+use crate::crash::fuse::Mount;
+use crate::crash::history::{History, Moment};
+use crate::crash::journal::Entry;
+use crate::crash::opened::Opened;
+use crate::crash::replay::Replay;
+use crate::crash::states::keep;
+use crate::crash::sweep::short;
+use crate::crash::verdict::{acquit, verify_disk};
+use crate::crash::watch::Watch;
+use crate::crash::work::{Stopped, config};
+use crate::crash::{not_run, setting};
 
 /// Threads, each with file systems of its own.
 const THREADS: u64 = 2;

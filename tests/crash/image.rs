@@ -9,7 +9,7 @@ use std::sync::Arc;
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SECTOR, SimRandom};
 
-use crate::journal::{Change, Entry};
+use crate::crash::journal::{Change, Entry};
 
 /// The bytes of a block.
 pub(crate) type Block = Arc<[u8]>;

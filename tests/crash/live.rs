@@ -14,11 +14,11 @@ use thalweg_io::power;
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::scoreboard;
 
-use crate::device::{EXT4, Kind, Loop, XFS};
-use crate::history::{History, Known, Moment};
-use crate::verdict::{acquit, open_dir, verify_dir};
-use crate::work::config;
-use crate::{not_run, setting};
+use crate::crash::device::{EXT4, Kind, Loop, XFS};
+use crate::crash::history::{History, Known, Moment};
+use crate::crash::verdict::{acquit, open_dir, verify_dir};
+use crate::crash::work::config;
+use crate::crash::{not_run, setting};
 
 /// Length of the device.
 const DEVICE_BYTES: u64 = 64 << 20;
@@ -144,7 +144,7 @@ fn cut(kind: Kind, since: Since, ms: u64) -> io::Result<Result<u64, String>> {
     std::fs::create_dir(&dir)?;
     rustix::fs::syncfs(std::fs::File::open(at)?)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["--exact", "--nocapture", "live::a_process_says_what_its_log_holds"]);
+    command.args(["--exact", "--nocapture", "crash::live::a_process_says_what_its_log_holds"]);
     let child = command.env(CHILD, &dir).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let mut child = Killed(child);
     let said = child.0.stdout.take().ok_or_else(|| io::Error::other("no pipe"))?;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use thalweg::{PartitionInfo, ReadFrom};
 use thalweg_tests::{Found, Row, Wrong, in_order};
 
-use crate::history::{History, Moment, Part, id_of};
-use crate::opened::Opened;
+use crate::crash::history::{History, Moment, Part, id_of};
+use crate::crash::opened::Opened;
 
 /// A partition as it is read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use thalweg::{PartitionConfig, Retention};
 use thalweg_io::sim::SimRandom;
 
-use crate::work::{Life, Stopped};
+use crate::crash::work::{Life, Stopped};
 
 /// Small appends to several partitions, joint ones, and changes of the catalog.
 pub(crate) fn mixed(life: &mut Life<'_>, seed: u64, rounds: u64) -> Result<(), Stopped> {

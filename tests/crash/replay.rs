@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimBackend, SimDisk, SimOptions};
 use thalweg_io::{AlignedBuf, Buffer, Durability, FileId, Op, OpenMode, Reactor, Reply};
 
-use crate::journal::{Change, Entry, NodeId};
+use crate::crash::journal::{Change, Entry, NodeId};
 
 /// A disk on which a journal is lived again, one change at a time.
 pub(crate) struct Replay {

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use thalweg_io::sim::{SimDisk, SimRandom};
 
-use crate::history::{History, Moment};
-use crate::opened::Opened;
-use crate::oracle::{Contents, Sight, same};
-use crate::verdict::{Right, acquit, open_dir, verify_dir, verify_disk};
-use crate::work::config;
+use crate::crash::history::{History, Moment};
+use crate::crash::opened::Opened;
+use crate::crash::oracle::{Contents, Sight, same};
+use crate::crash::verdict::{Right, acquit, open_dir, verify_dir, verify_disk};
+use crate::crash::work::config;
 
 /// What a state is compared with, and which it is.
 pub(crate) struct State<'a> {

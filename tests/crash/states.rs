@@ -8,15 +8,15 @@ use thalweg::config::{BackendSetting, CommitSetting};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::scoreboard;
 
-use crate::fuse::Mount;
-use crate::history::{History, Moment};
-use crate::journal::{Change, Entry, lines};
-use crate::opened::Opened;
-use crate::plays::{keeping, large, mixed};
-use crate::replay::Replay;
-use crate::state::{State, put_files, scratch};
-use crate::work::{Done, Life, Stopped, config};
-use crate::{not_run, setting};
+use crate::crash::fuse::Mount;
+use crate::crash::history::{History, Moment};
+use crate::crash::journal::{Change, Entry, lines};
+use crate::crash::opened::Opened;
+use crate::crash::plays::{keeping, large, mixed};
+use crate::crash::replay::Replay;
+use crate::crash::state::{State, put_files, scratch};
+use crate::crash::work::{Done, Life, Stopped, config};
+use crate::crash::{not_run, setting};
 
 /// Runs that many states are spread over, at least: one of each number of shards.
 const RUNS_MIN: u64 = 3;

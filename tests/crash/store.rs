@@ -12,8 +12,8 @@ use libc::{EEXIST, EISDIR, ENOENT, ENOTDIR, ENOTEMPTY};
 use thalweg_io::BLOCK;
 use thalweg_io::lock::LOCK_FILE;
 
-use crate::fault::{Fault, Kind, Plan};
-use crate::journal::{Change, Entry, NodeId};
+use crate::crash::fault::{Fault, Kind, Plan};
+use crate::crash::journal::{Change, Entry, NodeId};
 
 /// The root directory, by FUSE's convention.
 pub(crate) const ROOT: NodeId = 1;

@@ -6,18 +6,18 @@ use thalweg_io::sim::{SimDisk, SimOptions};
 
 use thalweg_tests::{Wrong, scoreboard};
 
-use crate::fault::{Fault, Kind, Plan};
-use crate::fuse::Mount;
-use crate::history::{History, Moment};
-use crate::journal::Entry;
-use crate::not_run;
-use crate::opened::Opened;
-use crate::plays::{large, mixed};
-use crate::replay::Replay;
-use crate::states::keep;
-use crate::verdict::{acquit, judge, verify_dir, verify_disk};
-use crate::watch::Watch;
-use crate::work::{Life, Stopped, config};
+use crate::crash::fault::{Fault, Kind, Plan};
+use crate::crash::fuse::Mount;
+use crate::crash::history::{History, Moment};
+use crate::crash::journal::Entry;
+use crate::crash::not_run;
+use crate::crash::opened::Opened;
+use crate::crash::plays::{large, mixed};
+use crate::crash::replay::Replay;
+use crate::crash::states::keep;
+use crate::crash::verdict::{acquit, judge, verify_dir, verify_disk};
+use crate::crash::watch::Watch;
+use crate::crash::work::{Life, Stopped, config};
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;

@@ -10,10 +10,10 @@ use thalweg::{Config, OpenError};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::{Wrong, simulated};
 
-use crate::history::{History, Moment};
-use crate::opened::Opened;
-use crate::oracle::{self, Contents, Sight};
-use crate::work::config;
+use crate::crash::history::{History, Moment};
+use crate::crash::opened::Opened;
+use crate::crash::oracle::{self, Contents, Sight};
+use crate::crash::work::config;
 
 /// What `verify` says of a directory.
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use crate::fuse::let_go;
+use crate::crash::fuse::let_go;
 
 /// Longest that one attempt may take.
 const LIMIT: Duration = Duration::from_secs(30);

@@ -11,8 +11,8 @@ use thalweg::{
 };
 use thalweg_tests::small;
 
-use crate::history::{Asked, History, Known, Moment};
-use crate::opened::Opened;
+use crate::crash::history::{Asked, History, Known, Moment};
+use crate::crash::opened::Opened;
 
 /// Longest that an answer may take.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -102,7 +102,7 @@ fn open(directory: &Directory) -> (Engine, [Partition; 2]) {
 
 #[test]
 fn a_reader_that_is_killed_stopped_and_lapped_gets_every_record() {
-    const TEST: &str = "processes::a_reader_that_is_killed_stopped_and_lapped_gets_every_record";
+    const TEST: &str = "embedding::processes::a_reader_that_is_killed_stopped_and_lapped_gets_every_record";
     if be_reader() {
         return;
     }
@@ -135,7 +135,7 @@ fn a_reader_that_is_killed_stopped_and_lapped_gets_every_record() {
 
 #[test]
 fn a_reader_at_the_end_makes_no_system_call_per_record() {
-    const TEST: &str = "processes::a_reader_at_the_end_makes_no_system_call_per_record";
+    const TEST: &str = "embedding::processes::a_reader_at_the_end_makes_no_system_call_per_record";
     if be_reader() {
         return;
     }

@@ -4,7 +4,7 @@ use thalweg::{AppendError, Offset, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim};
 
-use crate::{EIO, append_until_refused, check, fill, on_disks, value};
+use crate::failures::{EIO, append_until_refused, check, fill, on_disks, value};
 
 const EACCES: i32 = 13;
 const EMFILE: i32 = 24;

@@ -5,7 +5,7 @@ use thalweg::{FetchError, Offset, Partition, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-use crate::{EIO, append_until_refused, check, fill, on_disks, value};
+use crate::failures::{EIO, append_until_refused, check, fill, on_disks, value};
 
 /// A log with most of its records in segments and nothing in the cache, and where it ends.
 async fn sealed(host: &mut Sim) -> (Partition, u64) {

@@ -5,7 +5,7 @@ use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
-use crate::{EIO, check, fill, on_disks, value};
+use crate::failures::{EIO, check, fill, on_disks, value};
 
 #[test]
 fn a_failed_write_stops_the_shard_and_nothing_is_acknowledged_after() {
@@ -397,7 +397,7 @@ fn a_wal_file_that_can_not_be_sealed_stops_appends_with_its_reason() {
         host.open().await;
         let p = host.create("p").await;
         host.disk.plan(FaultRule::new(OpKind::Read, Effect::Error(EIO)).on(".log").always());
-        let (end, error) = crate::append_until_refused(&mut host, &p, 0).await;
+        let (end, error) = crate::failures::append_until_refused(&mut host, &p, 0).await;
         assert!(matches!(error, AppendError::WalFull { .. }), "{error}");
         assert!(error.is_retryable(), "{error}");
         host.disk.clear_faults();
@@ -405,7 +405,7 @@ fn a_wal_file_that_can_not_be_sealed_stops_appends_with_its_reason() {
         assert_eq!(host.append(&p, value(end)).await, end, "it goes on when it can");
         check(&mut host, 0, end + 1).await;
         host.disk.plan(FaultRule::new(OpKind::Read, Effect::Error(EIO)).on(".log").always());
-        crate::append_until_refused(&mut host, &p, end + 1).await;
+        crate::failures::append_until_refused(&mut host, &p, end + 1).await;
         let _unanswered = p.append("refused");
         host.close().await;
     });

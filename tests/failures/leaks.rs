@@ -5,7 +5,7 @@ use thalweg::{PartitionConfig, Record};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-use crate::{fill, value};
+use crate::failures::{fill, value};
 
 fn files(host: &Sim) -> usize {
     host.files().into_iter().filter(|(name, _)| name.ends_with(".tmp") || name.ends_with(".log")).count()

@@ -4,7 +4,7 @@ use thalweg::OpenError;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
-use crate::{EIO, check, fill, on_disks, value};
+use crate::failures::{EIO, check, fill, on_disks, value};
 
 const EFFECTS: [Effect; 3] = [Effect::FlipBit, Effect::Misdirect, Effect::Short];
 

@@ -6,7 +6,7 @@ use thalweg::{Offset, PartitionConfig, ReadFrom, Retention};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-use crate::{fill, value};
+use crate::failures::{fill, value};
 
 /// A reader that has just asked for its first batch, which comes from disk and takes its time.
 async fn slow_reader(host: &mut Sim, from: u64, file: &str, nanos: u64) -> thalweg::Reader {

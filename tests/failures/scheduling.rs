@@ -5,7 +5,7 @@ use thalweg::{FetchOptions, IoPolicy, Offset, Partition, PartitionConfig, Record
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-use crate::{fill, on_disks};
+use crate::failures::{fill, on_disks};
 
 const MIB: u64 = 1 << 20;
 

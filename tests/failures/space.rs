@@ -7,7 +7,7 @@ use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::files::newest;
 use thalweg_tests::{Host, HostExt, Sim};
 
-use crate::{EIO, append_until_refused, check, fill, on_disks};
+use crate::failures::{EIO, append_until_refused, check, fill, on_disks};
 
 const FULL: AppendError = AppendError::OutOfSpace { shard: ShardId(0) };
 
@@ -34,7 +34,7 @@ async fn goes_on(host: &mut Sim, end: u64) {
 
 async fn append_when_there_is_room(host: &mut Sim, p: &Partition, end: u64) {
     for _ in 0..1000 {
-        match host.try_append(p, crate::value(end)).await {
+        match host.try_append(p, crate::failures::value(end)).await {
             Ok(at) => return assert_eq!(at.base_offset.0, end),
             Err(error) => assert_eq!(error, FULL),
         }
@@ -118,7 +118,7 @@ fn what_was_found_on_a_full_disk_is_not_taken_for_a_torn_write_later() {
 
 /// Appends records of their own, and returns whether there was room for all.
 async fn append_at_once(host: &mut Sim, p: &Partition, count: u64) -> bool {
-    let tickets: Vec<_> = (0..count).map(|at| p.append(crate::value(at))).collect();
+    let tickets: Vec<_> = (0..count).map(|at| p.append(crate::failures::value(at))).collect();
     let mut all = true;
     for ticket in tickets {
         all &= host.drive(ticket).await.is_ok();
@@ -170,7 +170,7 @@ fn every_partition_of_many_can_be_trimmed_on_a_full_disk() {
         }
         let mut ends = vec![0; many.len()];
         for n in (0..many.len()).cycle() {
-            match host.try_append(&many[n], crate::value(ends[n])).await {
+            match host.try_append(&many[n], crate::failures::value(ends[n])).await {
                 Ok(_) => ends[n] += 1,
                 Err(FULL) => break,
                 Err(error) => panic!("{error}"),
@@ -216,7 +216,12 @@ fn appends_over_shards_that_fill_a_disk_hold_nothing_up() {
         let (first, second) = (host.create("first").await, host.create("second").await);
         let used = (1 << 40) - host.disk.free_bytes();
         host.disk.set_capacity(used + (1 << 20));
-        let both = || vec![(first.clone(), crate::value(0).into()), (second.clone(), crate::value(0).into())];
+        let both = || {
+            vec![
+                (first.clone(), crate::failures::value(0).into()),
+                (second.clone(), crate::failures::value(0).into()),
+            ]
+        };
         let mut tickets = std::collections::VecDeque::new();
         loop {
             tickets.push_back(host.log().append_atomic(both()));
@@ -282,7 +287,7 @@ fn a_trim_behind_a_refused_append_makes_room() {
         host.config().segment.promote_partitions_max = 0;
         let end = filled(&mut host, 4 << 20).await;
         let p = host.partition("p");
-        let append = p.append(crate::value(end));
+        let append = p.append(crate::failures::value(end));
         let trim = p.trim(Offset(end / 2));
         assert_eq!(host.drive(append).await, Err(FULL));
         host.drive(trim).await.unwrap();

@@ -6,7 +6,7 @@ use thalweg::{
 };
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-use crate::{fill, on_disks};
+use crate::failures::{fill, on_disks};
 
 fn compacted() -> PartitionConfig {
     PartitionConfig { compact: true, ..PartitionConfig::default() }

@@ -17,8 +17,8 @@ use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_io::{BLOCK, Op, Reactor};
 use thalweg_tests::{simulated, specimen};
 
-use crate::fuzz;
-use crate::mutate::{Dice, length_at, seal};
+use crate::fuzz::fuzz;
+use crate::fuzz::mutate::{Dice, length_at, seal};
 
 /// A whole file of that kind.
 fn whole(name: &str) -> Vec<u8> {

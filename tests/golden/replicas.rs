@@ -11,7 +11,7 @@ use thalweg::{Config, FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionCo
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::simulated;
 
-use crate::{place, python};
+use crate::golden::{place, python};
 
 fn config(dir: &Path) -> Config {
     let mut config = Config::new(dir);

@@ -17,8 +17,8 @@ use thalweg_io::lock::LockError;
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::Directory;
 
-use crate::ledger::{Contents, Ledger, contents};
-use crate::process::{Owner, Role, owner, within};
+use crate::kills::ledger::{Contents, Ledger, contents};
+use crate::kills::process::{Owner, Role, owner, within};
 
 /// Longest that a killed owner's last writes may take.
 const LANDING: Duration = Duration::from_secs(30);

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use thalweg_tests::{not_run, scoreboard};
 
-use crate::cycle::{Cycles, Outcome};
+use crate::kills::cycle::{Cycles, Outcome};
 
 /// The signal of a process that writes past the longest file it may have.
 const SIGXFSZ: i32 = 25;

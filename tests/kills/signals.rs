@@ -5,8 +5,8 @@ use std::time::Duration;
 use thalweg_io::DirLock;
 use thalweg_tests::scoreboard;
 
-use crate::cycle::Cycles;
-use crate::process::Role;
+use crate::kills::cycle::Cycles;
+use crate::kills::process::Role;
 
 const ROUNDS: u64 = 4;
 

@@ -15,7 +15,7 @@ use thalweg_io::DirLock;
 use thalweg_io::lock::LockError;
 use thalweg_tests::{Directory, not_run, scoreboard};
 
-use crate::cycle::{Cycles, take_over};
+use crate::kills::cycle::{Cycles, take_over};
 
 const ROUNDS: u64 = 6;
 const IMAGE_BYTES: u64 = 96 << 20;

@@ -12,7 +12,7 @@ use thalweg::{
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::{HostExt, Sent, Truth, in_order};
 
-use crate::rough::Rough;
+use crate::model::rough::Rough;
 
 enum Waiting {
     Append { name: String, facts: Vec<Record>, expected: Option<u64>, ticket: Ticket<AppendResult> },

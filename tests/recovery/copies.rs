@@ -12,7 +12,7 @@ use thalweg::{AppendError, Config, ControlError, Engine, Offset, OpenError, Part
 use thalweg_io::BLOCK;
 use thalweg_tests::files::groups;
 
-use crate::real::{config, values};
+use crate::recovery::real::{config, values};
 
 /// Everything below `dir`, with its time of modification and a checksum.
 fn snapshot(dir: &Path) -> BTreeMap<PathBuf, (SystemTime, u32)> {
@@ -125,7 +125,7 @@ fn files_that_the_engine_did_not_write_stay() {
     std::os::unix::fs::symlink("loop", shard.join("loop")).unwrap();
     let config = config(dir.path(), 1);
     let records = write(&config, 10, 10);
-    write(&crate::real::config(other.path(), 1), 1, 10);
+    write(&crate::recovery::real::config(other.path(), 1), 1, 10);
     fs::copy(other.path().join("shard-0/0000000000000000.log"), shard.join("00000000000000aa.log")).unwrap();
     // Newer files of the engine's own, more than quarantine keeps.
     for n in 0..6 {

@@ -4,7 +4,7 @@ use thalweg::{Config, OwnedShard, PartitionConfig};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::simulated;
 
-use crate::world::{Life, Model, SURVIVALS, check, config};
+use crate::recovery::world::{Life, Model, SURVIVALS, check, config};
 
 /// A run that formats, seals, promotes, merges, trims, deletes, rolls the manifest over and reopens.
 /// Ends early where the power goes.

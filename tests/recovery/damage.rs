@@ -14,7 +14,7 @@ use thalweg_io::sim::{SimDisk, SimOptions};
 
 use thalweg_tests::{Wrong, simulated};
 
-use crate::world::{Life, Model, check, config, read_all};
+use crate::recovery::world::{Life, Model, check, config, read_all};
 
 /// A disk, what it promises, and where its structures are.
 pub(crate) struct Image {

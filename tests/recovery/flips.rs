@@ -19,8 +19,8 @@ use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::{scoreboard, simulated, specimen};
 
-use crate::damage::Image;
-use crate::world::{Life, Model, config};
+use crate::recovery::damage::Image;
+use crate::recovery::world::{Life, Model, config};
 
 /// Bytes of WAL of which every bit is flipped.
 const WAL_BYTES: u64 = 64 << 10;

@@ -11,7 +11,7 @@ use thalweg::{Config, PartitionConfig};
 use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};
 use thalweg_tests::{scoreboard, simulated};
 
-use crate::world::{Life, Model, SURVIVALS, check, config};
+use crate::recovery::world::{Life, Model, SURVIVALS, check, config};
 
 /// Ways in which each cut is survived: all unsynced lost, all kept, and by the seed.
 const WAYS: u64 = 4;
@@ -130,7 +130,7 @@ fn a_cut_at_every_turn_of_many_short_lives_loses_nothing_acknowledged() {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let lived = std::panic::catch_unwind(|| life(seed));
                     let cuts = lived.unwrap_or_else(|panic| {
-                        let command = "cargo test -p thalweg-tests --test recovery points";
+                        let command = "cargo test -p thalweg-tests recovery::points";
                         eprintln!("again: THALWEG_POINTS_SEED={seed} {command}");
                         std::panic::resume_unwind(panic)
                     });

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use thalweg::config::BackendSetting;
 use thalweg::{AppendError, Engine, OwnedShard, PartitionConfig};
 
-use crate::real::config;
+use crate::recovery::real::config;
 
 /// The first file of shard 0 whose name contains `part`.
 fn file(root: &Path, part: &str) -> PathBuf {

@@ -9,10 +9,10 @@ use thalweg::{Batch, Config, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
 
-use crate::damage::Image;
+use crate::recovery::damage::Image;
 use thalweg_tests::{Wrong, simulated};
 
-use crate::world::{Contents, Life, Model, config, read_all};
+use crate::recovery::world::{Contents, Life, Model, config, read_all};
 
 /// Offset and value of what was acknowledged, by partition.
 type Acked = BTreeMap<String, BTreeMap<u64, u64>>;

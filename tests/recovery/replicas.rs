@@ -4,7 +4,7 @@ use thalweg::{FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Re
 use thalweg_io::sim::{OpKind, SimDisk};
 use thalweg_tests::simulated;
 
-use crate::world::{SURVIVALS, config, value};
+use crate::recovery::world::{SURVIVALS, config, value};
 
 /// Records in the first epoch: they fill more than one WAL file.
 const OLD: u64 = 80;

@@ -5,7 +5,7 @@ use thalweg::PartitionConfig;
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::simulated;
 
-use crate::world::{Life, Model, check, config};
+use crate::recovery::world::{Life, Model, check, config};
 
 struct Dice(u64);
 

@@ -8,8 +8,8 @@ use thalweg_io::BLOCK;
 use thalweg_io::sim::{SECTOR, SimDisk, SimOptions, Undecided};
 use thalweg_tests::simulated;
 
-use crate::damage::{Image, Outcome};
-use crate::world::{Known, Life, Model, SURVIVALS, check, config};
+use crate::recovery::damage::{Image, Outcome};
+use crate::recovery::world::{Known, Life, Model, SURVIVALS, check, config};
 
 /// What may become of an image without a marker when its last group is damaged: all of it there,
 /// or all but that group.
@@ -260,11 +260,11 @@ fn a_recycled_file_never_shows_what_it_held_before() {
 fn a_cut_while_recovering_changes_nothing() {
     let mut nested = 0;
     for (index, options) in SURVIVALS.iter().enumerate() {
-        for first in crate::crash::cuts(15, index).map(|nth| 60 + 43 * nth) {
+        for first in crate::recovery::crash::cuts(15, index).map(|nth| 60 + 43 * nth) {
             let disk = SimDisk::with_options(7, options());
             let mut model = Model::new();
             disk.crash_after(first);
-            crate::crash::run(&disk, &mut model);
+            crate::recovery::crash::run(&disk, &mut model);
             if !disk.is_off() {
                 continue;
             }

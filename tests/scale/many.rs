@@ -7,7 +7,7 @@ use thalweg::config::{BackendSetting, CommitSetting};
 use thalweg::{BatchView, Config, Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Threads, block_on};
 
-use crate::{alone, process, timed};
+use crate::scale::{alone, process, timed};
 
 const PARTITIONS: usize = 100_000;
 /// Well below `limits.queue_requests_max`: tickets that find the queue full are slow.

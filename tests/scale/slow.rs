@@ -9,7 +9,7 @@ use thalweg::config::BackendSetting;
 use thalweg::{BatchView, Offset, Partition, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Threads, block_on, small};
 
-use crate::{alone, timed};
+use crate::scale::{alone, timed};
 
 const RECORD_BYTES: usize = 4 << 10;
 /// Many times the tail cache of `small()`, 1 MiB.

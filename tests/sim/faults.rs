@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 
-use crate::swarm::Kind;
-use crate::world::World;
+use crate::sim::swarm::Kind;
+use crate::sim::world::World;
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;

@@ -4,9 +4,9 @@
 use thalweg::{AppendOptions, Record};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 
-use crate::promises;
-use crate::swarm::Kind;
-use crate::world::{End, World};
+use crate::sim::promises;
+use crate::sim::swarm::Kind;
+use crate::sim::world::{End, World};
 
 /// Appends of a burst, and the bytes in each: more than one group in flight does not take.
 const BURST: u32 = 40;

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use thalweg::{AppendError, ControlError, PartitionConfig, Record};
 use thalweg_tests::{Sent, Truth};
 
-use crate::copy::Contents;
-use crate::promises::{self, keep};
+use crate::sim::copy::Contents;
+use crate::sim::promises::{self, keep};
 
 /// What was promised, by partition.
 #[derive(Debug, Default)]

@@ -31,9 +31,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use thalweg_tests::scoreboard;
 
-use crate::run;
-use crate::shrink::{Failure, keep_panics, live};
-use crate::swarm::{Kind, Swarm};
+use crate::sim::run;
+use crate::sim::shrink::{Failure, keep_panics, live};
+use crate::sim::swarm::{Kind, Swarm};
 
 /// Most worlds of a series.
 const SEEDS_MAX: u64 = 200;

@@ -10,9 +10,9 @@ use thalweg::{BatchView, FetchError, Offset, ReadFrom, ReadLevel, Reader};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Found, Row, Truth, in_order};
 
-use crate::promises::unread::Held;
-use crate::promises::{self, answered, keep};
-use crate::world::World;
+use crate::sim::promises::unread::Held;
+use crate::sim::promises::{self, answered, keep};
+use crate::sim::world::World;
 
 /// Batches that a waiting reader takes at a time.
 const TAKEN_MAX: usize = 8;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use thalweg_tests::scoreboard;
 
-use crate::counted::Counted;
-use crate::shrink::{Failure, keep_panics, shrink};
-use crate::swarm::Swarm;
+use crate::sim::counted::Counted;
+use crate::sim::shrink::{Failure, keep_panics, shrink};
+use crate::sim::swarm::Swarm;
 
 /// The longest a world may take, s of real time: one that takes longer never ends.
 const WORLD_MAX_S: u64 = 120;

@@ -5,12 +5,12 @@ use std::cell::RefCell;
 use std::fmt::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::counted::Counted;
-use crate::events::Events;
-use crate::replicas;
-use crate::run::Watched;
-use crate::swarm::{Kind, Swarm};
-use crate::world::World;
+use crate::sim::counted::Counted;
+use crate::sim::events::Events;
+use crate::sim::replicas;
+use crate::sim::run::Watched;
+use crate::sim::swarm::{Kind, Swarm};
+use crate::sim::world::World;
 
 /// A seed that failed.
 #[derive(Clone, Debug)]
@@ -96,7 +96,7 @@ impl Failure {
         let mut text = String::new();
         let seed = self.swarm.seed;
         let test = if self.swarm.has(Kind::Replicas) { "replicas_keep" } else { "every_promise" };
-        let command = format!("cargo test -p thalweg-tests --test sim -- {test} --nocapture");
+        let command = format!("cargo test -p thalweg-tests -- {test} --nocapture");
         let _ = writeln!(text, "seed {seed} failed at event {}: {}", self.event, self.why);
         let _ = writeln!(text, "again: THALWEG_SIM_SEED={seed} {command}");
         let without: Vec<_> =

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use thalweg::{Ack, AppendOptions, Batch, Header, Offset, PartitionConfig, Record, Retention};
 
-use crate::promises;
-use crate::swarm::Kind;
-use crate::waiting::Asked;
-use crate::world::World;
+use crate::sim::promises;
+use crate::sim::swarm::Kind;
+use crate::sim::waiting::Asked;
+use crate::sim::world::World;
 
 /// Most partitions at a time.
 const PARTITIONS_MAX: usize = 6;

@@ -9,9 +9,9 @@ use thalweg::{
     Record, Ticket,
 };
 
-use crate::oracle::{Answer, is_unknown, is_unknown_change};
-use crate::promises::answered;
-use crate::world::World;
+use crate::sim::oracle::{Answer, is_unknown, is_unknown_change};
+use crate::sim::promises::answered;
+use crate::sim::world::World;
 
 type Change = Ticket<Result<PartitionId, ControlError>>;
 

@@ -8,14 +8,14 @@ use thalweg_io::Nanos;
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::{Host, Sim, block_on};
 
-use crate::copy::{Contents, Trouble, contents};
-use crate::counted::Counted;
-use crate::events::Events;
-use crate::oracle::Oracle;
-use crate::promises::{self, answered};
-use crate::reading::Watcher;
-use crate::swarm::{Kind, Swarm};
-use crate::waiting::Asked;
+use crate::sim::copy::{Contents, Trouble, contents};
+use crate::sim::counted::Counted;
+use crate::sim::events::Events;
+use crate::sim::oracle::Oracle;
+use crate::sim::promises::{self, answered};
+use crate::sim::reading::Watcher;
+use crate::sim::swarm::{Kind, Swarm};
+use crate::sim::waiting::Asked;
 
 /// Power cuts in a row while recovering.
 const NESTED_MAX: u32 = 3;

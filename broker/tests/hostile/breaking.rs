@@ -5,8 +5,8 @@ use kafka_protocol::messages::{ListOffsetsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use tokio::time::timeout;
 
-use crate::wire::{FETCH, PATIENCE, PRODUCE, Raw, TOPIC, api_versions, fetch, frame, produce};
-use crate::world::World;
+use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, TOPIC, api_versions, fetch, frame, produce};
+use crate::hostile::world::World;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_a_request_is_not_waited_for_for_ever() {

@@ -14,8 +14,8 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use crate::wire::{Raw, TOPIC, frame};
-use crate::world::{World, resident_bytes};
+use crate::client::{Raw, TOPIC, frame};
+use crate::hostile::world::{World, resident_bytes};
 
 /// The last version in which a member needs no id to join.
 const JOIN: i16 = 3;

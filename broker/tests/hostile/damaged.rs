@@ -10,9 +10,9 @@ use thalweg_broker::protocol::{Request, decode};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
+use crate::client::{PATIENCE, Raw};
 use crate::frames::{damage, frames};
-use crate::wire::{PATIENCE, Raw};
-use crate::world::World;
+use crate::hostile::world::World;
 
 /// Requests for each version of each API.
 const REQUESTS: usize = 16;

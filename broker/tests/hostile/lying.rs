@@ -3,8 +3,8 @@
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use tokio::io::AsyncWriteExt;
 
-use crate::wire::{FETCH, PATIENCE, PRODUCE, Raw, api_versions, fetch, frame, produce};
-use crate::world::World;
+use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, api_versions, fetch, frame, produce};
+use crate::hostile::world::World;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_length_that_no_request_has_ends_the_connection() {

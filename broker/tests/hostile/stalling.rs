@@ -8,8 +8,8 @@ use kafka_protocol::protocol::Decodable;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::wire::{FETCH, PRODUCE, Raw, api_versions, fetch, frame, produce};
-use crate::world::{World, resident_bytes};
+use crate::client::{FETCH, PRODUCE, Raw, api_versions, fetch, frame, produce};
+use crate::hostile::world::{World, resident_bytes};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_takes_no_answers_is_not_read_from() {

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::wire::{FETCH, PATIENCE, PRODUCE, Raw, TOPIC, fetch, produce};
+use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, TOPIC, fetch, produce};
 
 /// One broker at a time, so that the memory of the process is that of one test.
 static ONE: Mutex<()> = Mutex::const_new(());

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::client::{PATIENCE, api_versions};
 use crate::frames::frames;
-use crate::world::World;
+use crate::wire::world::World;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_request_is_answered_in_its_own_version() {

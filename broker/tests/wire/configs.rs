@@ -9,10 +9,10 @@ use kafka_protocol::messages::{
 use thalweg_broker::topics::{Settings, all_settings};
 
 use crate::client::{PRODUCE, Raw, TOPIC, fetch, produce};
-use crate::records::{append, found, sending};
-use crate::topics::list_offsets;
-use crate::validation::keyed;
-use crate::world::{World, until};
+use crate::wire::records::{append, found, sending};
+use crate::wire::topics::list_offsets;
+use crate::wire::validation::keyed;
+use crate::wire::world::{World, until};
 
 type Resource = (i8, &'static str);
 pub(crate) const THE_TOPIC: Resource = (2, TOPIC);

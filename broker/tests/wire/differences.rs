@@ -10,11 +10,11 @@ use kafka_protocol::messages::*;
 use uuid::Uuid;
 
 use crate::client::{FETCH, PRODUCE, TOPIC, batch, fetch, produce};
-use crate::configs::{THE_TOPIC, set};
-use crate::records::{append, sending};
-use crate::topics::{about, list_offsets, topic_id};
-use crate::validation::keyed;
-use crate::world::{World, create, topic_name};
+use crate::wire::configs::{THE_TOPIC, set};
+use crate::wire::records::{append, sending};
+use crate::wire::topics::{about, list_offsets, topic_id};
+use crate::wire::validation::keyed;
+use crate::wire::world::{World, create, topic_name};
 
 fn delete_records(before: i64) -> DeleteRecordsRequest {
     let partition = DeleteRecordsPartition::default().with_offset(before);

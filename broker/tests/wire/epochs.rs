@@ -12,10 +12,10 @@ use thalweg_broker::history::{Places, bring_metadata_home};
 use thalweg_broker::topics::Settings;
 
 use crate::client::{FETCH, PRODUCE, TOPIC, fetch, produce};
-use crate::configs::{THE_TOPIC, set};
-use crate::records::{append, found};
-use crate::topics::{about, list_offsets};
-use crate::world::{World, topic_name, until};
+use crate::wire::configs::{THE_TOPIC, set};
+use crate::wire::records::{append, found};
+use crate::wire::topics::{about, list_offsets};
+use crate::wire::world::{World, topic_name, until};
 
 /// Loses the broker's disk, and starts another broker from its object store.
 async fn recover(world: World, data_dir: &str) -> World {

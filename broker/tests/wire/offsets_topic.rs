@@ -22,8 +22,8 @@ use thalweg_broker::metadata::{Change, Journal};
 use thalweg_broker::topics::Settings;
 
 use crate::client::{FETCH, PRODUCE, Raw, TOPIC, fetch, frame, produce};
-use crate::topics::about;
-use crate::world::{World, create, topic_name};
+use crate::wire::topics::about;
+use crate::wire::world::{World, create, topic_name};
 
 const OFFSETS: &str = "__consumer_offsets";
 /// The key of group `g`, topic `orders` and partition 0.

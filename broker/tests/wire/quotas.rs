@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 };
 
 use crate::client::{FETCH, PRODUCE, Raw, api_versions, fetch, frame, produce};
-use crate::world::World;
+use crate::wire::world::World;
 
 const PRODUCER: &str = "producer_byte_rate";
 const CONSUMER: &str = "consumer_byte_rate";

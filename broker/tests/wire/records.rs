@@ -7,7 +7,7 @@ use kafka_protocol::messages::{FetchRequest, ProduceRequest};
 use tokio::time::timeout;
 
 use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, frame, produce};
-use crate::world::{World, topic_name};
+use crate::wire::world::{World, topic_name};
 
 /// Sends this batch to a partition of the topic.
 pub(crate) fn sending(batch: Bytes, partition: i32) -> ProduceRequest {

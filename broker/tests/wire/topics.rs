@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use crate::client::{FETCH, PRODUCE, Raw, TOPIC, batch, fetch, produce};
-use crate::world::{ADVERTISED, World, create, topic_name};
+use crate::wire::world::{ADVERTISED, World, create, topic_name};
 
 /// As current clients ask.
 const METADATA: i16 = 12;

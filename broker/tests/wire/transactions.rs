@@ -13,8 +13,8 @@ use kafka_protocol::messages::{
 };
 
 use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, produce};
-use crate::records::{append, sending};
-use crate::world::{World, until};
+use crate::wire::records::{append, sending};
+use crate::wire::world::{World, until};
 
 /// A producer that gets a new epoch with each transaction (KIP-890).
 #[derive(Clone)]

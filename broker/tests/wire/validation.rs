@@ -6,10 +6,10 @@ use thalweg_broker::batch::Records;
 use thalweg_broker::topics::now_ms;
 
 use crate::client::{FETCH, PRODUCE, batch, fetch, produce};
-use crate::configs::{THE_TOPIC, set};
-use crate::records::{append, found, sending};
-use crate::topics::list_offsets;
-use crate::world::{World, until};
+use crate::wire::configs::{THE_TOPIC, set};
+use crate::wire::records::{append, found, sending};
+use crate::wire::topics::list_offsets;
+use crate::wire::world::{World, until};
 
 /// A batch of keys and values; an empty key is none. Their timestamps count up from `first_ms`.
 pub(crate) fn keyed(records: &[(&str, &str)], first_ms: i64) -> Bytes {

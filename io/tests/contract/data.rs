@@ -11,7 +11,7 @@ use super::{create, pattern, read_back};
 const B: u64 = BLOCK as u64;
 
 /// Both kinds of writes, out of order, over holes and over each other.
-pub async fn blocks_are_read_back_where_they_were_written<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn blocks_are_read_back_where_they_were_written<T: Backend>(reactor: Reactor<T>) {
     let file = create(&reactor, "data").await;
     let writes = [(3, 2, Durability::Durable), (0, 1, Durability::Volatile), (4, 5, Durability::Durable)];
     for (at, blocks, durability) in writes {
@@ -29,7 +29,7 @@ pub async fn blocks_are_read_back_where_they_were_written<T: Backend>(reactor: R
 }
 
 /// Whole, partly and not at all inside the file.
-pub async fn a_read_past_the_end_is_short<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn a_read_past_the_end_is_short<T: Backend>(reactor: Reactor<T>) {
     let file = create(&reactor, "data").await;
     assert!(read_back(&reactor, file, 0, 1).await.is_empty());
     reactor.write(file, 0, pattern(1, 3), Durability::Durable).await.1.unwrap();
@@ -71,7 +71,7 @@ async fn write_views<T: Backend>(reactor: &Reactor<T>, region: &std::sync::Arc<R
 }
 
 /// The commit path: published parts of the tail cache.
-pub async fn views_of_registered_memory_are_written<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn views_of_registered_memory_are_written<T: Backend>(reactor: Reactor<T>) {
     let region = Region::new(16 * BLOCK, 8).unwrap();
     reactor.with_backend(|backend| backend.register(&region));
     reactor.with_backend(|backend| backend.register(&region));
@@ -79,14 +79,14 @@ pub async fn views_of_registered_memory_are_written<T: Backend>(reactor: Reactor
 }
 
 /// With a region registered that is not the one written from.
-pub async fn views_of_other_memory_are_written_too<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn views_of_other_memory_are_written_too<T: Backend>(reactor: Reactor<T>) {
     let known = Region::new(BLOCK, 2).unwrap();
     reactor.with_backend(|backend| backend.register(&known));
     write_views(&reactor, &Region::new(4 * BLOCK, 3).unwrap()).await;
 }
 
 /// An error gives the buffer back with its bytes.
-pub async fn buffers_come_back_with_errors<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn buffers_come_back_with_errors<T: Backend>(reactor: Reactor<T>) {
     let file = create(&reactor, "data").await;
     reactor.write(file, 0, pattern(1, 2), Durability::Durable).await.1.unwrap();
     reactor.run(Op::Close { file }).await.unwrap();
@@ -124,7 +124,7 @@ pub async fn buffers_come_back_with_errors<T: Backend>(reactor: Reactor<T>) {
 }
 
 /// A thousand writes, then a thousand reads, submitted at once.
-pub async fn more_operations_than_any_queue_holds<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn more_operations_than_any_queue_holds<T: Backend>(reactor: Reactor<T>) {
     const COUNT: u64 = 1000;
     let file = create(&reactor, "data").await;
     reactor.run(Op::Allocate { file, len: COUNT * B }).await.unwrap();
@@ -149,7 +149,7 @@ pub async fn more_operations_than_any_queue_holds<T: Backend>(reactor: Reactor<T
 }
 
 /// `in_flight` falls only when a completion is handed over, and tags come back as given.
-pub async fn operations_are_counted_until_they_are_reaped<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn operations_are_counted_until_they_are_reaped<T: Backend>(reactor: Reactor<T>) {
     let file = create(&reactor, "data").await;
     reactor.with_backend(|backend| {
         assert_eq!(backend.in_flight(), 0);
@@ -179,7 +179,7 @@ pub async fn operations_are_counted_until_they_are_reaped<T: Backend>(reactor: R
 }
 
 /// Nobody waits for the write, and nobody else may get its memory meanwhile.
-pub async fn an_abandoned_write_still_happens<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn an_abandoned_write_still_happens<T: Backend>(reactor: Reactor<T>) {
     let file = create(&reactor, "data").await;
     let buf = Buffer::Aligned(pattern(9, 4));
     drop(reactor.start(Op::Write { file, position: 0, buf, durability: Durability::Volatile }));
@@ -191,7 +191,7 @@ pub async fn an_abandoned_write_still_happens<T: Backend>(reactor: Reactor<T>) {
 }
 
 /// Reads and writes that are not in whole blocks never reach the file.
-pub async fn requests_that_are_not_in_blocks_are_refused<T: Backend>(reactor: Reactor<T>) {
+pub(crate) async fn requests_that_are_not_in_blocks_are_refused<T: Backend>(reactor: Reactor<T>) {
     let file = create(&reactor, "data").await;
     let (buf, result) = reactor.write(file, 512, pattern(1, 1), Durability::Durable).await;
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::InvalidInput);
@@ -208,7 +208,7 @@ pub async fn requests_that_are_not_in_blocks_are_refused<T: Backend>(reactor: Re
 }
 
 /// Drops a backend that has writes in flight: it waits for them and lets go of every buffer.
-pub fn dropped_with_writes_in_flight<T: Backend>(mut backend: T) {
+pub(crate) fn dropped_with_writes_in_flight<T: Backend>(mut backend: T) {
     const BLOCKS: usize = 64;
     let region = Region::new(BLOCKS * BLOCK, 4).unwrap();
     backend.register(&region);

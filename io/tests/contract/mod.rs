@@ -5,15 +5,13 @@
 //! drives the case to its end. `contract!(@real_time name)` makes those of the cases that need a
 //! clock which goes on by itself.
 
-#![allow(dead_code, unreachable_pub, unused_imports, reason = "each test binary uses its part")]
-
 mod data;
 mod names;
 mod waiting;
 
-pub use data::*;
-pub use names::*;
-pub use waiting::*;
+pub(crate) use data::*;
+pub(crate) use names::*;
+pub(crate) use waiting::*;
 
 use std::future::Future;
 use std::io;
@@ -24,7 +22,7 @@ use std::task::{Context, Poll, Waker};
 use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, OpenMode, Reactor};
 
 /// One case, for any way to drive it.
-pub type Case<B> = fn(Reactor<B>) -> Pin<Box<dyn Future<Output = ()>>>;
+pub(crate) type Case<B> = fn(Reactor<B>) -> Pin<Box<dyn Future<Output = ()>>>;
 
 /// Makes a test of every case. See the module.
 #[macro_export]
@@ -72,14 +70,14 @@ macro_rules! contract {
 }
 
 /// Runs a case on a backend in a fresh directory, sleeping when there is nothing to do.
-pub fn parking<B: Backend>(case: Case<B>, open: impl FnOnce(&Path) -> io::Result<B>) {
+pub(crate) fn parking<B: Backend>(case: Case<B>, open: impl FnOnce(&Path) -> io::Result<B>) {
     let dir = tempfile::tempdir().unwrap();
     let reactor = Reactor::new(open(dir.path()).unwrap());
     reactor.block_on(case(reactor.clone()));
 }
 
 /// Runs a case on a backend in a fresh directory, and never sleeps.
-pub fn polling<B: Backend>(case: Case<B>, open: impl FnOnce(&Path) -> io::Result<B>) {
+pub(crate) fn polling<B: Backend>(case: Case<B>, open: impl FnOnce(&Path) -> io::Result<B>) {
     let dir = tempfile::tempdir().unwrap();
     let reactor = Reactor::new(open(dir.path()).unwrap());
     let mut future = pin!(case(reactor.clone()));

@@ -19,7 +19,7 @@ async fn kind_of_open<B: Backend>(reactor: &Reactor<B>, path: &str, mode: OpenMo
 }
 
 /// What must exist and what must not.
-pub async fn open_modes_are_kept_apart<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn open_modes_are_kept_apart<B: Backend>(reactor: Reactor<B>) {
     for mode in [OpenMode::Read, OpenMode::ReadWrite] {
         assert_eq!(kind_of_open(&reactor, "a", mode).await, io::ErrorKind::NotFound);
     }
@@ -35,7 +35,7 @@ pub async fn open_modes_are_kept_apart<B: Backend>(reactor: Reactor<B>) {
 }
 
 /// Files closed and opened many times over do not use anything up.
-pub async fn an_id_is_free_after_close<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn an_id_is_free_after_close<B: Backend>(reactor: Reactor<B>) {
     create(&reactor, "a").await;
     let mut highest = 0;
     for _ in 0..200 {
@@ -48,7 +48,7 @@ pub async fn an_id_is_free_after_close<B: Backend>(reactor: Reactor<B>) {
 }
 
 /// And an open file does not care.
-pub async fn renames_replace_and_removes_remove<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn renames_replace_and_removes_remove<B: Backend>(reactor: Reactor<B>) {
     let old = create(&reactor, "old").await;
     let new = create(&reactor, "new").await;
     reactor.write(old, 0, pattern(1, 1), Durability::Durable).await.1.unwrap();
@@ -75,7 +75,7 @@ pub async fn renames_replace_and_removes_remove<B: Backend>(reactor: Reactor<B>)
 }
 
 /// Files and directories in one order, at both levels.
-pub async fn directories_are_made_once_and_listed_in_order<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn directories_are_made_once_and_listed_in_order<B: Backend>(reactor: Reactor<B>) {
     for _ in 0..2 {
         reactor.run(Op::CreateDir { path: "d".into() }).await.unwrap();
     }
@@ -97,7 +97,7 @@ pub async fn directories_are_made_once_and_listed_in_order<B: Backend>(reactor: 
 }
 
 /// Allocate only ever grows a file, truncate does both; what was not written reads as zeros.
-pub async fn lengths_follow_allocate_and_truncate<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn lengths_follow_allocate_and_truncate<B: Backend>(reactor: Reactor<B>) {
     let block = BLOCK as u64;
     let file = create(&reactor, "data").await;
     let len = async || reactor.list("").await.unwrap()[0].len;
@@ -120,7 +120,7 @@ pub async fn lengths_follow_allocate_and_truncate<B: Backend>(reactor: Reactor<B
 }
 
 /// The data directory is all that a backend can reach.
-pub async fn paths_outside_the_data_directory_are_refused<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn paths_outside_the_data_directory_are_refused<B: Backend>(reactor: Reactor<B>) {
     for path in ["/etc", "..", "../x", "a/../../b"] {
         for op in [
             Op::Open { path: path.into(), mode: OpenMode::Read },

@@ -12,7 +12,7 @@ use super::{create, pattern};
 const NEVER_US: u64 = 20_000_000;
 
 /// And random bits differ.
-pub async fn clocks_do_not_go_back<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn clocks_do_not_go_back<B: Backend>(reactor: Reactor<B>) {
     let mut last = reactor.now();
     for _ in 0..100 {
         let now = reactor.now();
@@ -27,7 +27,7 @@ pub async fn clocks_do_not_go_back<B: Backend>(reactor: Reactor<B>) {
 }
 
 /// Not much later, not earlier than it says, and without turning round and round.
-pub async fn a_park_ends_at_its_deadline<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn a_park_ends_at_its_deadline<B: Backend>(reactor: Reactor<B>) {
     for micros in [0, 1, 1_000, 30_000] {
         let start = reactor.now();
         let deadline = start.plus_us(micros);
@@ -42,7 +42,7 @@ pub async fn a_park_ends_at_its_deadline<B: Backend>(reactor: Reactor<B>) {
 }
 
 /// Many times over, so that a lost wake-up would be noticed.
-pub async fn a_park_ends_when_another_thread_notifies<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn a_park_ends_when_another_thread_notifies<B: Backend>(reactor: Reactor<B>) {
     const ROUNDS: u32 = 300;
     let wake = reactor.wake();
     let (ping, pong) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
@@ -79,7 +79,7 @@ pub async fn a_park_ends_when_another_thread_notifies<B: Backend>(reactor: React
 }
 
 /// With no deadline and nobody to notify.
-pub async fn a_park_ends_when_an_operation_does<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn a_park_ends_when_an_operation_does<B: Backend>(reactor: Reactor<B>) {
     let file = create(&reactor, "data").await;
     for round in 0..50 {
         let buf = thalweg_io::Buffer::Aligned(pattern(round, 1));
@@ -97,7 +97,7 @@ pub async fn a_park_ends_when_an_operation_does<B: Backend>(reactor: Reactor<B>)
 }
 
 /// By a thread that spins and never sleeps.
-pub async fn completions_are_seen_without_parking<B: Backend>(reactor: Reactor<B>) {
+pub(crate) async fn completions_are_seen_without_parking<B: Backend>(reactor: Reactor<B>) {
     let file = create(&reactor, "data").await;
     reactor.write(file, 0, pattern(1, 1), Durability::Durable).await.1.unwrap();
     let deadline = reactor.now().plus_us(NEVER_US);

@@ -8,7 +8,7 @@ use thalweg_remote::leases::{
 };
 use tokio::task::JoinSet;
 
-use crate::{Shared, conflict};
+use crate::leases::{Shared, conflict};
 
 pub(crate) async fn a_value_is_there_as_it_was_put(store: &Shared) {
     assert_eq!(store.get("/t/a").await.unwrap(), None);

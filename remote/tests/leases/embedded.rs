@@ -7,9 +7,9 @@ use tempfile::TempDir;
 use thalweg::{Config, Engine};
 use thalweg_remote::leases::{self, Condition, Embedded, Metadata, MetadataError, Put, WatchEvent};
 
-use crate::contract::told;
-use crate::races::races;
-use crate::{Shared, conflict};
+use crate::leases::contract::told;
+use crate::leases::races::races;
+use crate::leases::{Shared, conflict};
 
 /// An engine with metadata in it.
 pub(crate) struct Store {

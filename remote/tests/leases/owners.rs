@@ -6,7 +6,7 @@ use thalweg_remote::leases::keys::Resource;
 use thalweg_remote::leases::owner::{ClaimError, OwnedError, Session};
 use thalweg_remote::leases::{Condition, Put};
 
-use crate::{Shared, conflict};
+use crate::leases::{Shared, conflict};
 
 const LONG: Duration = Duration::from_secs(60);
 

@@ -9,7 +9,7 @@ use thalweg_remote::leases::{
 };
 use tokio::task::JoinSet;
 
-use crate::{Shared, embedded};
+use crate::leases::{Shared, embedded};
 
 /// Things that are raced for side by side, so that the store's disk is shared.
 const THINGS: u64 = 50;

@@ -10,7 +10,7 @@ use thalweg_remote::leases::owner::{ClaimError, Session};
 use thalweg_remote::store::Memory;
 use thalweg_remote::tier::{LeaseTerms, Tier, TierConfig, TierError, read_catalog};
 
-use crate::Shared;
+use crate::leases::Shared;
 
 const TTL: Duration = Duration::from_secs(600);
 

@@ -20,7 +20,8 @@ impl Machine {
     /// Runs one process, which ends without closing anything but its engine.
     async fn run(&self, work: impl AsyncFnOnce(&Components)) {
         let engine =
-            Engine::open(Config { data_dir: self.dir.path().into(), ..crate::small_engine() }).unwrap();
+            Engine::open(Config { data_dir: self.dir.path().into(), ..crate::modes::small_engine() })
+                .unwrap();
         let mut config = StorageConfig::new(Arc::new(self.bucket.clone()));
         config.disk = Some(engine.log().clone());
         let (storage, options) = (Storage::new(config), PartitionOptions::new(self.mode));

@@ -15,7 +15,7 @@ const STREAMS: &str = "embedded/diskless/wal/stream/";
 
 fn config() -> ObjectLogConfig {
     let mut config = ObjectLogConfig::default();
-    config.engine = crate::small_engine();
+    config.engine = crate::modes::small_engine();
     config
 }
 
@@ -173,9 +173,11 @@ fn the_objects_of_a_log_cannot_be_recovered_into_a_directory() {
     let log = ObjectLog::open(folder(""), config()).unwrap();
     log.partition("p", diskless()).wait().unwrap();
     log.close().unwrap();
-    let engine =
-        thalweg::Engine::open(thalweg::Config { data_dir: dir.path().into(), ..crate::small_engine() })
-            .unwrap();
+    let engine = thalweg::Engine::open(thalweg::Config {
+        data_dir: dir.path().into(),
+        ..crate::modes::small_engine()
+    })
+    .unwrap();
     let recovering = thalweg_remote::tier::recover(
         &engine,
         folder("embedded/diskless"),

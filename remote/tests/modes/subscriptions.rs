@@ -84,7 +84,7 @@ fn an_object_log_keeps_its_cursors_in_the_store() {
     let steps = [before_the_restart, after_the_restart, after_deleting_the_partition];
     for (index, step) in steps.into_iter().enumerate() {
         let mut config = ObjectLogConfig::default();
-        config.engine = crate::small_engine();
+        config.engine = crate::modes::small_engine();
         let log = ObjectLog::open(Arc::new(bucket.clone()), config).unwrap();
         if index == 2 {
             log.delete("p").wait().unwrap();

@@ -98,7 +98,9 @@ fn an_object_and_every_folder_above_it_are_flushed_before_the_answer() {
     let mut command = Command::new("strace");
     command.args(["-f", "-y", "-qq", "-e", "trace=fsync,renameat2", "-o"]).arg(&trace);
     command.arg(std::env::current_exe().unwrap());
-    command.args(["--exact", "files::an_object_is_created_for_whoever_looks_on"]).env(WATCHED, &folder);
+    command
+        .args(["--exact", "store::files::an_object_is_created_for_whoever_looks_on"])
+        .env(WATCHED, &folder);
     if !command.output().is_ok_and(|output| output.status.success()) {
         let what = "how a store in a folder flushes (strace is missing, or may not trace)";
         return writeln!(std::io::stderr(), "!! NOT RUN: {what}").unwrap();

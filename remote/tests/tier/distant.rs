@@ -6,10 +6,10 @@ use thalweg::Offset;
 use thalweg_remote::tier::{delete_unused, find_unused, read_catalog, recover, verify};
 use tokio::runtime::Runtime;
 
-use crate::distant_store::Distant;
-use crate::faults::put_through_everything;
-use crate::single;
-use crate::world::{World, asked, new_folder};
+use crate::store::distant::Distant;
+use crate::tier::faults::put_through_everything;
+use crate::tier::single;
+use crate::tier::world::{World, asked, new_folder};
 
 /// Catalog steps in the store: more than lie between two snapshots.
 const STEPS: u64 = 300;

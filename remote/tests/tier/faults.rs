@@ -8,9 +8,9 @@ use thalweg_remote::store::{Failure, ObjectStore, Operation, RetryConfig, Retryi
 use thalweg_remote::tier::{StartError, TierError, find_unused, verify};
 
 use crate::faulty::{Fate, Faulty};
-use crate::mistakes::obedient;
-use crate::truth::rounds;
-use crate::world::{World, value, wait};
+use crate::tier::mistakes::obedient;
+use crate::tier::truth::rounds;
+use crate::tier::world::{World, value, wait};
 
 /// Seeds of the everyday run.
 const SEEDS: u64 = 16;

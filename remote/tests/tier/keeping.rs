@@ -7,7 +7,7 @@ use thalweg::{Offset, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_remote::store::Memory;
 use thalweg_remote::tier::{TierConfig, recover};
 
-use crate::world::{World, asked, value, wait};
+use crate::tier::world::{World, asked, value, wait};
 
 fn objects(world: &World) -> usize {
     wait(async { Ok(world.store.list("segment/", "", 100_000).await.unwrap().len()) }).unwrap()

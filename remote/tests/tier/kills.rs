@@ -15,9 +15,9 @@ use rustix::process::{Signal, getpid, kill_process};
 use thalweg::Retention;
 use thalweg_remote::store::{Created, Folder, Multipart, ObjectInfo, ObjectStore, StoreFuture};
 
-use crate::single;
-use crate::truth::rounds;
-use crate::world::{World, new_folder, wait};
+use crate::tier::single;
+use crate::tier::truth::rounds;
+use crate::tier::world::{World, new_folder, wait};
 
 /// Kills of the everyday run.
 const KILLS: u64 = 24;
@@ -119,7 +119,7 @@ fn single_objects_come_about_however_often_their_owner_is_killed() {
     if let Some(folder) = folder() {
         return make_single_objects_until_killed(&folder);
     }
-    let this_test = "kills::single_objects_come_about_however_often_their_owner_is_killed";
+    let this_test = "tier::kills::single_objects_come_about_however_often_their_owner_is_killed";
     for _ in 0..rounds() {
         let dir = new_folder();
         let store = Arc::new(Folder::open(&dir.path().join("store")).unwrap());
@@ -174,8 +174,11 @@ fn kill_owners(kills: u64) {
     for kill in 0..kills {
         // Every other one at a request, which one dies of by himself.
         let requests = if kill % 2 == 0 { fastrand::u64(1..80) } else { u64::MAX };
-        let mut owner =
-            start("kills::nothing_is_lost_when_the_owner_is_killed_at_any_moment", dir.path(), requests);
+        let mut owner = start(
+            "tier::kills::nothing_is_lost_when_the_owner_is_killed_at_any_moment",
+            dir.path(),
+            requests,
+        );
         if kill % 2 == 1 {
             std::thread::sleep(Duration::from_millis(fastrand::u64(50..400)));
             owner.kill().unwrap();

@@ -7,7 +7,7 @@ use thalweg_remote::store::Operation;
 use thalweg_remote::tier::TierError;
 
 use crate::faulty::{Fate, Faulty};
-use crate::world::{World, wait};
+use crate::tier::world::{World, wait};
 
 /// A log that uploads only when it is asked to.
 pub(crate) fn obedient(faulty: &Arc<Faulty>) -> World {

@@ -7,11 +7,11 @@ use thalweg::Offset;
 use thalweg_remote::store::Operation;
 use tokio::time::timeout;
 
-use crate::away::Away;
 use crate::faulty::{Fate, Faulty};
-use crate::mistakes::obedient;
-use crate::truth::rounds;
-use crate::world::{PATIENCE, World, wait};
+use crate::tier::away::Away;
+use crate::tier::mistakes::obedient;
+use crate::tier::truth::rounds;
+use crate::tier::world::{PATIENCE, World, wait};
 
 /// Bytes of a record, about.
 const RECORD_BYTES: u64 = 1000;

@@ -9,10 +9,10 @@ use thalweg::Offset;
 use thalweg_remote::store::{Failure, Memory, Operation};
 use thalweg_remote::tier::{RecoverError, StartError, Tier, TierConfig, TierError, recover};
 
-use crate::away::Away;
 use crate::faulty::{Fate, Faulty};
-use crate::mistakes::obedient;
-use crate::world::{World, asked, new_folder, wait};
+use crate::tier::away::Away;
+use crate::tier::mistakes::obedient;
+use crate::tier::world::{World, asked, new_folder, wait};
 
 #[test]
 fn another_directory_is_refused_and_the_old_owner_stops_once_it_is_taken_over() {

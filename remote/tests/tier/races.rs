@@ -9,9 +9,9 @@ use thalweg::Offset;
 use thalweg_remote::store::{Folder, Memory, ObjectStore};
 use thalweg_remote::tier::{StartError, Tier, TierError};
 
-use crate::kills;
-use crate::truth::{check_objects, load, names, rounds};
-use crate::world::{World, new_folder, small, wait};
+use crate::tier::kills;
+use crate::tier::truth::{check_objects, load, names, rounds};
+use crate::tier::world::{World, new_folder, small, wait};
 
 /// Steps that two owners take in the everyday run.
 const STEPS: u64 = 2000;
@@ -101,7 +101,7 @@ fn an_owner_who_slept_through_a_takeover_stops_and_deletes_nothing() {
     if let Some(folder) = kills::folder() {
         return upload_until_fenced(&folder);
     }
-    let this_test = "races::an_owner_who_slept_through_a_takeover_stops_and_deletes_nothing";
+    let this_test = "tier::races::an_owner_who_slept_through_a_takeover_stops_and_deletes_nothing";
     // With so many steps the one that the sleeper wants to take is cleared away: free, and yet not his.
     let many = if rounds() > 1 { 600 } else { 9 };
     for (sleep, steps) in [(3, 5), (10, many), (20, 7)] {

@@ -12,7 +12,7 @@ use thalweg_remote::store::{Created, Memory, Multipart, ObjectInfo, ObjectStore,
 use thalweg_remote::tier::TierConfig;
 use tokio::time::timeout;
 
-use crate::world::{PATIENCE, World, asked, new_folder, wait};
+use crate::tier::world::{PATIENCE, World, asked, new_folder, wait};
 
 #[test]
 fn a_reader_from_the_start_sees_everything_while_the_disk_forgets() {

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use thalweg_remote::store::{ObjectStore, RetryConfig, RetryingStore};
 use tokio::runtime::Runtime;
 
-use crate::elsewhere::{self, with_keys};
-use crate::faults::put_through_everything;
-use crate::google;
 use crate::proxy::{self, Lasts};
-use crate::server::{self, FAULTS, Fault, KEY, SECRET};
-use crate::single;
-use crate::truth::rounds;
+use crate::store::elsewhere::{self, with_keys};
+use crate::store::google;
+use crate::store::server::{self, FAULTS, Fault, KEY, SECRET};
+use crate::tier::faults::put_through_everything;
+use crate::tier::single;
+use crate::tier::truth::rounds;
 
 /// Seeds of the everyday run.
 const SEEDS: u64 = 4;

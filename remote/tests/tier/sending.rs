@@ -7,8 +7,8 @@ use thalweg_remote::store::{Failure, Operation};
 use tokio::time::timeout;
 
 use crate::faulty::{Fate, Faulty};
-use crate::mistakes::obedient;
-use crate::world::{World, wait};
+use crate::tier::mistakes::obedient;
+use crate::tier::world::{World, wait};
 
 /// Uploads for which the store has a fate ready.
 const FATES: usize = 10;

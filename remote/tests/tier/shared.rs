@@ -8,7 +8,7 @@ use thalweg::{LeaderEpoch, Offset, Record, Retention};
 use thalweg_remote::store::{Memory, ObjectStore};
 use thalweg_remote::tier::{Roles, Tier, TierConfig, read_catalog, verify};
 
-use crate::world::{World, asked, new_folder, wait};
+use crate::tier::world::{World, asked, new_folder, wait};
 
 #[derive(Default)]
 struct Chosen {

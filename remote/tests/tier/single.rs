@@ -7,9 +7,9 @@ use thalweg_remote::store::{Failure, ObjectStore, Operation};
 use thalweg_remote::tier::{TierConfig, delete_unused, find_unused, verify};
 
 use crate::faulty::{Fate, Faulty};
-use crate::keeping::damage;
-use crate::truth::names;
-use crate::world::{World, asked, wait};
+use crate::tier::keeping::damage;
+use crate::tier::truth::names;
+use crate::tier::world::{World, asked, wait};
 
 /// Partitions and their records: one of three parts, and two that go in a request.
 const PARTITIONS: [(&str, u64); 3] = [("a", 18_000), ("b", 300), ("c", 30)];

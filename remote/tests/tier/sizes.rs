@@ -5,8 +5,8 @@ use std::sync::Arc;
 use thalweg::{Offset, PartitionConfig, ReadFrom, Record};
 use thalweg_remote::store::Memory;
 
-use crate::truth::load;
-use crate::world::{World, new_folder};
+use crate::tier::truth::load;
+use crate::tier::world::{World, new_folder};
 
 #[test]
 fn records_of_very_different_sizes_fit_into_objects() {

@@ -6,7 +6,7 @@ use thalweg_remote::store::{Failure, ObjectStore};
 use thalweg_remote::tier::catalog::Catalog;
 use thalweg_remote::tier::edit::Edit;
 
-use crate::world::{World, wait};
+use crate::tier::world::{World, wait};
 
 /// How many times as much as in the everyday run the longer tests do.
 pub(crate) fn rounds() -> u64 {

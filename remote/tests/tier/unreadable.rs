@@ -10,9 +10,9 @@ use thalweg::{FetchError, Offset, ReadFrom};
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::TierError;
 
-use crate::away::Away;
-use crate::keeping::damage;
-use crate::world::{World, wait};
+use crate::tier::away::Away;
+use crate::tier::keeping::damage;
+use crate::tier::world::{World, wait};
 
 /// The segment with these bytes, and where they are.
 fn find(world: &World, wanted: &[u8]) -> Option<(PathBuf, u64)> {

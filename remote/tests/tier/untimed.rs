@@ -2,7 +2,7 @@
 
 use thalweg::{Batch, Offset, ReadFrom, Retention};
 
-use crate::world::World;
+use crate::tier::world::World;
 
 #[test]
 fn batches_without_a_timestamp_are_kept_and_found_by_time() {

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, Waker};
 use thalweg::{AppendError, ControlError, OwnedShard};
 use thalweg_io::Nanos;
 
-use crate::swarm::Kind;
-use crate::world::World;
+use crate::sim::swarm::Kind;
+use crate::sim::world::World;
 
 /// Longest that a call takes while its shard is turned and the disk has power, s of virtual time.
 const DEADLINE_S: u64 = 600;

@@ -2,7 +2,7 @@
 
 use thalweg_tests::{Found, Truth};
 
-use crate::copy::Look;
+use crate::sim::copy::Look;
 
 /// A whole partition. Compaction leaves gaps, and retention may trim while it is read.
 pub(crate) fn after_restart(truth: &Truth, look: &Look) {

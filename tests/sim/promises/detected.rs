@@ -5,9 +5,9 @@ use thalweg::{Offset, OwnedShard, ReadFrom, Record};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::simulated;
 
-use crate::copy::{Contents, Look, Trouble, contents, copy, look};
-use crate::damage::harm;
-use crate::world::World;
+use crate::sim::copy::{Contents, Look, Trouble, contents, copy, look};
+use crate::sim::damage::harm;
+use crate::sim::world::World;
 
 /// Damaged copies of a disk at rest.
 const COPIES: u32 = 2;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use thalweg_io::sim::SimOptions;
 
-use crate::copy::{Contents, copy, look};
-use crate::promises::{self, keep};
-use crate::world::World;
+use crate::sim::copy::{Contents, copy, look};
+use crate::sim::promises::{self, keep};
+use crate::sim::world::World;
 
 /// Cuts the power of a copy of the disk in the worst way, and looks for all that is known, and all that
 /// the log itself calls flushed.

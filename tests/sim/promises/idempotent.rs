@@ -4,9 +4,9 @@
 use thalweg_io::BLOCK;
 use thalweg_tests::simulated;
 
-use crate::copy::{Contents, copy, look};
-use crate::swarm::Kind;
-use crate::world::World;
+use crate::sim::copy::{Contents, copy, look};
+use crate::sim::swarm::Kind;
+use crate::sim::world::World;
 
 /// Operations that opening a shard takes beside those for each file, and for each piece of the WAL.
 const OPS_FIXED: u64 = 120;

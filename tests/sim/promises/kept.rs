@@ -3,9 +3,9 @@
 
 use thalweg_tests::Truth;
 
-use crate::copy::{Contents, Look};
-use crate::oracle::Oracle;
-use crate::promises::keep;
+use crate::sim::copy::{Contents, Look};
+use crate::sim::oracle::Oracle;
+use crate::sim::promises::keep;
 
 /// Every partition that was made, and not deleted, is there.
 pub(crate) fn every_partition(oracle: &Oracle, contents: &Contents) {

@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 
 use thalweg::{AppendOptions, ReadFrom, Reader, ShardStats};
 
-use crate::swarm::Kind;
-use crate::world::{End, World};
+use crate::sim::swarm::Kind;
+use crate::sim::world::{End, World};
 
 /// How long the background gets to come to rest, ms of virtual time.
 const REST_MS: u64 = 60_000;

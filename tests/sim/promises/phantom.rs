@@ -3,9 +3,9 @@
 
 use thalweg_tests::{Found, Truth};
 
-use crate::copy::{Contents, Look};
-use crate::oracle::Oracle;
-use crate::promises::keep;
+use crate::sim::copy::{Contents, Look};
+use crate::sim::oracle::Oracle;
+use crate::sim::promises::keep;
 
 /// Every partition there is was made by somebody, and not deleted for good.
 pub(crate) fn only_known_partitions(oracle: &Oracle, contents: &Contents) {

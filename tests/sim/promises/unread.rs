@@ -4,7 +4,7 @@
 use thalweg::BatchView;
 use thalweg_tests::{Found, Truth};
 
-use crate::promises::keep;
+use crate::sim::promises::keep;
 
 /// From now on what was read is as good as acknowledged.
 pub(crate) fn see(truth: &mut Truth, found: &Found, placed: &[(usize, u64)]) {

@@ -14,9 +14,9 @@ use thalweg::{Config, Log, OwnedShard, PartitionConfig, ReadFrom, Reader, Replic
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimRandom};
 use thalweg_tests::simulated;
 
-use crate::counted::Counted;
-use crate::events::Events;
-use crate::swarm::{Kind, Swarm};
+use crate::sim::counted::Counted;
+use crate::sim::events::Events;
+use crate::sim::swarm::{Kind, Swarm};
 use model::{Maintenance, Model};
 
 /// Turns after which a request counts as never answered.

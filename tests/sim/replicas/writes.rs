@@ -2,9 +2,9 @@
 
 use thalweg::{LeaderEpoch, Offset, ReplicaError, ReplicaWrite};
 
-use crate::replicas::World;
-use crate::replicas::model::{Model, Written};
-use crate::swarm::Kind;
+use crate::sim::replicas::World;
+use crate::sim::replicas::model::{Model, Written};
+use crate::sim::swarm::Kind;
 
 /// What one write may hold, bytes of records.
 const WRITE_BYTES: usize = 6000;

@@ -9,8 +9,8 @@ use etcd_client::Client;
 use thalweg_remote::leases::{Change, Condition, Etcd, Metadata, Put, Watch, WatchEvent};
 
 use super::Servers;
-use super::proxy::{self, Lasts};
-use crate::contract::{increment, told};
+use crate::leases::contract::{increment, told};
+use crate::proxy::{self, Lasts};
 
 #[tokio::test]
 async fn an_answer_that_was_lost_is_no_lost_race() {

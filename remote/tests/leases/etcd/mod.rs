@@ -2,7 +2,6 @@
 
 mod interruptions;
 mod paused;
-mod proxy;
 mod secured;
 mod servers;
 
@@ -11,8 +10,8 @@ use std::sync::Arc;
 use thalweg_remote::leases::Etcd;
 
 pub(crate) use self::servers::Servers;
-use crate::Shared;
-use crate::races::races;
+use crate::leases::Shared;
+use crate::leases::races::races;
 
 /// How often two owners race, if `THALWEG_RACES` does not say otherwise: ten thousand times take a minute,
 /// most of it in a client that is not optimised.

@@ -51,7 +51,7 @@ struct Other {
 impl Other {
     fn start(endpoint: &str) -> Other {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        let name = "etcd::paused::who_was_stopped_past_its_lease_is_refused_by_the_store";
+        let name = "leases::etcd::paused::who_was_stopped_past_its_lease_is_refused_by_the_store";
         command.args(["--exact", name, "--nocapture"]).env(ROLE, endpoint).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let said = BufReader::new(process.stdout.take().unwrap()).lines();

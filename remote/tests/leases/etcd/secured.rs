@@ -9,7 +9,7 @@ use thalweg_remote::leases::{Etcd, EtcdOptions, Metadata, MetadataError, Put, VA
 use thalweg_remote::store::Failure;
 
 use super::Servers;
-use crate::contract::told;
+use crate::leases::contract::told;
 
 #[track_caller]
 fn refusal<T>(result: Result<T, MetadataError>) -> String {

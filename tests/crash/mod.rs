@@ -24,12 +24,10 @@
 //!
 //! Every prefix of what a minute's work writes to ext4 and to XFS is
 //! `THALWEG_BLOCK_SECONDS=60 THALWEG_BLOCK_PREFIXES=0 cargo test -p thalweg-tests
-//! --test crash -- --nocapture --test-threads 1 image`.
+//! --test suites -- --nocapture --test-threads 1 image`.
 //!
 //! When the engine asks for what is a matter of timing, so no seed brings a state back: what is wrong is
 //! kept below `target/tmp`, as files and the journal that led to them, or as an image to mount.
-
-#![forbid(unsafe_code)]
 
 mod blocks;
 mod device;

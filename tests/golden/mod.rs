@@ -4,8 +4,6 @@
 //! `THALWEG_BLESS=1` writes the golden files anew, and fails, so that it can't pass unseen. Version 1
 //! is never blessed again once it is released: a change of the format is a version beside it.
 
-#![forbid(unsafe_code)]
-
 mod replicas;
 mod show;
 

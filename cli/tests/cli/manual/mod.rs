@@ -2,11 +2,7 @@
 //!
 //! Each page runs in its own empty directory. `docs/contributing.md` describes the notation.
 
-#![forbid(unsafe_code)]
-
-#[path = "manual/library.rs"]
 mod library;
-#[path = "manual/shell.rs"]
 mod shell;
 
 use std::collections::BTreeSet;

@@ -5,8 +5,6 @@
 //! processes. `THALWEG_SEED` draws the moments of the kills (default 1); what the kernel does meanwhile
 //! differs from run to run.
 
-#![forbid(unsafe_code)]
-
 mod cycle;
 mod ledger;
 mod limits;
@@ -31,7 +29,7 @@ fn killed(backend: &str, method: &str) {
         if let Err(why) = log.cycle() {
             panic!(
                 "cycle {cycle}: {why}\nTHALWEG_SEED={seed} THALWEG_KILLS={cycles} \
-                 cargo test -p thalweg-tests --test kills -- {backend}"
+                 cargo test -p thalweg-tests kills::{backend}"
             );
         }
     }

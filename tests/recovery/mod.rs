@@ -1,8 +1,6 @@
 //! Recovery: whatever a power cut, a kill or a rotten sector leaves, what was acknowledged is there
 //! at its offset, or opening refuses and says where the damage is.
 
-#![forbid(unsafe_code)]
-
 mod copies;
 mod crash;
 mod damage;

@@ -1,7 +1,5 @@
 //! What the disk may do to a log, and what the log makes of it.
 
-#![forbid(unsafe_code)]
-
 mod background;
 mod compacting;
 mod damage;

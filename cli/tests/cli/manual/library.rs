@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::path::Path;
 
-use crate::{blocks, page};
+use super::{blocks, page};
 
 fn readme(dir: &Path) -> Result<(), Box<dyn Error>> {
     use thalweg::{Config, Engine, PartitionConfig, ReadFrom};

@@ -5,8 +5,6 @@
 //! `THALWEG_FUZZ_SECONDS` is the time for each target (default 5). A run goes on where
 //! `THALWEG_FUZZ_SEED` says (default 0), and names the seed at which it fails.
 
-#![forbid(unsafe_code)]
-
 mod mutate;
 mod targets;
 
@@ -34,7 +32,7 @@ pub(crate) fn fuzz(name: &str, target: fn(&mut Dice)) {
         .arg("-c")
         .arg(limited)
         .arg(std::env::current_exe().unwrap())
-        .args([&format!("targets::{name}"), "--exact", "--nocapture", "--test-threads", "1"])
+        .args([&format!("fuzz::targets::{name}"), "--exact", "--nocapture", "--test-threads", "1"])
         .env("THALWEG_FUZZ_CHILD", "1")
         .output()
         .unwrap();

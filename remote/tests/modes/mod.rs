@@ -1,11 +1,6 @@
 //! The storage modes: one conformance suite for each of their traits, and `ObjectLog`.
 
-#![forbid(unsafe_code)]
-
 mod conformance;
-#[allow(dead_code, reason = "these tests need only some of its faults")]
-#[path = "../tier/faulty.rs"]
-mod faulty;
 mod object_log;
 mod subscriptions;
 

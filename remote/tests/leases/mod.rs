@@ -1,7 +1,5 @@
 //! What a store of metadata promises, stated once and tried on each; then what only one of them can suffer.
 
-#![forbid(unsafe_code)]
-
 mod contract;
 mod embedded;
 #[cfg(feature = "etcd")]
@@ -45,15 +43,15 @@ macro_rules! contract {
         #[tokio::test]
         async fn $case() {
             if let Some(store) = $start.await {
-                crate::$module::$case(&store.metadata()).await;
+                crate::leases::$module::$case(&store.metadata()).await;
             }
         }
     )*};
 }
 
-contract!(in_the_log: crate::embedded::Store::start());
+contract!(in_the_log: crate::leases::embedded::Store::start());
 #[cfg(feature = "etcd")]
-contract!(in_etcd: crate::etcd::Store::start());
+contract!(in_etcd: crate::leases::etcd::Store::start());
 
 /// A store as the cases get it.
 type Shared = Arc<dyn Metadata>;

@@ -1,7 +1,5 @@
 //! The tables of settings in `docs/settings.md` are those of the code: the engine's, and the broker's.
 
-#![forbid(unsafe_code)]
-
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -1,7 +1,5 @@
 //! What holds at scale: very many partitions on one shard, and readers far slower than a producer.
 
-#![forbid(unsafe_code)]
-
 mod many;
 mod process;
 mod slow;

@@ -1,7 +1,5 @@
 //! What a log is, stated once and tried on every host.
 
-#![forbid(unsafe_code)]
-
 mod appending;
 mod blocking;
 mod catalog;
@@ -150,7 +148,7 @@ macro_rules! contract {
         $(
             #[test]
             fn $case() {
-                super::$host(crate::$topic::$case);
+                super::$host(crate::contract::$topic::$case);
             }
         )+
     };

@@ -1,22 +1,20 @@
 //! One promise, many stores: what a log may build on, whoever keeps the objects.
 
-#![forbid(unsafe_code)]
-
 #[cfg(feature = "remote")]
 mod access;
 #[cfg(feature = "remote")]
-mod distant;
+pub(crate) mod distant;
 #[cfg(feature = "remote")]
-mod elsewhere;
+pub(crate) mod elsewhere;
 mod files;
 #[cfg(feature = "remote")]
-mod google;
+pub(crate) mod google;
 #[cfg(feature = "remote")]
 mod listing;
 #[cfg(feature = "remote")]
 mod remote;
 #[cfg(feature = "remote")]
-mod server;
+pub(crate) mod server;
 mod suite;
 mod waiting;
 

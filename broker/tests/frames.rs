@@ -12,7 +12,7 @@ pub(crate) struct Golden {
 }
 
 pub(crate) fn frames() -> Vec<Golden> {
-    include_str!("frames.txt").lines().map(parse).collect()
+    include_str!("golden/frames.txt").lines().map(parse).collect()
 }
 
 pub(crate) fn parse(line: &str) -> Golden {

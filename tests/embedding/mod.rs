@@ -1,7 +1,5 @@
 //! What programs that embed the log rely on: readers in other processes, deadlines, cores and presets.
 
-#![forbid(unsafe_code)]
-
 mod processes;
 mod shared;
 

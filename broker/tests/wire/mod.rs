@@ -1,16 +1,10 @@
 //! What clients send and get, byte for byte: of the codec alone, and of a running broker.
 
-#![forbid(unsafe_code)]
-
 mod answered;
-#[path = "../hostile/wire.rs"]
-mod client;
 mod configs;
 mod differences;
 mod epochs;
 mod fetch;
-#[path = "../golden/frames.rs"]
-mod frames;
 mod golden;
 mod mutated;
 mod offsets_topic;

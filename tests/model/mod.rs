@@ -2,8 +2,6 @@
 //!
 //! `THALWEG_SEEDS=from..to` runs other seeds; a failing seed prints its number and its last steps.
 
-#![forbid(unsafe_code)]
-
 mod rough;
 mod run;
 

@@ -1,0 +1,23 @@
+//! The history of a log in an object store, with the real engine on a real disk.
+
+mod away;
+#[cfg(feature = "remote")]
+mod distant;
+mod faults;
+mod keeping;
+mod kills;
+mod mistakes;
+mod outage;
+mod owning;
+mod races;
+mod reading;
+#[cfg(feature = "remote")]
+mod remote;
+mod sending;
+mod shared;
+mod single;
+mod sizes;
+mod truth;
+mod unreadable;
+mod untimed;
+mod world;

@@ -1,0 +1,16 @@
+//! The engine's test suites. They share one binary, so that the engine's generic code is compiled once.
+
+#![forbid(unsafe_code)]
+
+mod contract;
+mod crash;
+mod embedding;
+mod failures;
+mod fuzz;
+mod golden;
+mod kills;
+mod model;
+mod recovery;
+mod scale;
+mod sim;
+mod system;
