@@ -9,7 +9,7 @@ import tempfile
 import threading
 import time
 
-PATIENCE = 120  # seconds for all of it: a busy machine starts a browser slowly
+PATIENCE = 900  # seconds for all of it: a busy machine starts a browser slowly
 
 class Browser:
     """One empty page, in a profile of its own. To be used with `with`."""

@@ -1,12 +1,13 @@
 """An object store that can be away: MinIO, an S3 of one process, which `tests/stores/install` installs."""
 
 import http.client
+import os
 import signal
-import socket
-import subprocess
 import time
+from contextlib import contextmanager
 
-START_SECONDS = 60
+from nodes import TIMEOUT_SECONDS, free_address, spawn
+
 #: MinIO's own, until it is told others.
 KEYS = {"AWS_ACCESS_KEY_ID": "minioadmin", "AWS_SECRET_ACCESS_KEY": "minioadmin"}
 
@@ -16,19 +17,30 @@ def program(home):
     return home / "minio/bin/minio"
 
 
+@contextmanager
+def minio(home, folder, what):
+    """Yields a bucket. Without MinIO it reports `what` as not run, and yields None."""
+    if not program(home).is_file():
+        print(f"!! NOT RUN: {what} (tests/stores/install {home} installs MinIO)", flush=True)
+        yield None
+        return
+    os.environ.update(KEYS)
+    with Bucket(home, folder) as bucket:
+        yield bucket
+
+
 class Bucket:
     """An empty one, with what it keeps in a folder beside its log."""
 
     def __init__(self, home, folder):
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port = probe.getsockname()[1]
+        self.port = int(free_address().rpartition(":")[2])
         # A bucket is a folder there.
         (folder / "store/bucket").mkdir(parents=True)
         command = [program(home), "server", "--quiet", folder / "store"]
-        command += ["--address", f"127.0.0.1:{self.port}", "--console-address", "127.0.0.1:0"]
+        command += ["--address", f"127.0.0.1:{self.port}", "--certs-dir", folder / "certs"]
+        environment = {**os.environ, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
         with open(folder / "store.log", "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+            self.process = spawn(command, stdout=log, stderr=log, env=environment)
 
     def __enter__(self):
         try:
@@ -42,15 +54,15 @@ class Bucket:
         return f"s3://bucket/{prefix}?endpoint=http://127.0.0.1:{self.port}"
 
     def start(self):
-        end = time.monotonic() + START_SECONDS
+        end = time.monotonic() + TIMEOUT_SECONDS
         while not self.is_ready():
             assert self.process.poll() is None and time.monotonic() < end, "the object store did not start"
             time.sleep(0.05)
 
     def is_ready(self):
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=START_SECONDS)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_SECONDS)
         try:
-            connection.request("GET", "/minio/health/ready")
+            connection.request("GET", "/minio/health/cluster")
             return connection.getresponse().status == http.HTTPStatus.OK
         except ConnectionRefusedError:
             return False

@@ -1,28 +1,29 @@
 """Three broker processes with mutual TLS, an idempotent producer and a consumer group, through faults.
 
-    target/clients/venv/bin/python3 tests/clients/cluster.py --thalweg BINARY [--rounds N]
+    target/clients/venv/bin/python3 tests/clients/cluster.py --thalweg BINARY [--full] [--rounds N]
 
 Each step ends with every acknowledged record read by the group, all replicas in sync, and the same metadata
 on all nodes.
 """
 
-import argparse
 import random
 import shutil
 import signal
 import struct
-import sys
-import tempfile
-from pathlib import Path
+from functools import partial
 
 import wire
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from disk import Disk
 from network import Network
-from nodes import TIMEOUT_SECONDS, Cluster, until
+from nodes import TIMEOUT_SECONDS, until
+from operated import CLIENT, Operated
+from runner import Suite, options, report, run_suites, workspace
 
-TOPIC, PARTITIONS, MANY_TOPICS = "orders", 3, 1000
+TOPIC, PARTITIONS = "orders", 3
+#: By default, enough for Raft to take a snapshot (256 entries) and to drop the log that a node lacks.
+MANY_TOPICS, MANY_TOPICS_FULL = 350, 1000
 
 
 def describes(address, topic):
@@ -35,13 +36,9 @@ def describes(address, topic):
 
 class Load:
     def __init__(self, cluster):
-        self.common = {"bootstrap.servers": ",".join(it[0] for it in cluster.addresses.values()),
-                       "socket.timeout.ms": 5000, "reconnect.backoff.max.ms": 500, "log_level": 0,
-                       "topic.metadata.refresh.interval.ms": 1000}
-        self.producer = Producer({**self.common, "enable.idempotence": True, "request.timeout.ms": 4000,
-                                  "linger.ms": 0})
-        self.consumer = Consumer({**self.common, "group.id": "readers", "auto.offset.reset": "earliest",
-                                  "session.timeout.ms": 6000, "auto.commit.interval.ms": 500})
+        self.common = {**CLIENT, "bootstrap.servers": ",".join(map(cluster.address, cluster.addresses))}
+        self.producer = Producer({**self.common, "enable.idempotence": True})
+        self.consumer = Consumer({**self.common, "group.id": "readers", "auto.offset.reset": "earliest"})
         self.consumer.subscribe([TOPIC])
         self.sent, self.acked, self.seen, self.errors = 0, {}, {}, []
 
@@ -49,7 +46,9 @@ class Load:
         if error:
             self.errors.append(error)
         else:
-            self.acked[message.partition(), message.offset()] = message.value()
+            # A batch whose response was lost, and which a later one has acknowledged, has no offset.
+            offset = int(message.value()) // PARTITIONS if message.offset() is None else message.offset()
+            self.acked[message.partition(), offset] = message.value()
 
     def send(self, count=300):
         for number in range(self.sent, self.sent + count):
@@ -73,7 +72,7 @@ class Load:
 
     def check(self):
         self.send()
-        until("every record to be acknowledged and consumed", self.is_complete)
+        until("every record to be acknowledged and consumed", self.is_complete, pause_max=0.05)
 
     def check_order(self):
         """A new consumer finds each record once, in order, where it was acknowledged."""
@@ -83,110 +82,142 @@ class Load:
         def read():
             found.update({(it.partition(), it.offset()): it.value() for it in reader.consume(1000, 0.05)})
             return found == self.acked
-        until("a new consumer to read everything", read)
+        until("a new consumer to read everything", read, pause_max=0)
         reader.close()
         assert all(int(value) == offset * PARTITIONS + index for (index, offset), value in found.items())
 
 
-class Faults:
-    def __init__(self, cluster, network, disk):
-        self.cluster, self.network, self.disk, self.load = cluster, network, disk, Load(cluster)
+class Faults(Operated):
+    def __init__(self, many_topics, *arguments):
+        super().__init__(*arguments)
+        self.many_topics, self.disk = many_topics, Disk(self.folder)
+        self.disks = self.disk.path
 
-    def leader(self):
-        return self.cluster.leader(TOPIC)
+    def __exit__(self, *_):
+        with self.disk:
+            super().__exit__()
+
+    def set_up(self):
+        self.use_tls()
+        self.form()
+        self.ask("topic", "create", TOPIC, "--partitions", str(PARTITIONS))
+        self.load = Load(self)
+        self.load.check()
+
+    def set_up_with_proxies(self):
+        self.network = Network(self)
+        self.set_up()
 
     def controller(self):
-        return self.cluster.healthy()["controller"]
+        return self.healthy()["controller"]
 
     def restart(self, node, how=signal.SIGKILL, wipe=False):
         self.load.stream()
-        self.cluster.stop(node, how)
+        self.stop(node, how)
         self.load.check()
         if wipe:
-            shutil.rmtree(self.cluster.data(node))
-        self.cluster.start(node)
+            shutil.rmtree(self.data(node))
+        self.start(node)
+
+    def wipe_leader(self):
+        self.restart(self.leader(TOPIC), wipe=True)
+        self.healthy()
+        self.check_goes_on()
 
     def pause(self, node):
         self.load.stream()
-        self.cluster.running[node].send_signal(signal.SIGSTOP)
+        self.running[node].send_signal(signal.SIGSTOP)
         self.load.check()
-        self.cluster.running[node].send_signal(signal.SIGCONT)
+        self.running[node].send_signal(signal.SIGCONT)
 
     def isolate(self, node, sends=False, receives=False):
         """Clients still reach the node."""
-        others = [other for other in self.cluster.running if other != node]
+        others = [other for other in self.running if other != node]
         self.load.stream()
-        self.network.blocked = ({(node, other) for other in others if not sends}
-                                | {(other, node) for other in others if not receives})
+        self.network.cut = node, sends, receives
 
         def is_fenced():
-            status = self.cluster.status(others[0])
+            status = self.status(others[0])
             return status and any(it["id"] == node and it["state"] != "up" for it in status["nodes"])
         until("the node to be fenced", is_fenced)
         self.load.check()
-        address = self.cluster.addresses[node][0]
+        address = self.addresses[node][0]
         until("the node to refuse to name leaders", lambda: not describes(address, TOPIC))
-        self.network.blocked = set()
+        self.network.cut = None
 
     def cut_power(self):
-        nodes = list(self.cluster.running)
+        nodes = list(self.running)
         self.load.stream()
         if self.disk.is_mounted:
             self.disk.cut_power()
+        else:
+            report("!! NOT RUN: power cuts of a cluster (they need root, mkfs.ext4 and a loop device)")
         for node in nodes:
-            self.cluster.running[node].kill()
+            self.running[node].kill()
         for node in nodes:
-            self.cluster.stop(node)
+            self.stop(node)
         if self.disk.is_mounted:
             self.disk.restore_power()
         for node in nodes:
-            self.cluster.start(node)
+            self.start(node)
 
     def replace_node(self):
         self.load.stream()
-        self.cluster.add(4)
+        self.add(4)
         self.load.stream()
-        self.cluster.ask("cluster", "remove-node", "1")
-        assert self.cluster.running[1].wait(TIMEOUT_SECONDS) != 0, "a removed node exits with an error"
-        del self.cluster.running[1]
+        self.ask("cluster", "remove-node", "1")
+        assert self.running[1].wait(TIMEOUT_SECONDS) != 0, "a removed node exits with an error"
+        del self.running[1]
 
     def create_topics_and_restart_all(self):
-        first, *others = self.cluster.running
-        self.cluster.stop(first, signal.SIGTERM)
-        admin = AdminClient({**self.load.common, "bootstrap.servers": self.cluster.bootstrap(),
-                             "socket.timeout.ms": 60_000})
-        names = {f"topic-{number}" for number in range(MANY_TOPICS)}
+        first, *others = self.running
+        self.stop(first, signal.SIGTERM)
+        admin = AdminClient({**self.load.common, "bootstrap.servers": self.bootstrap()})
+        names = {f"topic-{number}" for number in range(self.many_topics)}
         for name in names:
             admin.create_topics([NewTopic(name, 1, 3)])[name].result(TIMEOUT_SECONDS)
-        self.cluster.start(first)
+        self.start(first)
         for node in others:
-            self.cluster.healthy()
+            self.healthy()
             self.restart(node, signal.SIGTERM)
-        self.cluster.healthy()
-        for node in self.cluster.running:
-            listed = self.cluster.run("topic", "list", "--broker", self.cluster.addresses[node][0])
+        self.healthy()
+        for node in self.running:
+            listed = self.run("topic", "list", "--broker", self.addresses[node][0])
             assert names <= {it["topic"] for it in listed}, f"node {node} lacks topics"
 
 
-FAULTS = {
-    "kill -9 of the leader": lambda it: it.restart(it.leader()),
-    "kill -9 of the controller": lambda it: it.restart(it.controller()),
-    "SIGSTOP of the leader": lambda it: it.pause(it.leader()),
-    "the leader is cut off": lambda it: it.isolate(it.leader()),
-    "a wiped disk": lambda it: it.restart(it.leader(), wipe=True),
-    "the leader can only send": lambda it: it.isolate(it.leader(), sends=True),
-    "a power cut of all nodes": Faults.cut_power,
-    "the controller can only receive": lambda it: it.isolate(it.controller(), receives=True),
-    "a controlled shutdown": lambda it: it.restart(it.leader(), signal.SIGTERM),
-}
-FINAL_STEPS = {
-    "a node is added and the first removed": Faults.replace_node,
-    "1,000 topics while a node is down, then a rolling restart": Faults.create_topics_and_restart_all,
-}
+def step(name, fault):
+    def test(cluster):
+        fault(cluster)
+        cluster.load.check()
+        cluster.healthy()
+    test.__name__ = name
+    return test
 
 
-def check_logs(cluster):
-    """Each node's own replicas have the same bytes."""
+#: The faults are spread over three clusters, because they mostly wait: a minute for a node that is silent.
+PAUSES = [step("SIGSTOP of the leader", lambda it: it.pause(it.leader(TOPIC)))]
+NETWORK_FAULTS = [
+    step("the leader is cut off", lambda it: it.isolate(it.leader(TOPIC))),
+    step("the leader can only send", lambda it: it.isolate(it.leader(TOPIC), sends=True)),
+    step("the controller can only receive", lambda it: it.isolate(it.controller(), receives=True)),
+]
+RESTARTS = [
+    step("kill -9 of the leader", lambda it: it.restart(it.leader(TOPIC))),
+    step("kill -9 of the controller", lambda it: it.restart(it.controller())),
+    step("a wiped disk", Faults.wipe_leader),
+    step("a power cut of all nodes", Faults.cut_power),
+    step("a controlled shutdown", lambda it: it.restart(it.leader(TOPIC), signal.SIGTERM)),
+]
+FINAL_STEPS = [
+    step("a node is added and the first removed", Faults.replace_node),
+    step("many topics while a node is down, then a rolling restart", Faults.create_topics_and_restart_all),
+]
+
+
+def every_replica_has_each_record_once_and_in_order(cluster):
+    cluster.load.check_order()
+    cluster.load.consumer.close()
     logs = []
     for node in list(cluster.running):
         cluster.stop(node)
@@ -197,38 +228,21 @@ def check_logs(cluster):
     assert len(logs[0]) == PARTITIONS and all(logs[0]) and all(log == logs[0] for log in logs)
 
 
-def run(cluster, disk, rounds):
-    network = Network(cluster)
-    cluster.form()
-    cluster.ask("topic", "create", TOPIC, "--partitions", str(PARTITIONS))
-    faults = Faults(cluster, network, disk)
-    faults.load.check()
-    steps = [list(FAULTS.items())[number % len(FAULTS)] for number in range(rounds)] + [*FINAL_STEPS.items()]
-    for name, step in steps:
-        step(faults)
-        faults.load.check()
-        cluster.healthy()
-        print(f"test {name} ... ok", flush=True)
-    faults.load.check_order()
-    faults.load.consumer.close()
-    check_logs(cluster)
-    print(f"{faults.load.sent} records were acknowledged, and read once and in order")
-    print(f"test result: ok. {len(steps)} passed; 0 failed; 0 ignored")
-
-
 def main():
-    arguments = argparse.ArgumentParser(description=__doc__)
-    arguments.add_argument("--thalweg", required=True, help="the binary")
-    arguments.add_argument("--rounds", type=int, default=len(FAULTS), help="faults in all")
+    arguments = options(__doc__)
+    arguments.add_argument("--rounds", type=int, help="faults in turn on one more cluster: 500 with --full")
     asked = arguments.parse_args()
-    folder = Path(tempfile.mkdtemp(prefix="thalweg-cluster-"))
-    print(f"the nodes' logs are in {folder}", file=sys.stderr)
-    with Disk(folder) as disk, Cluster(asked.thalweg, folder) as cluster:
-        if not disk.is_mounted:
-            print("!! NOT RUN: power cuts of a cluster (they need root, mkfs.ext4 and a loop device)")
-        cluster.disks = disk.path
-        run(cluster, disk, asked.rounds)
-    shutil.rmtree(folder)
+    every, last = [*RESTARTS, *PAUSES, *NETWORK_FAULTS], every_replica_has_each_record_once_and_in_order
+    rounds = asked.rounds or (500 if asked.full else len(every))
+    suites = [
+        Suite([*RESTARTS, last], Faults.set_up, "restarts"),
+        Suite([*PAUSES, *FINAL_STEPS, last], Faults.set_up, "pauses"),
+        Suite([*NETWORK_FAULTS, last], Faults.set_up_with_proxies, "network"),
+        Suite([*(every[number % len(every)] for number in range(rounds)), *FINAL_STEPS, last],
+              Faults.set_up_with_proxies, "all faults in turn", full=not asked.rounds),
+    ]
+    with workspace() as folder:
+        run_suites(asked, folder, suites, partial(Faults, MANY_TOPICS_FULL if asked.full else MANY_TOPICS))
 
 
 if __name__ == "__main__":

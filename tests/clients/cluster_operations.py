@@ -6,145 +6,32 @@ The tests of a suite share a cluster, which is healthy when each starts. Several
 This file has the tests of administration; cluster_recovery.py and cluster_peers.py have the others.
 """
 
-import argparse
 import contextlib
 import os
 import random
-import shutil
 import signal
 import socket
 import struct
 import subprocess
-import sys
-import tempfile
 import time
-import traceback
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import cluster_peers
 import cluster_recovery
 import confluent_kafka
 import kafka
 import wire
-from confluent_kafka import Consumer, KafkaError, Producer
+from confluent_kafka import Consumer, KafkaError
 from confluent_kafka.admin import AdminClient
-from nodes import TIMEOUT_SECONDS, Cluster, free_address, until
+from nodes import RESERVED, STEADY, TIMEOUT_SECONDS, free_address, until
+from operated import CLIENT, Operated, check_records, send, value
+from runner import Suite, options, run_suites, workspace
 
-CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 500, "topic.metadata.refresh.interval.ms": 1000}
 METADATA, CREATE_TOPICS, DELETE_TOPICS, ALTER_CONFIGS, CREATE_PARTITIONS = 3, 19, 20, 33, 37
-
-
-def value(number):
-    return b"record %06d " % number + b"x" * 1000
-
-
-def send(bootstrap, topic, numbers, settings=()):
-    """Produces to partition 0. Returns the set of error codes."""
-    producer = Producer({**CLIENT, "bootstrap.servers": bootstrap, "enable.idempotence": True,
-                         "batch.size": 32768, **dict(settings)})
-    results = []
-    for number in numbers:
-        producer.produce(topic, value(number), partition=0, callback=lambda error, _: results.append(error))
-    assert producer.flush(TIMEOUT_SECONDS) == 0, f"timed out: producing to {topic}"
-    return {error.code() for error in results if error}
-
-
-def check_records(bootstrap, topic, numbers):
-    """Partition 0 has exactly these records, each with its number as its offset."""
-    settings = {**CLIENT, "bootstrap.servers": bootstrap, "group.id": "none", "enable.auto.commit": False,
-                "enable.partition.eof": True, "check.crcs": True, "fetch.wait.max.ms": 50}
-    found = []
-    with Consumer(settings) as consumer:
-        consumer.assign([confluent_kafka.TopicPartition(topic, 0, confluent_kafka.OFFSET_BEGINNING)])
-
-        def is_at_end():
-            messages = consumer.consume(10000, 0.05)
-            found.extend((it.offset(), it.value()) for it in messages if not it.error())
-            return any(it.error() and it.error().code() == KafkaError._PARTITION_EOF for it in messages)
-        until(f"the end of {topic}", is_at_end)
-    offsets = [offset for offset, _ in found]
-    assert found == [(it, value(it)) for it in numbers], f"{topic}: {offsets[:1]} to {offsets[-1:]}"
-
-
-class Operated(Cluster):
-    """A cluster with clients. Its methods are about partition 0 of a topic."""
-
-    def attempt(self, *words):
-        """Runs a command that may fail."""
-        return subprocess.run([self.thalweg, *words], capture_output=True, text=True, timeout=300)
-
-    def admin(self):
-        return contextlib.closing(kafka.KafkaAdminClient(bootstrap_servers=self.bootstrap()))
-
-    def produce(self, topic, numbers):
-        assert not (errors := send(self.bootstrap(), topic, numbers)), errors
-
-    def check(self, topic, numbers):
-        check_records(self.bootstrap(), topic, numbers)
-
-    def eventually(self, *words, node=None):
-        """Repeats a query that fails while a leader or a coordinator is missing."""
-        def look():
-            with contextlib.suppress(AssertionError):
-                return [self.ask(*words, node=node)]
-        return until(" ".join(words), look)[0]
-
-    def partition(self, topic):
-        return self.eventually("topic", "describe", topic)["partitions"][0]
-
-    def reassign(self, topic, replicas):
-        partition = kafka.TopicPartition(topic, 0)
-        with self.admin() as admin:
-            assert admin.alter_partition_reassignments({partition: replicas}) == {partition: None}
-
-    def place(self, topic, replicas):
-        """Moves the partition to these nodes, and makes the first its leader."""
-        self.reassign(topic, replicas)
-
-        def is_moved():
-            found = self.partition(topic)
-            return found["replicas"] == replicas and sorted(found["in_sync"]) == sorted(replicas)
-        until(f"{topic} to be on {replicas}", is_moved)
-        self.elect(topic, replicas[0])
-
-    def elect(self, topic, preferred):
-        with self.admin() as admin:
-            admin.elect_leaders(0, {topic: [0]})
-        until(f"node {preferred} to lead {topic}", lambda: self.partition(topic)["leader"] == preferred)
-
-    def create(self, topic, *settings, on=None):
-        self.ask("topic", "create", topic, *(f"--set={it}" for it in settings))
-        if on:
-            self.place(topic, on)
-
-    def await_fencing(self):
-        """Waits until exactly the running nodes are up, and one of them is the controller."""
-        def is_settled():
-            status = self.status()
-            return status and status["controller"] in self.running and all(
-                (it["state"] == "up") == (it["id"] in self.running) for it in status["nodes"])
-        until(f"only nodes {sorted(self.running)} to be up", is_settled)
-
-        def has_applied(node):
-            with contextlib.suppress(ConnectionError, struct.error):
-                return set(wire.metadata(self.addresses[node][0], "any")[0]) == set(self.running)
-        # The status shows a silent node as down before the controller has fenced it.
-        until("every node to know of it", lambda: all(map(has_applied, self.running)))
-
-    @contextlib.contextmanager
-    def without(self, node):
-        """Kills a node, and waits until it is fenced. Afterwards the cluster is healthy again."""
-        self.stop(node)
-        self.await_fencing()
-        yield
-        self.start(node)
-        self.healthy()
 
 
 def with_authentication(cluster):
     """Leaders stay where they are put, and each node has a second listener that requires a login."""
-    cluster.common += ["cluster.prefer_leaders=false", "security.authorization=true",
+    cluster.common += [*STEADY, "security.authorization=true",
                        'security.super_users=["User:ANONYMOUS"]', "listeners.1.authentication=true"]
     cluster.logins = {node: free_address() for node in cluster.own}
     for node, address in cluster.logins.items():
@@ -225,6 +112,7 @@ def too_few_replicas_refuse_acks_all(cluster):
     cluster.create("strict", "min.insync.replicas=3", on=[1, 2, 3])
     cluster.produce("strict", range(10))
     with cluster.without(3):
+        # By default the client would hide the error until its delivery timeout.
         once = {"enable.idempotence": False, "retries": 0}
         assert send(cluster.bootstrap(), "strict", [99], once) == {KafkaError.NOT_ENOUGH_REPLICAS}
     cluster.produce("strict", range(10, 20))
@@ -284,7 +172,10 @@ def free_dev_port():
     with contextlib.suppress(OSError):
         for offset in (0, 100, 200, 552):
             for node in range(3):
-                socket.create_server(("127.0.0.1", port + offset + node)).close()
+                # Only one test can bind it. The option, set afterwards, then lets the node bind it too.
+                RESERVED.append(held := socket.socket())
+                held.bind(("127.0.0.1", port + offset + node))
+                held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return port
 
 
@@ -310,9 +201,8 @@ def cluster_dev_serves_and_ends_with_its_children(cluster):
     assert not has_survivors, "a node has outlived `cluster dev`"
 
 
-#: Whether the nodes use TLS, what sets the cluster up, and its tests. The slowest suites come first.
 SUITES = [
-    (False, with_authentication, [
+    Suite(set_up=with_authentication, tests=[
         users_and_acls_work_on_all_nodes_and_survive_the_controller,
         committed_offsets_survive_the_coordinator,
         a_node_that_is_not_the_controller_serves_admin_requests,
@@ -323,49 +213,11 @@ SUITES = [
     ]),
     *cluster_recovery.SUITES,
     *cluster_peers.SUITES,
-    (False, None, [cluster_dev_serves_and_ends_with_its_children]),
+    Suite([cluster_dev_serves_and_ends_with_its_children]),
 ]
 
 
-def run_suite(thalweg, tls, set_up, tests, make=Operated):
-    """Returns how many tests have failed. The test after a failure gets a new cluster."""
-    failed, left = 0, list(tests)
-    while left:
-        folder = tempfile.mkdtemp(prefix=f"{left[0].__name__[:30]}-", dir=Path.cwd())
-        with make(thalweg, folder, tls=tls) as cluster:
-            try:
-                if set_up:
-                    set_up(cluster)
-                while left:
-                    left[0](cluster)
-                    assert all(it.poll() is None for it in cluster.running.values()), "a node has exited"
-                    for log in cluster.folder.rglob("node-*.log"):
-                        assert "panicked" not in log.read_text(), f"a panic in {log}"
-                    print(f"test {left.pop(0).__name__} ... ok\n", end="", flush=True)
-            except Exception:
-                failed += 1
-                details = f"{traceback.format_exc()}the nodes' logs are in {folder}\n"
-                print(f"test {left.pop(0).__name__} ... FAILED\n{details}", end="", flush=True)
-    return failed
-
-
-def main():
-    arguments = argparse.ArgumentParser(description=__doc__)
-    arguments.add_argument("--thalweg", required=True, type=os.path.abspath, help="the binary")
-    arguments.add_argument("--only", default="", metavar="TEXT", help="run the tests with this in their name")
-    asked = arguments.parse_args()
-    suites = [(*how, [it for it in tests if asked.only in it.__name__]) for *how, tests in SUITES]
-    if not (count := sum(len(tests) for *_, tests in suites)):
-        arguments.error(f"no test has {asked.only!r} in its name")
-    folder = tempfile.mkdtemp(prefix="thalweg-operations-")
-    os.chdir(folder)
-    with ThreadPoolExecutor(4) as threads:
-        failed = sum(threads.map(lambda suite: run_suite(asked.thalweg, *suite), suites))
-    print(f"test result: {'FAILED' if failed else 'ok'}. {count - failed} passed; {failed} failed; 0 ignored")
-    if failed:
-        sys.exit(1)
-    shutil.rmtree(folder)
-
-
 if __name__ == "__main__":
-    main()
+    asked = options(__doc__).parse_args()
+    with workspace() as folder:
+        run_suites(asked, folder, SUITES, Operated, together=5)

@@ -11,6 +11,7 @@ import ssl
 import struct
 
 from nodes import TIMEOUT_SECONDS, Cluster
+from runner import Suite
 
 MAGIC = b"TLWPER\0\1"
 GARBAGE = random.Random(1).randbytes(4096)
@@ -80,7 +81,9 @@ def check_serves(cluster, topic):
     cluster.healthy()
 
 
-def check_bad_input(cluster, certificate):
+def bad_input_on_peer_listeners_leaves_the_cluster_healthy(cluster):
+    certificate = cluster.folder / "node-2" if (cluster.folder / "ca.pem").exists() else None
+
     def greeted(purpose):
         connection = connect(cluster, purpose, certificate)
         assert greet(connection, greeting(cluster, purpose)) == {"Ok": None}
@@ -98,14 +101,6 @@ def check_bad_input(cluster, certificate):
     for connection in idle:
         connection.close()
     cluster.healthy()
-
-
-def bad_input_on_plaintext_peer_listeners_leaves_the_cluster_healthy(cluster):
-    check_bad_input(cluster, None)
-
-
-def bad_input_on_tls_peer_listeners_leaves_the_cluster_healthy(cluster):
-    check_bad_input(cluster, cluster.folder / "node-2")
 
 
 def check_refused(connection, sent, reason):
@@ -143,11 +138,16 @@ def a_certificate_of_another_authority_or_node_is_refused(cluster):
     check_serves(cluster, "after-certificates")
 
 
+def with_tls(cluster):
+    cluster.use_tls()
+    cluster.form()
+
+
 SUITES = [
-    (True, Cluster.form, [
-        bad_input_on_tls_peer_listeners_leaves_the_cluster_healthy,
+    Suite(set_up=with_tls, variant="TLS", tests=[
+        bad_input_on_peer_listeners_leaves_the_cluster_healthy,
         a_peer_of_another_cluster_or_version_is_told_why_it_is_refused,
         a_certificate_of_another_authority_or_node_is_refused,
     ]),
-    (False, Cluster.form, [bad_input_on_plaintext_peer_listeners_leaves_the_cluster_healthy]),
+    Suite([bad_input_on_peer_listeners_leaves_the_cluster_healthy], Cluster.form, "plaintext"),
 ]

@@ -5,19 +5,22 @@ import shutil
 import signal
 import subprocess
 import time
+from functools import partial
 from pathlib import Path
 
-from nodes import TIMEOUT_SECONDS, until
+from nodes import STEADY, TIMEOUT_SECONDS, until
+from runner import Suite
 
-RELEASED = Path(__file__).resolve().parents[1] / "golden/released"
-#: The released data remembers its bucket by this name, so it is unpacked in the working directory.
+ARCHIVES = sorted((Path(__file__).resolve().parents[1] / "golden/released").glob("*.tar.xz"))
+assert ARCHIVES
+#: The released data remembers its bucket by this name, so it is unpacked in the nodes' working directory.
 RELEASED_STORE = "file:///proc/self/cwd/bucket"
 
 
 def released_state(cluster):
     """What the `check` script beside the archives prints, and each archive has in its file `expected`."""
     def consume(*words):
-        command = ["kcat", "-q", "-b", cluster.bootstrap(), *words]
+        command = ["kcat", "-q", "-m", str(TIMEOUT_SECONDS), "-b", cluster.bootstrap(), *words]
         return subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=TIMEOUT_SECONDS).stdout
 
     def records(topic):
@@ -38,41 +41,41 @@ def released_state(cluster):
             f"setting {count('123456789', 'topic', 'describe', 'compacted')}"]
 
 
-def released_data_becomes_a_cluster_and_its_copy_a_single_broker_again(cluster):
+def with_released_data(archive, cluster):
+    subprocess.run(["tar", "-xJf", archive, "broker-data", "bucket", "expected"], check=True,
+                   cwd=cluster.folder)
+    cluster.use_tls()
     cluster.common += [f"store.url={RELEASED_STORE}", "tier.upload_age_max_ms=500",
                        "security.authorization=true", 'security.super_users=["User:ANONYMOUS"]',
                        "groups.offsets_retention_ms=3153600000000"]
-    archives = sorted(RELEASED.glob("*.tar.xz"))
-    assert archives
-    for archive in archives:
-        subprocess.run(["tar", "-xJf", archive, "broker-data", "bucket", "expected"], check=True)
-        expected = Path("expected").read_text().splitlines()
-        shutil.copytree("broker-data", cluster.data(1))
-        shutil.copytree("bucket", "bucket-copy")
-        cluster.form()
-        cluster.ask("cluster", "rebalance", "--replication-factor", "3")
-        cluster.healthy()
-        cluster.stop(1)
-        cluster.await_fencing()
+
+
+def released_data_becomes_a_cluster_and_its_copy_a_single_broker_again(cluster):
+    data, bucket, copy = (cluster.folder / name for name in ("broker-data", "bucket", "bucket-copy"))
+    expected = (cluster.folder / "expected").read_text().splitlines()
+    shutil.copytree(data, cluster.data(1))
+    shutil.copytree(bucket, copy)
+    cluster.form()
+    cluster.ask("cluster", "rebalance", "--replication-factor", "3")
+    cluster.healthy()
+    with cluster.without(1):
         assert (found := released_state(cluster)) == expected, found
         cluster.produce("tiered", range(100))
         await_upload(cluster, RELEASED_STORE, "tiered")
+    cluster.check_goes_on("plain")
 
-        lose_all_disks(cluster)
-        shutil.move("broker-data", cluster.data(1))
-        cluster.own[1].append("cluster.enabled=false")
-        # The cluster has written to the bucket, so the way back needs a copy of that too.
-        assert "it is an older copy" in refusal(cluster, 1)
-        shutil.rmtree("bucket")
-        shutil.move("bucket-copy", "bucket")
-        cluster.start(1)
-        cluster.eventually("topic", "list")
-        assert (found := released_state(cluster)) == expected, found
-        cluster.produce("tiered", range(200))
-        await_upload(cluster, RELEASED_STORE, "tiered")
-        cluster.own[1].pop()
-        lose_all_disks(cluster)
-        shutil.rmtree("bucket")
+    lose_all_disks(cluster)
+    shutil.move(data, cluster.data(1))
+    cluster.own[1].append("cluster.enabled=false")
+    # The cluster has written to the bucket, so the way back needs a copy of that too.
+    assert "it is an older copy" in refusal(cluster, 1)
+    shutil.rmtree(bucket)
+    shutil.move(copy, bucket)
+    cluster.single()
+    assert (found := released_state(cluster)) == expected, found
+    cluster.produce("tiered", range(200))
+    await_upload(cluster, RELEASED_STORE, "tiered")
+    cluster.check_goes_on("plain")
 
 
 def refusal(cluster, node):
@@ -145,21 +148,13 @@ def the_store_alone_restores_a_cluster(cluster):
     topics = {f"restored-{node}": [node, node % 3 + 1] for node in cluster.running}
     for topic, replicas in topics.items():
         create_uploaded(cluster, topic, replicas)
-    end = cluster.healthy()["nodes"][0]["metadata_offset"]
-
-    def has_metadata():
-        [status] = cluster.run("tier", "status", "--from", cluster.store)
-        return any(it["partition"] == "broker/metadata" and it["end"] >= end for it in status["partitions"])
-    until("the upload of the metadata", has_metadata)
+    cluster.await_metadata_upload(cluster.healthy()["nodes"][0]["metadata_offset"])
     tiered = [it["topic"] for it in cluster.run("topic", "list", "--broker", cluster.bootstrap())]
     ends = {topic: cluster.partition(topic)["log_end"] for topic in tiered}
     for topic in tiered:
         await_upload(cluster, cluster.store, topic)
     lose_all_disks(cluster)
-    # The size of the WAL files is fixed when a directory is created.
-    config = cluster.folder / "recover.toml"
-    config.write_text("[engine]\nshards = 1\n[engine.wal]\nfile_bytes = 8388608\n")
-    cluster.run("recover", "--from", cluster.store, f"--config={config}", f"--data-dir={cluster.data(1)}")
+    cluster.recover()
     cluster.init()
     for topic, end in ends.items():
         cluster.check(topic, range(end))
@@ -167,10 +162,12 @@ def the_store_alone_restores_a_cluster(cluster):
     cluster.produce("restored-2", range(500, 600))
     await_upload(cluster, cluster.store, "restored-2")
     cluster.check("restored-2", range(600))
+    cluster.check_goes_on("restored-2")
 
 
 def a_lost_quorum_is_rebuilt_from_two_survivors(cluster):
     """Nodes 3 and 4 are lost. Node 1 was down before that, so its metadata and its replicas are behind."""
+    cluster.common += STEADY
     cluster.form()
     cluster.add(4)
     cluster.healthy()
@@ -202,6 +199,7 @@ def a_lost_quorum_is_rebuilt_from_two_survivors(cluster):
     cluster.ask("cluster", "remove-node", "3")
     cluster.ask("cluster", "remove-node", "4")
     assert [it["id"] for it in cluster.healthy()["nodes"]] == [1, 2]
+    cluster.check_goes_on("kept", "stale")
 
 
 def with_early_sealing(cluster):
@@ -248,6 +246,7 @@ def a_corrupt_segment_is_copied_again_when_the_leader_reads_it(cluster):
     cluster.elect("sealed", 2)
     cluster.check("sealed", range(200))
     check_replica(cluster, 2, "sealed", range(200))
+    cluster.check_goes_on("sealed")
 
 
 def a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory(cluster):
@@ -263,17 +262,20 @@ def a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory(cluster):
         assert "cannot rejoin its cluster" in refusal(cluster, 3)
         shutil.rmtree(cluster.data(3))
     check_replica(cluster, 3, "recent", range(310))
+    cluster.check_goes_on("recent")
 
 
 SUITES = [
-    (True, None, [released_data_becomes_a_cluster_and_its_copy_a_single_broker_again]),
-    (False, with_store, [
+    *(Suite([released_data_becomes_a_cluster_and_its_copy_a_single_broker_again],
+            partial(with_released_data, it), it.name.removesuffix(".tar.xz"), full=it != ARCHIVES[0])
+      for it in ARCHIVES),
+    Suite(set_up=with_store, tests=[
         a_new_leader_goes_on_uploading,
         a_new_replica_starts_where_the_store_ends,
         the_store_alone_restores_a_cluster,
     ]),
-    (False, None, [a_lost_quorum_is_rebuilt_from_two_survivors]),
-    (False, with_early_sealing, [
+    Suite([a_lost_quorum_is_rebuilt_from_two_survivors]),
+    Suite(set_up=with_early_sealing, tests=[
         a_corrupt_segment_is_copied_again_when_the_leader_reads_it,
         a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory,
     ]),

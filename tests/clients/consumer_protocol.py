@@ -4,19 +4,13 @@
     target/clients/venv/bin/python3 tests/clients/consumer_protocol.py --thalweg target/release/thalweg
 """
 
-import argparse
 import json
-import os
-import shutil
-import sys
-import tempfile
 import threading
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from http.client import HTTPConnection
 
-from cluster_operations import CLIENT, Operated, run_suite
 from confluent_kafka import (
     Consumer,
     ConsumerGroupState,
@@ -28,15 +22,16 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient, NewPartitions
 from network import split
-from nodes import TIMEOUT_SECONDS, free_address, until
+from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
+from operated import CLIENT, Operated
+from runner import Suite, options, run_suites, workspace
 from wire import coordinator
 
-SETTINGS = ["consumer_groups.heartbeat_interval_ms=100", "groups.initial_rebalance_delay_ms=0",
+SETTINGS = ["consumer_groups.heartbeat_interval_ms=500", "groups.initial_rebalance_delay_ms=0",
             "security.authorization=true", 'security.super_users=["User:ANONYMOUS"]']
-QUICK = {**CLIENT, "retry.backoff.ms": 20, "retry.backoff.max.ms": 200, "reconnect.backoff.ms": 20}
 NEW = {"group.protocol": "consumer"}
-EAGER = {"partition.assignment.strategy": "range", "heartbeat.interval.ms": 100}
-COOPERATIVE = {**EAGER, "partition.assignment.strategy": "cooperative-sticky"}
+EAGER = {"partition.assignment.strategy": "range"}
+COOPERATIVE = {"partition.assignment.strategy": "cooperative-sticky"}
 
 
 class Rig(Operated):
@@ -45,28 +40,20 @@ class Rig(Operated):
     def deploy(self, kind):
         self.kind, self.login, self.admin_address = kind, free_address(), free_address()
         # librdkafka's admin client does not follow a coordinator that moves back to its preferred node.
-        topology = "cluster.prefer_leaders=false" if kind == "cluster" else "cluster.enabled=false"
-        self.common += [*SETTINGS, topology]
+        self.common += [*SETTINGS, *STEADY]
         self.own[1] += [f"listeners.1.address={self.login}", "listeners.1.authentication=true",
                         "admin.enabled=true", f"admin.address={self.admin_address}"]
         if kind == "cluster":
             self.form()
         else:
-            self.restart()
-
-    def restart(self):
-        if self.running:
-            self.stop(1)
-        self.start(1)
-        listing = ("topic", "list", "--broker", self.bootstrap())
-        until("the broker", lambda: not self.attempt(*listing).returncode)
+            self.single()
 
     def topic(self, name, partitions):
         self.ask("topic", "create", name, f"--partitions={partitions}")
         return name
 
     def client(self):
-        return {**QUICK, "bootstrap.servers": self.bootstrap()}
+        return {**CLIENT, "bootstrap.servers": self.bootstrap()}
 
     def get(self, path):
         connection = HTTPConnection(*split(self.admin_address), timeout=TIMEOUT_SECONDS)
@@ -128,8 +115,8 @@ class Member:
     def __init__(self, group, subscription, settings):
         self.group, self.ending, self.revoked, self.errors = group, threading.Event(), 0, []
         self.consumer = Consumer({**group.rig.client(), "group.id": group.name, "enable.auto.commit": False,
-                                  "auto.offset.reset": "earliest", "fetch.wait.max.ms": 50,
-                                  "fetch.error.backoff.ms": 50, "error_cb": self.errors.append, **settings})
+                                  "auto.offset.reset": "earliest", "error_cb": self.errors.append,
+                                  **settings})
         self.consumer.subscribe(subscription, self.on_assign, self.on_revoke, self.on_lost)
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
@@ -157,7 +144,7 @@ class Member:
     def run(self):
         while not self.ending.is_set():
             try:
-                if (message := self.consumer.poll(0.02)) is None:
+                if (message := self.consumer.poll(0.1)) is None:
                     continue
                 if message.error():
                     self.errors.append(message.error())
@@ -257,7 +244,7 @@ def subscriptions_honour_acls(rig):
         group.join(["^acl-.*"])
         group.settle(2, 3)
         assert {topic for topic, _ in reader.owned()} == {"acl-open"}
-        admin = AdminClient({**QUICK, **login})
+        admin = AdminClient({**CLIENT, **login})
         denied = admin.describe_consumer_groups(["acl"])["acl"].exception(TIMEOUT_SECONDS)
         assert denied.args[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED, denied
 
@@ -295,7 +282,7 @@ def members_keep_their_partitions_when_the_coordinator_is_killed(rig):
         if rig.kind == "cluster":
             rig.stop(coordinator(rig.addresses[1][0], topic))
         else:
-            rig.restart()
+            rig.restart_all()
         until("the new coordinator", lambda: rig.eventually("group", "describe", topic)["members"])
         group.admin = AdminClient(rig.client())
         group.pass_records(topic, 6)
@@ -357,8 +344,7 @@ def the_commands_the_page_and_the_metrics_show_the_group(rig):
     assert rig.ask("group", "delete", topic, "--yes")["deleted"]
 
 
-#: The tests of a suite share a deployment.
-SUITES = [
+SUITES = [Suite(tests, partial(Rig.deploy, kind=kind), kind) for kind, tests in [
     ("single", [
         the_commands_the_page_and_the_metrics_show_the_group,
         members_join_and_leave_and_only_the_difference_moves,
@@ -372,29 +358,9 @@ SUITES = [
                 members_keep_their_partitions_when_the_coordinator_is_killed]),
     ("cluster", [a_regular_expression_follows_the_topics, a_cooperative_group_migrates_and_returns,
                  members_keep_their_partitions_when_the_coordinator_is_killed]),
-]
-
-
-def main():
-    arguments = argparse.ArgumentParser(description=__doc__)
-    arguments.add_argument("--thalweg", required=True, type=os.path.abspath, help="the binary")
-    arguments.add_argument("--only", default="", metavar="TEXT", help="run the tests with this in their name")
-    asked = arguments.parse_args()
-    suites = [(kind, [it for it in tests if asked.only in it.__name__]) for kind, tests in SUITES]
-    if not (count := sum(len(tests) for _, tests in suites)):
-        arguments.error(f"no test has {asked.only!r} in its name")
-
-    def run(kind, tests):
-        return run_suite(asked.thalweg, False, lambda rig: rig.deploy(kind), tests, Rig)
-    folder = tempfile.mkdtemp(prefix="thalweg-groups-")
-    os.chdir(folder)
-    with ThreadPoolExecutor(len(suites)) as threads:
-        failed = sum(threads.map(lambda suite: run(*suite), suites))
-    print(f"test result: {'FAILED' if failed else 'ok'}. {count - failed} passed; {failed} failed; 0 ignored")
-    if failed:
-        sys.exit(1)
-    shutil.rmtree(folder)
-
+]]
 
 if __name__ == "__main__":
-    main()
+    asked = options(__doc__).parse_args()
+    with workspace() as folder:
+        run_suites(asked, folder, SUITES, Rig)

@@ -40,7 +40,7 @@ export function filled(value) {
 export class Inbox {
   records = [];
 
-  async take(count, seconds) {
+  async take(count, seconds = 240) {
     const end = Date.now() + seconds * 1000;
     while (this.records.length < count && Date.now() < end) await sleep(20);
     return this.records.splice(0, count);

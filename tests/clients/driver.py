@@ -9,6 +9,9 @@ import os
 import sys
 import traceback
 
+#: The deadline of whatever a driver waits for.
+SECONDS = 240
+
 
 class Unsupported(Exception):
     """The library can't do that."""
@@ -27,6 +30,20 @@ def librdkafka_login() -> dict[str, str]:
         return {}
     names = "sasl.mechanism", "sasl.username", "sasl.password"
     return {"security.protocol": "SASL_PLAINTEXT", **dict(zip(names, given, strict=True))}
+
+
+def librdkafka_producer(records, acks=None, compression=None, idempotent=None):
+    """Only the settings that a command asks for. The default size limit is just too small for 1 MB."""
+    settings = {"acks": acks, "compression.type": compression, "enable.idempotence": idempotent,
+                "message.max.bytes": 2_000_000 if isinstance(records[0]["value"], dict) else None}
+    return {name: str(value).lower() for name, value in settings.items() if value is not None}
+
+
+def python_producer(acks=None, compression="none", idempotent=None):
+    """The same for kafka-python and aiokafka."""
+    settings = {"acks": acks if acks in (None, "all") else int(acks), "enable_idempotence": idempotent,
+                "compression_type": None if compression == "none" else compression}
+    return {name: value for name, value in settings.items() if value is not None}
 
 
 def python_login() -> dict[str, str]:

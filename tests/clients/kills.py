@@ -1,61 +1,53 @@
 #!/usr/bin/env python3
 """Kills brokers at random moments while idempotent producers and a consumer group of each go on.
 
-    tests/clients/kills.py --thalweg target/release/thalweg --kills 200
+    target/clients/venv/bin/python3 tests/clients/kills.py --thalweg target/release/thalweg --kills 200
 
 In the end every record has to be there once, in its producer's order, at the offset that was acknowledged,
 and the group has to have read all of them, going on where it had committed. Needs confluent-kafka, which
 `tests/clients/install` puts below --home.
 """
 
-import argparse
 import json
 import os
 import random
-import shutil
-import sys
-import tempfile
+import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from functools import partial
 
-from certify import HERE, Broker
 from load import PARTITIONS, Group, Producers, read_all
+from nodes import Cluster, until
+from runner import Suite, options, report, run_suites, workspace
 
 TOPIC, METHOD = "kills", "kill -9, Kafka clients"
 #: Brokers at a time, which share the kills: most of a start is waiting for the disk.
 TOGETHER = 6
+TOGETHER_BY_DEFAULT = 2
 #: A broker is killed when it has acknowledged so many records at most.
 LIFE_RECORDS = 600
 #: Small files, so that many are sealed and used again.
-SETTINGS = ["engine.wal.file_bytes=12582912", "engine.cache.bytes=50331648"]
+SETTINGS = ["engine.wal.file_bytes=8MiB", "engine.cache.bytes=50331648", "engine.threads.pin=false",
+            "admin.enabled=false", "cluster.enabled=false"]
 #: One start in so many is killed before it is done, and one end in so many is a clean one.
 OPENING, CLEAN = 5, 12
-
-
-def python_of(home):
-    """The interpreter that has the client."""
-    return str(home / "venv/bin/python3")
 
 
 def disturb(broker, producers, kills, choose):
     """Kills it so often, and starts it at once. Counts what else it did."""
     counted = {"kills while opening": 0, "clean ends": 0}
-    for _ in range(kills):
+    for kill in range(kills):
         producers.wait_for(choose.randrange(LIFE_RECORDS))
         time.sleep(choose.uniform(0, 0.02))  # not only when an answer has just come
-        if choose.randrange(OPENING) == 0:
-            broker.process.kill()
-            broker.process.wait()
-            broker.launch()
+        if kill % OPENING == 1:
+            broker.stop(1)
+            broker.start(1)
             time.sleep(choose.uniform(0, 0.1))
             counted["kills while opening"] += 1
-        broker.kill_and_restart()
-        if choose.randrange(CLEAN) == 0:
+        broker.stop(1)
+        broker.single()
+        if kill % CLEAN == 2:
             producers.wait_for(choose.randrange(LIFE_RECORDS))
-            broker.process.terminate()
-            assert broker.process.wait(60) == 0, "the broker did not end well"
-            broker.start()
+            broker.restart_all(signal.SIGTERM)
             counted["clean ends"] += 1
     return counted
 
@@ -82,11 +74,12 @@ def compare(producers, found):
 
 def run(broker, kills, choose):
     """One broker's life: what was counted, and what is wrong."""
-    broker.create(TOPIC, PARTITIONS)
-    producers, group = Producers(broker.address, TOPIC), Group(broker.address, TOPIC)
+    broker.ask("topic", "create", TOPIC, f"--partitions={PARTITIONS}")
+    producers, group = Producers(broker.address(), TOPIC), Group(broker.address(), TOPIC)
+    until("a first commit", lambda: group.commits)
     counted = disturb(broker, producers, kills, choose)
     errors = producers.end()
-    found = read_all(broker.address, TOPIC)
+    found = read_all(broker.address(), TOPIC)
     group.end([len(values) for values in found])
     acknowledged = sum(len(numbers) for of_one in producers.acknowledged for numbers in of_one)
     counted = {"kills": kills + counted["kills while opening"], **counted, "records acknowledged": acknowledged,
@@ -96,47 +89,35 @@ def run(broker, kills, choose):
                      "starts of the group before its commit": group.behind}
 
 
-def live(asked, folder, index):
-    """One of the brokers that share the kills, with its own data, clients and moments."""
-    folder = folder / str(index)
-    folder.mkdir()
-    driver = [python_of(asked.home), str(HERE / "drivers/confluent.py")]
-    broker = Broker(asked.thalweg, folder, driver, driver, SETTINGS)
-    try:
-        kills = len(range(index, asked.kills, TOGETHER))
-        results = run(broker, kills, random.Random(f"{asked.seed} {index}"))
-        broker.end()
-        return results
-    finally:
-        broker.process.kill()
+def set_up(kills, seed, broker):
+    broker.common, broker.kills, broker.choose = SETTINGS, kills, random.Random(seed)
+    broker.single()
 
 
-def main():
-    arguments = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    arguments.add_argument("--thalweg", required=True, help="the binary")
-    arguments.add_argument("--kills", type=int, default=200, help="how often they are killed")
-    arguments.add_argument("--home", type=Path, default=HERE.parent.parent / "target/clients", help="where the clients are")
-    arguments.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the moments")
-    asked = arguments.parse_args()
-    folder = Path(tempfile.mkdtemp(prefix="thalweg-kills-"))
-    with ThreadPoolExecutor(TOGETHER) as pool:
-        lives = list(pool.map(lambda index: live(asked, folder, index), range(TOGETHER)))
-    counted, wrong = ({what: sum(of_one[what] for of_one in part) for what in part[0]} for part in zip(*lives))
-    for what, count in wrong.items():
-        print(f"test {what}: none ... {'ok' if count == 0 else f'failed: {count}'}")
+def records_and_commits_survive_kills(broker):
+    counted, wrong = run(broker, broker.kills, broker.choose)
     line = json.dumps({"method": METHOD, "counted": counted, "found": sum(wrong.values())})
-    print(line)
+    report(line)
     if board := os.environ.get("THALWEG_SCOREBOARD"):
         with open(board, "a") as file:
             file.write(line + "\n")
-    failed = sum(count > 0 for count in wrong.values())
-    print(f"test result: {'FAILED' if failed else 'ok'}. {len(wrong) - failed} passed; {failed} failed;")
-    if failed:
-        print(f"seed {asked.seed}; the data directories and the brokers' logs are in {folder}", file=sys.stderr)
-    else:
-        shutil.rmtree(folder)
-    return 1 if failed else 0
+    assert not any(wrong.values()), wrong
+    broker.stop(1, signal.SIGTERM)
+
+
+def main():
+    arguments = options(__doc__)
+    arguments.add_argument("--kills", type=int, help="how often they are killed: 12, or 200 with --full")
+    arguments.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the moments")
+    asked = arguments.parse_args()
+    kills, brokers = (200, TOGETHER) if asked.full else (12, TOGETHER_BY_DEFAULT)
+    report(f"seed {asked.seed}")
+    suites = [Suite([records_and_commits_survive_kills],
+                    partial(set_up, len(range(index, asked.kills or kills, brokers)), f"{asked.seed} {index}"),
+                    f"broker {index + 1}", full=index >= TOGETHER_BY_DEFAULT) for index in range(TOGETHER)]
+    with workspace() as folder:
+        run_suites(asked, folder, suites, Cluster, TOGETHER)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

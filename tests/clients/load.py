@@ -9,6 +9,7 @@ import threading
 import time
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
+from operated import CLIENT
 from wire import STALE_METADATA
 
 PARTITIONS, PRODUCERS, MEMBERS = 6, 3, 2
@@ -16,16 +17,17 @@ PARTITIONS, PRODUCERS, MEMBERS = 6, 3, 2
 FILL_BYTES = 4000
 #: Longest that everything may take to come to rest, seconds.
 PATIENCE_SECONDS = 300
-#: A broker that is back is found at once, and nobody needs a line for each connection that breaks.
-QUICK = {"log_level": 2, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 200, "retry.backoff.ms": 20,
-         "retry.backoff.max.ms": 200, "topic.metadata.refresh.fast.interval.ms": 50}
+#: Records that a producer has unacknowledged at most, so that no backlog builds up while a broker is away.
+WINDOW = 60
 
 
 class Producers:
     """Idempotent ones, each with numbers of its own in each partition."""
 
-    def __init__(self, address, topic, settings=()):
-        self.address, self.topic, self.settings = address, topic, dict(settings)
+    def __init__(self, address, topic):
+        self.address, self.topic = address, topic
+        #: Beyond this count they only trickle, which leaves the cores to the brokers while a test waits.
+        self.busy_until = 0
         #: By producer and partition: the offset of each number.
         self.acknowledged = [[{} for _ in range(PARTITIONS)] for _ in range(PRODUCERS)]
         #: All together, and what went wrong.
@@ -35,16 +37,16 @@ class Producers:
             thread.start()
 
     def produce(self, index):
-        producer = Producer({**QUICK, "bootstrap.servers": self.address, "enable.idempotence": True, "acks": "all",
-                             "linger.ms": 1, "batch.num.messages": 20, "queue.buffering.max.messages": 2000,
-                             "message.timeout.ms": 0, **self.settings})
+        producer = Producer({**CLIENT, "bootstrap.servers": self.address, "enable.idempotence": True})
         numbers, choose = [0] * PARTITIONS, random.Random(index)
         while not self.ending.is_set():
-            for _ in range(choose.randrange(40)):
+            is_busy = self.count < self.busy_until
+            for _ in range(min(choose.randrange(40) if is_busy else 1, WINDOW - len(producer))):
                 partition = choose.randrange(PARTITIONS)
                 self.send(producer, index, partition, numbers[partition], b"." * choose.randrange(FILL_BYTES))
                 numbers[partition] += 1
-            producer.poll(0.02)
+            time.sleep(0.02 if is_busy else 0.25)
+            producer.poll(0)
         self.errors["no answer"] += producer.flush(PATIENCE_SECONDS)
 
     def send(self, producer, index, partition, number, fill):
@@ -56,19 +58,20 @@ class Producers:
                 # A batch whose response was lost, and which a later one has acknowledged, has no offset.
                 self.acknowledged[index][partition][number] = -1 if message.offset() is None else message.offset()
 
-        while True:
-            try:
-                value = b"%d %d %s" % (index, number, fill)
-                return producer.produce(self.topic, value, partition=partition, on_delivery=done)
-            except BufferError:
-                producer.poll(0.05)
+        producer.produce(self.topic, b"%d %d %s" % (index, number, fill), partition=partition, on_delivery=done)
+
+    def demand(self, more):
+        """Returns the count after so many more records. The fault that follows them finds others in flight."""
+        wanted = self.count + more
+        self.busy_until = wanted + PRODUCERS * WINDOW
+        return wanted
 
     def wait_for(self, more):
         """Waits until so many more records are acknowledged, however slow the machine is."""
-        wanted, end = self.count + more, time.monotonic() + PATIENCE_SECONDS
+        wanted, end = self.demand(more), time.monotonic() + PATIENCE_SECONDS
         while self.count < wanted:
             assert time.monotonic() < end, f"nothing was acknowledged for {PATIENCE_SECONDS} s: {self.errors}"
-            time.sleep(0.001)
+            time.sleep(0.01)
 
     def end(self):
         """Waits until everything is acknowledged; returns how many records never were."""
@@ -95,9 +98,8 @@ class Group:
     def member(self, index):
         choose, end = random.Random(index), None
         while not self.done():
-            consumer = Consumer({**QUICK, "bootstrap.servers": self.address, "group.id": self.topic,
-                                 "auto.offset.reset": "earliest", "enable.auto.commit": False,
-                                 "session.timeout.ms": 6000, "heartbeat.interval.ms": 300})
+            consumer = Consumer({**CLIENT, "bootstrap.servers": self.address, "group.id": self.topic,
+                                 "auto.offset.reset": "earliest", "enable.auto.commit": False})
             positions = {}
             # What was read before is not a partition's place any more once it is assigned again.
             consumer.subscribe([self.topic], on_assign=lambda *_: positions.clear(), on_revoke=lambda *_: positions.clear())

@@ -5,13 +5,14 @@ import time
 
 import kafka
 from batches import Connection, batch, produce
-from cluster_operations import value
 from load import PARTITIONS, Group
-from modes_rig import REMOTE_MODES, advance, check, report
+from modes_rig import REMOTE_MODES, advance, check
 from modes_single import check_deletions
 from network import Network
-from nodes import until
-from store_proxy import LATE
+from nodes import STEADY, until
+from operated import value
+from runner import Suite, report
+from store_proxy import hold_uploads_of
 from wire import metadata
 
 NODES = [1, 2, 3]
@@ -19,7 +20,7 @@ NODES = [1, 2, 3]
 
 def three_nodes(rig):
     """Leaders stay where they are put."""
-    rig.common.append("cluster.prefer_leaders=false")
+    rig.common += STEADY
     rig.form()
 
 
@@ -55,7 +56,7 @@ def followers_get_no_records(rig):
     assert all(sent[mode] <= 0.2 * sent["local"] for mode in REMOTE_MODES)
 
 
-def deleted_records_and_topics_stay_deleted_under_a_new_leader(rig):
+def deleted_records_and_topics_stay_deleted(rig):
     def restart(how):
         for node in {rig.partition(topic)["leader"] for topic in REMOTE_MODES}:
             rig.stop(node, how)
@@ -93,20 +94,18 @@ def a_paused_leader_commits_nothing_after_its_successor(rig):
     for topic, mode in zip(topics, REMOTE_MODES, strict=True):
         rig.create(topic, f"storage.mode={mode}", on=[old, *others])
         rig.produce(topic, range(10))
-    is_holding, held = True, set()
+    held = set()
 
     def hold(request):
-        if is_holding and request.is_put("wal/stream"):
+        if fault := hold_uploads_of(b"in flight")(request):
             held.add("/diskless/" in request.path)
-            return LATE
+        return fault
     with Connection(rig.address(old)) as first, Connection(rig.address(old)) as second:
         rig.proxy.set_rule(hold)
         for connection, topic in zip((first, second), topics, strict=True):
             connection.send(topic, batch([b"in flight"]))
         until("an upload of each mode to be held", lambda: len(held) == 2)
         rig.running[old].send_signal(signal.SIGSTOP)
-        time.sleep(0.3)
-        is_holding = False
         for connection, topic in zip((first, second), topics, strict=True):
             def append(topic=topic):
                 [leader] = leaders(rig, topic, others[0])
@@ -160,10 +159,9 @@ def leaders_move_under_load(rig):
 
 
 SUITES = [
-    (three_nodes, [a_killed_leader_loses_nothing, leaders_move_under_load]),
-    (three_nodes_with_a_counted_network, [
-        followers_get_no_records,
-        a_paused_leader_commits_nothing_after_its_successor,
-        deleted_records_and_topics_stay_deleted_under_a_new_leader,
-    ]),
+    Suite([a_killed_leader_loses_nothing], three_nodes),
+    Suite([followers_get_no_records, a_paused_leader_commits_nothing_after_its_successor],
+          three_nodes_with_a_counted_network),
+    Suite([leaders_move_under_load, deleted_records_and_topics_stay_deleted], three_nodes, "cluster",
+          full=True),
 ]

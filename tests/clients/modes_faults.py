@@ -3,11 +3,15 @@
 import contextlib
 import random
 import time
+from functools import partial
 
 from batches import ALL, KAFKA_STORAGE_ERROR, REQUEST_TIMED_OUT, Connection, batch, fetch, produce
-from modes_rig import REMOTE_MODES, advance, check, report
+from confluent_kafka import Producer
+from modes_rig import REMOTE_MODES, advance, check
 from modes_stateless import move
-from nodes import until
+from nodes import TIMEOUT_SECONDS, until
+from operated import read
+from runner import Suite, report
 from store_proxy import ERROR, ERROR_AFTER_SUCCESS, HANG, LATE, LOST_RESPONSE, NOT_FOUND, SLOW_DOWN, latency
 from wire import producer_ids
 
@@ -57,28 +61,27 @@ def survive_faults(rig, loads, restart):
 
 
 def store_faults_lose_and_duplicate_nothing(rig):
-    def restart():
-        rig.stop(1)
-        rig.single()
+    loads = [rig.load(mode, mode, "--remote-storage-batch-timeout-ms=20") for mode in rig.modes]
+    survive_faults(rig, loads, rig.restart)
+
+
+def with_a_disk(rig):
     rig.common += IMPATIENT
+    rig.modes, rig.restart = REMOTE_MODES, rig.restart_all
     rig.single()
-    loads = [rig.load(mode, mode, "--remote-storage-batch-timeout-ms=20") for mode in REMOTE_MODES]
-    survive_faults(rig, loads, restart)
 
 
-def store_faults_lose_and_duplicate_nothing_on_a_stateless_broker(rig):
+def stateless(rig):
     rig.common += IMPATIENT
+    rig.modes, rig.restart = ["diskless"], lambda: move(rig)
     rig.stateless(1)
-    survive_faults(rig, [rig.load("loaded", "diskless", "--remote-storage-batch-timeout-ms=20")],
-                   lambda: move(rig))
 
 
-def outlast_a_hang(rig, mode, acks):
+def a_hanging_store_pushes_back_on_producers(rig):
     """The buffer is filled by requests that do not wait for the store."""
     def offer():
-        began = time.monotonic()
-        error, _ = connection.produce("flooded", records, acks=acks, timeout_ms=1)
-        return error, time.monotonic() - began
+        return connection.produce("flooded", records, acks=acks, timeout_ms=1)[0]
+    mode, acks = rig.flood
     rig.single()
     rig.create("flooded", f"storage.mode={mode}")
     rig.create("local")
@@ -97,19 +100,21 @@ def outlast_a_hang(rig, mode, acks):
             connection.send("flooded", records, acks=acks, timeout_ms=1)
         assert {connection.receive()[0] for connection in connections} == {unstored}
     with Connection(rig.address()) as connection:
-        while (outcome := offer())[0] != KAFKA_STORAGE_ERROR:
-            assert outcome[0] == unstored, outcome
+        # The buffer is not full yet, so no append has begun to wait.
+        began = time.monotonic()
+        while (error := offer()) != KAFKA_STORAGE_ERROR:
+            assert error == unstored, error
             taken += 1
             assert taken <= BUFFER_BYTES // MIB + 2, "the buffer has no bound"
-        # An append of the other producers may have started the wait a moment earlier.
-        assert outcome[1] > STALL_SECONDS / 5, f"refused after {outcome[1]:.1f} s, without backpressure"
+        waited = time.monotonic() - began
+        assert waited > STALL_SECONDS * 0.9, f"refused after {waited:.1f} s, without backpressure"
         for _ in range(2 * MEMORY_GROWTH_MAX // MIB):
-            assert offer()[0] == KAFKA_STORAGE_ERROR
+            assert offer() == KAFKA_STORAGE_ERROR
     # After OUT_OF_ORDER_SEQUENCE_NUMBER, librdkafka would send appended batches again in a new epoch.
     refusals = [produce(rig.address(), "numbered", it)[0] for it in numbered[1:]]
     assert refusals == [KAFKA_STORAGE_ERROR] * 2, f"a full buffer refuses consecutive batches with {refusals}"
     growth = (rig.counter("status", "VmHWM") << 10) - before
-    report(f"{mode}: the store hangs; {taken} MiB were taken, the next request waited {outcome[1]:.1f} s, "
+    report(f"{mode}: the store hangs; {taken} MiB were taken, the next request waited {waited:.1f} s, "
            f"and memory grew by {growth // MIB} MiB")
     assert growth < MEMORY_GROWTH_MAX
     assert rig.metric("overflows_total", mode) > 0
@@ -128,17 +133,40 @@ def outlast_a_hang(rig, mode, acks):
     load.check()
 
 
-def a_hanging_store_pushes_back_on_diskless_producers(rig):
-    outlast_a_hang(rig, "diskless", ALL)
+def flooding(mode, acks, rig):
+    rig.flood = mode, acks
 
 
-def a_hanging_store_pushes_back_on_hybrid_producers(rig):
-    outlast_a_hang(rig, "hybrid", 1)
+def a_default_producer_is_not_limited_to_a_few_requests_per_upload(rig):
+    """At 500 small records a second, librdkafka sends a request every 5 ms.
+
+    A diskless topic keeps up only if the broker goes on reading them while an upload is under way.
+    """
+    def is_buffered():
+        producer.poll(0)
+        assert not results, f"a response without the store: {results[:3]}"
+        return rig.metric("buffer_bytes", "diskless") >= sum(map(len, values))
+    rig.single()
+    rig.create("events", "storage.mode=diskless")
+    producer = Producer({"bootstrap.servers": rig.bootstrap()})
+    values, results = [b"%0100d" % number for number in range(500)], []
+    producer.produce("events", b"connected")
+    assert producer.flush(TIMEOUT_SECONDS) == 0
+    rig.proxy.set_rule(lambda it: it.is_put("wal/stream") and LATE)
+    for value in values:
+        producer.produce("events", value, on_delivery=lambda error, _: results.append(error))
+        time.sleep(1 / len(values))
+    until("the broker to take a second's records during one upload", is_buffered)
+    rig.proxy.set_rule(None)
+    assert producer.flush(TIMEOUT_SECONDS) == 0 and results == [None] * len(values), set(results)
+    found = [value for _, value in read(rig.bootstrap(), "events")[1:]]
+    assert found == values, f"{len(found)} records: requests timed out before the broker read the others"
 
 
-TESTS = [
-    store_faults_lose_and_duplicate_nothing,
-    store_faults_lose_and_duplicate_nothing_on_a_stateless_broker,
-    a_hanging_store_pushes_back_on_diskless_producers,
-    a_hanging_store_pushes_back_on_hybrid_producers,
+SUITES = [
+    Suite([store_faults_lose_and_duplicate_nothing], with_a_disk, "single"),
+    Suite([store_faults_lose_and_duplicate_nothing], stateless, "stateless", full=True),
+    Suite([a_hanging_store_pushes_back_on_producers], partial(flooding, "diskless", ALL), "diskless"),
+    Suite([a_hanging_store_pushes_back_on_producers], partial(flooding, "hybrid", 1), "hybrid"),
+    Suite([a_default_producer_is_not_limited_to_a_few_requests_per_upload]),
 ]

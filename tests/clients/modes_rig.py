@@ -3,40 +3,28 @@
 import contextlib
 import os
 import re
-import shutil
-import subprocess
-import threading
 import time
 from http.client import HTTPConnection
 from pathlib import Path
 
 from batches import fetch
-from cluster_operations import CLIENT, Operated, send
-from confluent_kafka import Consumer, TopicPartition
 from kills import compare
 from load import PARTITIONS, Producers, read_all
 from network import split
 from nodes import TIMEOUT_SECONDS, free_address, until
-from offsets import committed
+from operated import Operated
 from store_proxy import StoreProxy
 from wire import metadata
 
 REMOTE_MODES = ["hybrid", "diskless"]
-#: Few records are in flight, which leaves the cores to the brokers. A paused broker is given up soon.
-PRODUCER = {**CLIENT, "queue.buffering.max.messages": 60, "socket.timeout.ms": 5000,
-            "request.timeout.ms": 4000, "socket.connection.setup.timeout.ms": 3000}
-
-
-def report(figure):
-    print(f"{figure}\n", end="", flush=True)
 
 
 class Rig(Operated):
     """Nodes with their own prefix in the bucket. They are a cluster, or single brokers."""
 
-    def __init__(self, bucket, thalweg, folder, tls):
-        super().__init__(thalweg, folder, tls=tls)
-        self.proxy, self.loads = StoreProxy(bucket.port), []
+    def __init__(self, bucket, thalweg, folder):
+        super().__init__(thalweg, folder)
+        self.proxy, self.loads, self.is_stateless = StoreProxy(bucket.port), [], False
         self.store = f"s3://bucket/{self.folder.name}?endpoint=http://127.0.0.1:{self.proxy.port}"
         self.objects_folder = self.folder.parent / "store/bucket" / self.folder.name
         self.common.append(f"store.url={self.store}")
@@ -49,28 +37,6 @@ class Rig(Operated):
             load.ending.set()
         super().__exit__()
         self.proxy.close()
-
-    def address(self, node=None):
-        return self.addresses[node or max(self.running)][0]
-
-    def single(self, *flags, node=1, **options):
-        """Starts a single broker, and waits until it is ready.
-
-        Its log goes through a pipe, so that it does not count among the process's writes.
-        """
-        command = [self.thalweg, "serve", *self.settings(node), "--set=cluster.enabled=false", *flags]
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options)
-        self.running[node], is_ready = process, threading.Event()
-
-        def copy():
-            with process.stdout, open(self.log(node), "ab", buffering=0) as log:
-                for line in process.stdout:
-                    log.write(line)
-                    if b"is ready for Kafka clients" in line:
-                        is_ready.set()
-        threading.Thread(target=copy, daemon=True).start()
-        until(f"broker {node}", lambda: is_ready.is_set() or process.poll() is not None)
-        assert is_ready.is_set(), f"broker {node} did not start: {self.log(node).read_text()[-1000:]}"
 
     def stateless(self, node):
         """Starts a stateless broker that cannot create a file, even as root.
@@ -88,35 +54,16 @@ class Rig(Operated):
                         cwd=f"/proc/{os.getpid()}/fd/{directory}")
         finally:
             os.close(directory)
+        self.starters[node], self.is_stateless = lambda: self.stateless(node), True
 
-    def recover(self):
-        """Deletes the data directory of broker 1, and makes a new one from the store."""
-        shutil.rmtree(self.data(1))
-        config = self.folder / "recover.toml"
-        config.write_text("[engine]\nshards = 1\n[engine.wal]\nfile_bytes = 8388608\n")
-        self.run("recover", "--from", self.store, f"--config={config}", f"--data-dir={self.data(1)}")
-
-    def load(self, topic, mode, *flags, **settings):
+    def load(self, topic, mode, *flags):
         """Creates a topic, and starts producers on it."""
-        self.ask("topic", "create", topic, f"--storage-mode={mode}", f"--partitions={PARTITIONS}", *flags)
-        self.loads.append(Load(self, topic, settings))
+        self.create_with_flags(topic, f"--storage-mode={mode}", f"--partitions={PARTITIONS}", *flags)
+        self.loads.append(Load(self, topic))
         return self.loads[-1]
-
-    def produce(self, topic, numbers):
-        """The batches are large, because each one waits for the store."""
-        assert not (errors := send(self.bootstrap(), topic, numbers, {"batch.size": 900_000})), errors
 
     def mode(self, topic):
         return self.eventually("topic", "describe", topic)["storage_mode"]
-
-    def commit(self, group, topic, offset):
-        with Consumer({**CLIENT, "bootstrap.servers": self.bootstrap(), "group.id": group}) as consumer:
-            [done] = consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
-        assert not done.error, done.error
-
-    def committed(self, group, topic):
-        with Consumer({**CLIENT, "bootstrap.servers": self.bootstrap(), "group.id": group}) as consumer:
-            return committed(consumer, [TopicPartition(topic, 0)], TIMEOUT_SECONDS)[0]
 
     def metric(self, name, mode):
         """The sum of the series `thalweg_storage_NAME` that have this mode."""
@@ -141,9 +88,10 @@ class Rig(Operated):
 class Load(Producers):
     """Idempotent producers that know every address that a broker may have."""
 
-    def __init__(self, rig, topic, settings):
+    def __init__(self, rig, topic):
         self.rig = rig
-        super().__init__(",".join(it[0] for it in rig.addresses.values()), topic, {**PRODUCER, **settings})
+        nodes = rig.addresses if rig.is_stateless else rig.running
+        super().__init__(",".join(map(rig.address, nodes)), topic)
 
     def last_offsets(self):
         """By partition, the highest offset that has been acknowledged."""
@@ -180,8 +128,9 @@ class Load(Producers):
 
 def advance(loads, records=300):
     """Waits until each load has so many more records acknowledged."""
-    for load, wanted in [(load, load.count + records) for load in loads]:
-        until(f"acknowledgements for {load.topic}", lambda load=load, wanted=wanted: load.count >= wanted)
+    for load, wanted in [(load, load.demand(records)) for load in loads]:
+        until(f"acknowledgements for {load.topic}", lambda load=load, wanted=wanted: load.count >= wanted,
+              pause_max=0.02)
 
 
 def check(loads):

@@ -5,11 +5,12 @@ import signal
 
 import kafka
 from batches import OFFSET_OUT_OF_RANGE, batch, fetch, produce
-from cluster_operations import CLIENT, value
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from modes_rig import REMOTE_MODES, advance, check, report
+from modes_rig import REMOTE_MODES, advance, check
 from nodes import TIMEOUT_SECONDS, until
+from operated import CLIENT, value
+from runner import Suite, report
 from store_proxy import ERROR, HANG
 from wire import start_offset, topic_configs
 
@@ -77,12 +78,12 @@ def the_command_line_sets_and_shows_the_mode(rig):
     rig.single("--tiering-enabled", "--tiering-bucket", rig.store, "--tiering-region", "us-east-1",
                "--set=topic_defaults.storage_mode=diskless")
     for mode in "local", *REMOTE_MODES:
-        rig.ask("topic", "create", mode, "--storage-mode", mode)
+        rig.create_with_flags(mode, "--storage-mode", mode)
         shown = rig.attempt("topic", "describe", mode, "--broker", rig.address()).stdout
         for line in f"Storage Mode: {mode.title()}\n", "WAL backend", "segment backend", "buffer strategy":
             assert line in shown, shown
-    rig.ask("topic", "create", "tuned", "--storage-mode", "diskless", "--remote-storage-batch-size", "65536",
-            "--remote-storage-batch-timeout-ms", "20")
+    rig.create_with_flags("tuned", "--storage-mode", "diskless", "--remote-storage-batch-size", "65536",
+                          "--remote-storage-batch-timeout-ms", "20")
     wanted = {"storage.mode": "diskless", "remote.storage.batch.size": "65536",
               "remote.storage.batch.timeout.ms": "20", "remote.storage.upload.parallelism": "4"}
     assert wanted.items() <= (found := topic_configs(rig.address(), "tuned")).items(), found
@@ -163,6 +164,7 @@ def a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill(rig):
     rig.recover()
     rig.single()
     rig.check("hybrid", range(30))
+    rig.check_goes_on(*REMOTE_MODES)
 
 
 def recover_finds_every_record_that_the_store_has_acknowledged(rig):
@@ -182,6 +184,7 @@ def recover_finds_every_record_that_the_store_has_acknowledged(rig):
     rig.single()
     advance(loads)
     check(loads)
+    rig.check_goes_on(*REMOTE_MODES)
 
 
 def a_single_broker_becomes_a_cluster_with_its_topics(rig):
@@ -201,6 +204,7 @@ def a_single_broker_becomes_a_cluster_with_its_topics(rig):
         rig.place(mode, [2, 3, 1])
         rig.produce(mode, range(300, 400))
         rig.check(mode, range(400))
+    rig.check_goes_on(*REMOTE_MODES)
 
 
 def check_deletions(rig, topics, restart):
@@ -230,12 +234,9 @@ def check_deletions(rig, topics, restart):
         rig.check(topic, range(10))
 
 
-def deleted_records_and_topics_stay_deleted_after_a_restart(rig):
-    def restart(how):
-        rig.stop(1, how)
-        rig.single()
+def deleted_records_and_topics_stay_deleted(rig):
     rig.single()
-    check_deletions(rig, REMOTE_MODES, restart)
+    check_deletions(rig, REMOTE_MODES, rig.restart_all)
 
 
 def wal_objects_are_deleted_after_they_are_merged_and_not_before(rig):
@@ -270,13 +271,13 @@ def wal_objects_are_deleted_after_they_are_merged_and_not_before(rig):
     assert rig.metric("cache_misses_total", "diskless") > 0, "the records did not come from segments"
 
 
-TESTS = [
-    recover_finds_every_record_that_the_store_has_acknowledged,
-    a_single_broker_becomes_a_cluster_with_its_topics,
-    a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill,
-    deleted_records_and_topics_stay_deleted_after_a_restart,
-    wal_objects_are_deleted_after_they_are_merged_and_not_before,
-    diskless_records_never_reach_the_disk,
-    invalid_settings_are_refused_with_the_reason,
-    the_command_line_sets_and_shows_the_mode,
+SUITES = [
+    Suite([recover_finds_every_record_that_the_store_has_acknowledged]),
+    Suite([a_single_broker_becomes_a_cluster_with_its_topics]),
+    Suite([a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill]),
+    Suite([deleted_records_and_topics_stay_deleted], variant="single"),
+    Suite([wal_objects_are_deleted_after_they_are_merged_and_not_before]),
+    Suite([diskless_records_never_reach_the_disk]),
+    Suite([invalid_settings_are_refused_with_the_reason]),
+    Suite([the_command_line_sets_and_shows_the_mode]),
 ]

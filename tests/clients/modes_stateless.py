@@ -4,12 +4,13 @@ import signal
 import time
 
 from batches import Connection, batch, fetch, produce
-from cluster_operations import CLIENT, value
 from confluent_kafka.admin import AdminClient, NewTopic
-from modes_rig import advance, report
+from modes_rig import advance
 from modes_single import assert_invalid, check_deletions
 from nodes import TIMEOUT_SECONDS, until
-from store_proxy import ERROR, LATE
+from operated import CLIENT, value
+from runner import Suite, report
+from store_proxy import ERROR, LATE, hold_uploads_of
 from wire import producer_ids, topic_configs
 
 UNMERGED_OBJECTS_MAX, UNMERGED_BYTES_MAX = 256, 128 << 20
@@ -58,6 +59,7 @@ def a_stateless_broker_is_killed_and_has_everything_elsewhere(rig):
         ids |= new
     advance([load])
     load.check()
+    rig.check_goes_on("quiet")
 
 
 def recover_at_the_bound(rig, size):
@@ -92,6 +94,7 @@ def recover_at_the_bound(rig, size):
         assert error == 0 and offset in values, f"offset {offset}: error {error}"
         assert all(it == (b"last" if at == last else b"x" * size) for at, it in values.items())
         offset = max(values) + 1
+    rig.check_goes_on("full")
 
 
 def a_stateless_broker_recovers_the_most_unmerged_objects(rig):
@@ -111,15 +114,11 @@ def a_paused_stateless_broker_commits_nothing_after_its_successor(rig):
     rig.commit("readers", "quiet", 3)
     advance([load])
     with Connection(rig.address(1)) as in_flight, Connection(rig.address(1)) as unread:
-        is_holding = True
-        rig.proxy.set_rule(lambda it: is_holding and it.is_put("wal/stream") and LATE)
-        until("an upload to be held", lambda: rig.proxy.injected[LATE.name])
+        rig.proxy.set_rule(hold_uploads_of(b"in flight"))
         in_flight.send("quiet", batch([b"in flight"]))
-        time.sleep(0.3)
+        until("its upload to be held", lambda: rig.proxy.injected[LATE.name])
         old = rig.running[1]
         old.send_signal(signal.SIGSTOP)
-        time.sleep(0.3)
-        is_holding = False
         rig.stateless(2)
         assert produce(rig.address(2), "quiet", batch([value(10)])) == (0, 10)
         unread.send("quiet", batch([b"unread"]), acks=1)
@@ -148,16 +147,16 @@ def an_idle_stateless_broker_exits_when_it_has_a_successor(rig):
     rig.check("quiet", range(20))
 
 
-def deleted_records_and_topics_stay_deleted_on_another_stateless_broker(rig):
+def deleted_records_and_topics_stay_deleted(rig):
     rig.stateless(1)
     check_deletions(rig, ["diskless"], lambda how: move(rig, how))
 
 
-TESTS = [
-    a_stateless_broker_is_killed_and_has_everything_elsewhere,
-    a_stateless_broker_recovers_the_most_unmerged_objects,
-    a_stateless_broker_recovers_the_most_unmerged_bytes,
-    a_paused_stateless_broker_commits_nothing_after_its_successor,
-    an_idle_stateless_broker_exits_when_it_has_a_successor,
-    deleted_records_and_topics_stay_deleted_on_another_stateless_broker,
+SUITES = [
+    Suite([a_stateless_broker_is_killed_and_has_everything_elsewhere]),
+    Suite([a_stateless_broker_recovers_the_most_unmerged_objects]),
+    Suite([a_stateless_broker_recovers_the_most_unmerged_bytes], full=True),
+    Suite([a_paused_stateless_broker_commits_nothing_after_its_successor]),
+    Suite([an_idle_stateless_broker_exits_when_it_has_a_successor]),
+    Suite([deleted_records_and_topics_stay_deleted], variant="stateless", full=True),
 ]

@@ -5,6 +5,7 @@ import os
 import socket
 import threading
 import time
+from functools import cache, partial
 from pathlib import Path
 
 
@@ -14,10 +15,10 @@ def split(address):
 
 
 class Network:
-    """`blocked` has the senders and receivers between which no byte passes. Neither side is told."""
+    """`cut` is None, or a node and whether it still sends and still receives. Neither side is told."""
 
     def __init__(self, cluster):
-        self.cluster, self.blocked = cluster, set()
+        self.cluster, self.cut = cluster, None
         #: The bytes that have passed between all nodes.
         self.bytes, self.lock = 0, threading.Lock()
         for node, (kafka, *for_nodes) in cluster.addresses.items():
@@ -33,35 +34,45 @@ class Network:
         threading.Thread(target=accept, daemon=True).start()
         return f"127.0.0.1:{server.getsockname()[1]}"
 
-    def caller(self, connection):
-        """The node whose process has the other end. TLS hides who it says it is."""
+    def is_from(self, connection, node):
+        """Whether this node's process has the other end. TLS hides who it says it is."""
         ends = [f"0100007F:{end[1]:04X}" for end in (connection.getpeername(), connection.getsockname())]
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines() if ends[0] in line]
         sockets = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
-        for node, process in list(self.cluster.running.items()):
-            for descriptor in Path(f"/proc/{process.pid}/fd").glob("*"):
-                with contextlib.suppress(OSError):
-                    if os.readlink(descriptor) in sockets:
-                        return node
-        raise ConnectionError("the caller has gone")
+        for descriptor in Path(f"/proc/{self.cluster.running[node].pid}/fd").iterdir():
+            with contextlib.suppress(OSError):
+                if os.readlink(descriptor) in sockets:
+                    return True
+        if sockets <= {"socket:[0]"}:
+            raise ConnectionError("the caller has gone")
+        return False
 
     def serve(self, incoming, node, address):
+        # Looking the caller up is slow, so it is done only during a partition, and once.
+        is_from = cache(partial(self.is_from, incoming))
+
+        def is_blocked(is_response):
+            if not (cut := self.cut):
+                return False
+            isolated, sends, receives = cut
+            passes = sends if (node == isolated) == is_response else receives
+            return not passes and (node == isolated or is_from(isolated))
         with contextlib.suppress(OSError), incoming, socket.create_connection(split(address)) as outgoing:
-            caller = self.caller(incoming)
-            back = threading.Thread(target=self.copy, args=(outgoing, incoming, (node, caller)), daemon=True)
+            responses = outgoing, incoming, partial(is_blocked, True)
+            back = threading.Thread(target=self.copy, args=responses, daemon=True)
             back.start()
-            self.copy(incoming, outgoing, (caller, node))
+            self.copy(incoming, outgoing, partial(is_blocked, False))
             back.join()
 
-    def copy(self, source, sink, direction):
+    def copy(self, source, sink, is_blocked):
         """What is sent during a partition arrives after it, as TCP would have it."""
         data = True
         with contextlib.suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data:
                 data = source.recv(1 << 16)
-                while direction in self.blocked:
-                    time.sleep(0.05)
+                while is_blocked():
+                    time.sleep(0.2)
                 with self.lock:
                     self.bytes += len(data)
                 sink.sendall(data)

@@ -1,4 +1,4 @@
-"""Reads a group's committed offsets with confluent-kafka."""
+"""Commits and reads a group's offsets with confluent-kafka."""
 
 import time
 
@@ -9,6 +9,15 @@ COORDINATOR_MOVES = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAI
 
 
 def committed(consumer, partitions, seconds):
+    return [it.offset for it in ask_coordinator(lambda: consumer.committed(partitions, seconds), seconds)]
+
+
+def commit(consumer, offsets, seconds):
+    done = ask_coordinator(lambda: consumer.commit(offsets=offsets, asynchronous=False), seconds)
+    assert not any(it.error for it in done), done
+
+
+def ask_coordinator(call, seconds):
     """Asks again while the coordinator moves, as it does some seconds after a node has come back.
 
     librdkafka retries only twice, and at the same broker.
@@ -16,7 +25,7 @@ def committed(consumer, partitions, seconds):
     end = time.monotonic() + seconds
     while True:
         try:
-            return [it.offset for it in consumer.committed(partitions, seconds)]
+            return call()
         except KafkaException as failure:
             if failure.args[0].code() not in COORDINATOR_MOVES or time.monotonic() > end:
                 raise

@@ -1,25 +1,24 @@
 #!/usr/bin/env python3
-"""Looks at the admin port of a running broker as a browser, a monitoring system and a stranger would.
+"""Looks at the admin port of a broker as a browser, a monitoring system and a stranger would.
 
-    page.py --admin http://127.0.0.1:9644 --broker 127.0.0.1:9092
+    page.py --thalweg target/release/thalweg
 
-Makes a topic and two groups with kcat, loads the page in headless Chromium, and checks what it shows. Prints
-`ok NAME` or `failed NAME: why` for each check, and ends with 1 if one failed.
+Makes a topic and two groups with kcat, loads the page in headless Chromium, and checks what it shows.
 """
 
-import argparse
 import base64
 import json
 import os
 import re
 import subprocess
-import sys
 import time
 import urllib.error
 import urllib.request
 from pathlib import Path
 
 from browser import Browser
+from nodes import TIMEOUT_SECONDS, Cluster, free_address
+from runner import failure, options, record, workspace
 
 RUN = f"{os.getpid()}-{int(time.time())}"
 TOPIC = f"page.{RUN}"
@@ -36,19 +35,19 @@ def run(command, timeout, text=None):
 def get(url, host=None):
     request = urllib.request.Request(url, headers={"Host": host} if host else {})
     try:
-        with urllib.request.urlopen(request, timeout=30) as answer:
+        with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as answer:
             return answer.status, answer.headers, answer.read().decode()
     except urllib.error.HTTPError as refused:
         return refused.code, refused.headers, refused.read().decode()
 
 def prepare(broker, admin):
     """Forty records, of which two groups have read thirty; and a few seconds of history."""
-    kcat = ["kcat", "-b", broker, "-X", "auto.offset.reset=earliest"]
-    run([*kcat, "-P", "-t", TOPIC], 60, "".join(f"record {number}\n" for number in range(RECORDS)))
+    kcat = ["kcat", "-b", broker, "-m", str(TIMEOUT_SECONDS), "-X", "auto.offset.reset=earliest"]
+    run([*kcat, "-P", "-t", TOPIC], TIMEOUT_SECONDS, "".join(f"record {number}\n" for number in range(RECORDS)))
     for group in (READER, TRICK):
-        read = run([*kcat, "-G", group, "-c", str(READ), TOPIC], 120)
+        read = run([*kcat, "-G", group, "-c", str(READ), TOPIC], TIMEOUT_SECONDS)
         assert len(read.splitlines()) == READ, f"{group} read {len(read.splitlines())} records"
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while len(json.loads(get(f"{admin}/overview")[2])["moments"]) < 2:
         assert time.monotonic() < deadline, "the broker remembers no seconds"
         time.sleep(0.2)
@@ -101,6 +100,7 @@ def stays_open(browser, _):
     looks = len(browser.requests())
     while len(browser.requests()) < looks + 3:
         browser.wait("document.querySelector('#topics details').open")
+        time.sleep(0.1)
 
 def fits_a_phone(browser, _):
     browser.resize(390, 800)
@@ -140,40 +140,36 @@ def metrics(admin):
             f'thalweg_consumer_group_lag_records{{group="{READER}",topic="{TOPIC}"}} {RECORDS - READ}'):
         assert wanted in lines, f"missing: {wanted}"
 
-def main():
-    arguments = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    arguments.add_argument("--admin", required=True, metavar="URL")
-    arguments.add_argument("--broker", required=True, metavar="HOST:PORT")
-    arguments.add_argument("--picture", metavar="FILE", help="where to put a PNG of the page")
-    given = arguments.parse_args()
-    admin, failed = given.admin.rstrip("/"), False
-
+def look(given, broker, admin):
     def check(name, what, *about):
-        nonlocal failed
+        if given.only not in name and what is not serving:  # that one loads the page
+            return
         try:
-            result = what(*about)
-            print(f"ok {name}", flush=True)
-            return result
-        except Exception as error:  # whatever it is, the others are looked at too
-            failed = True
-            print(f"failed {name}: {type(error).__name__}: {' '.join(str(error).split())}", flush=True)
-            return None
+            what(*about)
+            record(name, "", "ok")
+        except Exception:  # whatever it is, the others are looked at too
+            record(name, "", failure(broker.folder))
 
-    check("prepare", prepare, given.broker, admin)
+    prepare(broker.address(), admin)
     for name, what in {"guarded": guarded, "healthy": healthy, "metrics": metrics}.items():
         check(name, what, admin)
     looks = {"serving": serving, "topic": topic, "group": group, "names are text": names_are_text,
              "latency": latency, "chart": chart, "stays open": stays_open, "fits a phone": fits_a_phone, "alone": alone}
-    browser = check("browser", Browser, 1200, 1000)
-    if browser:
-        with browser:
-            for name, what in looks.items():
-                check(name, what, browser, admin)
-            if given.picture:
-                browser.resize(1200, 1000)
-                picture = browser.call("Page.captureScreenshot")["data"]
-                Path(given.picture).write_bytes(base64.b64decode(picture))
-    return failed
+    with Browser(1200, 1000) as browser:
+        for name, what in looks.items():
+            check(name, what, browser, admin)
+        if given.picture:
+            browser.resize(1200, 1000)
+            picture = browser.call("Page.captureScreenshot")["data"]
+            Path(given.picture).write_bytes(base64.b64decode(picture))
+
+def main():
+    arguments = options(__doc__)
+    arguments.add_argument("--picture", metavar="FILE", help="where to put a PNG of the page")
+    given, admin = arguments.parse_args(), free_address()
+    with workspace() as folder, Cluster(given.thalweg, folder) as broker:
+        broker.single("--set=admin.enabled=true", f"--set=admin.address={admin}")
+        look(given, broker, f"http://{admin}")
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

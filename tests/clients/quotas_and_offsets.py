@@ -3,60 +3,42 @@
     target/clients/venv/bin/python3 tests/clients/quotas_and_offsets.py --thalweg BINARY
 """
 
-import argparse
 import contextlib
 import io
-import os
 import re
 import signal
 import struct
-import tempfile
 import time
 from http.client import HTTPConnection
 
 import kafka
-from cluster_operations import CLIENT, Operated
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from network import split
-from nodes import TIMEOUT_SECONDS, free_address, until
+from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
+from operated import CLIENT, Operated
+from runner import Suite, options, run_suites, workspace
 
 OFFSETS = "__consumer_offsets"
 SECRET_USER, PASSWORD = "hidden-user", "not-a-secret"
 RATE = 50_000
-#: The burst is 10 s of the rate, so these records take 6 s more: only a slower machine would see no pause.
-RECORDS, RECORD_BYTES = 80, 10_000
+#: The burst is 10 s of the rate, so the first record alone earns a pause of 6 s, however slow the machine is.
+#: The second does not fit into the same request or response, and has to wait.
+RECORD_BYTES = [800_000, 300_000]
 
 
 class Rig(Operated):
     def __init__(self, thalweg, folder):
-        super().__init__(thalweg, folder, ["groups.initial_rebalance_delay_ms=0"], tls=False)
-        self.admin_address, self.flags = free_address(), []
+        super().__init__(thalweg, folder, ["groups.initial_rebalance_delay_ms=0"])
+        self.admin_address = free_address()
         self.own[1] += ["admin.enabled=true", f"admin.address={self.admin_address}"]
-
-    def settings(self, node):
-        return super().settings(node) + self.flags
-
-    def single(self, *flags):
-        self.flags = ["--set=cluster.enabled=false", *flags]
-        self.start(1)
-        self.flags = []
-        until("the broker", self.is_ready)
-
-    def is_ready(self):
-        return self.attempt("topic", "list", "--broker", self.bootstrap()).returncode == 0
 
     def client(self, **settings):
         own = {name if callable(it) else name.replace("_", "."): it for name, it in settings.items()}
-        return {**CLIENT, "bootstrap.servers": self.bootstrap(), "socket.nagle.disable": True, **own}
+        return {**CLIENT, "bootstrap.servers": self.bootstrap(), **own}
 
     def consumer(self, group, **settings):
-        return Consumer(self.client(group_id=group, enable_auto_commit=False, fetch_wait_max_ms=50,
+        return Consumer(self.client(group_id=group, enable_auto_commit=False,
                                     auto_offset_reset="earliest", check_crcs=True, **settings))
-
-    def commit(self, group, offset):
-        with self.consumer(group) as consumer:
-            [done] = consumer.commit(offsets=[TopicPartition("orders", 0, offset)], asynchronous=False)
-        assert not done.error, done.error
 
     def listing(self, *words, node=None):
         return self.run(*words, "--broker", self.addresses[node or max(self.running)][0])
@@ -121,8 +103,7 @@ def read_with_librdkafka(rig, partitions):
 
 def read_with_kafka_python(rig, partitions):
     found, places = {}, [kafka.TopicPartition(OFFSETS, index) for index in range(partitions)]
-    consumer = kafka.KafkaConsumer(bootstrap_servers=rig.bootstrap(), auto_offset_reset="earliest",
-                                   fetch_max_wait_ms=50)
+    consumer = kafka.KafkaConsumer(bootstrap_servers=rig.bootstrap(), auto_offset_reset="earliest")
     with contextlib.closing(consumer):
         consumer.assign(places)
         ends = consumer.end_offsets(places)
@@ -136,11 +117,11 @@ def read_with_kafka_python(rig, partitions):
 
 def the_offsets_topic_shows_groups_and_only_committed_offsets(rig):
     rig.single()
-    rig.ask("topic", "create", "orders")
-    rig.commit("plain", 3)
-    rig.commit("deleted", 4)
+    rig.create_with_flags("orders")
+    rig.commit("plain", "orders", 3)
+    rig.commit("deleted", "orders", 4)
     rig.ask("group", "delete", "deleted", "--yes")
-    producer = Producer(rig.client(transactional_id=SECRET_USER, retry_backoff_ms=20))
+    producer = Producer(rig.client(transactional_id=SECRET_USER))
     producer.init_transactions(TIMEOUT_SECONDS)
     for group, end in ("kept", producer.commit_transaction), ("aborted", producer.abort_transaction):
         with rig.consumer(group) as consumer:
@@ -165,12 +146,13 @@ def the_offsets_topic_shows_groups_and_only_committed_offsets(rig):
 
 def assert_producer_is_throttled(rig, topic):
     pauses, errors = [], []
-    producer = Producer(rig.client(client_id="slow", batch_size=2 * RECORD_BYTES, throttle_cb=pauses.append))
+    producer = Producer(rig.client(client_id="slow", throttle_cb=pauses.append))
     producer.list_topics(topic, TIMEOUT_SECONDS)
     start = time.monotonic()
-    for _ in range(RECORDS):
-        producer.produce(topic, bytes(RECORD_BYTES), callback=lambda error, _: errors.append(error))
-    assert producer.flush(TIMEOUT_SECONDS) == 0 and errors == [None] * RECORDS, errors
+    for size in RECORD_BYTES:
+        producer.produce(topic, bytes(size), callback=lambda error, _: errors.append(error))
+        assert producer.flush(TIMEOUT_SECONDS) == 0
+    assert errors == [None] * len(RECORD_BYTES), errors
     assert (seconds := time.monotonic() - start) > 4, seconds
     assert any(pause.throttle_time > 0 for pause in pauses), pauses
 
@@ -181,13 +163,12 @@ def quotas_slow_down_producers_and_consumers(rig):
     assert_producer_is_throttled(rig, "orders")
     for client_id, is_throttled in ("fast", False), ("slow", True):
         pauses, offsets, start = [], [], time.monotonic()
-        with rig.consumer("none", client_id=client_id, max_partition_fetch_bytes=2 * RECORD_BYTES,
-                          throttle_cb=pauses.append) as consumer:
+        with rig.consumer("none", client_id=client_id, throttle_cb=pauses.append) as consumer:
             consumer.assign([TopicPartition("orders", 0, 0)])
             until("all records", lambda consumer=consumer, offsets=offsets:
                   offsets.extend(it.offset() for it in consumer.consume(100, 0.05))
-                  or len(offsets) >= RECORDS)
-        assert offsets == list(range(RECORDS)), offsets
+                  or len(offsets) >= len(RECORD_BYTES))
+        assert offsets == list(range(len(RECORD_BYTES))), offsets
         assert any(pause.throttle_time > 0 for pause in pauses) == is_throttled, pauses
     assert (seconds := time.monotonic() - start) > 4, seconds
     for quota in "producer_byte_rate", "consumer_byte_rate":
@@ -200,9 +181,8 @@ def a_cluster_keeps_and_replicates_the_quotas_of_its_founder(rig):
     before = rig.listing("quota", "list")
     rig.stop(1)
     # An election at an unknown time could fail a commit, which librdkafka retries only twice.
-    rig.common.append("cluster.prefer_leaders=false")
+    rig.common += STEADY
     rig.form()
-    rig.ask("cluster", "elect")
     assert before and all(rig.listing("quota", "list", node=node) == before for node in rig.running)
     rig.ask("quota", "delete", "--client-id=slow", "--yes", node=2)
     wanted = rig.ask("quota", "set", "--default-user", "--client-id=slow", f"--producer-byte-rate={RATE}",
@@ -210,15 +190,21 @@ def a_cluster_keeps_and_replicates_the_quotas_of_its_founder(rig):
     for node in rig.running:
         until(f"the quota on node {node}",
               lambda node=node: rig.listing("quota", "list", node=node) == [wanted])
-    rig.ask("topic", "create", "spread")
+    rig.create_with_flags("spread")
     assert_producer_is_throttled(rig, "spread")
+    rig.check_goes_on("orders")
+    assert rig.listing("quota", "list") == [wanted]
 
 
 def the_offsets_topic_of_a_cluster_follows_its_leaders(rig):
-    assert {it["leader"] for it in rig.ask("topic", "describe", OFFSETS)["partitions"]} == {1, 2, 3}
+    def is_spread():
+        rig.ask("cluster", "elect")
+        partitions = rig.eventually("topic", "describe", OFFSETS)["partitions"]
+        return {it["leader"] for it in partitions} == {1, 2, 3}
+    until("a leader on every node", is_spread)
     wanted = {(f"group-{number}", "orders", 0): number for number in range(4)}
     for (group, _, _), offset in wanted.items():
-        rig.commit(group, offset)
+        rig.commit(group, "orders", offset)
     wanted["plain", "orders", 0] = 3
     assert wanted.items() <= (found := read_with_kafka_python(rig, 16)).items(), found
     rig.stop(rig.leader(OFFSETS), signal.SIGTERM)
@@ -229,38 +215,28 @@ def a_stateless_broker_keeps_quotas_and_offsets_in_its_store(rig):
     (bucket := rig.folder / "bucket").mkdir()
     flags = "--stateless", f"--set=store.url=file://{bucket}"
     rig.single(*flags)
-    rig.ask("topic", "create", "orders")
+    rig.create_with_flags("orders")
     quota = rig.ask("quota", "set", "--for-user", SECRET_USER, "--consumer-byte-rate=1MiB")
-    rig.commit("before", 1)
+    rig.commit("before", "orders", 1)
     rig.stop(1)
     rig.single(*flags)
-    rig.commit("after", 2)
+    rig.commit("after", "orders", 2)
     assert rig.listing("quota", "list") == [quota]
     wanted = {("before", "orders", 0): 1, ("after", "orders", 0): 2}
     assert (found := read_with_librdkafka(rig, 1)) == wanted, found
-    rig.stop(1)
+    rig.check_goes_on("orders")
 
 
-def main():
-    arguments = argparse.ArgumentParser(description=__doc__)
-    arguments.add_argument("--thalweg", required=True, type=os.path.abspath, help="the binary")
-    #: Each test continues with the data of those before it.
-    tests = [a_stateless_broker_keeps_quotas_and_offsets_in_its_store,
-             the_offsets_topic_shows_groups_and_only_committed_offsets,
-             quotas_slow_down_producers_and_consumers,
-             a_cluster_keeps_and_replicates_the_quotas_of_its_founder,
-             the_offsets_topic_of_a_cluster_follows_its_leaders]
-    with tempfile.TemporaryDirectory() as folder, Rig(arguments.parse_args().thalweg, folder) as rig:
-        for test in tests:
-            start = time.monotonic()
-            try:
-                test(rig)
-            except BaseException:
-                print(f"test {test.__name__} ... FAILED\n{rig.log(1).read_text()[-2000:]}")
-                raise
-            print(f"test {test.__name__} ... ok ({time.monotonic() - start:.1f} s)", flush=True)
-    print(f"test result: ok. {len(tests)} passed; 0 failed; 0 ignored")
-
+SUITES = [
+    # Each of these tests continues with the data of those before it.
+    Suite([the_offsets_topic_shows_groups_and_only_committed_offsets,
+           quotas_slow_down_producers_and_consumers,
+           a_cluster_keeps_and_replicates_the_quotas_of_its_founder,
+           the_offsets_topic_of_a_cluster_follows_its_leaders]),
+    Suite([a_stateless_broker_keeps_quotas_and_offsets_in_its_store]),
+]
 
 if __name__ == "__main__":
-    main()
+    asked = options(__doc__).parse_args()
+    with workspace() as folder:
+        run_suites(asked, folder, SUITES, Rig)

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import unquote, urlsplit
 
-TIMEOUT_SECONDS = 120
+from nodes import TIMEOUT_SECONDS
+
 ERROR_CODES = {404: "NoSuchKey", 500: "InternalError", 503: "SlowDown"}
 
 
@@ -39,6 +40,11 @@ def latency(seconds):
     return Fault("latency", seconds=seconds)
 
 
+def hold_uploads_of(value):
+    """A rule that delays each WAL object with this record, however late its request arrives."""
+    return lambda request: request.is_put("wal/stream") and value in request.body and LATE
+
+
 @dataclass(frozen=True)
 class Request:
     method: str
@@ -46,6 +52,7 @@ class Request:
     path: str
     #: The seconds since the first PUT of this object succeeded, or infinity.
     age: float
+    body: bytes
 
     def is_put(self, folder):
         return self.method == "PUT" and f"/{folder}/" in self.path
@@ -66,7 +73,7 @@ class Handler(BaseHTTPRequestHandler):
         if len(body := self.rfile.read(length)) < length:
             raise ConnectionError("the sender has gone")
         path = unquote(urlsplit(self.path).path)
-        fault = self.server.admit(self.command, path)
+        fault = self.server.admit(self.command, path, body)
         if fault.reaches_store:
             # The signature covers the Host header, so that stays as it is.
             self.store.request(self.command, self.path, body or None, dict(self.headers))
@@ -115,11 +122,11 @@ class StoreProxy(ThreadingHTTPServer):
             self.replaced.set()
             self.rule, self.replaced = rule, threading.Event()
 
-    def admit(self, method, path):
+    def admit(self, method, path, body):
         """Returns the request's fault, after its delay."""
         age = time.monotonic() - self.stored_at.get(path, float("-inf"))
         with self.lock:
-            fault, replaced = self.rule and self.rule(Request(method, path, age)), self.replaced
+            fault, replaced = self.rule and self.rule(Request(method, path, age, body)), self.replaced
             if not fault:
                 return Fault("none")
             self.injected[fault.name] += 1

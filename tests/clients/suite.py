@@ -12,12 +12,14 @@ import time
 from functools import partial
 
 from stored import CODECS, codec_at
-from suite_consumer_protocol import CONSUMER_PROTOCOL_FEATURES
+from suite_consumer_protocol import CONSUMER_PROTOCOL_FEATURES, await_shares
 from suite_transactions import TRANSACTION_FEATURES
 from wire import serves_without_login, start_offset
 
-#: Longest that a driver may take for one command, seconds: a member that is lost is missed after 6.
-PATIENCE_SECONDS = 90
+#: Longest that a driver may take for one command, seconds.
+PATIENCE_SECONDS = 300
+#: For records that the next request must see. Some clients default to acks=1, which returns before that.
+VISIBLE = {"acks": "all"}
 
 
 class Unsupported(Exception):
@@ -53,13 +55,6 @@ class Driver:
     def kill(self):
         self.process.kill()
         self.process.wait()
-
-    def end(self):
-        self.process.stdin.close()
-        try:
-            self.process.wait(5)
-        except subprocess.TimeoutExpired:
-            self.kill()
 
 
 def same(found, wanted, what="found"):
@@ -174,7 +169,7 @@ def start_at_a_time(client, broker, topic):
     now = int(time.time() * 1000)
     records = [{"value": f"v{n}", "time": now - 10_000 + n * 1000, "partition": 0} for n in range(5)]
     try:
-        client("produce", topic=topic, records=records)
+        client("produce", topic=topic, records=records, **VISIBLE)
     except Unsupported:  # who can't give records a time can still look for one
         broker.control("produce", topic=topic, records=records)
     found = client("consume", topic=topic, start={"time": now - 7_500}, count=2)
@@ -184,11 +179,11 @@ def start_at_a_time(client, broker, topic):
 def start_at_latest(client, broker, topic):
     """A group that asks for latest gets what comes once it is there, and nothing from before."""
     broker.create(topic)
-    client("produce", topic=topic, records=numbered(5))
+    client("produce", topic=topic, records=numbered(5), **VISIBLE)
     client("join", group=topic, topic=topic, start="latest")
     until(lambda: client("assigned"), [0], other=None)
     found, new = [], 0
-    while not found and new < 40:  # a client looks for the end only some time after it was assigned
+    while not found and new < PATIENCE_SECONDS:  # a client looks for the end only some time after it was assigned
         client("produce", topic=topic, records=[{"value": f"new{new}", "partition": 0}])
         found, new = client("poll", count=1, seconds=1), new + 1
     assert found, f"none of {new} new records came"
@@ -200,7 +195,7 @@ def start_at_latest(client, broker, topic):
 
 def delete_records(client, broker, topic):
     broker.create(topic)
-    client("produce", topic=topic, records=numbered(5))
+    client("produce", topic=topic, records=numbered(5), **VISIBLE)
     same(client("trim", topic=topic, offset=3), 3, "low watermark")
     same(values(client("consume", topic=topic, start="earliest", count=2)), ["v3", "v4"])
 
@@ -237,14 +232,7 @@ def group_shares_and_survives(client, broker, topic):
     client("join", group=topic, topic=topic)
     until(lambda: client("assigned"), [0, 1, 2, 3], other=None)
     other("join", group=topic, topic=topic)
-    shares = None
-    for _ in range(100):
-        client("poll", count=1, seconds=0.2)
-        other("poll", count=1, seconds=0.2)
-        shares = client("assigned"), other("assigned")
-        if len(shares[0]) == len(shares[1]) == 2:
-            break
-    same(sorted(shares[0] + shares[1]), [0, 1, 2, 3], "shares")
+    await_shares([client, other], 4)
     other.kill()
     until(lambda: client("assigned"), [0, 1, 2, 3], other=lambda: client("poll", count=1, seconds=0.2))
     client("leave")
@@ -283,29 +271,30 @@ def resume_after_failover(client, broker, topic):
     topic, group = broker.topic_and_group_on_victim(topic)
     client("produce", topic=topic, records=numbered(10))
     client("join", group=group, topic=topic)
-    same(len(client("poll", count=10, seconds=60)), 10)
+    same(len(client("poll", count=10)), 10)
     client("commit")
     broker.fail_over(topic, group)
     client("produce", topic=topic, records=[{"value": "after", "partition": 0}])
-    same(values(client("poll", count=1, seconds=60)), ["after"])
+    same(values(client("poll", count=1)), ["after"])
     client("commit")
     client("leave")
     # A new member has no position in memory: it gets the offset from the new coordinator.
     client("produce", topic=topic, records=[{"value": "last", "partition": 0}])
     client("join", group=group, topic=topic)
-    same(values(client("poll", count=1, seconds=60)), ["last"])
+    same(values(client("poll", count=1)), ["last"])
     client("leave")
 
 
 def until(look, wanted, other):
     """Looks until it finds what is wanted, doing something else in between."""
-    found, end = None, time.monotonic() + 40
+    found, end = None, time.monotonic() + PATIENCE_SECONDS
     while time.monotonic() < end:
         found = look()
         if found == wanted:
             return
         if other:
             other()
+        time.sleep(0.1)
     same(found, wanted)
 
 

@@ -5,21 +5,20 @@ A driver's command `join_consumer_protocol` takes the arguments of `join`.
 
 import time
 
-#: Broker settings, which classic members choose for themselves.
-CONSUMER_PROTOCOL_SETTINGS = ["consumer_groups.session_timeout_ms=6000",
-                              "consumer_groups.heartbeat_interval_ms=500"]
+from nodes import TIMEOUT_SECONDS
+
 JOIN = "join_consumer_protocol"
 
 
 def await_shares(members, partitions):
     """Waits until the members have equal shares of all partitions."""
-    end = time.monotonic() + 40
+    end = time.monotonic() + TIMEOUT_SECONDS
     while True:
         shares = [member("assigned") for member in members]
         if sorted(sum(shares, [])) == list(range(partitions)) and len(set(map(len, shares))) == 1:
             return
         assert time.monotonic() < end, f"the members have {shares}"
-        time.sleep(0.05)
+        time.sleep(0.2)
 
 
 def pass_record(broker, member, topic, value):

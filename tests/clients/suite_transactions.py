@@ -7,7 +7,8 @@ and `end`. `consume` takes an `isolation` level, and `linger`: seconds to wait f
 import re
 import time
 
-TIMEOUT_MS, SHORT_TIMEOUT_MS = 60_000, 10_000
+#: The default of Kafka's clients, and the one for the test of the timeout.
+TIMEOUT_MS, SHORT_TIMEOUT_MS = 60_000, 30_000
 #: How the clients word PRODUCER_FENCED and INVALID_PRODUCER_EPOCH.
 FENCED = re.compile("fenced|epoch", re.IGNORECASE)
 

@@ -15,32 +15,27 @@ Needs confluent-kafka, which `tests/clients/install` puts below --home, kcat, an
 `tests/stores/install` puts below --stores. Without MinIO the store is a folder, which is never away.
 """
 
-import argparse
 import json
-import os
-import shutil
+import signal
 import subprocess
-import sys
-import tempfile
 import time
-from contextlib import contextmanager
-from pathlib import Path
+from functools import partial
 
-from bucket import KEYS, Bucket, program
-from certify import HERE, Broker
+from bucket import minio
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from operated import Operated
+from runner import Suite, options, run_suites, workspace
 from wire import producer_ids
 
 TOPIC, GROUP, PARTITIONS, VALUE_BYTES = "long", "readers", 2, 1000
 #: Small files and objects, so that much happens to few bytes.
-WAL = 12582912
-SETTINGS = [f"engine.wal.file_bytes={WAL}", "engine.cache.bytes=50331648", "tier.object_bytes_max=1048576",
+SETTINGS = ["engine.cache.bytes=50331648", "tier.object_bytes_max=1048576",
             "tier.upload_bytes_min=524288", "tier.upload_age_max_ms=200", "tier.check_interval_ms=1000",
             "tier.linger_ms=2000"]
 #: Stand for the first offset on disk, and the last in the store, where a time is asked for (KIP-405, KIP-1005).
 EARLIEST_LOCAL, LATEST_TIERED = -4, -5
-PATIENCE_SECONDS = 120
+PATIENCE_SECONDS = 300
 #: More producer ids than the broker notes at once: their last note may be on the disk only when that is lost.
 IDS = 1001
 #: Little may wait for the store; and it is given up soon, so that a short outage has several attempts.
@@ -73,7 +68,7 @@ def produce(address, start, end):
         if error or message.value() != value(message.partition(), message.offset()):
             wrong.append(error or message.offset())
 
-    producer = Producer({"bootstrap.servers": address, "enable.idempotence": True, "linger.ms": 5, "log_level": 2,
+    producer = Producer({"bootstrap.servers": address, "enable.idempotence": True, "log_level": 2,
                          "throttle_cb": lambda event: waits.append(event.throttle_time)})
     for number in range(start, end):
         for partition in range(PARTITIONS):
@@ -92,8 +87,8 @@ def check_kcat(address, end):
     """The number of records that kcat does not find where they should be, from the start on."""
     wrong = 0
     for partition in range(PARTITIONS):
-        command = ["kcat", "-C", "-q", "-b", address, "-t", TOPIC, "-p", str(partition), "-o", "beginning", "-e",
-                   "-f", "%o %s\\n"]
+        command = ["kcat", "-C", "-q", "-m", str(PATIENCE_SECONDS), "-b", address, "-t", TOPIC, "-p", str(partition),
+                   "-o", "beginning", "-e", "-f", "%o %s\\n"]
         count = 0
         with subprocess.Popen(command, stdout=subprocess.PIPE) as kcat:
             for count, line in enumerate(kcat.stdout, 1):
@@ -136,7 +131,7 @@ def wait_for(address, place, least):
     consumer = Consumer({"bootstrap.servers": address, "group.id": "asks", "log_level": 2})
     places = [TopicPartition(TOPIC, partition, place) for partition in range(PARTITIONS)]
     deadline = time.monotonic() + PATIENCE_SECONDS
-    while min(found := [one.offset for one in consumer.offsets_for_times(places, timeout=10)]) < least:
+    while min(found := [one.offset for one in consumer.offsets_for_times(places, timeout=PATIENCE_SECONDS)]) < least:
         assert time.monotonic() < deadline, f"place {place} is at {found}, and should be at {least}"
         time.sleep(0.2)
     consumer.close()
@@ -152,119 +147,99 @@ def doubts(thalweg, store):
     return 2 - sum(check["verdict"] in ("pass", "warn") for check in checks)
 
 
-def lose_the_disk(broker, store, asked, folder):
+def lose_the_disk(broker, asked):
     """What is wrong, by what was done."""
     records = asked.megabytes * 1024 * 1024 // (VALUE_BYTES + 100) // PARTITIONS
-    create(broker.address, asked.local_megabytes)
-    ids = producer_ids(broker.address, 1)
+    create(broker.address(), asked.local_megabytes)
+    ids = producer_ids(broker.address(), 1)
     half, found = records // 2, {}
-    produce(broker.address, 0, half)
-    broker.kill_and_restart()
-    produce(broker.address, half, records)
-    commit(broker.address, records // 3)
-    wait_for(broker.address, EARLIEST_LOCAL, records // 2)
-    found["records that kcat misses, from the start"] = check_kcat(broker.address, records)
-    found["records that a consumer misses, from the start"] = check_consumer(broker.address, 0, records, "other")
-    wait_for(broker.address, LATEST_TIERED, records - 1)
-    time.sleep(2)  # what was committed last gets there too
-    ids |= producer_ids(broker.address, IDS)
-    broker.process.kill()
-    broker.process.wait()
-    shutil.rmtree(folder / "data")
-    config = folder / "engine.toml"  # the new directory is to have files of the same length
-    config.write_text(f"[wal]\nfile_bytes = {WAL}\n")
-    command = [asked.thalweg, "--config", str(config), "recover", "--from", store, "--data-dir", str(folder / "data")]
-    subprocess.run(command, check=True)
-    broker.start()
-    found["producer ids given out again after the disk was lost"] = len(ids & producer_ids(broker.address, IDS))
-    found["records that a group misses after the disk was lost"] = check_consumer(broker.address, None, records, GROUP)
-    produce(broker.address, records, records + 100)
-    found["records missing in all"] = check_kcat(broker.address, records + 100)
+    produce(broker.address(), 0, half)
+    broker.restart_all()
+    produce(broker.address(), half, records)
+    commit(broker.address(), records // 3)
+    wait_for(broker.address(), EARLIEST_LOCAL, records // 2)
+    found["records that kcat misses, from the start"] = check_kcat(broker.address(), records)
+    found["records that a consumer misses, from the start"] = check_consumer(broker.address(), 0, records, "other")
+    wait_for(broker.address(), LATEST_TIERED, records - 1)
+    broker.await_metadata_upload(broker.partition("__consumer_offsets")["log_end"])
+    ids |= producer_ids(broker.address(), IDS)
+    broker.stop(1)
+    broker.recover()
+    broker.single()
+    found["producer ids given out again after the disk was lost"] = len(ids & producer_ids(broker.address(), IDS))
+    found["records that a group misses after the disk was lost"] = check_consumer(broker.address(), None, records, GROUP)
+    produce(broker.address(), records, records + 100)
+    found["records missing in all"] = check_kcat(broker.address(), records + 100)
     return found
 
 
 def outlive_the_store(broker, bucket, asked):
     """Likewise, with a store that is away for a while."""
-    create(broker.address, asked.local_megabytes)
-    found = {"answers held back while the store keeps up": produce(broker.address, 0, STEP)}
-    wait_for(broker.address, LATEST_TIERED, STEP - 1)
+    create(broker.address(), asked.local_megabytes)
+    found = {"answers held back while the store keeps up": produce(broker.address(), 0, STEP)}
+    wait_for(broker.address(), LATEST_TIERED, STEP - 1)
     bucket.go_away()
     end, began, slowed = STEP, time.monotonic(), 0
     while (away := time.monotonic() - began) < asked.outage_seconds or not slowed:
         assert away < asked.outage_seconds + PATIENCE_SECONDS, f"nobody was slowed in {away:.0f} s"
-        slowed += produce(broker.address, end, end + STEP)
+        slowed += produce(broker.address(), end, end + STEP)
         end += STEP
         time.sleep(0.2)
     bucket.come_back()
     print(f"the store was away for {away:.0f} s: {end - STEP} records for each partition, {slowed} answers held back")
-    wait_for(broker.address, LATEST_TIERED, end - 1)
+    wait_for(broker.address(), LATEST_TIERED, end - 1)
     deadline = time.monotonic() + PATIENCE_SECONDS
-    while produce(broker.address, end, end + STEP):
+    while produce(broker.address(), end, end + STEP):
         assert time.monotonic() < deadline, "producers are slowed though the store is back"
         end += STEP
     end += STEP
-    found["records that kcat misses after the store was away"] = check_kcat(broker.address, end)
-    found["records that a consumer misses after the store was away"] = check_consumer(broker.address, 0, end, "other")
+    found["records that kcat misses after the store was away"] = check_kcat(broker.address(), end)
+    found["records that a consumer misses after the store was away"] = check_consumer(broker.address(), 0, end, "other")
     return found
 
 
-@contextmanager
-def serving(asked, folder, settings):
-    """A broker, which has to end well."""
-    driver = [str(asked.home / "venv/bin/python3"), str(HERE / "drivers/confluent.py")]
-    broker = Broker(asked.thalweg, folder, driver, driver, [*SETTINGS, *settings])
-    try:
-        yield broker
-        broker.end()
-    finally:
-        broker.process.kill()
+def set_up(asked, bucket, broker):
+    broker.asked, broker.bucket = asked, bucket
+    broker.store = bucket.url(broker.folder.name) if bucket else f"file://{broker.folder}/store"
+    broker.common += [*SETTINGS, f"store.url={broker.store}"]
 
 
-def run(asked, folder):
-    """What is wrong in all."""
-    lost, away = folder / "disk-lost", folder / "store-away"
-    lost.mkdir()
-    away.mkdir()
-    if not program(asked.stores).is_file():
-        print(f"!! NOT RUN: topics in MinIO, and while it is away (tests/stores/install {asked.stores} installs it)")
-        url = f"file://{folder / 'store'}"
-        with serving(asked, lost, [f"store.url={url}"]) as broker:
-            return lose_the_disk(broker, url, asked, lost)
-    os.environ.update(KEYS)
-    with Bucket(asked.stores, folder) as bucket:
-        url = bucket.url("lost")
-        wrong = {"what doctor finds wrong with the store": doubts(asked.thalweg, url)}
-        with serving(asked, lost, [f"store.url={url}"]) as broker:
-            wrong |= lose_the_disk(broker, url, asked, lost)
-        if asked.outage_seconds:
-            with serving(asked, away, [f"store.url={bucket.url('away')}", *OUTAGE]) as broker:
-                wrong |= outlive_the_store(broker, bucket, asked)
-    return wrong
+def doctor_accepts_the_store(broker):
+    assert not doubts(broker.thalweg, broker.store)
+
+
+def records_offsets_and_producer_ids_survive_a_lost_disk(broker):
+    broker.single()
+    assert not any((wrong := lose_the_disk(broker, broker.asked)).values()), wrong
+    broker.check_goes_on(TOPIC)
+    broker.stop(1, signal.SIGTERM)
+
+
+def an_outage_of_the_store_slows_producers_and_loses_nothing(broker):
+    broker.common += OUTAGE
+    broker.single()
+    assert not any((wrong := outlive_the_store(broker, broker.bucket, broker.asked)).values()), wrong
+    broker.stop(1, signal.SIGTERM)
 
 
 def main():
-    arguments = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    arguments.add_argument("--thalweg", required=True, help="the binary")
+    arguments = options(__doc__)
     arguments.add_argument("--megabytes", type=int, default=64, help="how much is written")
     arguments.add_argument("--local-megabytes", type=int, default=4, help="how much of it the disk keeps")
     arguments.add_argument("--outage-seconds", type=int, default=10, help="how long a store is away; 0: never")
-    arguments.add_argument("--home", type=Path, default=HERE.parent.parent / "target/clients", help="where the clients are")
-    arguments.add_argument("--stores", type=Path, default=HERE.parent.parent / "target/stores", help="where MinIO is")
     asked = arguments.parse_args()
     if asked.local_megabytes * 2 >= asked.megabytes:
         arguments.error("--local-megabytes has to be less than half of --megabytes, or nothing leaves the disk")
-    folder = Path(tempfile.mkdtemp(prefix="thalweg-tiered-"))
-    wrong = run(asked, folder)
-    for what, count in wrong.items():
-        print(f"test {what}: none ... {'ok' if count == 0 else f'failed: {count}'}")
-    failed = sum(count > 0 for count in wrong.values())
-    print(f"test result: {'FAILED' if failed else 'ok'}. {len(wrong) - failed} passed; {failed} failed;")
-    if failed:
-        print(f"the data directories, the stores and the brokers' logs are in {folder}", file=sys.stderr)
-    else:
-        shutil.rmtree(folder)
-    return 1 if failed else 0
+    with workspace() as folder, minio(asked.stores, folder, "topics in MinIO, and while it is away") as bucket:
+        tests = [records_offsets_and_producer_ids_survive_a_lost_disk]
+        if bucket:
+            tests.append(doctor_accepts_the_store)
+        if bucket and asked.outage_seconds:
+            tests.append(an_outage_of_the_store_slows_producers_and_loses_nothing)
+        # One at a time: the outage stops the store for all.
+        suites = [Suite([test], partial(set_up, asked, bucket)) for test in tests]
+        run_suites(asked, folder, suites, Operated, together=1)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

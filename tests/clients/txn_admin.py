@@ -16,8 +16,9 @@ from kafka.errors import (
 )
 from network import split
 from nodes import TIMEOUT_SECONDS, until
+from operated import READER
 from txn_protocol import started, write
-from txn_rig import READER, Writer
+from txn_rig import Writer
 from txn_wire import coordinator, list_offset
 
 USER, PASSWORD = "alice", "not-a-secret"
@@ -143,6 +144,7 @@ def an_operator_aborts_a_transaction_that_hangs_after_a_lost_disk(rig):
     txn(rig, "abort", "--yes", "--topic", topic, "--partition=0", f"--start-offset={found['start_offset']}")
     rig.await_stable(topic)
     rig.expect(topic, ["a", "b"])
+    rig.check_goes_on(topic)
 
 
 def assert_denied(code, action, *arguments):

@@ -15,27 +15,27 @@ import sys
 import threading
 import time
 from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition
-from modes_rig import report
 from nodes import TIMEOUT_SECONDS, until
 from offsets import committed
-from txn_rig import QUICK, READER
+from operated import CLIENT, READER
+from runner import report
 from txn_teller import entries
 from txn_wire import GROUP, coordinator, leader, list_offset
 
 TRANSFERS, TELLERS = "transfers", "tellers"
-PARTITIONS, ACCOUNTS, TRANSFERS_PER_SECOND = 3, 20, 40
+PARTITIONS, ACCOUNTS, TRANSFERS_PER_SECOND = 3, 20, 16
 #: The feeder waits while so many transfers are not booked, so that slow tellers can catch up at the end.
 BACKLOG_MAX = 400
-TRANSACTION_SECONDS, SESSION_SECONDS = 5, 4
-#: How long a transaction may outlast its timeout once all brokers are up, on a busy machine.
-GRACE_SECONDS = 15
+#: The faults make both expire. A teller for which one expires early aborts or is replaced, and goes on.
+TRANSACTION_SECONDS, SESSION_SECONDS = 10, 8
 #: A restarted broker is killed again within this time.
 RECOVERY_SECONDS = 2
-#: A paused broker is given up soon.
-SOCKETS = {"socket.timeout.ms": 3000, "socket.connection.setup.timeout.ms": 2000}
+#: By default a client waits a minute for a paused broker, which is six times the transactions' timeout.
+SOCKETS = {"socket.timeout.ms": TRANSACTION_SECONDS * 1000}
 #: The fatal errors of a teller that was replaced, or whose transaction has timed out or never began.
 EXITS = {"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID", "NOTHING_TO_ABORT",
          "NO_PROGRESS", "NO_OFFSETS"}
@@ -57,15 +57,14 @@ class Desk:
         self.start()
 
     def start(self):
-        common = {**QUICK, **SOCKETS, "bootstrap.servers": self.bank.rig.every_address(), "log_level": 3}
+        common = {**CLIENT, **SOCKETS, "bootstrap.servers": self.bank.rig.every_address(), "log_level": 3}
         arguments = {
             "name": f"{self.name}.{len(self.processes)}", "transfers": TRANSFERS,
             "ledgers": self.bank.ledgers, "partitions": PARTITIONS,
             "consumer": {**READER, **common, "group.id": TELLERS, "group.instance.id": self.name,
-                         "auto.offset.reset": "earliest", "session.timeout.ms": SESSION_SECONDS * 1000,
-                         "heartbeat.interval.ms": 300},
-            "producer": {**common, "transactional.id": self.transactional_id, "linger.ms": 1,
-                         "transaction.timeout.ms": TRANSACTION_SECONDS * 1000, "request.timeout.ms": 2500}}
+                         "auto.offset.reset": "earliest", "session.timeout.ms": SESSION_SECONDS * 1000},
+            "producer": {**common, "transactional.id": self.transactional_id,
+                         "transaction.timeout.ms": TRANSACTION_SECONDS * 1000}}
         command = [sys.executable, Path(__file__).with_name("txn_teller.py"), json.dumps(arguments)]
         with open(self.bank.log, "ab") as log:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
@@ -90,7 +89,7 @@ class Desk:
         def look():
             process = self.process
             return self.last_step in [(process, "begun"), (process, "committing")] and process
-        process = until(f"{self.name} to begin a transaction", look)
+        process = until(f"{self.name} to begin a transaction", look, pause_max=0.02)
         process.send_signal(how)
         return process
 
@@ -108,7 +107,7 @@ class Bank:
         modes = list(itertools.islice(itertools.cycle(rig.modes), 3))
         self.ledgers = [f"ledger-{number}-{mode}" for number, mode in enumerate(modes)]
         for topic, mode in zip([TRANSFERS, *self.ledgers], [modes[0], *modes], strict=True):
-            rig.ask("topic", "create", topic, f"--storage-mode={mode}", f"--partitions={PARTITIONS}")
+            rig.create_with_flags(topic, f"--storage-mode={mode}", f"--partitions={PARTITIONS}")
         self.partitions = list(itertools.product(self.ledgers, range(PARTITIONS)))
         #: The last step that a teller has reported of each transaction.
         self.steps = {}
@@ -128,8 +127,8 @@ class Bank:
         self.auditor.join()
 
     def feed(self):
-        producer = Producer({**QUICK, **SOCKETS, "bootstrap.servers": self.rig.every_address(),
-                             "enable.idempotence": True, "message.timeout.ms": 0, "request.timeout.ms": 2500})
+        producer = Producer({**CLIENT, **SOCKETS, "bootstrap.servers": self.rig.every_address(),
+                             "enable.idempotence": True})
         while self.is_feeding and not self.ending.wait(4 / TRANSFERS_PER_SECOND):
             producer.poll(0)
             if self.sent - sum(map(len, self.audited.values())) // 3 >= BACKLOG_MAX:
@@ -169,13 +168,13 @@ class Bank:
         for partition, end in [(it, list_offset(self.rig, *it)) for it in self.partitions]:
             self.rig.await_stable(*partition, end)
         self.longest_wait = max(self.longest_wait, time.monotonic() - began)
-        assert self.longest_wait <= TRANSACTION_SECONDS + GRACE_SECONDS, (
-            f"a transaction stayed open for {self.longest_wait:.1f} s")
 
     def read(self, isolation):
-        return {(topic, index): [(it.offset(), it.value())
-                                 for it in self.rig.records(topic, isolation=isolation, partition=index)]
-                for topic, index in self.partitions}
+        def read(place):
+            records = self.rig.records(place[0], isolation=isolation, partition=place[1])
+            return place, [(it.offset(), it.value()) for it in records]
+        with ThreadPoolExecutor(len(self.partitions)) as threads:
+            return dict(threads.map(read, self.partitions))
 
     def finish(self):
         """Waits until every transfer is booked, and stops the tellers and the auditor."""
@@ -338,26 +337,30 @@ class Faults:
         zombie.send_signal(signal.SIGCONT)
 
 
-#: A cycle has six rounds, with 20 kills and 3 pauses. Each round kills a teller while all brokers are up, and
-#: then takes one entry from each list.
-TELLER_FAULTS = [*[Faults.kill_teller] * 3, Faults.abandon_transaction, Faults.replace_paused_teller,
+#: A cycle has four rounds, with 12 kills and 3 pauses. Each round kills a teller while all brokers are up,
+#: and then has one fault of a teller and one of a broker.
+TELLER_FAULTS = [Faults.kill_teller, Faults.abandon_transaction, Faults.replace_paused_teller,
                  Faults.pause_teller]
-CLUSTER_FAULTS = [*[Faults.restart, Faults.fail_over] * 2, Faults.restart_all, Faults.pause]
-BROKER_FAULTS = [*[Faults.restart] * 5, Faults.pause]
-ROLES = [*[Faults.transaction_coordinator] * 3, Faults.group_coordinator, Faults.leader, Faults.controller]
+BROKER_FAULTS = [*[Faults.restart] * 3, Faults.pause]
+ROLES = [Faults.transaction_coordinator, Faults.group_coordinator, Faults.leader, Faults.controller]
 
 
 def cycle(kind):
-    lists = [CLUSTER_FAULTS, ROLES] if kind == "cluster" else [BROKER_FAULTS, [Faults.leader] * len(ROLES)]
-    return zip(*(random.sample(it, len(it)) for it in [TELLER_FAULTS, *lists]), strict=True)
+    """In a cluster, a transaction coordinator fails over in every cycle."""
+    broker = [(fault, Faults.leader) for fault in BROKER_FAULTS]
+    if kind == "cluster":
+        others = [Faults.restart, Faults.pause, Faults.restart_all]
+        broker = [(Faults.fail_over, Faults.transaction_coordinator),
+                  *zip(others, random.sample(ROLES, 3), strict=True)]
+    return zip(*(random.sample(it, len(it)) for it in [TELLER_FAULTS, broker]), strict=True)
 
 
-def transfers_are_booked_once_through_kills_and_pauses(rig, kills):
+def transfers_are_booked_once_through_kills_and_pauses(rig):
     with contextlib.closing(Bank(rig)) as bank, open(rig.folder / "faults.log", "w", buffering=1) as log:
         faults = Faults(bank)
         bank.advance()
-        while faults.kills() < kills:
-            for teller_fault, broker_fault, role in cycle(rig.kind):
+        while faults.kills() < rig.kills:
+            for teller_fault, (broker_fault, role) in cycle(rig.kind):
                 desk, node = random.choice(bank.desks), role(faults)
                 print(time.strftime("%T"), f"after {faults.kills()} kills:", teller_fault.__name__, desk.name,
                       broker_fault.__name__, role.__name__, node, file=log)

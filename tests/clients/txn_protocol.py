@@ -4,8 +4,9 @@ import copy
 import time
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+from nodes import TIMEOUT_SECONDS
 from offsets import committed
-from txn_rig import READER
+from operated import READER
 from txn_wire import (
     GROUP,
     INVALID_PRODUCER_EPOCH,
@@ -109,7 +110,7 @@ def a_fenced_producer_stays_fenced_after_a_failover(rig):
 
 def a_transaction_times_out_under_a_new_coordinator(rig):
     """Another one, with a long timeout, stays open and commits."""
-    topics, seconds = rig.topics("expired"), 10
+    topics, seconds = rig.topics("expired"), 30
     assert RawProducer(rig, "too-long", timeout_ms=2**31 - 1).init() == INVALID_TRANSACTION_TIMEOUT
     patient, abandoned = started(rig, "patient"), started(rig, "expired", timeout_ms=seconds * 1000)
     began = time.monotonic()
@@ -139,13 +140,13 @@ def pending_offsets_survive_a_failover_of_the_group_coordinator(rig):
         rig.commit(group, topic, 1)
         write_offset(producer, group, topic, 2)
     with rig.after_killing(coordinator(rig, group, GROUP)):
-        assert fetch("read_uncommitted", 60) == [1, 1]
+        assert fetch("read_uncommitted", TIMEOUT_SECONDS) == [1, 1]
         try:
             raise AssertionError(f"stable offsets during a transaction: {fetch('read_committed', 1)}")
         except KafkaException as failure:
             [error] = failure.args
             assert error.code() in (KafkaError._TIMED_OUT, KafkaError.UNSTABLE_OFFSET_COMMIT), error
         assert producers[0].end(True) == producers[1].end(False) == 0
-        assert fetch("read_committed", 60) == [2, 1]
+        assert fetch("read_committed", TIMEOUT_SECONDS) == [2, 1]
     with rig.after_killing(coordinator(rig, group, GROUP)):
-        assert fetch("read_committed", 60) == [2, 1]
+        assert fetch("read_committed", TIMEOUT_SECONDS) == [2, 1]

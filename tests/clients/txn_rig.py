@@ -3,27 +3,23 @@
 import contextlib
 import signal
 
-from cluster_operations import CLIENT
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Producer
 from modes_rig import Rig
-from nodes import TIMEOUT_SECONDS, free_address, until
-from replicated import MODES
+from nodes import MODES, TIMEOUT_SECONDS, free_address, until
+from operated import CLIENT, read_messages
 from txn_wire import leader, list_offset
 
 #: Background work starts soon, so that records reach the store and leave the disk during a test.
 SETTINGS = ["topic_defaults.remote_storage_batch_timeout_ms=10", "tier.upload_age_max_ms=1000",
-            "engine.segment.check_interval_ms=200", "groups.session_timeout_min_ms=1000",
+            "engine.segment.check_interval_ms=200",
             "security.authorization=true", 'security.super_users=["User:ANONYMOUS"]']
-QUICK = {**CLIENT, "retry.backoff.ms": 20, "retry.backoff.max.ms": 200, "reconnect.backoff.ms": 20,
-         "socket.nagle.disable": True}
-READER = {**QUICK, "group.id": "none", "enable.auto.commit": False, "check.crcs": True,
-          "fetch.wait.max.ms": 50, "fetch.error.backoff.ms": 50, "auto.offset.reset": "error"}
 
 
 class Deployment(Rig):
     """`kind` is "cluster", "single" or "stateless". ACLs apply only to the listeners in `logins`."""
 
-    def deploy(self, kind):
+    def deploy(self, kind, kills):
+        self.kills = kills
         self.kind, self.modes = kind, ["diskless"] if kind == "stateless" else MODES
         self.common += SETTINGS
         self.logins = {node: free_address() for node in self.own}
@@ -35,7 +31,7 @@ class Deployment(Rig):
             self.bring_back(1)
 
     def every_address(self):
-        return ",".join(it[0] for node, it in self.addresses.items() if node != 4)
+        return ",".join(map(self.address, [1] if self.kind == "single" else [1, 2, 3]))
 
     def bring_back(self, node):
         """Returns the node id. A stateless broker comes back with another one, and another address."""
@@ -46,10 +42,6 @@ class Deployment(Rig):
         else:
             self.stateless(node := node % 3 + 1)
         return node
-
-    def settle(self):
-        if self.kind == "cluster":
-            self.healthy()
 
     def restart_all(self, how=signal.SIGKILL):
         nodes = list(self.running)
@@ -83,21 +75,8 @@ class Deployment(Rig):
               lambda: list_offset(self, topic, partition, stable=True) >= end)
 
     def records(self, topic, start=OFFSET_BEGINNING, isolation="read_committed", partition=0, settings=()):
-        """What a new consumer reads up to the partition's end."""
-        found = []
-        with Consumer({**READER, "bootstrap.servers": self.bootstrap(), "isolation.level": isolation,
-                       "enable.partition.eof": True, **dict(settings)}) as consumer:
-            consumer.assign([TopicPartition(topic, partition, start)])
-
-            def is_at_end():
-                for message in consumer.consume(10000, 0.02):
-                    if not (error := message.error()):
-                        found.append(message)
-                    else:
-                        assert error.code() == KafkaError._PARTITION_EOF, f"{topic}: {error}"
-                        return True
-            until(f"the end of {topic}", is_at_end)
-        return found
+        settings = {"isolation.level": isolation, **dict(settings)}
+        return read_messages(self.bootstrap(), topic, start, partition, settings)
 
     def expect(self, topic, wanted, **how):
         """The values are compared without their padding."""
@@ -108,10 +87,12 @@ class Deployment(Rig):
 class Writer:
     """A transactional producer that sends each record to partition 0 of all its topics."""
 
-    def __init__(self, rig, name, topics, timeout_ms=600_000, settings=()):
+    def __init__(self, rig, name, topics, settings=()):
         self.topics, self.is_open = topics, False
-        self.producer = Producer({**QUICK, "bootstrap.servers": rig.every_address(), "transactional.id": name,
-                                  "transaction.timeout.ms": timeout_ms, "linger.ms": 0, **dict(settings)})
+        # Its transactions stay open through restarts, however long those take.
+        self.producer = Producer({**CLIENT, "bootstrap.servers": rig.every_address(),
+                                  "transactional.id": name, "transaction.timeout.ms": 600_000,
+                                  **dict(settings)})
         self.producer.init_transactions(TIMEOUT_SECONDS)
         # Otherwise librdkafka looks for a new topic only at its next scan, up to a second later.
         for topic in topics:

@@ -89,6 +89,7 @@ def aborted_records_stay_hidden_after_a_lost_disk(rig):
     Writer(rig, "recovered", topics).send("c").commit()
     for topic in topics:
         check_every_start(rig, topic, ["a", "b", "c"])
+    rig.check_goes_on(*topics)
 
 
 def deleting_the_start_of_a_transaction_keeps_its_outcome(rig):

@@ -5,19 +5,20 @@ import struct
 import time
 from io import BytesIO
 
+from nodes import TIMEOUT_SECONDS
+
 LIST_OFFSETS, METADATA, INIT_PRODUCER_ID = 2, 3, 22
 FIND_COORDINATOR, DESCRIBE_CONFIGS = 10, 32
 UNKNOWN_TOPIC_OR_PARTITION = 3
 #: The errors after which a client looks for the leader again: the one above, LEADER_NOT_AVAILABLE and
 #: NOT_LEADER_OR_FOLLOWER.
 STALE_METADATA = {UNKNOWN_TOPIC_OR_PARTITION, 5, 6}
-LEADER_SECONDS = 60
 
 
 def ask(address, *requests):
     """The answers, without their lengths, to requests that are sent one after the other."""
     host, port = address.rsplit(":", 1)
-    with socket.create_connection((host, int(port)), timeout=30) as connection:
+    with socket.create_connection((host, int(port)), timeout=TIMEOUT_SECONDS) as connection:
         with connection.makefile("rb") as answers:
             for request in requests:
                 connection.sendall(struct.pack(">i", len(request)) + request)
@@ -83,7 +84,7 @@ def ask_leader(address, topic, request, error_at, partition=0):
 
     `error_at` is the position of the partition's error code in the answer.
     """
-    end, error = time.monotonic() + LEADER_SECONDS, None
+    end, error = time.monotonic() + TIMEOUT_SECONDS, None
     while time.monotonic() < end:
         brokers, partitions = metadata(address, topic)
         if leader := brokers.get(partitions.get(partition, {}).get("leader")):

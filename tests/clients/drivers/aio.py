@@ -11,7 +11,7 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import for_code
-from driver import filled, found, headers, python_login, serve
+from driver import SECONDS, filled, found, headers, python_login, python_producer, serve
 
 
 class Aiokafka:
@@ -54,11 +54,8 @@ class Aiokafka:
         where = TopicPartition(topic, 0)
         return (await (await self.admin()).delete_records({where: RecordsToDelete(offset)}))[where]
 
-    async def produce(self, topic, records, acks="all", compression="none", idempotent=False):
-        producer = AIOKafkaProducer(
-            **self.common, acks=acks if acks == "all" else int(acks), enable_idempotence=idempotent,
-            compression_type=None if compression == "none" else compression, linger_ms=5,
-            max_request_size=2_000_000)
+    async def produce(self, topic, records, **how):
+        producer = AIOKafkaProducer(**self.common, **python_producer(**how))
         await producer.start()
         sent = [
             await producer.send(topic, filled(record.get("value")), filled(record.get("key")),
@@ -90,7 +87,7 @@ class Aiokafka:
         await (self.transactional.commit_transaction if commit else self.transactional.abort_transaction)()
 
     async def consume(self, topic, start, count, partition=0, isolation="read_uncommitted", linger=0):
-        consumer = AIOKafkaConsumer(**self.common, enable_auto_commit=False, isolation_level=isolation)
+        consumer = AIOKafkaConsumer(**self.common, isolation_level=isolation)
         await consumer.start()
         where = TopicPartition(topic, partition)
         consumer.assign([where])
@@ -100,18 +97,18 @@ class Aiokafka:
             await consumer.seek_to_beginning(where)
         else:
             consumer.seek(where, start)
-        records = await take(consumer, count, 30) + await take(consumer, 1, linger)
+        records = await take(consumer, count, SECONDS) + await take(consumer, 1, linger)
         await consumer.stop()
         return records
 
     async def join(self, group, topic, instance=None, start="earliest", pattern=False):
         self.member = AIOKafkaConsumer(
             **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
-            enable_auto_commit=False, session_timeout_ms=6000, heartbeat_interval_ms=500)
+            enable_auto_commit=False)
         self.member.subscribe(**({"pattern": topic} if pattern else {"topics": [topic]}))
         await self.member.start()
 
-    async def poll(self, count, seconds=20):
+    async def poll(self, count, seconds=SECONDS):
         return await take(self.member, count, seconds)
 
     async def assigned(self):

@@ -8,7 +8,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.admin import NewPartitions, NewTopic
-from driver import filled, headers, librdkafka_login, serve, text
+from driver import SECONDS, filled, headers, librdkafka_login, librdkafka_producer, serve, text
 from offsets import committed
 
 
@@ -21,20 +21,20 @@ class Confluent:
     def create(self, topic, partitions=1, config=None, replicas=None):
         placement = {"replica_assignment": [replicas] * partitions} if replicas else {}
         made = self.admin.create_topics([NewTopic(topic, partitions, -1, config=config or {}, **placement)])
-        made[topic].result(30)
+        made[topic].result(SECONDS)
 
     def topics(self):
-        return list(self.admin.list_topics(timeout=30).topics)
+        return list(self.admin.list_topics(timeout=SECONDS).topics)
 
     def delete(self, topic):
-        self.admin.delete_topics([topic])[topic].result(30)
+        self.admin.delete_topics([topic])[topic].result(SECONDS)
 
     def grow(self, topic, partitions):
-        self.admin.create_partitions([NewPartitions(topic, partitions)])[topic].result(30)
+        self.admin.create_partitions([NewPartitions(topic, partitions)])[topic].result(SECONDS)
 
     def config(self, topic):
         resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
-        found = self.admin.describe_configs([resource])[resource].result(30)
+        found = self.admin.describe_configs([resource])[resource].result(SECONDS)
         return {name: entry.value for name, entry in found.items()}
 
     def alter(self, topic, config):
@@ -43,15 +43,14 @@ class Confluent:
             for name, value in config.items()
         ]
         resource = ConfigResource(ConfigResource.Type.TOPIC, topic, incremental_configs=entries)
-        self.admin.incremental_alter_configs([resource])[resource].result(30)
+        self.admin.incremental_alter_configs([resource])[resource].result(SECONDS)
 
     def trim(self, topic, offset):
         wanted = TopicPartition(topic, 0, offset)
-        return self.admin.delete_records([wanted])[wanted].result(30).low_watermark
+        return self.admin.delete_records([wanted])[wanted].result(SECONDS).low_watermark
 
-    def produce(self, topic, records, acks="all", compression="none", idempotent=False):
-        settings = {"acks": acks, "compression.type": compression, "enable.idempotence": idempotent}
-        producer = Producer({**self.common, **settings, "linger.ms": 5, "message.max.bytes": 2_000_000})
+    def produce(self, topic, records, **how):
+        producer = Producer({**self.common, **librdkafka_producer(records, **how)})
         offsets, errors = [], []
 
         def done(error, message):
@@ -63,7 +62,7 @@ class Confluent:
             producer.produce(topic, value, key, partition=record.get("partition", -1),
                              headers=headers(record), on_delivery=done, **times)
             producer.poll(0)
-        left = producer.flush(60)
+        left = producer.flush(SECONDS)
         if errors or left:
             raise RuntimeError(f"{left} not delivered, errors {errors[:3]}")
         return offsets
@@ -71,52 +70,49 @@ class Confluent:
     def init(self, name, timeout_ms):
         settings = {"transactional.id": name, "transaction.timeout.ms": timeout_ms}
         self.transactional = Producer({**self.common, **settings})
-        self.transactional.init_transactions(60)
+        self.transactional.init_transactions(SECONDS)
 
     def begin(self):
         self.transactional.begin_transaction()
 
     def send(self, topic, records):
         errors = []
-        self.transactional.list_topics(topic, 30)  # or it looks for the topic only a second later
+        self.transactional.list_topics(topic, SECONDS)  # or it looks for the topic only a second later
         for record in records:
             self.transactional.produce(topic, filled(record["value"]), partition=record["partition"],
                                        on_delivery=lambda error, _: error and errors.append(str(error)))
-        left = self.transactional.flush(60)
+        left = self.transactional.flush(SECONDS)
         if errors or left:
             raise RuntimeError(f"{left} not delivered, errors {errors[:3]}")
 
     def send_offsets(self, group, topic, offset):
         offsets = [TopicPartition(topic, 0, offset)]
-        self.transactional.send_offsets_to_transaction(offsets, self.member.consumer_group_metadata(), 60)
+        self.transactional.send_offsets_to_transaction(offsets, self.member.consumer_group_metadata(), SECONDS)
 
     def end(self, commit):
-        (self.transactional.commit_transaction if commit else self.transactional.abort_transaction)(60)
+        (self.transactional.commit_transaction if commit else self.transactional.abort_transaction)(SECONDS)
 
     def committed(self, group, topic):
         """Waits for the outcome of offsets that are in a transaction."""
         with Consumer({**self.common, "group.id": group, "isolation.level": "read_committed"}) as consumer:
-            return committed(consumer, [TopicPartition(topic, 0)], 60)[0]
+            return committed(consumer, [TopicPartition(topic, 0)], SECONDS)[0]
 
     def consume(self, topic, start, count, partition=0, isolation="read_committed", linger=0):
-        consumer = Consumer({**self.common, "group.id": "alone", "enable.auto.commit": False,
-                             "message.max.bytes": 2_000_000, "isolation.level": isolation})
+        consumer = Consumer({**self.common, "group.id": "alone", "isolation.level": isolation})
         where = TopicPartition(topic, partition)
         if isinstance(start, dict):
             where.offset = start["time"]
-            where = consumer.offsets_for_times([where], 30)[0]
+            where = consumer.offsets_for_times([where], SECONDS)[0]
         else:
             where.offset = OFFSET_BEGINNING if start == "earliest" else start
         consumer.assign([where])
-        records = take(consumer, count, 30) + take(consumer, 1, linger)
+        records = take(consumer, count, SECONDS) + take(consumer, 1, linger)
         consumer.close()
         return records
 
     def join(self, group, topic, instance=None, start="earliest", pattern=False, protocol="classic"):
         settings = {"group.id": group, "auto.offset.reset": start, "enable.auto.commit": False,
                     "group.protocol": protocol}
-        if protocol == "classic":
-            settings |= {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
         if instance:
             settings["group.instance.id"] = instance
         self.member = Consumer({**self.common, **settings})
@@ -125,7 +121,7 @@ class Confluent:
     def join_consumer_protocol(self, **arguments):
         self.join(**arguments, protocol="consumer")
 
-    def poll(self, count, seconds=20):
+    def poll(self, count, seconds=SECONDS):
         return take(self.member, count, seconds)
 
     def assigned(self):

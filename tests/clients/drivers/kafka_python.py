@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
-from driver import filled, found, headers, python_login, serve
+from driver import SECONDS, filled, found, headers, python_login, python_producer, serve
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType
 
@@ -48,17 +48,14 @@ class KafkaPython:
         where = TopicPartition(topic, 0)
         return self.admin.delete_records({where: offset})[where]["low_watermark"]
 
-    def produce(self, topic, records, acks="all", compression="none", idempotent=False):
-        producer = KafkaProducer(
-            **self.common, acks=acks if acks == "all" else int(acks), enable_idempotence=idempotent,
-            compression_type=None if compression == "none" else compression, linger_ms=5,
-            max_request_size=2_000_000)
+    def produce(self, topic, records, **how):
+        producer = KafkaProducer(**self.common, **python_producer(**how))
         sent = [
             producer.send(topic, filled(record.get("value")), filled(record.get("key")), headers(record),
                           record.get("partition"), record.get("time"))
             for record in records
         ]
-        producer.flush(60)
+        producer.flush(SECONDS)
         offsets = [future.get(1).offset for future in sent]
         producer.close()
         return offsets
@@ -75,7 +72,7 @@ class KafkaPython:
 
     def send(self, topic, records):
         for record in records:
-            self.transactional.send(topic, filled(record["value"]), partition=record["partition"]).get(60)
+            self.transactional.send(topic, filled(record["value"]), partition=record["partition"]).get(SECONDS)
 
     def send_offsets(self, group, topic, offset):
         self.stop_polling()
@@ -86,7 +83,7 @@ class KafkaPython:
         (self.transactional.commit_transaction if commit else self.transactional.abort_transaction)()
 
     def consume(self, topic, start, count, partition=0, isolation="read_uncommitted", linger=0):
-        consumer = KafkaConsumer(**self.common, enable_auto_commit=False, isolation_level=isolation)
+        consumer = KafkaConsumer(**self.common, isolation_level=isolation)
         where = TopicPartition(topic, partition)
         consumer.assign([where])
         if isinstance(start, dict):
@@ -95,7 +92,7 @@ class KafkaPython:
             consumer.seek_to_beginning(where)
         else:
             consumer.seek(where, start)
-        records = take(consumer, count, 30) + take(consumer, 1, linger)
+        records = take(consumer, count, SECONDS) + take(consumer, 1, linger)
         consumer.close()
         return records
 
@@ -103,7 +100,7 @@ class KafkaPython:
         self.stop_polling()
         self.member = KafkaConsumer(
             **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
-            enable_auto_commit=False, session_timeout_ms=6000, heartbeat_interval_ms=500)
+            enable_auto_commit=False)
         self.member.subscribe(**({"pattern": topic} if pattern else {"topics": [topic]}))
 
     def stop_polling(self):
@@ -131,7 +128,7 @@ class KafkaPython:
         self.poller = threading.Thread(target=keep_polling, daemon=True)
         self.poller.start()
 
-    def poll(self, count, seconds=20):
+    def poll(self, count, seconds=SECONDS):
         with self.polled_afterwards():
             return take(self.member, count, seconds)
 

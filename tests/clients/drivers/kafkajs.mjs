@@ -93,7 +93,7 @@ await serve({
   async init({ name, timeout_ms }) {
     await this.transactional?.disconnect();
     this.transactional = kafka.producer({ transactionalId: name, transactionTimeout: timeout_ms,
-      idempotent: true, maxInFlightRequests: 1 });
+      idempotent: true });
     await this.transactional.connect();
   },
 
@@ -117,7 +117,7 @@ await serve({
   async consume({ topic, start, count, partition = 0, isolation, linger = 0 }) {
     const offset = await startOf(topic, partition, start);
     const consumer = kafka.consumer({ groupId: `alone-${process.pid}-${Date.now()}`,
-      maxWaitTimeInMs: 100, readUncommitted: isolation === "read_uncommitted" });
+      readUncommitted: isolation === "read_uncommitted" });
     const inbox = new Inbox();
     await consumer.connect();
     await consumer.subscribe({ topics: [topic], fromBeginning: true });
@@ -127,16 +127,16 @@ await serve({
       if (record.partition === partition && record.offset >= offset) inbox.records.push(record);
     } });
     consumer.seek({ topic, partition, offset: String(offset) });
-    const records = [...await inbox.take(count, 30), ...await inbox.take(1, linger)];
-    await consumer.disconnect();
+    const records = [...await inbox.take(count), ...await inbox.take(1, linger)];
+    // Closing waits up to 5 s for the last fetch, so it goes on in the background.
+    consumer.disconnect().catch(console.error);
     return records;
   },
 
   async join({ group, topic, instance, start = "earliest", pattern = false }) {
     if (instance) throw new Unsupported("it has no static members");
     Object.assign(this, { topic, inbox: new Inbox(), share: [], next: new Map() });
-    this.member = kafka.consumer({ groupId: group, sessionTimeout: 6000, heartbeatInterval: 500,
-      maxWaitTimeInMs: 100 });
+    this.member = kafka.consumer({ groupId: group });
     this.member.on(this.member.events.GROUP_JOIN, ({ payload }) => {
       this.share = payload.memberAssignment[topic] ?? [];
     });
@@ -147,7 +147,7 @@ await serve({
     await this.member.run({ autoCommit: false, eachMessage });
   },
 
-  async poll({ count, seconds = 20 }) {
+  async poll({ count, seconds }) {
     const records = await this.inbox.take(count, seconds);
     for (const record of records) this.next.set(record.partition, record.offset + 1);
     return records;
@@ -163,7 +163,7 @@ await serve({
     // A consumer that has crashed on a dead coordinator drops commits silently until it has restarted.
     let isCommitted = false;
     const forget = this.member.on(this.member.events.COMMIT_OFFSETS, () => { isCommitted = true; });
-    for (const end = Date.now() + 60_000; ; await sleep(200)) {
+    for (const end = Date.now() + 240_000; ; await sleep(200)) {
       await this.member.commitOffsets(places).catch((error) => {
         if (!error.message.includes("was not initialized")) throw error;
       });

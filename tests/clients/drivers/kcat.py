@@ -12,20 +12,19 @@ from itertools import groupby
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
-from driver import Unsupported, filled, librdkafka_login, serve, text
+from driver import SECONDS, Unsupported, filled, librdkafka_login, librdkafka_producer, serve, text
 
 KEY_END = "\x02"
-LIMITS = ["-X", "message.max.bytes=2000000"]
 
 
 class Kcat:
     def __init__(self, broker):
-        self.command = ["kcat", "-b", broker, "-m", "25"]  # it waits only 5 s for metadata by default
+        self.command = ["kcat", "-b", broker, "-m", str(SECONDS)]  # it waits only 5 s for metadata by default
         self.command += [part for item in librdkafka_login().items() for part in ("-X", "=".join(item))]
         self.process = None
 
-    def run(self, *options, given=b"", seconds=30):
-        command = [*self.command, *LIMITS, *options]
+    def run(self, *options, given=b"", seconds=SECONDS):
+        command = [*self.command, *options]
         done = subprocess.run(command, input=given, capture_output=True, timeout=seconds)
         if done.returncode:
             raise RuntimeError(done.stderr.decode()[-300:])
@@ -34,11 +33,10 @@ class Kcat:
     def topics(self):
         return [topic["topic"] for topic in json.loads(self.run("-L", "-J"))["topics"]]
 
-    def produce(self, topic, records, acks="all", compression="none", idempotent=False):
+    def produce(self, topic, records, **how):
         if any("time" in record for record in records):
             raise Unsupported("no option for a record's time")
-        settings = ["-z", compression, "-X", f"acks={acks}"]
-        settings += ["-X", f"enable.idempotence={str(idempotent).lower()}"]
+        settings = [part for item in librdkafka_producer(records, **how).items() for part in ("-X", "=".join(item))]
 
         def shape(record):
             return record["partition"], "key" in record, record.get("headers", [])
@@ -78,7 +76,7 @@ class Kcat:
         """It commits at the end of its input, unless it has had a signal."""
         if not commit:
             self.writer.terminate()
-        _, told = self.writer.communicate(timeout=60)
+        _, told = self.writer.communicate(timeout=SECONDS)
         if self.writer.returncode if commit else b"Aborting transaction" not in told:
             raise RuntimeError(told.decode()[-500:])
 
@@ -93,7 +91,7 @@ class Kcat:
         return [found(line) for line in lines.splitlines()]
 
     def join(self, group, topic, instance=None, start="earliest", pattern=False):
-        settings = [f"auto.offset.reset={start}", "session.timeout.ms=6000", "heartbeat.interval.ms=500"]
+        settings = [f"auto.offset.reset={start}"]
         settings += [f"group.instance.id={instance}"] if instance else []
         options = [part for setting in settings for part in ("-X", setting)]
         self.membership = group, topic, instance, start
@@ -113,7 +111,7 @@ class Kcat:
             assigned = line.decode().partition("): assigned: ")[2]
             self.share = sorted(int(number) for number in re.findall(r"\[(\d+)\]", assigned))
 
-    def poll(self, count, seconds=20):
+    def poll(self, count, seconds=SECONDS):
         records, end = [], time.monotonic() + seconds
         while len(records) < count and (left := end - time.monotonic()) > 0:
             try:
@@ -133,7 +131,7 @@ class Kcat:
 
     def leave(self):
         self.process.terminate()
-        self.process.wait(30)
+        self.process.wait(SECONDS)
 
 
 def follow(pipe, handle):

@@ -6,8 +6,7 @@ const { Admin, ConfigResourceTypes, Consumer, IncrementalAlterConfigOperationTyp
   Producer, compressionsAlgorithms } = await load("@platformatic/kafka");
 // The default of three retries, a second apart, can end before a cluster has restarted.
 const common = { clientId: "certify", bootstrapBrokers: [broker], retries: 30, ...(sasl && { sasl }) };
-const CLASSIC = { sessionTimeout: 6000, heartbeatInterval: 500 };
-const reading = { autocommit: false, maxWaitTime: 100 };
+const reading = { autocommit: false };
 const admin = new Admin(common);
 
 function found(record) {
@@ -55,7 +54,7 @@ await serve({
     return Number(trimmed.partitions[0].lowWatermark);
   },
 
-  async produce({ topic, records, acks = "all", compression = "none", idempotent = false }) {
+  async produce({ topic, records, acks, compression = "none", idempotent = false }) {
     const { available } = compressionsAlgorithms[compression];
     if (!available) throw new Unsupported(`Node ${process.versions.node} has no ${compression}`);
     const headersOf = ({ headers = [] }) =>
@@ -65,7 +64,7 @@ await serve({
       headers: headersOf(record) }));
     const producer = new Producer({ ...common, idempotent });
     const flushed = acks === "all" ? -1 : Number(acks);
-    const { offsets } = await producer.send({ messages, acks: flushed, compression });
+    const { offsets } = await producer.send({ messages, ...(acks && { acks: flushed }), compression });
     await producer.close();
     return acks === "0" ? [] : messages.map((_, number) => Number(offsets[0].offset) + number);
   },
@@ -109,13 +108,13 @@ await serve({
     const stream = await consumer.consume({ topics: [topic], mode: "manual", offsets, ...reading });
     const inbox = new Inbox();
     stream.on("data", (record) => { if (record.partition === partition) inbox.records.push(found(record)); });
-    const records = [...await inbox.take(count, 30), ...await inbox.take(1, linger)];
-    await stream.close();
-    await consumer.close();
+    const records = [...await inbox.take(count), ...await inbox.take(1, linger)];
+    // Closing waits up to 5 s for the last fetch, so it goes on in the background.
+    stream.on("error", console.error).close().then(() => consumer.close()).catch(console.error);
     return records;
   },
 
-  async join({ group, topic, instance, start = "earliest", pattern = false }, protocol = CLASSIC) {
+  async join({ group, topic, instance, start = "earliest", pattern = false }, protocol = {}) {
     if (pattern) throw new Unsupported("it subscribes by name only");
     Object.assign(this, { topic, inbox: new Inbox(), next: new Map() });
     this.member = new Consumer({ ...common, groupId: group, ...protocol,
@@ -129,7 +128,7 @@ await serve({
     return this.join(command, { groupProtocol: "consumer" });
   },
 
-  async poll({ count, seconds = 20 }) {
+  async poll({ count, seconds }) {
     const records = await this.inbox.take(count, seconds);
     for (const record of records) this.next.set(record.partition, record.offset + 1);
     return records;

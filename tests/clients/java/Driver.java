@@ -64,7 +64,7 @@ public final class Driver {
             case "produce": return produce(topic, command);
             case "consume": return consume(topic, command);
             case "poll":
-                return member.take(command.path("count").asInt(), command.path("seconds").asDouble(20));
+                return member.take(command.path("count").asInt(), command.path("seconds").asDouble(240));
             case "assigned": return member.assigned();
             case "join": join(topic, command, true); return null;
             case "join_consumer_protocol": join(topic, command, false); return null;
@@ -121,9 +121,12 @@ public final class Driver {
 
     private List<Long> produce(String topic, JsonNode command) throws Exception {
         var settings = new HashMap<>(common);
-        settings.put("acks", command.path("acks").asText("all"));
-        settings.put("compression.type", command.path("compression").asText("none"));
-        settings.put("enable.idempotence", command.path("idempotent").asBoolean(false));
+        var names = Map.of("acks", "acks", "compression", "compression.type", "idempotent", "enable.idempotence");
+        names.forEach((field, name) -> {
+            if (command.has(field)) {
+                settings.put(name, command.get(field).asText());
+            }
+        });
         var bytes = new ByteArraySerializer();
         try (var producer = new KafkaProducer<>(settings, bytes, bytes)) {
             var sent = new ArrayList<Future<RecordMetadata>>();
@@ -160,7 +163,7 @@ public final class Driver {
             } else {
                 consumer.seekToBeginning(List.of(partition));
             }
-            var records = reader.take(command.path("count").asInt(), 30);
+            var records = reader.take(command.path("count").asInt(), 240);
             if (command.has("linger")) {
                 records.addAll(reader.take(1, command.get("linger").asDouble()));
             }
@@ -173,8 +176,7 @@ public final class Driver {
         settings.put("group.id", command.path("group").asText());
         settings.put("auto.offset.reset", command.path("start").asText("earliest"));
         settings.put("enable.auto.commit", false);
-        settings.putAll(isClassic ? Map.of("session.timeout.ms", 6000, "heartbeat.interval.ms", 500)
-                                  : Map.of("group.protocol", "consumer"));
+        settings.put("group.protocol", isClassic ? "classic" : "consumer");
         if (command.has("instance")) {
             settings.put("group.instance.id", command.get("instance").asText());
         }

@@ -128,11 +128,17 @@ func producerConfig(c command) *sarama.Config {
     codecs := map[string]sarama.CompressionCodec{
         "none": sarama.CompressionNone, "gzip": sarama.CompressionGZIP,
         "snappy": sarama.CompressionSnappy, "lz4": sarama.CompressionLZ4}
-    config.Producer.RequiredAcks, config.Producer.Compression = acks[c.Acks], codecs[c.Compression]
+    config.Producer.Compression = codecs[c.Compression]
+    if c.Acks != "" {
+        config.Producer.RequiredAcks = acks[c.Acks]
+    }
+    if _, isLarge := c.Records[0].Value.(object); isLarge { // the default is just too small for 1 MB
+        config.Producer.MaxMessageBytes = 2_000_000
+    }
+    // The suite chooses the partitions, and checks the offsets.
     config.Producer.Partitioner = sarama.NewManualPartitioner
-    config.Producer.MaxMessageBytes = 2_000_000
     config.Producer.Return.Successes = true
-    if c.Idempotent {
+    if c.Idempotent { // Sarama refuses idempotence with more open requests
         config.Producer.Idempotent, config.Net.MaxOpenRequests = true, 1
     }
     return config
@@ -197,7 +203,7 @@ func (d *driver) consume(c command) (done interface{}, err error) {
         return nil, err
     }
     defer partition.Close()
-    records := take(partition.Messages(), c.Count, 30)
+    records := take(partition.Messages(), c.Count, c.Seconds)
     if c.Linger > 0 {
         records = append(records, take(partition.Messages(), 1, c.Linger)...)
     }

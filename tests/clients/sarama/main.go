@@ -85,7 +85,7 @@ func main() {
     driver := driver{brokers: os.Args[1:2]}
     commands, answers := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
     for {
-        next := command{Partitions: 1, Acks: "all", Compression: "none", Seconds: 20}
+        next := command{Partitions: 1, Compression: "none", Seconds: 240}
         if err := commands.Decode(&next); err == io.EOF {
             return
         } else if err != nil {

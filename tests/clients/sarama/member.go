@@ -32,8 +32,6 @@ func join(brokers []string, c command) (*member, error) {
         return nil, unsupported("it subscribes by name only")
     }
     config := newConfig()
-    config.Consumer.Group.Session.Timeout = 6 * time.Second
-    config.Consumer.Group.Heartbeat.Interval = 500 * time.Millisecond
     if c.Start != "latest" {
         config.Consumer.Offsets.Initial = sarama.OffsetOldest
     }
@@ -111,7 +109,7 @@ func (m *member) commit(brokers []string) error {
         return err
     }
     defer admin.Close()
-    deadline := time.Now().Add(20 * time.Second)
+    deadline := time.Now().Add(240 * time.Second)
     for partition, offset := range m.next {
         session.MarkOffset(m.topic, partition, offset, "")
         for {
@@ -123,7 +121,7 @@ func (m *member) commit(brokers []string) error {
                 break
             }
             if time.Now().After(deadline) {
-                return errors.New("the offset was not committed within 20 s")
+                return errors.New("the offset was not committed in time")
             }
             time.Sleep(100 * time.Millisecond)
         }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::Answer;
 use crate::transactions::Transactions;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(240);
 
 pub struct Client {
     common: ClientConfig,
@@ -28,7 +28,7 @@ pub struct Client {
 impl Client {
     pub fn new(broker: &str) -> Result<Self, Box<dyn std::error::Error>> {
         let mut common = ClientConfig::new();
-        common.set("bootstrap.servers", broker).set("message.max.bytes", "2000000");
+        common.set("bootstrap.servers", broker);
         if let Ok(mechanism) = env::var("CERTIFY_MECHANISM") {
             common.set("security.protocol", "SASL_PLAINTEXT").set("sasl.mechanism", mechanism);
             common.set("sasl.username", env::var("CERTIFY_USER")?);
@@ -101,7 +101,12 @@ impl Client {
     }
 
     async fn produce(&self, topic: &str, command: &Value) -> Answer {
-        let producer: FutureProducer = (self.common.clone())
+        let mut settings = self.common.clone();
+        if command["records"][0]["value"].is_object() {
+            // The default is just too small for 1 MB.
+            settings.set("message.max.bytes", "2000000");
+        }
+        let producer: FutureProducer = settings
             .set("acks", command["acks"].as_str().unwrap_or("all"))
             .set("compression.type", command["compression"].as_str().unwrap_or("none"))
             .set("enable.idempotence", command["idempotent"].as_bool().unwrap_or(false).to_string())
@@ -133,7 +138,6 @@ impl Client {
     fn consume(&self, topic: &str, command: &Value) -> Answer {
         let consumer: BaseConsumer = (self.common.clone())
             .set("group.id", "alone")
-            .set("enable.auto.commit", "false")
             .set("isolation.level", command["isolation"].as_str().unwrap_or("read_committed"))
             .create()?;
         let partition = i32::try_from(command["partition"].as_i64().unwrap_or(0))?;
@@ -160,9 +164,6 @@ impl Client {
         settings.set("group.id", command["group"].as_str().unwrap_or_default());
         settings.set("auto.offset.reset", command["start"].as_str().unwrap_or("earliest"));
         settings.set("enable.auto.commit", "false").set("group.protocol", protocol);
-        if protocol == "classic" {
-            settings.set("session.timeout.ms", "6000").set("heartbeat.interval.ms", "500");
-        }
         if let Some(instance) = command["instance"].as_str() {
             settings.set("group.instance.id", instance);
         }
@@ -176,7 +177,7 @@ impl Client {
         let member = self.member.as_ref().ok_or("no member of a group yet")?;
         match name {
             "poll" => {
-                let seconds = command["seconds"].as_f64().unwrap_or(20.0);
+                let seconds = command["seconds"].as_f64().unwrap_or(PATIENCE.as_secs_f64());
                 take(member, command, Duration::from_secs_f64(seconds))
             }
             "assigned" => {

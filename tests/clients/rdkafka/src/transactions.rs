@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::Answer;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Default)]
 pub struct Transactions {

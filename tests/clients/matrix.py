@@ -1,20 +1,21 @@
-"""Runs the client matrix against a cluster of three processes: `certify.py --cluster`.
+"""Runs the client matrix of certify.py against a single broker, or a cluster of three processes.
 
-All clients share one cluster and run at the same time, each with its own topics and groups. The features
+All clients share the deployment and run at the same time, each with its own topics and groups. The features
 that kill nodes come last, one at a time, and one kill serves all clients.
 """
 
 import re
-import struct
-import sys
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
-from nodes import Cluster, free_address, until
+from nodes import MODES, STEADY, Cluster, free_address, until
+from runner import failure, record
 from suite import (
     CLUSTER_FEATURES,
+    FEATURES,
     Driver,
     Unsupported,
     delete_records,
@@ -25,29 +26,41 @@ from suite import (
 from wire import coordinator, metadata, serves_without_login, start_offset, topic_configs
 
 NODES = [1, 2, 3]
-MODES = ["local", "hybrid", "diskless"]
 #: The node that the failover kills. No client bootstraps from it then.
 VICTIM = 1
 KILLING = [resume_after_kill, resume_after_failover]
-#: Leaders move only when the test says so, because not every client survives a change of its coordinator. A
-#: node that waits for a core must not be taken for dead.
-SETTINGS = ["cluster.prefer_leaders=false", "cluster.failure_timeout_ms=6000"]
+#: These wait for a session or a transaction to time out, so each runs beside the client's other features.
+WAITING = ["group: rebalance, lost member", "consumer protocol: rebalance, lost member",
+           "transaction: timeout"]
+USER, PASSWORD = "certify", "not a secret"
 
 
 def led_by(leader):
     return sorted(NODES, key=lambda node: node != leader)
 
 
-class SaslCluster(Cluster):
-    """A cluster with a user, and with a second listener on each node that requires a login."""
+def is_sampled(client, name):
+    """Whether a cluster gets this run without --full. The first client has every feature, and runs them all.
 
-    def __init__(self, thalweg, folder, login, storage_mode):
-        self.user, self.password = login
-        self.storage_mode = storage_mode
-        (folder / "password").write_text(self.password)
-        super().__init__(thalweg, folder, [*SETTINGS, f"security.first_user.name={self.user}",
-                                           f"security.first_user.password_file={folder}/password"])
-        self.sasl_addresses = {node: free_address() for node in NODES}
+    The others take turns in pairs, but all of them go through the faults.
+    """
+    is_turn = (client - 1) // 2 == list(CLUSTER_FEATURES).index(name) % 3
+    return client == 0 or is_turn or CLUSTER_FEATURES[name] in KILLING
+
+
+class SaslCluster(Cluster):
+    """Brokers with a user, and with a second listener on each node that requires a login."""
+
+    def __init__(self, thalweg, folder, nodes, storage_mode, settings):
+        # Not every client survives a change of its coordinator.
+        super().__init__(thalweg, folder, STEADY)
+        self.nodes, self.storage_mode = nodes, storage_mode
+        if len(nodes) == 1:
+            self.common = ["admin.enabled=false", "engine.threads.pin=false"]
+        (folder / "password").write_text(PASSWORD)
+        self.common += [*settings, f"security.first_user.name={USER}",
+                        f"security.first_user.password_file={folder}/password"]
+        self.sasl_addresses = {node: free_address() for node in nodes}
         for node, address in self.sasl_addresses.items():
             self.own[node] += [f"listeners.1.address={address}", "listeners.1.authentication=true"]
 
@@ -55,8 +68,9 @@ class SaslCluster(Cluster):
         """In a mixed cluster, each client meets every mode, and so does each feature."""
         if self.storage_mode != "mixed":
             return self.storage_mode
-        client, feature = re.match(r"c(\d+)-t(\d+)", topic).groups()
-        return MODES[(int(client) + int(feature)) % len(MODES)]
+        client, feature = map(int, re.match(r"c(\d+)-t(\d+)", topic).groups())
+        # The three clients that `is_sampled` picks for a feature get different modes.
+        return MODES[((client and 1 + client % 2) + feature // 3) % len(MODES)]
 
     def views(self, look, *arguments):
         """What each running node answers."""
@@ -75,7 +89,7 @@ class SaslCluster(Cluster):
         if partitions:
             same(configs["storage.mode"], self.mode_of(topic), f"the mode of {topic} is")
         for index, partition in partitions.items():
-            same(sorted(partition["replicas"]), NODES, f"{topic}-{index} has the replicas")
+            same(sorted(partition["replicas"]), self.nodes, f"{topic}-{index} has the replicas")
             # The leader must be serving, because it would silently drop what is sent with acks=0 before that.
             start_offset(self.addresses[max(self.running)][0], topic, index)
 
@@ -87,15 +101,6 @@ class SaslCluster(Cluster):
             return {tuple(view) for view in views} == {(node,) * len(NODES) for node in NODES}
 
         until("a coordinator on every node", is_spread)
-
-    def restart_all(self):
-        for process in self.running.values():
-            process.kill()
-        for node in list(self.running):
-            self.stop(node)
-        for node in NODES:
-            self.start(node)
-        self.healthy()
 
 
 class Fault:
@@ -140,15 +145,23 @@ class ClusterDriver(Driver):
 
 
 class ClientRun:
-    """One client's part of the matrix. To the features it is the `broker`, as `certify.SaslBroker` is."""
+    """One client's part of the matrix. To the features it is the `broker`."""
 
-    def __init__(self, cluster, number, name, command, control):
+    def __init__(self, cluster, number, name, command, control, variant):
         self.cluster, self.number, self.name, self.command = cluster, number, name, command
         self.log = open(cluster.folder / f"{name.replace('/', '-').replace(' ', '-')}.log", "ab")
         self.results, self.drivers, self.client, self.fault = {}, [], None, None
         self.feature = self.topic = None
-        self.bootstrap_from(NODES)
-        self.control = ClusterDriver(cluster, [*control, cluster.bootstrap()], self.log)
+        self.variant = variant
+        self.bootstrap_from(cluster.nodes)
+        self.control_command, self.control_driver = [*control, cluster.bootstrap()], None
+
+    @property
+    def control(self):
+        """Does what the client under test has no call for."""
+        if not self.control_driver:
+            self.control_driver = ClusterDriver(self.cluster, self.control_command, self.log)
+        return self.control_driver
 
     def bootstrap_from(self, nodes):
         """Gives new drivers one of these nodes. They must discover the others."""
@@ -157,7 +170,7 @@ class ClientRun:
 
     def create(self, topic, partitions=1):
         replicas = None
-        if self.name.startswith("Sarama") and self.feature is delete_records:
+        if self.name.startswith("Sarama") and self.feature is delete_records and self.cluster.is_cluster:
             # Sarama 1.22 sends DeleteRecords to the controller, and only a leader serves it.
             replicas = led_by(until("the status", self.cluster.status)["controller"])
         self.control("create", topic=topic, partitions=partitions, replicas=replicas)
@@ -167,8 +180,7 @@ class ClientRun:
         return self.drivers[-1]
 
     def logged_in(self, mechanism):
-        login = {"CERTIFY_MECHANISM": mechanism, "CERTIFY_USER": self.cluster.user,
-                 "CERTIFY_PASSWORD": self.cluster.password}
+        login = {"CERTIFY_MECHANISM": mechanism, "CERTIFY_USER": USER, "CERTIFY_PASSWORD": PASSWORD}
         self.drivers.append(ClusterDriver(self.cluster, [*self.command, self.sasl_address], self.log, login))
         assert not any(map(serves_without_login, self.cluster.sasl_addresses.values())), "a login is optional"
         return self.drivers[-1]
@@ -210,10 +222,10 @@ class ClientRun:
             for name in names[first:] + names[:first]:
                 began = time.monotonic()
                 self.results[name] = result = self.attempt(name)
-                print(f"test {self.name}: {name} ... {result}\n", end="", flush=True)
-                self.log.write(f"{name}: {result} after {time.monotonic() - began:.1f} s\n".encode())
-                self.log.flush()
+                took = f" ({time.monotonic() - began:.0f} s)" if result == "ok" else ""
+                record(name, self.variant, result + took)
         finally:
+            self.end_client()
             if fault:
                 fault.arrive(self)
 
@@ -226,9 +238,9 @@ class ClientRun:
             return "ok"
         except Unsupported as error:
             return f"ignored, {error}"
-        except (AssertionError, OSError, struct.error) as error:
+        except Exception:
             self.end_client()
-            return f"failed: {error}"
+            return failure(self.cluster.folder)
         finally:
             while self.drivers:
                 self.drivers.pop().kill()
@@ -240,41 +252,74 @@ class ClientRun:
 
     def end(self):
         self.end_client()
-        self.control.kill()
+        if self.control_driver:
+            self.control_driver.kill()
         self.log.close()
 
 
-def run_together(runs, names, action=None):
-    """Every client runs these features. `action` is the fault that they wait for."""
-    began, fault = time.monotonic(), action and Fault(runs, action)
-    with ThreadPoolExecutor(len(runs) or 1) as pool:
-        list(pool.map(lambda run: run.run(names, fault), runs))
-    print(f"{names[0] if action else 'without faults'}: {time.monotonic() - began:.0f} s", file=sys.stderr)
+def run_together(work, action=None):
+    """`work` has the features of each run. `action` is the fault that they wait for."""
+    fault = action and Fault(work, action)
+    with ThreadPoolExecutor(len(work) or 1) as pool:
+        list(pool.map(lambda run: run.run(work[run], fault), work))
 
 
-def certify_on_cluster(known, folder, asked, control, login, settings):
-    """The results by client and feature, as `certify.certify` gives them for one client."""
-    wanted = {name: feature for name, feature in CLUSTER_FEATURES.items() if asked.feature in name}
-    name_of = {feature: name for name, feature in wanted.items()}
-    with SaslCluster(asked.thalweg, folder, login, asked.storage_mode) as cluster:
-        cluster.common += settings
-        cluster.form()
-        cluster.spread_leaders()
-        runs = [ClientRun(cluster, number, name, command, control)
-                for number, (name, command) in enumerate(known.items()) if asked.only in name]
+def variant_of(client, asked, mode):
+    return f"{client}, {'cluster' if asked.cluster else 'single'} {mode}"
+
+
+def select(known, asked, mode, is_wanted=True):
+    """The features to run, by client. It lists the others as left out, also for clients without a command."""
+    selected = {}
+    for number, (client, command) in enumerate(known.items()):
+        for name in CLUSTER_FEATURES if asked.cluster else FEATURES:
+            if asked.only not in client or asked.feature not in name:
+                continue
+            if is_wanted and command and (asked.full or not asked.cluster or is_sampled(number, name)):
+                selected.setdefault(client, []).append(name)
+            else:
+                record(name, variant_of(client, asked, mode), "left out")
+    return selected
+
+
+def run_matrix(known, folder, asked, mode, settings):
+    """The verdicts by client and feature."""
+    def start(client):
+        runs.append(ClientRun(cluster, list(known).index(client), client, known[client],
+                              next(iter(known.values())), variant_of(client, asked, mode)))
+        runs[-1].results = results[client]
+        return runs[-1]
+
+    def only(feature):
+        return {run: [it] for run in main for it in selected[run.name] if CLUSTER_FEATURES[it] is feature}
+    selected, runs = select(known, asked, mode), []
+    assert selected, "no client and feature have these names"
+    results = {client: {} for client in selected}
+    with SaslCluster(asked.thalweg, folder, NODES if asked.cluster else [1], mode, settings) as cluster:
+        if asked.cluster:
+            cluster.use_tls()
+            cluster.form()
+            cluster.spread_leaders()
+        else:
+            cluster.single()
         try:
-            run_together(runs, [name for name, feature in wanted.items() if feature not in KILLING])
-            if resume_after_kill in name_of:
-                run_together(runs, [name_of[resume_after_kill]], cluster.restart_all)
-            if resume_after_failover in name_of:
+            main = {start(client): [it for it in names
+                                    if it not in WAITING and CLUSTER_FEATURES[it] not in KILLING]
+                    for client, names in selected.items()}
+            beside = {start(client): [it] for client in selected for it in selected[client] if it in WAITING}
+            run_together(main | beside)
+            for run in beside:
+                run.end()
+            run_together(only(resume_after_kill), cluster.restart_all)
+            if work := only(resume_after_failover):
                 cluster.spread_leaders()
-                for run in runs:
-                    run.end_client()
+                for run in work:
                     run.bootstrap_from([node for node in NODES if node != VICTIM])
-                run_together(runs, [name_of[resume_after_failover]], lambda: cluster.stop(VICTIM))
+                run_together(work, lambda: cluster.stop(VICTIM))
         finally:
             for run in runs:
                 run.end()
-        for node, process in cluster.running.items():
-            assert process.poll() is None, f"node {node} has exited: see {cluster.log(node)}"
-    return {run.name: run.results for run in runs}
+        cluster.check_alive()
+        if not asked.cluster:
+            cluster.stop(1, signal.SIGTERM)
+    return results
