@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod afterwards;
 mod contract;
 mod crash;
 mod embedding;

@@ -242,6 +242,7 @@ pub(crate) mod tests {
     /// A log that is soon made, and not measured.
     pub(crate) fn small_log(dir: &std::path::Path) -> Config {
         let mut config = Config::new(dir);
+        config.threads.pin = false;
         config.wal.file_bytes = 4 << 20;
         config.cache.bytes = 8 << 20;
         config.commit.strategy = thalweg::config::CommitSetting::Dsync;

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod client;
+mod clock;
 mod frames;
 mod hostile;
 mod wire;

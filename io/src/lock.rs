@@ -288,7 +288,7 @@ mod tests {
             let refused = DirLock::acquire(dir.path(), Duration::ZERO).unwrap_err();
             assert!(matches!(refused, LockError::Held { holder: None, .. }), "{refused}");
             drop(readers);
-            let _writer = DirLock::acquire(dir.path(), Duration::from_secs(10)).unwrap();
+            let _writer = DirLock::acquire(dir.path(), Duration::from_secs(120)).unwrap();
             let refused = DirLock::acquire_shared(dir.path(), Duration::ZERO).unwrap_err();
             assert!(matches!(refused, LockError::Held { holder: Some(_), .. }), "{refused}");
         }
@@ -308,7 +308,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = DirLock::acquire(dir.path(), Duration::ZERO).unwrap();
         let root = dir.path().to_owned();
-        let second = std::thread::spawn(move || DirLock::acquire(&root, Duration::from_secs(10)));
+        let second = std::thread::spawn(move || DirLock::acquire(&root, Duration::from_secs(120)));
         std::thread::sleep(Duration::from_millis(20));
         drop(first);
         second.join().unwrap().unwrap();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::process::Command;
-use std::time::Duration;
 
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
@@ -24,20 +23,15 @@ fn in_child(name: &str, body: impl FnOnce()) {
     if std::env::var_os(CHILD).is_some() {
         return body();
     }
-    let mut child = Command::new(std::env::current_exe().unwrap())
+    let child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", &format!("forbidden::{name}"), "--nocapture"])
         .env(CHILD, "1")
-        .spawn()
+        .output()
         .unwrap();
-    for _ in 0..3000 {
-        if let Some(status) = child.try_wait().unwrap() {
-            assert!(status.success(), "{name} failed in its child: {status}");
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    child.kill().unwrap();
-    panic!("{name}: the child hangs");
+    let [stdout, stderr] = [&child.stdout, &child.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    eprint!("{stderr}");
+    // A name that matches no test succeeds too.
+    assert!(child.status.success() && stdout.contains(" 1 passed"), "{name}: {}\n{stdout}", child.status);
 }
 
 /// From here on `calls` answer `errno` on this thread, if their rules match.

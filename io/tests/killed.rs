@@ -55,7 +55,7 @@ fn the_directory_of_a_killed_owner_can_be_taken_over() {
     std::thread::sleep(Duration::from_millis(20));
     child.kill().unwrap();
     child.wait().unwrap();
-    let lock = DirLock::acquire(dir.path(), Duration::from_secs(10)).unwrap();
+    let lock = DirLock::acquire(dir.path(), Duration::from_secs(120)).unwrap();
     let mut backend = UringBackend::open(dir.path(), CommitStrategy::Dsync).unwrap();
     backend.hold(lock.as_fd()).unwrap();
 }

@@ -84,6 +84,10 @@ impl Faulty {
         self.planned.lock().unwrap().extend(fates);
     }
 
+    pub(crate) fn clear_plan(&self) {
+        self.planned.lock().unwrap().clear();
+    }
+
     /// How many of the planned fates have met no request yet.
     pub(crate) fn still_planned(&self) -> usize {
         self.planned.lock().unwrap().len()

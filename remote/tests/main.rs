@@ -2,9 +2,13 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(any(feature = "etcd", feature = "remote"))]
+mod clock;
 mod faulty;
 mod leases;
 mod modes;
+#[cfg(any(feature = "etcd", feature = "remote"))]
+mod port;
 #[cfg(any(feature = "etcd", feature = "remote"))]
 mod proxy;
 mod store;

@@ -8,6 +8,8 @@ use thalweg::{
 };
 use thalweg_tests::{Host, HostExt};
 
+use crate::contract::storing::seal;
+
 /// A record a line: offset delta, timestamp, key, and a value if it is no tombstone. The values
 /// `in:PRODUCER`, `commit:PRODUCER` and `abort:PRODUCER` make a batch part of a transaction.
 struct Lines;
@@ -128,7 +130,6 @@ pub(crate) async fn opaque_batches_are_compacted_through_their_format(mut host: 
 }
 
 pub(crate) async fn a_batch_that_its_format_can_not_read_is_kept_and_told(mut host: impl Host) {
-    host.config().segment.seal_age_max_ms = 100;
     let p = open(&mut host).await;
     let one =
         |key: &str, value: Option<&str>| batch([(key.to_owned(), value.map(str::to_owned))].into_iter());
@@ -140,12 +141,14 @@ pub(crate) async fn a_batch_that_its_format_can_not_read_is_kept_and_told(mut ho
     let beyond = Batch::Opaque { bytes: "1 1 b new".into(), count: 1, max_timestamp_ms: 1 };
     host.append(&p, beyond).await;
     host.append(&p, one("a", Some("new"))).await;
+    seal(&mut host, &p).await;
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     host.settled().await;
     // More comes, and all of it is looked at again.
     let before = host.stats().await.segments_merged;
     host.append(&p, one("a", Some("newest"))).await;
     host.append(&p, one("c", Some(&"c".repeat(900)))).await;
+    seal(&mut host, &p).await;
     host.until("compacted again", |stats| stats.segments_merged > before).await;
     host.settled().await;
     assert_eq!(host.stats().await.background_errors, 2, "each is said once");
@@ -158,19 +161,16 @@ pub(crate) async fn a_batch_that_its_format_can_not_read_is_kept_and_told(mut ho
 /// Appends a batch for each key and value, and returns the offsets that are left after compaction.
 async fn compact<H: Host>(host: &mut H, p: &Partition, records: &[(&str, &str)]) -> Vec<u64> {
     let before = host.stats().await.segments_merged;
-    // Submitted together, so that they are sealed together.
-    let one = |(key, value): &(&str, &str)| batch([(key.to_string(), Some(value.to_string()))].into_iter());
-    let appends: Vec<_> = records.iter().map(|record| p.append(one(record))).collect();
-    for append in appends {
-        host.drive(append).await.unwrap();
+    for (key, value) in records {
+        host.append(p, batch([(key.to_string(), Some(value.to_string()))].into_iter())).await;
     }
+    seal(host, p).await;
     host.until("compacted", |stats| stats.segments_merged > before).await;
     host.settled().await;
     batches(host, p, 0).await.iter().map(|batch| batch.base_offset().0).collect()
 }
 
 pub(crate) async fn compaction_drops_aborted_records_and_stops_at_an_open_transaction(mut host: impl Host) {
-    host.config().segment.seal_age_max_ms = 1000;
     let p = open(&mut host).await;
     let large = "v".repeat(2000);
     let first = [

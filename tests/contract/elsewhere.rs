@@ -11,7 +11,7 @@ use thalweg::{
 };
 use thalweg_tests::{Host, HostExt, Row};
 
-use crate::contract::storing::{check_filled, fill, value};
+use crate::contract::storing::{check_filled, fill, seal, value};
 
 /// A history in memory.
 #[derive(Default)]
@@ -330,7 +330,6 @@ pub(crate) async fn a_trim_waits_for_whoever_tells_of_a_history(mut host: impl H
 }
 
 pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(mut host: impl Host) {
-    host.config().segment.seal_age_max_ms = 100;
     host.open().await;
     let config = PartitionConfig {
         compact: true,
@@ -346,6 +345,7 @@ pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(
         host.append(&p, (at..at + 10).map(record).collect::<Vec<_>>()).await;
     }
     host.append(&p, vec![Record::tombstone("gone").at_ms(1), Record::new("v").with_key("last")]).await;
+    seal(&mut host, &p).await;
     host.settled().await;
     let shelf = Arc::new(Shelf::default());
     let end = shelf.copy(&mut host, &p, 0).await;

@@ -259,7 +259,7 @@ pub(crate) async fn tombstones_go_when_they_are_old(mut host: impl Host) {
     )
     .await;
     host.until("compacted", |stats| stats.files_sealed > 1 && stats.segments_merged > 1).await;
-    host.pause(200).await;
+    host.settled().await;
     // What is cached may still be shown. What is stored are the tombstones: they go later than what they
     // delete.
     host.reopen().await;

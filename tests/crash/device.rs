@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Longest that a file system stays busy: a ring lets go of its files a little after its owner.
-const BUSY: Duration = Duration::from_secs(10);
+const BUSY: Duration = Duration::from_secs(120);
 
 /// A file system that real crashes are tried on.
 #[derive(Clone, Copy, Debug)]

@@ -173,10 +173,13 @@ fn a_device_that_never_answers_ends_the_shard_while_it_is_still_there() {
     let _watch = Watch::new("a device that never answers".to_owned(), &mount.path());
     mount.store().begin(None);
     let mut config = settings(&mount, 0);
+    // The short timeout applies only to the writes that are meant to reach it.
+    let mut shard = OwnedShard::open(config.clone()).unwrap();
+    shard.block_on(shard.log().start_create("p", PartitionConfig::default())).unwrap();
+    shard.close().unwrap();
     config.commit.stuck_ms = 1000;
     let mut shard = OwnedShard::open(config).unwrap();
-    let creating = shard.log().start_create("p", PartitionConfig::default());
-    let partition = shard.block_on(creating).unwrap();
+    let partition = shard.log().partition("p").unwrap();
     // The background does what it still has to do.
     let mut idle_looks = 0;
     while idle_looks < 50 {

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 use thalweg_io::sim::{SimDisk, SimRandom};
+use thalweg_tests::simulated;
 
+use crate::afterwards::keeps_working;
 use crate::crash::history::{History, Moment};
 use crate::crash::opened::Opened;
 use crate::crash::oracle::{Contents, Sight, same};
@@ -37,6 +39,10 @@ impl State<'_> {
         drop(log);
         if way == 0 {
             self.again(disk, &contents, "opened again")?;
+        }
+        if way == 2 && random.below(8) == 0 {
+            let shard = simulated::open(disk, &config()).map_err(|error| error.to_string())?;
+            keeps_working(shard, disk, &config());
         }
         if let Some(left) = left {
             let after = random.below(ops + 1);

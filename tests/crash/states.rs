@@ -20,6 +20,8 @@ use crate::crash::{not_run, setting};
 
 /// Runs that many states are spread over, at least: one of each number of shards.
 const RUNS_MIN: u64 = 3;
+/// Runs after which a kind of background work that has not happened never will.
+const RUNS_MAX: u64 = 20;
 const MANY: u64 = 1000;
 
 /// Of the cuts of a run with several shards, every so many are looked at: on real files that takes longer.
@@ -232,8 +234,12 @@ fn a_power_cut_between_any_two_requests_loses_nothing_acknowledged() {
     let first = setting("THALWEG_FUSE_SEED", 0);
     let (mut seed, mut requests, mut acked) = (first, 0, 0);
     let (mut all, mut done, mut cross) = (Looked::default(), Done::default(), 0);
-    let enough = |states, runs| states >= wanted && (wanted < MANY || runs >= RUNS_MIN);
-    while !enough(all.states, seed - first) && all.wrong.is_empty() {
+    // How much the background does in one run depends on the machine.
+    let is_covered = |done: &Done, all: &Looked| {
+        ![done.sealed, done.promoted, done.merged, done.removed, all.retained, all.compacted].contains(&0)
+    };
+    let enough = |runs, is_covered| wanted < MANY || runs >= if is_covered { RUNS_MIN } else { RUNS_MAX };
+    while (all.states < wanted || !enough(seed - first, is_covered(&done, &all))) && all.wrong.is_empty() {
         let seen = run(&mount, seed).unwrap_or_else(|why| panic!("seed {seed}: {why:?}"));
         let cuts = seen.journal.len() as u64 + 1;
         let stride = if seen.shards > 1 { STRIDE } else { 1 };
@@ -263,8 +269,7 @@ fn a_power_cut_between_any_two_requests_loses_nothing_acknowledged() {
     let again = format!("THALWEG_FUSE_SEED={} THALWEG_FUSE_STATES=1", seed - 1);
     let shown = &all.wrong[..all.wrong.len().min(20)];
     assert!(all.wrong.is_empty(), "{} states are wrong; {again}\n{}", all.wrong.len(), shown.join("\n"));
-    let rare = [done.sealed, done.promoted, done.merged, done.removed, all.retained, all.compacted];
-    assert!(wanted < MANY || rare.iter().all(|count| *count > 0), "something never happens: {counts:?}");
+    assert!(wanted < MANY || is_covered(&done, &all), "something never happens: {counts:?}");
 }
 
 #[test]

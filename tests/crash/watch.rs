@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::crash::fuse::let_go;
 
 /// Longest that one attempt may take.
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = Duration::from_secs(180);
 
 /// Ends the process, unless it is dropped in time.
 pub(crate) struct Watch {

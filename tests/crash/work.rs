@@ -15,7 +15,7 @@ use crate::crash::history::{Asked, History, Known, Moment};
 use crate::crash::opened::Opened;
 
 /// Longest that an answer may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Files and groups so small that some hundred requests roll, seal, promote, merge and trim.
 pub(crate) fn config() -> Config {

@@ -5,7 +5,7 @@ use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
-use crate::failures::{EIO, check, fill, on_disks, value};
+use crate::failures::{EIO, check, fill, keeps_working, on_disks, value};
 
 #[test]
 fn a_failed_write_stops_the_shard_and_nothing_is_acknowledged_after() {
@@ -36,6 +36,7 @@ fn a_failed_write_stops_the_shard_and_nothing_is_acknowledged_after() {
         assert!((end..=end + 50).contains(&found), "{found} of {end} acknowledged records");
         check(&mut host, 0, found).await;
         assert_eq!(host.append(&p, value(found)).await, found);
+        keeps_working(&mut host);
     });
 }
 
@@ -57,6 +58,7 @@ fn an_append_over_shards_does_not_begin_where_one_has_stopped_and_takes_no_offse
         host.reopen().await;
         let other = host.partition("other");
         assert_eq!(host.values(&other).await.1, ["behind"]);
+        keeps_working(&mut host);
     });
 }
 
@@ -94,6 +96,7 @@ fn files_that_an_edit_replaced_stay_until_that_edit_is_stored() {
             let found = host.values(&p).await.1.len() as u64;
             assert!((end..=end + 1).contains(&found), "seed {seed}, skip {skip}: {found} of {end}");
             check(&mut host, 0, found).await;
+            keeps_working(&mut host);
         });
     }
     assert!(refused > 40, "{refused}");
@@ -127,6 +130,7 @@ fn what_is_dropped_is_said_once_and_recorded_or_the_log_does_not_open() {
             }
             host.reopen().await;
             check(&mut host, 0, found + 5).await;
+            keeps_working(&mut host);
         });
     }
     assert!(said > 0 && failed > 0, "{said} said, {failed} failed");
@@ -158,6 +162,7 @@ fn a_name_whose_partition_may_be_on_disk_is_not_given_again() {
             if left == 4 {
                 host.create("p").await;
             }
+            keeps_working(&mut host);
         });
     }
     assert!(made > 0 && lost > 0, "{made} made, {lost} lost");
@@ -189,6 +194,7 @@ fn a_device_that_does_not_answer_stops_the_shard_and_one_that_is_slow_does_not()
         assert!((end..=end + 50).contains(&found), "{found} of {end} acknowledged records");
         check(&mut host, 0, found).await;
         assert_eq!(host.append(&p, value(found)).await, found);
+        keeps_working(&mut host);
     });
 }
 
@@ -211,6 +217,7 @@ fn a_wal_file_that_can_not_be_filled_is_replaced_before_it_is_used() {
             check(&mut host, 0, end).await;
             host.reopen().await;
             check(&mut host, 0, end).await;
+            keeps_working(&mut host);
         });
     }
 }
@@ -240,6 +247,7 @@ fn a_failed_manifest_stops_the_shard_and_reopening_finds_everything() {
                 assert!(found == end || found == end + 1, "{found} records, {end} were acknowledged");
                 check(&mut host, 0, found).await;
             }
+            keeps_working(&mut host);
         });
     }
 }
@@ -331,6 +339,7 @@ fn failing_background_work_is_tried_again() {
             host.disk.clear_faults();
             host.open().await;
             check(&mut host, 0, end).await;
+            keeps_working(&mut host);
         });
     }
 }
@@ -357,6 +366,7 @@ fn a_log_that_can_not_be_read_does_not_open_and_is_not_changed() {
         }
         host.open().await;
         check(&mut host, 0, end).await;
+        keeps_working(&mut host);
     });
 }
 
@@ -382,6 +392,7 @@ fn a_manifest_that_may_have_changed_names_only_files_that_are_there() {
                 host.open().await;
                 let found = host.values(&host.partition("p")).await.1.len() as u64;
                 assert!(found >= end, "{kind:?}, seed {seed}: {found} of {end}");
+                keeps_working(&mut host);
             });
         }
     }

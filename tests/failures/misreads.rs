@@ -4,7 +4,7 @@ use thalweg::OpenError;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
-use crate::failures::{EIO, check, fill, on_disks, value};
+use crate::failures::{EIO, check, fill, keeps_working, on_disks, value};
 
 const EFFECTS: [Effect; 3] = [Effect::FlipBit, Effect::Misdirect, Effect::Short];
 
@@ -34,6 +34,7 @@ fn a_misread_while_opening_drops_nothing() {
                 let p = host.partition("p");
                 end = fill(&mut host, &p, end, 1).await;
             }
+            keeps_working(&mut host);
         });
     }
 }
@@ -87,6 +88,7 @@ fn a_device_that_misreads_all_the_time_is_named_and_nothing_is_dropped() {
         }
         host.open().await;
         check(&mut host, 0, end).await;
+        keeps_working(&mut host);
     });
 }
 

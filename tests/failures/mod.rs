@@ -26,6 +26,14 @@ fn on_disks<F: Future<Output = ()>>(story: impl Fn(Sim) -> F) {
     }
 }
 
+/// Continues with a recovered log on a disk that works again.
+fn keeps_working(host: &mut Sim) {
+    host.disk.clear_faults();
+    host.disk.set_capacity(1 << 40);
+    let (shard, config) = (host.take().expect("the log is open"), host.config().clone());
+    crate::afterwards::keeps_working(shard, &host.disk, &config);
+}
+
 fn value(offset: u64) -> String {
     format!("{offset:0>1000}")
 }

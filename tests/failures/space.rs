@@ -7,7 +7,7 @@ use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::files::newest;
 use thalweg_tests::{Host, HostExt, Sim};
 
-use crate::failures::{EIO, append_until_refused, check, fill, on_disks};
+use crate::failures::{EIO, append_until_refused, check, fill, keeps_working, on_disks};
 
 const FULL: AppendError = AppendError::OutOfSpace { shard: ShardId(0) };
 
@@ -84,6 +84,7 @@ fn a_log_on_a_full_disk_opens_and_is_read() {
         }
         host.disk.set_capacity(1 << 40);
         goes_on(&mut host, end).await;
+        keeps_working(&mut host);
     });
 }
 
@@ -278,6 +279,7 @@ fn space_that_comes_and_goes_loses_nothing() {
         host.crash().await;
         host.open().await;
         check(&mut host, 0, end).await;
+        keeps_working(&mut host);
     });
 }
 
@@ -321,6 +323,7 @@ fn an_edit_whose_sync_failed_is_stored_before_another_follows_it() {
         let found = host.describe(&host.partition("p")).await;
         assert!(found.log_end.0 >= end, "{found:?}, {end} were acknowledged");
         check(&mut host, end / 2, found.log_end.0).await;
+        keeps_working(&mut host);
     });
 }
 
@@ -341,6 +344,7 @@ fn opening_on_a_full_disk_writes_nothing_over_a_manifest_that_is_durable() {
         host.disk.plan(FaultRule::new(OpKind::Write, Effect::Error(EIO)).on(manifest).always());
         host.open().await;
         check(&mut host, 0, end).await;
+        keeps_working(&mut host);
     });
 }
 
@@ -365,5 +369,6 @@ fn a_manifest_whose_name_was_not_stored_is_not_gone_on_with() {
         host.crash().await;
         host.open().await;
         check(&mut host, end - 1, end).await;
+        keeps_working(&mut host);
     });
 }

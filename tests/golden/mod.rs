@@ -16,6 +16,8 @@ use thalweg::record::BatchKind;
 use thalweg::{Config, OwnedShard, ReadFrom};
 use thalweg_tests::{not_run, specimen};
 
+use crate::afterwards::directory_keeps_working;
+
 fn place(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
 }
@@ -140,12 +142,12 @@ fn the_engine_opens_them_and_goes_on() {
     config.group.bytes_max = 4096;
     config.limits.batch_bytes_max = 8192;
     config.cache.bytes = 256 << 10;
-    let mut shard = OwnedShard::open(config).expect("the golden directory opens");
+    let mut shard = OwnedShard::open(config.clone()).expect("the golden directory opens");
     assert_eq!(records(&mut shard), specimen::WANT);
     let events = shard.log().partition("events").expect("a known partition");
     let ticket = events.append("seven");
     assert_eq!(shard.block_on(ticket).expect("an append").base_offset.0, 7);
-    shard.close().unwrap();
+    directory_keeps_working(shard, &[], &config);
 }
 
 /// Runs the Python reader; none, and loudly, where there is no Python.

@@ -11,6 +11,7 @@ use thalweg::{Config, FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionCo
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::simulated;
 
+use crate::afterwards::directory_keeps_working;
 use crate::golden::{place, python};
 
 fn config(dir: &Path) -> Config {
@@ -92,7 +93,7 @@ fn the_engine_opens_version_2_and_continues() {
     assert_eq!(found, ["0 old 0", "1 old 1", "7 new"]);
     let written = shard.block_on(replica.write(LeaderEpoch(3)).append("more").submit());
     assert_eq!(written.expect("a write")[0].start, Offset(8));
-    shard.close().unwrap();
+    directory_keeps_working(shard, &["replica", "empty"], &config(directory.path()));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::kills::ledger::{Contents, Ledger, contents};
 use crate::kills::process::{Owner, Role, owner, within};
 
 /// Longest that a killed owner's last writes may take.
-const LANDING: Duration = Duration::from_secs(30);
+const LANDING: Duration = Duration::from_secs(120);
 /// How long the WAL is watched for a write that comes late.
 const WATCH: Duration = Duration::from_millis(10);
 

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::SystemTime;
 
 use thalweg::inspect::{repair, verify};
-use thalweg::{AppendError, Config, ControlError, Engine, Offset, OpenError, PartitionConfig};
+use thalweg::{AppendError, Config, ControlError, Engine, Offset, OpenError, OwnedShard, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_tests::files::groups;
 
-use crate::recovery::real::{config, values};
+use crate::afterwards::directory_keeps_working;
+use crate::recovery::real::{config, copy_when_idle, values};
 
 /// Everything below `dir`, with its time of modification and a checksum.
 fn snapshot(dir: &Path) -> BTreeMap<PathBuf, (SystemTime, u32)> {
@@ -74,8 +74,7 @@ fn a_read_only_open_leaves_an_unfinished_write_on_the_disk() {
     for record in ["whole".to_owned(), "torn".repeat(BLOCK)] {
         p.append(record).wait().unwrap();
     }
-    let copied = Command::new("cp").arg("-r").arg(live.path().join(".")).arg(dir.path()).status();
-    assert!(copied.unwrap().success());
+    copy_when_idle(&engine, live.path(), dir.path());
     engine.close().unwrap();
     let config = config(dir.path(), 1);
     let wal = dir.path().join("shard-0/0000000000000000.log");
@@ -89,8 +88,10 @@ fn a_read_only_open_leaves_an_unfinished_write_on_the_disk() {
     assert_eq!(read(&engine), records);
     engine.close().unwrap();
     assert_eq!(snapshot(dir.path()), before);
-    let engine = Engine::open(config).unwrap();
+    let engine = Engine::open(config.clone()).unwrap();
     assert_eq!((&engine.recovery()[0].dropped, read(&engine)), (&dropped, records));
+    engine.close().unwrap();
+    directory_keeps_working(OwnedShard::open(config.clone()).unwrap(), &[], &config);
 }
 
 #[test]
@@ -132,7 +133,7 @@ fn files_that_the_engine_did_not_write_stay() {
         let file = fs::File::create(shard.join(format!("quarantine/999999999999{n}-000000000000000{n}.log")));
         file.unwrap().set_len(20 << 20).unwrap();
     }
-    assert_eq!(read(&Engine::open(config).unwrap()), records);
+    assert_eq!(read(&Engine::open(config.clone()).unwrap()), records);
     let report = verify(dir.path(), &mut |_| ()).unwrap();
     assert!(report.is_clean() && report.unfinished.is_empty(), "{report:?}");
     for name in names {
@@ -143,6 +144,7 @@ fn files_that_the_engine_did_not_write_stay() {
         fs::read_dir(shard.join("quarantine")).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(kept.iter().any(|path| path.to_string_lossy().ends_with("aa.log")), "{kept:?}");
     assert_eq!(kept.len(), 5 + 2, "{kept:?}");
+    directory_keeps_working(OwnedShard::open(config.clone()).unwrap(), &[], &config);
 }
 
 #[test]
@@ -162,5 +164,6 @@ fn a_sparse_copy_gets_its_wal_preallocated_again() {
     }
     assert_eq!(read(&Engine::open(config.clone()).unwrap()), records);
     assert!(files.iter().all(|path| allocated(path) >= config.wal.file_bytes));
-    assert_eq!(read(&Engine::open(config).unwrap()), records);
+    assert_eq!(read(&Engine::open(config.clone()).unwrap()), records);
+    directory_keeps_working(OwnedShard::open(config.clone()).unwrap(), &[], &config);
 }

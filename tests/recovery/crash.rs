@@ -4,6 +4,7 @@ use thalweg::{Config, OwnedShard, PartitionConfig};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::simulated;
 
+use crate::afterwards::sample_keeps_working;
 use crate::recovery::world::{Life, Model, SURVIVALS, check, config};
 
 /// A run that formats, seals, promotes, merges, trims, deletes, rolls the manifest over and reopens.
@@ -169,6 +170,7 @@ fn recovered_with(config: &Config, disk: &SimDisk, model: &mut Model, what: &str
         panic!("{what}, at the end: {error}");
     }
     nothing_is_left_over(disk, &mut shard, what);
+    sample_keeps_working(shard, disk, config);
 }
 
 /// One in `THALWEG_CUT_EVERY` of `0..count`, or all of them. Each `turn` starts one later, so that the ways

@@ -14,6 +14,7 @@ use thalweg_io::sim::{SimDisk, SimOptions};
 
 use thalweg_tests::{Wrong, simulated};
 
+use crate::afterwards::{keeps_working, sample_keeps_working};
 use crate::recovery::world::{Life, Model, check, config, read_all};
 
 /// A disk, what it promises, and where its structures are.
@@ -85,11 +86,13 @@ impl Image {
                 return Outcome::Refused(error.to_string());
             }
         };
-        match check(&mut shard, &mut self.model.clone()) {
+        let outcome = match check(&mut shard, &mut self.model.clone()) {
             Ok(()) => Outcome::Whole,
-            Err(Wrong::Unreadable(why)) => Outcome::Unreadable(why),
+            Err(Wrong::Unreadable(why)) => return Outcome::Unreadable(why),
             Err(Wrong::Broken(why)) => Outcome::Broken(why),
-        }
+        };
+        sample_keeps_working(shard, &disk, &self.config);
+        outcome
     }
 
     fn paths(&self, part: &str) -> Vec<PathBuf> {
@@ -242,6 +245,7 @@ fn a_repair_lets_the_log_open_again() {
             let mut shard =
                 simulated::open(&disk, &image.config).unwrap_or_else(|error| panic!("{what}: {error}"));
             read_all(&mut shard).unwrap_or_else(|error| panic!("{what}: {error}"));
+            keeps_working(shard, &disk, &image.config);
             repaired += 1;
         }
     }
@@ -363,4 +367,5 @@ fn a_file_that_nobody_knows_is_put_aside_and_quarantine_is_bounded() {
         assert_eq!(kept.len(), round.min(5), "five of 12 MiB each fit in 64 MiB");
         assert!(kept.iter().all(|bytes| *bytes == large.len() as u64));
     }
+    keeps_working(simulated::open(&disk, &image.config).unwrap(), &disk, &image.config);
 }

@@ -19,6 +19,7 @@ use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::{scoreboard, simulated, specimen};
 
+use crate::afterwards::sample_keeps_working;
 use crate::recovery::damage::Image;
 use crate::recovery::world::{Life, Model, config};
 
@@ -155,6 +156,7 @@ impl Flipped {
     fn open(&self, disk: &SimDisk, path: &Path, bit: u64) -> Result<Outcome, String> {
         let Ok(mut shard) = simulated::open(disk, &self.image.config) else { return Ok(Outcome::Refused) };
         let Ok(found) = rows(&mut shard) else { return Ok(Outcome::Unreadable) };
+        sample_keeps_working(shard, disk, &self.image.config);
         if found == self.want {
             return Ok(Outcome::Whole);
         }

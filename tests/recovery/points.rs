@@ -11,12 +11,15 @@ use thalweg::{Config, PartitionConfig};
 use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};
 use thalweg_tests::{scoreboard, simulated};
 
+use crate::afterwards::keeps_working;
 use crate::recovery::world::{Life, Model, SURVIVALS, check, config};
 
 /// Ways in which each cut is survived: all unsynced lost, all kept, and by the seed.
 const WAYS: u64 = 4;
 /// One cut in so many is followed by another one while recovering.
 const NESTED_EVERY: u64 = 16;
+/// After one cut in so many the log is written to again.
+const CONTINUED_EVERY: u64 = 61;
 const THREADS: u64 = 2;
 const STEPS: u64 = 30;
 
@@ -76,6 +79,9 @@ impl Cut<'_> {
             simulated::open(&disk, &self.config).unwrap_or_else(|error| panic!("{what}: {error}"));
         let mut model = self.life.model.clone();
         check(&mut shard, &mut model).unwrap_or_else(|error| panic!("{what}: {error}"));
+        if self.points.is_multiple_of(CONTINUED_EVERY) {
+            keeps_working(shard, &disk, &self.config);
+        }
         disk.kill();
     }
 }

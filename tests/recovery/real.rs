@@ -62,6 +62,18 @@ fn zero_from(path: &Path, at: u64) {
     std::fs::write(path, bytes).unwrap();
 }
 
+/// Copies an open directory once no background job is changing it, as a kill would leave it.
+pub(crate) fn copy_when_idle(engine: &Engine, from: &Path, to: &Path) {
+    let mut idle_looks = 0;
+    while idle_looks < 10 {
+        let is_idle =
+            (0..engine.shards()).all(|shard| engine.stats(shard).wait().unwrap().background_jobs == 0);
+        idle_looks = if is_idle { idle_looks + 1 } else { 0 };
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
+    copy(from, to);
+}
+
 fn copy(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
         let to = to.join(entry.file_name());
@@ -90,7 +102,7 @@ fn a_joint_append_whose_other_half_is_lost_is_cut_everywhere_and_stays_cut() {
     left.append("behind").wait().unwrap();
     // What a crash leaves: after a close the end of each shard is known, and losing it is damage.
     let crashed = tempfile::tempdir().unwrap();
-    copy(dir.path(), crashed.path());
+    copy_when_idle(&engine, dir.path(), crashed.path());
     engine.close().unwrap();
     let dir = crashed;
 
@@ -119,6 +131,14 @@ fn a_joint_append_whose_other_half_is_lost_is_cut_everywhere_and_stays_cut() {
         assert_eq!((values(&left), values(&right)), (want, vec!["alone".to_owned()]));
         engine.close().unwrap();
     }
+
+    let (engine, killed) = (Engine::open(config(dir.path(), 2)).unwrap(), tempfile::tempdir().unwrap());
+    let both = ["left", "right"].map(|name| (engine.partition(name).unwrap(), Batch::from("again")));
+    engine.append_atomic(both.to_vec()).wait().unwrap();
+    copy_when_idle(&engine, dir.path(), killed.path());
+    let engine = Engine::open(config(killed.path(), 2)).unwrap();
+    assert_eq!(values(&engine.partition("left").unwrap()), ["alone", "anew", "again"]);
+    assert_eq!(values(&engine.partition("right").unwrap()), ["alone", "again"]);
 }
 
 #[test]

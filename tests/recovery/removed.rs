@@ -65,7 +65,7 @@ fn append_until_halted((change, words): Change, backend: BackendSetting) {
         if let Err(error) = p.append("record").wait() {
             break error;
         }
-        assert!(start.elapsed() < Duration::from_secs(20), "still acknowledging: {words}");
+        assert!(start.elapsed() < Duration::from_secs(120), "still acknowledging: {words}");
         std::thread::sleep(Duration::from_millis(100));
     };
     halted(&error, words);

@@ -9,6 +9,7 @@ use thalweg::{Batch, Config, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
 
+use crate::afterwards::keeps_working;
 use crate::recovery::damage::Image;
 use thalweg_tests::{Wrong, simulated};
 
@@ -105,7 +106,8 @@ fn check_repaired(disk: &SimDisk, config: &Config, acked: &Acked, report: &Repai
     }
     disk.kill();
     drop(shard);
-    drop(simulated::open(disk, config).unwrap_or_else(|error| panic!("opened again: {error}")));
+    let shard = simulated::open(disk, config).unwrap_or_else(|error| panic!("opened again: {error}"));
+    keeps_working(shard, disk, config);
     contents
 }
 
@@ -166,7 +168,7 @@ fn zeroed_groups_in_the_middle_are_gaps_or_open_ends() {
 
 fn report_of_nameless(disk: &SimDisk) -> RepairReport {
     let done = report(disk, true);
-    drop(simulated::open(disk, &config()).unwrap());
+    keeps_working(simulated::open(disk, &config()).unwrap(), disk, &config());
     done
 }
 
@@ -361,6 +363,7 @@ fn offsets_that_an_opaque_batch_took_are_not_given_out_again() {
     let mut shard = simulated::open(&image.disk, &image.config).unwrap();
     let appended = shard.log().partition("b").unwrap().append(Batch::One("after".into()));
     assert!(shard.block_on(appended).unwrap().base_offset.0 >= end);
+    keeps_working(shard, &image.disk, &image.config);
 }
 
 /// What an earlier repair left empty is not lost once more.
@@ -381,4 +384,5 @@ fn a_second_repair_counts_only_new_losses() {
     let mut shard = simulated::open(&image.disk, &image.config).unwrap();
     let appended = shard.log().partition("b").unwrap().append(Batch::One("after".into()));
     assert_eq!(shard.block_on(appended).unwrap().base_offset, next);
+    keeps_working(shard, &image.disk, &image.config);
 }

@@ -4,6 +4,7 @@ use thalweg::{FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Re
 use thalweg_io::sim::{OpKind, SimDisk};
 use thalweg_tests::simulated;
 
+use crate::afterwards::keeps_working_with;
 use crate::recovery::world::{SURVIVALS, config, value};
 
 /// Records in the first epoch: they fill more than one WAL file.
@@ -16,6 +17,10 @@ fn version(disk: &SimDisk) -> u8 {
 fn find(shard: &mut OwnedShard) -> Replica {
     let opening = shard.log().partition("r").unwrap().to_replica();
     shard.block_on(opening).unwrap()
+}
+
+fn replica_keeps_working(shard: OwnedShard, disk: &SimDisk) {
+    keeps_working_with(shard, &["r"], || simulated::open(disk, &config()).unwrap(), || disk.kill());
 }
 
 /// The offset and id of every record.
@@ -78,6 +83,7 @@ fn the_superblock_is_raised_before_anything_of_version_2_is_stored() {
         let is_replica = shard.block_on(watermarks).unwrap().high_watermark() == Offset(0);
         assert!(raised || !is_replica, "after {ops} operations");
         assert!(is_replica || converted.is_err(), "after {ops} operations");
+        replica_keeps_working(shard, &disk);
     }
 }
 
@@ -92,6 +98,7 @@ fn a_failed_upgrade_is_reported_and_can_be_retried() {
     assert_eq!(version(&disk), 1);
     find(&mut shard);
     assert_eq!(version(&disk), 2);
+    replica_keeps_working(shard, &disk);
 }
 
 #[test]
@@ -121,6 +128,7 @@ fn a_repair_restores_no_truncated_record() {
                 };
                 let kept: Vec<_> = want.iter().copied().filter(|(offset, _)| !is_lost(*offset)).collect();
                 assert_eq!(read(&copy), kept, "{what}");
+                replica_keeps_working(simulated::open(&copy, &config()).unwrap(), &copy);
             }
         }
         assert!(repairs > 0);

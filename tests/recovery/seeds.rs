@@ -5,6 +5,7 @@ use thalweg::PartitionConfig;
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::simulated;
 
+use crate::afterwards::keeps_working;
 use crate::recovery::world::{Life, Model, check, config};
 
 struct Dice(u64);
@@ -74,6 +75,7 @@ fn run(seed: u64) {
             if dice.roll(2) == 0 { disk.kill() } else { disk.crash() }
         }
     }
+    keeps_working(simulated::open(&disk, &config).unwrap(), &disk, &config);
 }
 
 #[test]

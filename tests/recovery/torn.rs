@@ -8,6 +8,7 @@ use thalweg_io::BLOCK;
 use thalweg_io::sim::{SECTOR, SimDisk, SimOptions, Undecided};
 use thalweg_tests::simulated;
 
+use crate::afterwards::{keeps_working, sample_keeps_working};
 use crate::recovery::damage::{Image, Outcome};
 use crate::recovery::world::{Known, Life, Model, SURVIVALS, check, config};
 
@@ -81,6 +82,7 @@ fn what_opening_drops_is_what_verify_calls_unfinished() {
         assert!(report.is_clean(), "{report:?}");
         let shard = simulated::open(&disk, &image.config).unwrap();
         assert_eq!(shard.recovery().dropped.is_some(), torn);
+        keeps_working(shard, &disk, &image.config);
     }
 }
 
@@ -177,6 +179,9 @@ fn groups_in_flight_are_kept_in_order_or_not_at_all() {
             let mut shard =
                 simulated::open(&disk, &config).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             check(&mut shard, &mut model).unwrap_or_else(|error| panic!("seed {seed}, {round}: {error}"));
+            if round == 2 {
+                sample_keeps_working(shard, &disk, &config);
+            }
             disk.kill();
         }
     }
@@ -217,6 +222,9 @@ fn the_first_of_several_in_flight_missing_drops_the_rest() {
             assert!(life.pump());
             disk.kill();
         }
+        let mut shard = simulated::open(&disk, &config).unwrap();
+        check(&mut shard, &mut model).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        sample_keeps_working(shard, &disk, &config);
     }
     assert!(found > 0, "no run dropped anything");
 }
@@ -251,6 +259,7 @@ fn a_recycled_file_never_shows_what_it_held_before() {
             check(&mut shard, &mut model).unwrap_or_else(|error| panic!("{what}: {error}"));
             let promise = &model["a"];
             assert_eq!((promise.created, promise.acked.is_empty()), (Known::Yes, false), "{what}");
+            sample_keeps_working(shard, &disk, &config);
         }
     }
 }
@@ -286,10 +295,13 @@ fn a_cut_while_recovering_changes_nothing() {
                 for (disk, depth) in [(disk, 2), (third, 3)] {
                     let what = format!("survival {index}, cuts after {first} and {second}, depth {depth}");
                     let mut model = model.clone();
-                    for _ in 0..2 {
+                    for round in 0..2 {
                         let mut shard = simulated::open(&disk, &config())
                             .unwrap_or_else(|error| panic!("{what}: {error}"));
                         check(&mut shard, &mut model).unwrap_or_else(|error| panic!("{what}: {error}"));
+                        if round == 1 {
+                            sample_keeps_working(shard, &disk, &config());
+                        }
                         disk.kill();
                     }
                 }

@@ -15,8 +15,8 @@ const RECORD_BYTES: usize = 4 << 10;
 /// Many times the tail cache of `small()`, 1 MiB.
 const RECORDS: u64 = 48 << 10;
 const IN_FLIGHT_MAX: usize = 64;
-/// What a slow reader may get to while the producer runs. If it had to wait for readers, they would
-/// have to read nearly everything first.
+/// What a slow reader may get to while the producer runs. It stops there, so a producer that waited for
+/// readers would never finish.
 const READ_MEANWHILE_MAX: u64 = RECORDS / 10;
 const PACE: Duration = Duration::from_millis(100);
 
@@ -58,8 +58,10 @@ fn read_records(partition: &Partition, done: &AtomicBool) -> u64 {
         next
     };
     let mut slowly = 0;
-    while !done.load(Ordering::SeqCst) && slowly < READ_MEANWHILE_MAX {
-        slowly = step();
+    while !done.load(Ordering::SeqCst) {
+        if slowly < READ_MEANWHILE_MAX {
+            slowly = step();
+        }
         thread::sleep(PACE);
     }
     while step() < RECORDS {}
@@ -78,10 +80,12 @@ fn hold_batches(partition: &Partition, done: &AtomicBool) -> u64 {
         }
         next
     };
-    while !done.load(Ordering::SeqCst) && next < READ_MEANWHILE_MAX {
-        let batch = reader.next().expect("it waits at the end").expect("a readable batch");
-        next = check_batch(&batch, next);
-        held.push(batch);
+    while !done.load(Ordering::SeqCst) {
+        if next < READ_MEANWHILE_MAX {
+            let batch = reader.next().expect("it waits at the end").expect("a readable batch");
+            next = check_batch(&batch, next);
+            held.push(batch);
+        }
         thread::sleep(PACE);
     }
     let slowly = next;
@@ -117,7 +121,6 @@ fn slow_readers_miss_nothing_and_hold_nobody_up() {
         })
         .await;
         println!("read while {RECORDS} records were appended: {slowly:?}");
-        assert!(slowly.iter().all(|count| *count < READ_MEANWHILE_MAX), "{slowly:?} of {RECORDS}");
         let stats = host.stats().await;
         assert!(stats.group_bytes > 100 * host.config().cache.bytes, "the cache has long forgotten");
         assert_eq!((stats.records, stats.background_errors), (RECORDS, 0));

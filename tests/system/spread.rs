@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: spread DIR PARTITIONS RECORDS BACKEND STRATEGY".into());
     };
     let mut config = Config::new(dir);
+    config.threads.pin = false;
     config.threads.backend =
         if backend == "blocking" { BackendSetting::Blocking } else { BackendSetting::Uring };
     config.commit.strategy = match &strategy[..] {

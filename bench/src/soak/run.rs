@@ -136,6 +136,18 @@ pub fn run(
     stop: &dyn Fn() -> bool,
     progress: &mut dyn FnMut(f64, &str),
 ) -> Result<SoakReport> {
+    run_for(plan.time, dir, config, plan, stop, progress)
+}
+
+/// As [`run`], for `time`. The plan's own time only spaces the restarts and samples.
+fn run_for(
+    time: Duration,
+    dir: &Path,
+    config: &Config,
+    plan: &Plan,
+    stop: &dyn Fn() -> bool,
+    progress: &mut dyn FnMut(f64, &str),
+) -> Result<SoakReport> {
     let config = Config { data_dir: dir.join("log"), ..config.clone() };
     let machine = Machine::below(dir);
     let mut tally = Tally::new();
@@ -144,7 +156,7 @@ pub fn run(
             format!("{} appended, {} checked, {} restarts", tally.appended, tally.checked, tally.restarts);
         progress(tally.began.elapsed().as_secs_f64(), &words);
     };
-    let ends = tally.began + plan.time;
+    let ends = tally.began + time;
     let mut found = None;
     loop {
         // The last life appends nothing: it only looks once more at everything.
@@ -188,25 +200,46 @@ fn report(machine: Machine, tally: Tally, found: Option<String>) -> SoakReport {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
     use crate::load::tests::small_log;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+    /// Restarts and samples as often as any plan does.
+    const SHORT: Plan = Plan { time: Duration::ZERO, per_s: 4000.0, kept_records: 1000 };
+
+    #[test]
+    fn a_run_appends_reads_restarts_and_finds_nothing() {
+        let (dir, enough, mut samples) = (tempfile::tempdir().unwrap(), Cell::new(false), 0);
+        let mut progress = |_, words: &str| {
+            let counts: Vec<u64> = words.split(' ').filter_map(|word| word.parse().ok()).collect();
+            let [appended, _, restarts] = counts[..] else { panic!("{words}") };
+            samples += 1;
+            enough.set(appended > 1000 && restarts > 0 && samples > 3);
+        };
+        let config = small_log(dir.path());
+        let report = run_for(HOUR, dir.path(), &config, &SHORT, &|| enough.get(), &mut progress).unwrap();
+        assert_eq!(report.found, None);
+        assert!(report.appended > 1000 && report.restarts >= 2, "{report:?}");
+        // By the follower, and again at each opening.
+        assert!(report.checked > report.appended, "{report:?}");
+        assert!(report.samples.len() > 3 && report.samples[0].resident_bytes > 1 << 20, "{report:?}");
+    }
 
     #[test]
     fn a_part_has_all_latencies_of_its_lives_and_only_their_time() {
         let dir = tempfile::tempdir().unwrap();
         let config = small_log(dir.path());
-        // A sample after three seconds.
-        let plan = Plan { time: 3 * SAMPLES * Duration::from_secs(1), per_s: 1000.0, kept_records: 1000 };
-        let (mut tally, life, pause) = (Tally::new(), Duration::from_millis(700), Duration::from_millis(100));
-        let mut before = 0;
-        while tally.samples.is_empty() {
-            before = tally.appended;
-            let until = Instant::now() + life;
-            live(&config, &plan, &mut tally, until, &|| false, &mut |_| {}).unwrap();
-            std::thread::sleep(pause);
-        }
+        let (mut tally, never) = (Tally::new(), Instant::now() + HOUR);
+        let (unsampled, turns) = (Plan { time: SAMPLES * HOUR, ..SHORT }, Cell::new(0));
+        let stop = || turns.replace(turns.get() + 1) > 2000;
+        live(&config, &unsampled, &mut tally, never, &stop, &mut |_| {}).unwrap();
+        let (before, sampled) = (tally.appended, Cell::new(false));
+        std::thread::sleep(SAMPLE_LEAST);
+        live(&config, &SHORT, &mut tally, never, &|| sampled.get(), &mut |_| sampled.set(true)).unwrap();
         let sample = tally.samples[0];
         assert!(before > 0 && sample.appended >= before, "{before} before, {sample:?}");
-        assert!(sample.appending_s < sample.at_s - 0.1, "{sample:?}");
+        assert!(sample.appending_s < sample.at_s - SAMPLE_LEAST.as_secs_f64(), "{sample:?}");
     }
 }

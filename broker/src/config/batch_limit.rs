@@ -61,6 +61,7 @@ mod tests {
     fn the_wal_files_of_an_existing_directory_count() {
         let dir = tempfile::tempdir().unwrap();
         let mut made = Config::new(dir.path());
+        (made.threads.pin, made.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
         made.wal.file_bytes = 2 << 20;
         thalweg::Engine::open(made).unwrap().close().unwrap();
         assert!((1 << 20..2 << 20).contains(&limit(|engine| engine.data_dir = dir.path().into())));

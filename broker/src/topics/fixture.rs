@@ -10,6 +10,7 @@ use crate::topics::Catalog;
 pub(super) fn open_engine() -> (TempDir, Engine) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
+    (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
     (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
     (dir, Engine::open(config).unwrap())
 }

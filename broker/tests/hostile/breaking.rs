@@ -6,16 +6,18 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::time::timeout;
 
 use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, TOPIC, api_versions, fetch, frame, produce};
+use crate::clock::Clock;
 use crate::hostile::world::World;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn half_a_request_is_not_waited_for_for_ever() {
-    let world = World::start(|config| config.limits.slow_ms = 1500).await;
+    let clock = Clock::stop();
+    let world = World::start(|config| config.limits.slow_ms = 200).await;
     let request = frame(&produce(b"whole"), PRODUCE);
     for part in [0, 1, 4, request.len() - 1] {
         let mut raw = Raw::connect(world.open).await;
         raw.send(&request[..part]).await;
-        assert_eq!(raw.ended().await, 0, "{part} bytes of a first request");
+        assert_eq!(clock.run_until(raw.ended()).await, 0, "{part} bytes of a first request");
         if part == 0 {
             continue; // a client that is known may be silent for limits.idle_ms
         }
@@ -23,19 +25,20 @@ async fn half_a_request_is_not_waited_for_for_ever() {
         raw.send(&api_versions()).await;
         raw.answer().await;
         raw.send(&request[..part]).await;
-        assert_eq!(raw.ended().await, 0, "{part} bytes of a second request");
+        assert_eq!(clock.run_until(raw.ended()).await, 0, "{part} bytes of a second request");
     }
-    world.end().await;
+    clock.run_until(world.end()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn half_a_request_behind_one_that_waits_is_not_waited_for_either() {
-    let world = World::start(|config| config.limits.slow_ms = 1500).await;
+    let clock = Clock::stop();
+    let world = World::start(|config| config.limits.slow_ms = 200).await;
     let mut raw = Raw::connect(world.open).await;
     raw.send(&frame(&fetch(0, 1 << 20).with_max_wait_ms(i32::MAX), FETCH)).await;
     raw.send(&frame(&produce(b"whole"), PRODUCE)[..20]).await;
-    assert_eq!(raw.ended().await, 0);
-    world.end().await;
+    assert_eq!(clock.run_until(raw.ended()).await, 0);
+    clock.run_until(world.end()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

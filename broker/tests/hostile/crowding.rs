@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use crate::client::{Raw, TOPIC, frame};
+use crate::clock::Clock;
 use crate::hostile::world::{World, resident_bytes};
 
 /// The last version in which a member needs no id to join.
@@ -32,8 +33,8 @@ fn text(text: impl Into<String>) -> StrBytes {
 fn join(group: &str, protocols: Vec<JoinGroupRequestProtocol>) -> JoinGroupRequest {
     JoinGroupRequest::default()
         .with_group_id(GroupId(text(group)))
-        .with_session_timeout_ms(60_000)
-        .with_rebalance_timeout_ms(60_000)
+        .with_session_timeout_ms(600_000)
+        .with_rebalance_timeout_ms(600_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(protocols)
 }
@@ -44,9 +45,7 @@ fn protocol(name: &str, metadata: impl Into<Bytes>) -> JoinGroupRequestProtocol 
 
 /// Becomes the only member of a group and says so much of itself; gives the request with which it asks again.
 async fn join_large(raw: &mut Raw) -> JoinGroupRequest {
-    let request = join("large", vec![protocol("range", vec![7; LARGE_BYTES])])
-        .with_session_timeout_ms(600_000)
-        .with_rebalance_timeout_ms(600_000);
+    let request = join("large", vec![protocol("range", vec![7; LARGE_BYTES])]);
     let joined = raw.call(&request, JOIN).await;
     assert_eq!((joined.error_code, joined.generation_id), (0, 1));
     request.with_member_id(joined.member_id)
@@ -188,13 +187,14 @@ async fn large_answers_that_nobody_takes_are_bounded() {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn who_does_not_take_a_large_answer_holds_up_others_for_a_while_at_most() {
+    let clock = Clock::stop();
     let world = World::start(|config| {
         config.groups.initial_rebalance_delay_ms = 0;
         // One large answer at a time, however large.
         config.limits.answers_bytes_max = 0;
-        config.limits.slow_ms = 5000;
+        config.limits.slow_ms = 200;
     })
     .await;
     let mut client = Raw::connect(world.open).await;
@@ -211,8 +211,14 @@ async fn who_does_not_take_a_large_answer_holds_up_others_for_a_while_at_most() 
     stalled.send(&frame(&describe, 5)).await;
     // Its answer has begun to arrive.
     stalled.0.peek(&mut [0]).await.unwrap();
-    let described = client.call(&describe, 5).await;
+    client.send(&frame(&describe, 5)).await;
+    clock
+        .run_until(tokio::time::timeout(crate::client::PATIENCE, client.0.peek(&mut [0])))
+        .await
+        .unwrap()
+        .unwrap();
+    let described = client.answer_to::<DescribeGroupsRequest>(5).await;
     assert_eq!(described.groups[0].members[0].member_metadata.len(), LARGE_BYTES);
     assert!(stalled.ended().await < LARGE_BYTES, "it was not given up");
-    world.end().await;
+    clock.run_until(world.end()).await;
 }

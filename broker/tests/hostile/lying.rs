@@ -4,6 +4,7 @@ use kafka_protocol::messages::fetch_request::FetchPartition;
 use tokio::io::AsyncWriteExt;
 
 use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, api_versions, fetch, frame, produce};
+use crate::clock::Clock;
 use crate::hostile::world::World;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,8 +73,9 @@ async fn a_fetch_so_large_that_it_may_not_wait_is_refused() {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn who_has_not_logged_in_may_ask_nothing_and_not_stay() {
+    let clock = Clock::stop();
     let world = World::start(|config| config.limits.slow_ms = 1000).await;
     let mut raw = Raw::connect(world.guarded).await;
     raw.send(&frame(&produce(b"smuggled"), PRODUCE)).await;
@@ -88,6 +90,6 @@ async fn who_has_not_logged_in_may_ask_nothing_and_not_stay() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.expect("a stranger stays for ever");
-    world.end().await;
+    clock.run_until(tokio::time::timeout(PATIENCE, asking)).await.expect("a stranger stays for ever");
+    clock.run_until(world.end()).await;
 }

@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::client::{FETCH, PRODUCE, Raw, api_versions, fetch, frame, produce};
+use crate::clock::Clock;
 use crate::hostile::world::{World, resident_bytes};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,14 +66,15 @@ async fn requests_sent_at_once_are_answered_in_order() {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn fetched_records_that_nobody_takes_are_bounded_and_given_up() {
     const STALLED: usize = 60;
     /// More than the tail cache holds: what is still there takes no memory of its own.
     const RECORDS: i64 = 60;
+    let clock = Clock::stop();
     let world = World::start(|config| {
         config.limits.answers_bytes_max = 32 << 20;
-        config.limits.idle_ms = 5000;
+        config.limits.idle_ms = 1000;
         config.engine.cache.bytes = 40 << 20;
     })
     .await;
@@ -95,7 +97,7 @@ async fn fetched_records_that_nobody_takes_are_bounded_and_given_up() {
     // What a connection always gets is one batch.
     assert!(grown < (32 << 20) + STALLED as u64 * 3_000_000, "{grown} B for answers that nobody takes");
     for mut raw in stalled {
-        raw.ended().await;
+        clock.run_until(raw.ended()).await;
     }
-    world.end().await;
+    clock.run_until(world.end()).await;
 }

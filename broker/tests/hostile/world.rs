@@ -51,6 +51,7 @@ impl World {
         config.engine.data_dir = dir.path().join("data");
         (config.engine.wal.file_bytes, config.engine.cache.bytes) = (16 << 20, 64 << 20);
         config.engine.threads.pin = false;
+        config.engine.commit.strategy = thalweg::config::CommitSetting::Dsync;
         change(&mut config);
         let running = Running::start(config).await.unwrap();
         let [open, guarded] = [0, 1].map(|index: usize| running.listeners()[index].address);

@@ -15,7 +15,7 @@ use crate::client::{FETCH, PRODUCE, TOPIC, fetch, produce};
 use crate::wire::configs::{THE_TOPIC, set};
 use crate::wire::records::{append, found};
 use crate::wire::topics::{about, list_offsets};
-use crate::wire::world::{World, topic_name, until};
+use crate::wire::world::{World, create, topic_name, until};
 
 /// Loses the broker's disk, and starts another broker from its object store.
 async fn recover(world: World, data_dir: &str) -> World {
@@ -45,11 +45,17 @@ async fn a_consumer_learns_where_a_recovered_log_diverged() {
         until("the upload", async || list_offsets(&mut client, -5).await.offset == offset).await;
         world = recover(world, data_dir).await;
     }
-    let world = world.restart().await;
+    for (offset, topic) in [(2, "before-restart"), (3, "after-restart")] {
+        let mut client = world.client().await;
+        assert_eq!(client.call(&create(topic, 3), 5).await.topics[0].error_code, 0);
+        assert_eq!(append(&mut client, &produce(b"new"), PRODUCE).await, (0, offset));
+        world = world.restart().await;
+    }
     let mut client = world.client().await;
-    append(&mut client, &produce(b"new"), PRODUCE).await;
+    let created = client.call(&about(&["before-restart", "after-restart"]), 12).await.topics;
+    assert_eq!(Vec::from_iter(created.iter().map(|topic| topic.partitions.len())), [3, 3]);
     assert_eq!(client.call(&about(&[TOPIC]), 12).await.topics[0].partitions[0].leader_epoch, 2);
-    for epoch in 0..=2_i32 {
+    for (epoch, end_offset) in [(0_i32, 1), (1, 2), (2, 4)] {
         let offset = i64::from(epoch);
         assert_eq!(found(&mut client, &fetch(offset, 1)).await[12..16], epoch.to_be_bytes());
         let partition =
@@ -58,9 +64,9 @@ async fn a_consumer_learns_where_a_recovered_log_diverged() {
             OffsetForLeaderTopic::default().with_topic(topic_name(TOPIC)).with_partitions(vec![partition]);
         let response = client.call(&OffsetForLeaderEpochRequest::default().with_topics(vec![topic]), 4).await;
         let end = &response.topics[0].partitions[0];
-        assert_eq!((end.leader_epoch, end.end_offset), (epoch, offset + 1));
+        assert_eq!((end.leader_epoch, end.end_offset), (epoch, end_offset));
     }
-    let mut stale = fetch(3, 1);
+    let mut stale = fetch(4, 1);
     stale.topics[0].partitions[0].current_leader_epoch = 1;
     assert_eq!(client.call(&stale, FETCH).await.responses[0].partitions[0].error_code, 74);
     world.end().await;

@@ -108,12 +108,15 @@ async fn a_waiting_fetch_of_the_offsets_topic_gets_commits_and_tombstones() {
     let world = World::start().await;
     let (mut client, mut monitor) = (world.client().await, world.client().await);
     let end = offset_at(&mut client, -1).await;
-    monitor.send(&frame(&fetch_offsets(end).with_max_wait_ms(100_000).with_isolation_level(1), FETCH)).await;
+    monitor.send(&frame(&fetch_offsets(end).with_max_wait_ms(i32::MAX).with_isolation_level(1), FETCH)).await;
     commit(&mut client, TOPIC, 1).await;
     let found = records(&monitor.answer_to::<FetchRequest>(FETCH).await.responses[0].partitions[0]);
     assert_eq!(Vec::from_iter(found.iter().map(|it| (it.offset, it.value.is_some()))), [(end, true)]);
     client.call(&DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)]), 5).await;
-    let found = records(&monitor.call(&fetch_offsets(end + 1), FETCH).await.responses[0].partitions[0]);
+    let found = records(
+        &monitor.call(&fetch_offsets(end + 1).with_max_wait_ms(i32::MAX), FETCH).await.responses[0]
+            .partitions[0],
+    );
     assert_eq!((found.len(), found[0].key.as_deref(), &found[0].value), (1, Some(KEY), &None));
     world.end().await;
 }

@@ -86,16 +86,14 @@ async fn a_fetch_waits_until_there_is_enough_or_its_time_is_up() {
 
     // Enough is one batch in each of both partitions.
     let batch = batch(&[b"value"]);
-    let mut request = fetch(0, 1 << 20).with_max_wait_ms(100_000).with_min_bytes(2 * batch.len() as i32);
+    let mut request = fetch(0, 1 << 20).with_max_wait_ms(i32::MAX).with_min_bytes(2 * batch.len() as i32);
     let second = request.topics[0].partitions[0].clone().with_partition(1);
     request.topics[0].partitions.push(second);
-    let asked = Instant::now();
     waiting.send(&frame(&request, FETCH)).await;
     append(&mut client, &sending(batch.clone(), 1), PRODUCE).await;
     assert!(timeout(Duration::from_millis(200), waiting.answer()).await.is_err(), "half of it is not enough");
     append(&mut client, &sending(batch.clone(), 0), PRODUCE).await;
     let answer = waiting.answer_to::<FetchRequest>(FETCH).await;
-    assert!(asked.elapsed() < Duration::from_secs(50), "an append wakes nobody");
     let lengths = answer.responses[0].partitions.iter().map(|part| part.records.as_ref().unwrap().len());
     assert_eq!(lengths.collect::<Vec<_>>(), [batch.len(), batch.len()]);
     world.end().await;

@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
 };
 
 use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, produce};
+use crate::clock::Clock;
 use crate::wire::records::{append, sending};
 use crate::wire::world::{World, until};
 
@@ -174,8 +175,9 @@ async fn a_late_write_opens_no_transaction() {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_successor_and_a_timeout_each_abort_the_transaction_and_fence_its_producer() {
+    let clock = Clock::stop();
     let world = World::start().await;
     let mut client = world.client().await;
     let mut first = Producer::start(&mut client, "a", 600_000).await;
@@ -183,8 +185,8 @@ async fn a_successor_and_a_timeout_each_abort_the_transaction_and_fence_its_prod
     let mut second = Producer::start(&mut client, "a", 500).await;
     assert_eq!(first.end(&mut client, true).await, 90);
     assert_eq!(second.write(&mut client, 12).await, (0, 2));
-    await_stable(&mut client, 4).await;
+    clock.run_until(await_stable(&mut client, 4)).await;
     assert_ne!(second.end(&mut client, true).await, 0);
     assert_eq!(read(&mut client, 0, 1 << 20).await, (4, true, vec![first.id; 2]));
-    world.end().await;
+    clock.run_until(world.end()).await;
 }

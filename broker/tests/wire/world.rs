@@ -51,6 +51,7 @@ impl World {
         config.engine.data_dir = dir.path().join("data");
         (config.engine.wal.file_bytes, config.engine.cache.bytes) = (16 << 20, 64 << 20);
         config.engine.threads.pin = false;
+        config.engine.commit.strategy = thalweg::config::CommitSetting::Dsync;
         adjust(&mut config, dir.path());
         let world = World::serve(config, defaults, dir).await;
         let made = world.client().await.call(&create(TOPIC, 2), 5).await;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -16,9 +16,9 @@ const FILES: u64 = CONNECTIONS + 500;
 /// Most that the broker may need for an idle connection.
 const BYTES_MAX: u64 = 24 << 10;
 /// Requests that are timed beside the crowd, and as many before it.
-const TIMED: usize = 501;
-/// How much longer half of them may take: so many times, and this on top. A machine that is busy with other
-/// things does not come so far; a broker that looks at each connection for every request does.
+const TIMED: u32 = 500;
+/// How much more CPU time each may take: so many times, and this on top. A broker that looks at each
+/// connection for every request needs more.
 const SLOWER_MAX: (u32, Duration) = (10, Duration::from_millis(5));
 /// ApiVersions 0, as Kafka's protocol has it: length, key, version, id, and no name.
 const API_VERSIONS: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff];
@@ -54,16 +54,17 @@ fn client(broker: &Served) -> TcpStream {
     stream
 }
 
-/// The median time of a request.
-fn latency(stream: &mut TcpStream) -> Duration {
-    let timed = |_| {
-        let began = Instant::now();
-        ask(stream);
-        began.elapsed()
+/// The broker's CPU time per request.
+fn cost(broker: &Served, stream: &mut TcpStream) -> Duration {
+    let used = || {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", broker.process.id())).unwrap();
+        // User and system time, in hundredths of a second.
+        let ticks = stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().unwrap());
+        Duration::from_millis(10 * ticks.sum::<u64>())
     };
-    let mut times: Vec<_> = (0..TIMED).map(timed).collect();
-    times.sort_unstable();
-    times[TIMED / 2]
+    let before = used();
+    (0..TIMED).for_each(|_| ask(stream));
+    (used() - before) / TIMED
 }
 
 /// Bytes of memory that the broker has in use.
@@ -79,14 +80,14 @@ fn ten_thousand_idle_connections_hold_nobody_up() {
     }
     let broker = Served::new("");
     let mut busy = client(&broker);
-    let alone = latency(&mut busy);
+    let alone = cost(&broker, &mut busy);
     let before = resident_bytes(&broker);
     let idle: Vec<_> = (0..CONNECTIONS).map(|_| client(&broker)).collect();
     let each = resident_bytes(&broker).saturating_sub(before) / CONNECTIONS;
     say(&format!("{CONNECTIONS} idle connections: {each} B of the broker's memory each"));
     assert!(each < BYTES_MAX, "{each} B for each idle connection");
-    let beside = latency(&mut busy);
-    say(&format!("a request takes {alone:?} alone, and {beside:?} beside them"));
+    let beside = cost(&broker, &mut busy);
+    say(&format!("a request takes {alone:?} of CPU time alone, and {beside:?} beside them"));
     let (times, more) = SLOWER_MAX;
     assert!(beside < alone * times + more, "{beside:?} for a request, and {alone:?} without the others");
     broker.run("topic create orders").quiet();

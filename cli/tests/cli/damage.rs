@@ -80,6 +80,7 @@ fn damage_is_found_named_and_repaired_around() {
     assert_eq!(offsets, want);
     assert_eq!(home.run("log append p more").quiet(), "101\n");
     assert_eq!(home.run("log tail p -n 60 --max 60").quiet().lines().count(), 60);
+    home.keeps_working();
 }
 
 #[test]
@@ -120,6 +121,7 @@ fn a_loss_at_the_end_is_named_and_its_offset_not_given_out_again() {
     assert_eq!((&done["lost"], &done["missing_bytes"]), (&json!([lost]), &json!(0)));
     assert_eq!(home.run("log append p new").quiet(), "4\n");
     assert_eq!(home.run("log read p").quiet(), "one\ntwo\nthree\nnew\n");
+    home.keeps_working();
 }
 
 #[test]
@@ -137,6 +139,7 @@ fn an_end_that_nobody_knows_is_said_to_be_unknown() {
     let next = done["lost"][0]["next_offset"].as_u64().unwrap();
     assert!(next >= 101, "{done}");
     assert_eq!(home.run("log append p more").succeeds(), format!("{next}\n"));
+    home.keeps_working();
 }
 
 #[test]

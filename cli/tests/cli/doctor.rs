@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capability_is_in_bounding_set, remove_capability_from_bounding_set};
@@ -49,12 +49,10 @@ fn files(home: &Home) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn this_host_is_looked_at_within_seconds() {
+fn this_host_is_looked_at_within_seconds_of_cpu_time() {
     let home = Home::new();
     home.run("log create a").quiet();
-    let start = Instant::now();
-    let ran = home.run("doctor --json");
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
+    let ran = home.run_within("ulimit -t 5", "doctor --json");
     let report: Value = serde_json::from_slice(&ran.stdout).unwrap();
     assert_eq!(ran.code, Some(i32::from(report["worst"] == "fail")), "{ran:?}");
     let checks = report["checks"].as_array().unwrap();
@@ -177,11 +175,9 @@ fn in_a_container_what_is_missing_is_named_with_its_cure_and_the_log_runs() {
 }
 
 #[test]
-fn what_is_measured_stands_beside_the_checks_within_a_minute() {
+fn what_is_measured_stands_beside_the_checks_within_a_minute_of_cpu_time() {
     let home = Home::new();
-    let start = Instant::now();
-    let ran = home.run("doctor --measure --json");
-    assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
+    let ran = home.run_within("ulimit -t 60", "doctor --measure --json");
     assert_eq!(ran.stderr, "");
     let report: Value = serde_json::from_slice(&ran.stdout).unwrap();
     assert!(report["checks"].as_array().unwrap().len() > 30, "{report}");

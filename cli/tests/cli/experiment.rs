@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -35,7 +34,7 @@ fn nothing_is_changed(home: &Home) {
 
 /// An experiment without end that has set something already.
 fn under_way(home: &Home) -> Child {
-    let args = "doctor experiment huge-pages --root host --on disk --rounds 1000 --seconds 0.02";
+    let args = "doctor experiment huge-pages --root host --on disk --rounds 1000 --seconds 0.1";
     let child = home.spawn(args, Stdio::null());
     wait_until("a side is set", || home.read(HUGE) != LIKE_THIS[0].1.as_bytes());
     child
@@ -125,10 +124,11 @@ fn whoever_asks_twice_waits_until_everything_is_set_back() {
     let args = "doctor experiment huge-pages --root host --on disk --seconds 60";
     let mut child = home.spawn(args, Stdio::null());
     wait_until("a side is set", || home.read(HUGE) != LIKE_THIS[0].1.as_bytes());
-    for _ in 0..3 {
+    // Signals that arrive before the process runs count as one.
+    wait_until("it ends", || {
         signal(&child, "INT");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        child.try_wait().unwrap().is_some()
+    });
     assert_eq!(wait_for(&mut child), Some(130));
     nothing_is_changed(&home);
 }

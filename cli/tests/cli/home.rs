@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 const CONFIG: &str = "wal.file_bytes = 4194304\ncache.bytes = 16777216\ncommit.strategy = \"dsync\"\n";
 
 /// Longest that a test waits for anything.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A directory with a configuration and room for a log.
 pub(crate) struct Home {
@@ -47,6 +47,8 @@ impl Home {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
         command.args(args).current_dir(self.dir.path());
         command.env("THALWEG_DATA_DIR", self.path("data")).env("THALWEG_CONFIG", self.path("config.toml"));
+        // Every process would pin the same core.
+        command.env("THALWEG_ENGINE__THREADS__PIN", "false");
         command.env_remove("THALWEG_LOG").stdin(Stdio::null());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
@@ -81,6 +83,20 @@ impl Home {
         // It may end before it has read everything.
         let _ = child.stdin.take().unwrap().write_all(input);
         Ran::from(child.wait_with_output().unwrap())
+    }
+
+    /// Checks that a repaired log with the partition `p` goes on: write, restart, write, kill, read.
+    pub(crate) fn keeps_working(&self) {
+        let before = self.run("log read p");
+        self.run("log append p restarted").succeeds();
+        self.run("log append new --create first").succeeds();
+        let mut writer = self.spawn("log append p", Stdio::piped());
+        writer.stdin.as_mut().unwrap().write_all(b"killed\n").unwrap();
+        BufReader::new(writer.stdout.as_mut().unwrap()).lines().next().expect("an offset").unwrap();
+        writer.kill().and_then(|()| writer.wait()).unwrap();
+        assert_eq!(self.run("log read p").succeeds(), format!("{}restarted\nkilled\n", before.succeeds()));
+        assert_eq!(self.run("log read new").succeeds(), "first\n");
+        self.run("verify").succeeds();
     }
 
     /// Starts the binary.

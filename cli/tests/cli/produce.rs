@@ -18,13 +18,16 @@ fn every_record_that_is_counted_is_in_the_topic() {
         let load = "--concurrency 20 --message-size 100 --duration 500ms --create-topic --partitions 3";
         let args =
             format!("bench produce --json --topic {topic} --acks {acks} {load} --replication-factor 1");
-        let report = broker.run(&args).json().remove(0);
-        assert_eq!((&report["partitions"], &report["retries"]), (&3.into(), &0.into()), "{report}");
-        assert!(report["p50_ms"].as_f64() <= report["max_ms"].as_f64(), "{report}");
-        wait_until("the records are stored", || {
-            ends(&broker, topic).iter().sum::<u64>() == report["records"]
+        // How much one run produces depends on the machine.
+        let mut counted = 0;
+        wait_until("every partition has records", || {
+            let report = broker.run(&args).json().remove(0);
+            assert_eq!((&report["partitions"], &report["retries"]), (&3.into(), &0.into()), "{report}");
+            assert!(report["p50_ms"].as_f64() <= report["max_ms"].as_f64(), "{report}");
+            counted += report["records"].as_u64().unwrap();
+            wait_until("the records are stored", || ends(&broker, topic).iter().sum::<u64>() == counted);
+            ends(&broker, topic).iter().all(|end| *end > 0)
         });
-        assert!(ends(&broker, topic).iter().all(|end| *end > 0));
     }
     let again = broker.run("bench produce --topic a --create-topic --partitions 5 --duration 0.1");
     assert!(again.succeeds().contains("records/s") && again.text().contains("partitions 3"));

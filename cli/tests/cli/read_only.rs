@@ -74,6 +74,7 @@ fn reading_commands_change_nothing_and_work_on_a_read_only_copy_of_a_killed_log(
     for (ran, printed) in on_copy.iter().zip(printed) {
         assert_eq!(ran.succeeds(), printed);
     }
+    home.keeps_working();
 }
 
 #[test]
@@ -81,6 +82,7 @@ fn reading_commands_show_a_replica_up_to_its_end() {
     let home = Home::new();
     home.feed("log append p --create", b"one\ntwo\n").succeeds();
     let mut config = thalweg::Config::new(home.path("data"));
+    (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
     (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
     let engine = thalweg::Engine::open(config).unwrap();
     engine.partition("p").unwrap().to_replica().wait().unwrap();

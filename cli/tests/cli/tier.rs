@@ -16,7 +16,8 @@ const LEFT: &str = "store/segment/0000000100000fff.log";
 /// A closed log with a history of six objects: 60 records of `a`, 30 of `b`.
 fn with_history() -> Home {
     let home = Home::new();
-    let config: Config = toml::from_str(std::str::from_utf8(&home.read("config.toml")).unwrap()).unwrap();
+    let mut config: Config = toml::from_str(std::str::from_utf8(&home.read("config.toml")).unwrap()).unwrap();
+    config.threads.pin = false;
     let engine = Engine::open(Config { data_dir: home.path("data"), ..config }).unwrap();
     let folder = |name| open(&format!("file://{}", home.path(name).display()), &StoreOptions::default());
     let (store, copy) = (folder("store").unwrap(), folder("data/history").unwrap());

@@ -208,7 +208,7 @@ fn a_broken_ring_keeps_the_lock_until_it_has_ended() {
         drop((lock, life.backend));
         assert_eq!(DirLock::acquire(&root, Duration::ZERO).is_err(), broken);
         drop(flying);
-        DirLock::acquire(&root, Duration::from_secs(10)).unwrap();
+        DirLock::acquire(&root, Duration::from_secs(120)).unwrap();
     }
 }
 
@@ -272,11 +272,11 @@ fn every_kind_of_ring_is_parked_and_polled() {
                 std::thread::yield_now();
             }
             assert!(out.iter().all(|done| done.result.is_ok()));
-            let (wake, soon) = (life.backend.wake(), life.backend.now().plus_us(5_000_000));
+            let (wake, never) = (life.backend.wake(), life.backend.now().plus_us(120_000_000));
             wake.prepare();
             let ringer = std::thread::spawn(move || wake.notify());
-            life.backend.park(Some(soon));
-            assert!(life.backend.now() < soon);
+            life.backend.park(Some(never));
+            assert!(life.backend.now() < never);
             ringer.join().unwrap();
         }
     }

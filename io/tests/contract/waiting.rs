@@ -9,7 +9,7 @@ use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, Reactor};
 use super::{create, pattern};
 
 /// Long enough that a test which waits for it has failed, µs.
-const NEVER_US: u64 = 20_000_000;
+const NEVER_US: u64 = 120_000_000;
 
 /// And random bits differ.
 pub(crate) async fn clocks_do_not_go_back<B: Backend>(reactor: Reactor<B>) {

@@ -8,7 +8,7 @@ use thalweg_remote::leases::{
 };
 use tokio::task::JoinSet;
 
-use crate::leases::{Shared, conflict};
+use crate::leases::{LONG, Shared, conflict};
 
 pub(crate) async fn a_value_is_there_as_it_was_put(store: &Shared) {
     assert_eq!(store.get("/t/a").await.unwrap(), None);
@@ -127,7 +127,7 @@ pub(crate) async fn a_value_over_the_limit_is_refused(store: &Shared) {
 pub(crate) async fn told(watch: &mut dyn Watch, count: usize) -> Vec<String> {
     let mut told = Vec::new();
     while told.len() < count {
-        let next = tokio::time::timeout(Duration::from_secs(30), watch.next()).await;
+        let next = tokio::time::timeout(Duration::from_secs(120), watch.next()).await;
         let WatchEvent::Changes(changes) = next.expect("it comes").unwrap() else { panic!("begun anew") };
         told.extend(changes.into_iter().map(|change| match change {
             Change::Put(entry) => format!("{}={}", entry.key, String::from_utf8_lossy(&entry.value)),
@@ -170,25 +170,45 @@ pub(crate) async fn a_watch_without_a_revision_begins_with_what_is_there(store: 
     assert_eq!(told(&mut *watch, 1).await, ["/t/b=2"]);
 }
 
+/// Whether the lease of a request was still alive.
+fn was_alive<T>(result: Result<T, MetadataError>) -> bool {
+    match result {
+        Ok(_) => true,
+        Err(MetadataError::NoSuchLease(_)) => false,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// The store's clock is real, so a stall of this process may end the lease at any step. Whenever it ends, a
+/// whole TTL must have passed since its last renewal.
 pub(crate) async fn a_lease_lives_as_long_as_it_is_kept_and_takes_its_keys(store: &Shared) {
-    let asked = Duration::from_millis(2900);
+    let from = store.put_if(Put::new("/u", ""), &[]).await.unwrap();
+    let (asked, begun) = (Duration::from_millis(2900), Instant::now());
     let lease = store.grant(asked).await.unwrap();
     assert!(lease.ttl >= asked);
-    store.put_if(Put::new("/t/a", "").with_lease(lease.id), &[]).await.unwrap();
-    let revision = store.put_if(Put::new("/t/b", "").with_lease(lease.id), &[]).await.unwrap();
-    assert_eq!(store.get("/t/a").await.unwrap().unwrap().lease, Some(lease.id));
-    let mut watch = store.watch("/t/", Some(revision));
-    let begun = Instant::now();
-    while begun.elapsed() < 2 * lease.ttl {
-        store.keep_alive(lease.id).await.unwrap();
-        tokio::time::sleep(lease.ttl / 4).await;
+    let (mut kept, mut revision, mut deletions) = (begun, from, Vec::new());
+    for key in ["/t/a", "/t/b"] {
+        let put = store.put_if(Put::new(key, "").with_lease(lease.id), &[]).await;
+        if was_alive(put.map(|at| revision = at)) {
+            deletions.push(format!("-{key}"));
+        }
+        match store.get(key).await.unwrap() {
+            Some(entry) => assert_eq!(entry.lease, Some(lease.id)),
+            None => assert!(begun.elapsed() >= lease.ttl, "{key} is missing"),
+        }
     }
-    assert_eq!(store.list("/t/").await.unwrap().entries.len(), 2);
-    let kept = Instant::now();
-    store.keep_alive(lease.id).await.unwrap();
-    let mut gone = told(&mut *watch, 2).await;
+    let mut watch = store.watch("/t/", Some(revision));
+    while kept < begun + 2 * lease.ttl {
+        tokio::time::sleep(lease.ttl / 4).await;
+        let now = Instant::now();
+        if !was_alive(store.keep_alive(lease.id).await) {
+            break;
+        }
+        kept = now;
+    }
+    let mut gone = told(&mut *watch, deletions.len()).await;
     gone.sort_unstable();
-    assert_eq!(gone, ["-/t/a", "-/t/b"]);
+    assert_eq!(gone, deletions);
     assert!(
         kept.elapsed() >= lease.ttl,
         "it ended after {:?}, and was granted {:?}",
@@ -201,7 +221,7 @@ pub(crate) async fn a_lease_lives_as_long_as_it_is_kept_and_takes_its_keys(store
 }
 
 pub(crate) async fn a_revoked_lease_is_over_at_once(store: &Shared) {
-    let lease = store.grant(Duration::from_secs(60)).await.unwrap().id;
+    let lease = store.grant(LONG).await.unwrap().id;
     store.put_if(Put::new("/t/a", "").with_lease(lease), &[]).await.unwrap();
     store.put_if(Put::new("/t/b", "").with_lease(lease), &[]).await.unwrap();
     store.put_if(Put::new("/t/b", "freed"), &[]).await.unwrap();

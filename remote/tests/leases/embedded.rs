@@ -1,7 +1,7 @@
 //! The store in the engine's log, over restarts.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tempfile::TempDir;
 use thalweg::{Config, Engine};
@@ -25,6 +25,7 @@ impl Store {
 
     fn open(dir: TempDir) -> Store {
         let mut config = Config::new(dir.path());
+        (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
         config.wal.file_bytes = 4 << 20;
         config.cache.bytes = 16 << 20;
         let engine = Engine::open(config).unwrap();
@@ -84,22 +85,6 @@ async fn everything_is_there_after_a_restart_and_revisions_go_on() {
     assert!(matches!(watch.next().await.unwrap(), WatchEvent::Anew(_)));
     let mut watch = store.metadata.watch("/t/", Some(before.revision));
     assert_eq!(told(&mut *watch, 1).await, ["/t/a=2"]);
-}
-
-#[tokio::test]
-async fn a_lease_has_its_whole_time_again_after_a_restart() {
-    const TTL: Duration = Duration::from_secs(5);
-    let store = Store::start().await.unwrap();
-    let lease = store.metadata.grant(TTL).await.unwrap();
-    store.metadata.put_if(Put::new("/t/a", "").with_lease(lease.id), &[]).await.unwrap();
-    tokio::time::sleep(TTL / 3).await;
-    let before = Instant::now();
-    let store = store.reopen();
-    let mut watch = store.metadata.watch("/t/", None);
-    let WatchEvent::Anew(listing) = watch.next().await.unwrap() else { panic!("no listing") };
-    assert_eq!(listing.entries.len(), 1);
-    assert_eq!(told(&mut *watch, 1).await, ["-/t/a"]);
-    assert!(before.elapsed() >= TTL, "it ended after {:?}", before.elapsed());
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ mod races;
 mod uploads;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use thalweg_remote::leases::{Metadata, MetadataError};
 
@@ -52,6 +53,9 @@ macro_rules! contract {
 contract!(in_the_log: crate::leases::embedded::Store::start());
 #[cfg(feature = "etcd")]
 contract!(in_etcd: crate::leases::etcd::Store::start());
+
+/// A lease that outlasts any test.
+const LONG: Duration = Duration::from_secs(3600);
 
 /// A store as the cases get it.
 type Shared = Arc<dyn Metadata>;

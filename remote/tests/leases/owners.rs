@@ -1,14 +1,10 @@
 //! Who may write for a thing.
 
-use std::time::Duration;
-
 use thalweg_remote::leases::keys::Resource;
 use thalweg_remote::leases::owner::{ClaimError, OwnedError, Session};
 use thalweg_remote::leases::{Condition, Put};
 
-use crate::leases::{Shared, conflict};
-
-const LONG: Duration = Duration::from_secs(60);
+use crate::leases::{LONG, Shared, conflict};
 
 fn orders() -> Resource {
     Resource::Topic("orders".to_owned())
@@ -52,7 +48,7 @@ pub(crate) async fn who_lost_its_lease_is_fenced_whether_somebody_came_or_not(st
 }
 
 /// The lease that a session's entry is bound to.
-async fn lease_of(store: &Shared, writer: &str) -> thalweg_remote::leases::LeaseId {
+pub(crate) async fn lease_of(store: &Shared, writer: &str) -> thalweg_remote::leases::LeaseId {
     let key = thalweg_remote::leases::keys::writer(writer);
     store.get(&key).await.unwrap().expect("it is alive").lease.expect("it has a lease")
 }

@@ -9,13 +9,12 @@ use thalweg_remote::leases::{
 };
 use tokio::task::JoinSet;
 
-use crate::leases::{Shared, embedded};
+use crate::leases::{LONG, Shared, embedded};
 
 /// Things that are raced for side by side, so that the store's disk is shared.
 const THINGS: u64 = 50;
 /// In one race of so many the winner loses its lease and does not know.
 const LOSES_LEASE: u64 = 25;
-const LONG: Duration = Duration::from_secs(60);
 
 /// Each race has one winner, and all of a thing one lineage.
 pub(crate) async fn races(store: &Shared, count: u64) {

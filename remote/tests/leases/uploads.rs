@@ -32,6 +32,7 @@ async fn end_leases(metadata: &Shared) {
 async fn log() -> (TempDir, Engine, Partition) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
+    (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
     (config.shards, config.wal.file_bytes, config.cache.bytes) = (Some(2), 4 << 20, 16 << 20);
     let engine = Engine::open(config).unwrap();
     let a = engine.start_create("a", PartitionConfig { tiered: true, ..Default::default() }).await.unwrap();

@@ -12,10 +12,13 @@ use thalweg_remote::store::{Memory, ObjectInfo, ObjectStore, Operation};
 use crate::faulty::{Fate, Faulty};
 
 const STREAMS: &str = "embedded/diskless/wal/stream/";
+/// More requests than a test makes: the store hangs until its plan is cleared.
+const HANGS: usize = 500;
 
 fn config() -> ObjectLogConfig {
     let mut config = ObjectLogConfig::default();
     config.engine = crate::modes::small_engine();
+    config.timeout = Duration::from_secs(120);
     config
 }
 
@@ -40,7 +43,7 @@ fn list(bucket: &Memory, prefix: &str) -> Vec<ObjectInfo> {
 }
 
 fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(120);
     while !holds() {
         assert!(Instant::now() < deadline, "{what}");
         std::thread::sleep(Duration::from_millis(20));
@@ -102,13 +105,13 @@ fn a_deleted_partition_does_not_come_back_and_a_mode_does_not_change() {
 fn a_hybrid_partition_survives_the_loss_of_its_disk() {
     let (bucket, hybrid) = (Memory::default(), PartitionOptions::new(StorageMode::Hybrid));
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    for (turn, dir) in [0, 1, 0].into_iter().enumerate() {
+    for (turn, dir) in [0, 1, 1, 1, 0, 0].into_iter().enumerate() {
         let mut config = config();
         config.data_dir = Some(dirs[dir].path().into());
         let log = ObjectLog::open(Arc::new(bucket.clone()), config).unwrap();
         let partition = log.partition("p", hybrid).wait().unwrap();
         partition.append(turn.to_string()).wait().unwrap();
-        assert_eq!(values(&partition), ["0", "1", "2"][..=turn]);
+        assert_eq!(values(&partition), ["0", "1", "2", "3", "4", "5"][..=turn]);
     }
 }
 
@@ -118,9 +121,11 @@ fn a_hanging_store_fills_the_buffer_and_loses_nothing() {
     (config.limits.buffer_bytes_max, config.requests.answer_ms) = (100_000, 3000);
     let log = ObjectLog::open(store.clone(), config).unwrap();
     let partition = log.partition("p", diskless()).wait().unwrap();
-    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); 3]);
+    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); HANGS]);
     let accepted = Vec::from_iter((0..10).map(|_| partition.append(vec![7u8; 10_000])));
     assert!(matches!(partition.append("refused").wait(), Err(WalError::Full)));
+    eventually("the write and its hedges hang", || store.still_planned() <= HANGS - 3);
+    store.clear_plan();
     accepted.into_iter().for_each(|append| _ = append.wait().unwrap());
     partition.ready().wait().unwrap();
     assert_eq!(partition.append("last").wait().unwrap().start, Offset(10));
@@ -193,9 +198,16 @@ fn a_deletion_that_has_timed_out_takes_effect_in_the_open_log_too() {
     let (store, mut config) = (Faulty::new(1), config());
     (config.timeout, config.requests.answer_ms) = (Duration::from_secs(2), 4000);
     let log = ObjectLog::open(store.clone(), config).unwrap();
-    let partition = log.partition("p", diskless()).wait().unwrap();
-    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); 3]);
+    // The short timeout applies to this call too, which also goes on after it.
+    let partition = loop {
+        match log.partition("p", diskless()).wait() {
+            Err(WalError::Timeout) => {}
+            opened => break opened.unwrap(),
+        }
+    };
+    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); HANGS]);
     assert!(matches!(log.delete("p").wait(), Err(WalError::Timeout)));
+    store.clear_plan();
     eventually("the deletion completes", || log.partitions().is_empty());
     eventually("appends are refused", || matches!(partition.append("lost").wait(), Err(WalError::Closed)));
 }

@@ -3,7 +3,7 @@
 //! `tests/stores/install` installs them in the folder that `THALWEG_STORES` names.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use thalweg_remote::store::{Keys, ObjectStore, StoreOptions, open_with_environment};
 
+use crate::port::Port;
+
 /// The longest that one of them may take to start.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_MAX: Duration = Duration::from_secs(180);
 
 /// The key of the account that every Azurite has: Microsoft's documentation gives it.
 pub(crate) const AZURITE: (&str, &str) = (
@@ -29,6 +31,7 @@ const AZURITE_SIGNED: &str = "sp=cw&ss=b&srt=c&se=2999-01-01T00%3A00%3A00Z&sv=20
 pub(crate) struct Elsewhere {
     process: Child,
     port: u16,
+    _reserved: Port,
     data: TempDir,
 }
 
@@ -87,7 +90,8 @@ pub(crate) fn start(program: &str, arguments: &str) -> Option<Elsewhere> {
         return None;
     }
     let data = tempfile::tempdir().unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let reserved = Port::reserve();
+    let port = reserved.address().port();
     let filled =
         arguments.replace("{port}", &port.to_string()).replace("{data}", data.path().to_str().unwrap());
     let mut command = Command::new(path);
@@ -96,7 +100,7 @@ pub(crate) fn start(program: &str, arguments: &str) -> Option<Elsewhere> {
         .current_dir(data.path())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    let mut started = Elsewhere { process: command.spawn().unwrap(), port, data };
+    let mut started = Elsewhere { process: command.spawn().unwrap(), port, _reserved: reserved, data };
     let began = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(began.elapsed() < START_MAX, "{program} does not listen");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use hyper::{Method, Response, StatusCode};
@@ -12,6 +13,7 @@ use super::distant::{Distant, LATENCY};
 use super::elsewhere::with_keys;
 use super::server::{self, KEY, SECRET, respond};
 use super::suite;
+use crate::clock::within;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_distant_bucket_with_unordered_listings_is_an_object_store() {
@@ -39,7 +41,7 @@ fn s3_page(key: u64, next: Option<u64>) -> Response<Body> {
     )))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn each_page_has_its_own_timeout_and_retries() {
     const PAGES: u64 = 50;
     let requests = Arc::new(AtomicU64::new(0));
@@ -56,7 +58,7 @@ async fn each_page_has_its_own_timeout_and_retries() {
     // All pages together take longer than the deadline.
     let config = RetryConfig { answer_ms: 1000, deadline_ms: 2400, pause_ms: 1, ..RetryConfig::default() };
     let store = RetryingStore::new(with_keys(&server::url(&address.await), (KEY, SECRET)), config).unwrap();
-    let listed = store.list("", "", usize::MAX).await.unwrap();
+    let listed = within(Duration::MAX, store.list("", "", usize::MAX)).await.unwrap();
     assert_eq!((listed.len() as u64, listed[0].modified_ms), (PAGES, 1_704_067_200_500));
     let figures = &store.stats().operations[&Operation::List];
     assert!(figures.retries >= 5 && figures.latency_us.len() == PAGES, "no page came twice: {figures:?}");

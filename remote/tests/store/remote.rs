@@ -12,9 +12,11 @@ use super::elsewhere::{self, with_keys};
 use super::server::{self, FAULTS, Fault, KEY, SECRET};
 use super::{google, suite};
 
-/// In a hurry, since nothing here is far away.
-fn patient(store: Arc<dyn ObjectStore>) -> Arc<RetryingStore> {
-    let config = RetryConfig { answer_ms: 500, pause_ms: 5, deadline_ms: 20_000, ..RetryConfig::default() };
+const HOUR_MS: u64 = 3_600_000;
+
+/// Gives up on an attempt after `answer_ms`, and never on the operation.
+fn patient(store: Arc<dyn ObjectStore>, answer_ms: u64) -> Arc<RetryingStore> {
+    let config = RetryConfig { answer_ms, pause_ms: 5, deadline_ms: HOUR_MS, ..RetryConfig::default() };
     Arc::new(RetryingStore::new(store, config).unwrap())
 }
 
@@ -27,7 +29,7 @@ async fn s3_is_an_object_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_patience_s3_is_one_whatever_goes_wrong() {
     let (server, url) = server::start(&FAULTS).await;
-    let store = patient(with_keys(&url, (KEY, SECRET)));
+    let store = patient(with_keys(&url, (KEY, SECRET)), 500);
     suite::all(&(store.clone() as Arc<dyn ObjectStore>)).await;
     let happened = server.happened.lock().unwrap().clone();
     println!("{happened:?}");
@@ -57,7 +59,7 @@ async fn a_lost_answer_is_no_lost_race() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_will_not_pass_is_said_at_once() {
     let (_server, url) = server::start(&[]).await;
-    let store = patient(with_keys(&url, (KEY, "wrong")));
+    let store = patient(with_keys(&url, (KEY, "wrong")), HOUR_MS);
     let error = store.create("a", "x".into()).await.unwrap_err();
     assert_eq!(error.failure, Failure::Refused, "{error}");
     assert!(!error.to_string().contains("wrong"), "{error}");
@@ -79,7 +81,7 @@ async fn nobody_there_is_unreachable() {
 async fn minio_is_an_object_store() {
     let Some((_minio, store)) = elsewhere::minio() else { return };
     // It hangs up on some whose create comes second.
-    suite::all(&(patient(store.clone()) as Arc<dyn ObjectStore>)).await;
+    suite::all(&(patient(store.clone(), RetryConfig::default().answer_ms) as Arc<dyn ObjectStore>)).await;
     store.create("checked", "123456789".into()).await.unwrap();
     assert_eq!(store.attest("checked").await.unwrap(), Some((9, 0xe306_9283)));
     assert_eq!(store.attest("unchecked").await.unwrap_err().failure, Failure::NotFound);

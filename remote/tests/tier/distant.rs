@@ -69,6 +69,7 @@ fn every_command_sees_the_whole_catalog(runtime: &Runtime, store: &Distant, page
     runtime.block_on(recover(found.log(), store.far.clone(), found.copy(), |_, _| {})).unwrap();
     found.start(false).unwrap();
     found.check("a", STEPS + 1, 1100);
+    found.keeps_working();
 }
 
 #[test]

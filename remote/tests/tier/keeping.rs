@@ -206,6 +206,7 @@ fn the_history_of_a_compacted_partition_does_not_grow_for_ever() {
     }
     assert_eq!(last.len(), 50);
     assert!(last.values().all(|found| found == value("keys", 129).as_bytes()));
+    again.keeps_working();
 }
 
 #[test]

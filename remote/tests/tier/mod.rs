@@ -1,5 +1,6 @@
 //! The history of a log in an object store, with the real engine on a real disk.
 
+mod afterwards;
 mod away;
 #[cfg(feature = "remote")]
 mod distant;

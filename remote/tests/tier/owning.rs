@@ -38,6 +38,7 @@ fn another_directory_is_refused_and_the_old_owner_stops_once_it_is_taken_over() 
     first.until("it says so", |world| world.tier().status().fenced);
     first.check("a", 0, 200);
     second.check("b", 0, 10);
+    second.keeps_working();
 }
 
 #[test]
@@ -77,6 +78,7 @@ fn partitions_of_another_log_are_others_whatever_their_names_are() {
     assert_eq!(second.tier().catalog().of_id(a).unwrap().end(), Offset(20));
     second.partition("a").trim(Offset(20)).wait().unwrap(); // from disk only
     second.check("a", 0, 20);
+    second.keeps_working();
 }
 
 #[test]
@@ -105,6 +107,7 @@ fn a_recovery_that_ended_in_the_middle_leaves_the_history_alone() {
     found.start(false).unwrap();
     found.check("a", 0, 100);
     found.check("b", 0, 100);
+    found.keeps_working();
 }
 
 #[test]
@@ -161,6 +164,7 @@ fn a_log_comes_back_from_its_history_alone() {
     // The old directory is still there, and is told.
     lost.open_log();
     assert!(lost.start(false).unwrap_err().to_string().contains("another owner"));
+    found.keeps_working();
 }
 
 #[test]
@@ -253,6 +257,7 @@ fn a_new_history_that_does_not_begin_leaves_the_old_one() {
     world.store = old;
     world.start(false).unwrap();
     world.check("a", 0, 300);
+    world.keeps_working();
 }
 
 #[test]

@@ -26,19 +26,21 @@ fn won(done: Result<(), TierError>) -> bool {
     }
 }
 
-/// Takes the history over each time that it is lost. Returns how often it was.
-fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64) -> u64 {
+/// Takes the history over each time that it is lost. Returns how often it was. It goes on until both
+/// owners are among the `losers`.
+fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64, losers: &AtomicU64) -> u64 {
     let dir = new_folder();
     let mut world = World::closed(dir.path(), store.clone());
     world.open_log();
     let a = world.create("a", 1 << 30);
     let (copy, mut end, mut lost) = (Arc::new(Memory::default()), 0, 0);
-    while steps.load(Ordering::Relaxed) < STEPS * rounds() {
+    while steps.load(Ordering::Relaxed) < STEPS * rounds() || losers.load(Ordering::Relaxed) < 2 {
         let tier = match Tier::start(world.log(), store.clone(), copy.clone(), small(), true) {
             Ok(tier) => tier,
             Err(StartError::Tier(error)) => {
                 assert!(!won(Err(error)));
                 lost += 1;
+                losers.fetch_add(u64::from(lost == 1), Ordering::Relaxed);
                 continue;
             }
             Err(error) => panic!("{error}"),
@@ -60,6 +62,7 @@ fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64) -> u64 {
         if !has_it {
             assert!(!won(wait(tier.flush())), "who has lost stays so");
             lost += 1;
+            losers.fetch_add(u64::from(lost == 1), Ordering::Relaxed);
         }
     }
     lost
@@ -68,9 +71,9 @@ fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64) -> u64 {
 #[test]
 fn two_owners_who_insist_make_one_line_of_steps() {
     let store: Arc<dyn ObjectStore> = Arc::new(Memory::default());
-    let steps = AtomicU64::new(0);
+    let (steps, losers) = (AtomicU64::new(0), AtomicU64::new(0));
     let lost = std::thread::scope(|scope| {
-        let both = [(); 2].map(|()| scope.spawn(|| insist(&store, &steps)));
+        let both = [(); 2].map(|()| scope.spawn(|| insist(&store, &steps, &losers)));
         both.map(|owner| owner.join().unwrap())
     });
     let catalog = load(&*store);

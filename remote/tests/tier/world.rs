@@ -12,7 +12,7 @@ use thalweg_remote::store::{Folder, Memory, ObjectStore};
 use thalweg_remote::tier::{StartError, Tier, TierConfig, TierError};
 
 /// How long something in the background may take on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A log with its history.
 pub(crate) struct World {
@@ -89,6 +89,7 @@ impl World {
     /// Opens the log, without its history.
     pub(crate) fn open_log(&mut self) {
         let mut config = Config::new(self.folder());
+        (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
         config.shards = Some(2);
         config.wal.file_bytes = 1 << 20;
         config.cache.bytes = 4 << 20;

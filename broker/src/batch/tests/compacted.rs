@@ -45,6 +45,7 @@ fn read(engine: &Engine) -> Vec<(u64, String, String)> {
 fn the_last_value_of_each_key_is_read_back_in_every_codec() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
+    (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
     config.wal.file_bytes = 4 << 20;
     config.cache.bytes = 16 << 20;
     config.segment.seal_age_max_ms = 100;

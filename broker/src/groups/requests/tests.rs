@@ -44,11 +44,25 @@ struct World {
     session: Session,
     access: Access,
     engine: Engine,
+    /// Keeps a blocking task running, so that the paused clock does not jump while the disk works.
+    _clock_held: std::sync::mpsc::Sender<()>,
+}
+
+/// Lets time pass while the sweep runs, and waits until what it deleted is durable.
+async fn pass(world: &World, time: Duration) {
+    const STEPS: u32 = 100;
+    for _ in 0..STEPS {
+        tokio::time::advance(time / STEPS).await;
+        while world.groups.shared.all().iter().any(|entry| entry.lock().writing) {
+            tokio::task::yield_now().await;
+        }
+    }
 }
 
 impl World {
     fn open(dir: &Path) -> World {
         let mut config = Config::new(dir);
+        (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
         config.wal.file_bytes = 4 << 20;
         config.cache.bytes = 16 << 20;
         let engine = Engine::open(config).unwrap();
@@ -62,7 +76,10 @@ impl World {
             client_id: "client".into(),
             advertised: Arc::new(("broker.example".to_owned(), 19_092)),
         };
-        World { groups, access: Access::everything(session.principal.clone()), session, engine }
+        let (held, released) = std::sync::mpsc::channel();
+        tokio::task::spawn_blocking(move || released.recv());
+        let access = Access::everything(session.principal.clone());
+        World { groups, access, session, engine, _clock_held: held }
     }
 
     async fn join(&self, version: i16, group: &str, member: &StrBytes) -> JoinGroupResponse {
@@ -165,7 +182,7 @@ fn refused(response: &OffsetCommitResponse) -> i16 {
 }
 
 /// One consumer's life, each request in the version given, or the nearest there is.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_version_serves_a_whole_life() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -220,7 +237,7 @@ async fn every_version_serves_a_whole_life() {
     assert_eq!(world.listed(), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_simple_consumer_commits_and_its_group_is_listed() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -232,7 +249,7 @@ async fn a_simple_consumer_commits_and_its_group_is_listed() {
     assert_eq!(refused(&unknown), ResponseError::UnknownTopicOrPartition.code());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_old_client_may_have_its_offsets_kept_for_30_days_and_no_longer() {
     const DAY_MS: u64 = 86_400_000;
     let dir = tempfile::tempdir().unwrap();
@@ -247,7 +264,7 @@ async fn an_old_client_may_have_its_offsets_kept_for_30_days_and_no_longer() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_offset_that_nobody_committed_is_minus_one_without_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -260,14 +277,15 @@ async fn an_offset_that_nobody_committed_is_minus_one_without_an_error() {
     assert_eq!((partition.committed_offset, partition.error_code, response.error_code), (-1, 0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_waits_holds_up_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
     let first = world.consume(3, "busy").await;
     let nobody = text("");
     let mut waiting = Box::pin(world.join(3, "busy", &nobody));
-    let early = tokio::time::timeout(Duration::from_millis(1), &mut waiting).await;
+    let early = tokio::time::timeout(Duration::from_millis(1), &mut waiting);
+    let (early, ()) = tokio::join!(early, pass(&world, Duration::from_secs(1)));
     assert!(early.is_err(), "the first member has not joined again");
     // The same group, and another.
     let beat = world.heartbeat("busy", &first);
@@ -278,7 +296,7 @@ async fn a_member_that_waits_holds_up_nobody() {
     assert_eq!((first.members.len(), second.members.len()), (2, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_coordinator_is_where_the_client_came_in() {
     let dir = tempfile::tempdir().unwrap();
     let World { session, access, .. } = World::open(dir.path());
@@ -300,7 +318,7 @@ async fn the_coordinator_is_where_the_client_came_in() {
     assert_eq!(response.error_code, ResponseError::InvalidRequest.code());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn members_and_offsets_are_there_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (slashes, member) = {
@@ -322,7 +340,7 @@ async fn members_and_offsets_are_there_after_a_restart() {
     assert_eq!(summary.offsets, [TopicOffsets { topic: "orders".into(), partitions: vec![(0, 12)] }]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_too_large_for_one_record_works_and_has_to_join_anew_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let member = {
@@ -347,7 +365,7 @@ async fn a_group_too_large_for_one_record_works_and_has_to_join_anew_after_a_res
     assert_eq!(world.heartbeat("large", &member).error_code, ResponseError::UnknownMemberId.code());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deleted_topic_takes_its_offsets_with_it() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -358,7 +376,7 @@ async fn a_deleted_topic_takes_its_offsets_with_it() {
     assert_eq!(world.offsets("a"), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offsets_that_a_deleted_topic_left_are_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -369,7 +387,7 @@ async fn offsets_that_a_deleted_topic_left_are_dropped() {
     assert_eq!(world.offsets("a"), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_asks_for_one_partition_again_and_again_is_told_once() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -383,7 +401,7 @@ async fn who_asks_for_one_partition_again_and_again_is_told_once() {
     assert_eq!(told, [2, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offsets_of_a_topic_in_use_stay() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -403,36 +421,31 @@ async fn offsets_of_a_topic_in_use_stay() {
     assert_eq!(world.offsets("a"), [(0, 1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_hung_up_is_out_after_its_session_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
     let joined = world.consume(3, "a").await;
-    tokio::time::pause();
     tokio::time::advance(Duration::from_secs(9)).await;
     assert_eq!(world.heartbeat("a", &joined).error_code, 0);
     tokio::time::advance(Duration::from_secs(9)).await;
     assert_eq!(world.listed()[0].1, "Stable");
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    pass(&world, Duration::from_secs(2)).await;
     assert_eq!(world.listed()[0].1, "Empty");
     assert_eq!(world.heartbeat("a", &joined).error_code, ResponseError::UnknownMemberId.code());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offsets_that_nobody_used_for_a_week_go_and_their_group_with_them() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
     assert_eq!(refused(&world.commit("old", None, 0, 1).await), 0);
-    tokio::time::pause();
     tokio::time::advance(Duration::from_secs(7 * 86_400 - 120)).await;
-    tokio::time::resume();
     assert_eq!(refused(&world.commit("new", None, 0, 1).await), 0);
     assert_eq!(world.listed().len(), 2);
-    tokio::time::pause();
     tokio::time::advance(Duration::from_secs(180)).await;
-    tokio::time::resume();
     while world.listed().len() > 1 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::task::yield_now().await;
     }
     assert_eq!(world.offsets("new"), [(0, 1)]);
 }

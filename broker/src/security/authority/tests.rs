@@ -29,6 +29,7 @@ pub(in crate::security) fn run<T>(
     test: impl AsyncFnOnce(&Arc<Security>) -> T,
 ) -> T {
     let mut engine = Config::new(dir);
+    (engine.threads.pin, engine.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
     engine.wal.file_bytes = 4 << 20;
     engine.cache.bytes = 16 << 20;
     let engine = Engine::open(engine).unwrap();

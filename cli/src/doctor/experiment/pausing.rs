@@ -91,6 +91,7 @@ mod tests {
         let sample = Pausing { pause, ..pausing }.measure(Duration::ZERO).unwrap();
         assert_eq!(sample.commits, COMMITS_MIN);
         let turn = Duration::from_secs_f64(1.0 / sample.commits_per_s);
-        assert!(turn >= pause && Duration::from_nanos(sample.p50_ns) < turn - pause / 2, "{sample:?}");
+        // Half of the commits take the median at least, so their mean is at least half of it.
+        assert!(turn >= pause + Duration::from_nanos(sample.p50_ns) / 2, "{sample:?}");
     }
 }

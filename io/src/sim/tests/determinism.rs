@@ -1,6 +1,6 @@
 //! The same seed and the same calls give the same run.
 
-use std::time::Instant;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::super::{Effect, FaultRule, OpKind, SimDisk, SimOptions, SimRandom};
 use super::{Life, filled};
@@ -142,9 +142,10 @@ fn a_copy_of_a_disk_is_independent() {
 
 #[test]
 fn a_thousand_operations_take_a_moment() {
-    let started = Instant::now();
+    let started = clock_gettime(ClockId::ThreadCPUTime);
     let disk = run(9, 1000);
     assert!(disk.op_count() >= 1000);
     // Far above what it takes in a debug build, far below what a mistake in the model would cost.
-    assert!(started.elapsed().as_millis() < 2000, "{:?}", started.elapsed());
+    let used = clock_gettime(ClockId::ThreadCPUTime) - started;
+    assert!(used.tv_sec < 2, "{used:?} of CPU time");
 }

@@ -1,7 +1,9 @@
 //! Lease expiry times, by a monotonic clock. They are not persisted; the leases themselves are in the table.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::leases::{Change, LeaseId, keys};
 

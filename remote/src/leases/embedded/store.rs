@@ -91,3 +91,48 @@ impl Metadata for Embedded {
         Box::pin(async move { self.ask(Operation::Revoke(lease)).await.map(drop) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use thalweg::{Config, Engine};
+
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(60);
+
+    /// A store that runs on the test's runtime, and so on its paused clock.
+    fn open(dir: &std::path::Path) -> (Engine, Embedded) {
+        let engine = Engine::open(Config::small(dir)).unwrap();
+        let (journal, table) = Journal::open(&engine).unwrap();
+        let (queue, inbox) = mpsc::channel(QUEUE_MAX);
+        let (turns, shown) = Turns::new(journal, table, inbox);
+        tokio::spawn(turns.run());
+        (engine, Embedded { queue, shown })
+    }
+
+    async fn is_there_after(store: &Embedded, time: Duration) -> bool {
+        tokio::time::advance(time).await;
+        // Any write also ends the leases that have expired.
+        store.put_if(Put::new("/other", ""), &[]).await.unwrap();
+        store.get("/leased").await.unwrap().is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_has_its_whole_time_again_after_a_renewal_and_after_a_restart() {
+        // A running blocking task keeps the clock from jumping while the disk works.
+        let (_held, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        let (dir, moment) = (tempfile::tempdir().unwrap(), Duration::from_millis(1));
+        let (engine, store) = open(dir.path());
+        let lease = store.grant(TTL).await.unwrap().id;
+        store.put_if(Put::new("/leased", "").with_lease(lease), &[]).await.unwrap();
+        assert!(is_there_after(&store, TTL - moment).await);
+        store.keep_alive(lease).await.unwrap();
+        assert!(is_there_after(&store, TTL - moment).await);
+        engine.close().unwrap();
+        drop(store);
+        let (_engine, store) = open(dir.path());
+        assert!(is_there_after(&store, TTL - moment).await);
+        assert!(!is_there_after(&store, 2 * moment).await);
+    }
+}

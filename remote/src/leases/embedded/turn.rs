@@ -1,10 +1,11 @@
 //! The thread that applies all changes.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use thalweg::AppendError;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::decide::{Operation, Staged};
 use super::journal::Journal;
@@ -105,7 +106,7 @@ impl Turns {
         let now = Instant::now();
         let next_end = if self.ending.is_empty() { self.leases.next_end() } else { Some(now) };
         let until = next_end.unwrap_or(now + IDLE).max(now + pause);
-        let Ok(first) = tokio::time::timeout_at(until.into(), self.inbox.recv()).await else {
+        let Ok(first) = tokio::time::timeout_at(until, self.inbox.recv()).await else {
             return Some(Vec::new());
         };
         let mut requests = vec![first?];

@@ -9,6 +9,8 @@ use etcd_client::Client;
 use thalweg_remote::leases::{Change, Condition, Etcd, Metadata, Put, Watch, WatchEvent};
 
 use super::Servers;
+use crate::clock::within;
+use crate::leases::LONG;
 use crate::leases::contract::{increment, told};
 use crate::proxy::{self, Lasts};
 
@@ -98,10 +100,12 @@ async fn members_that_listen_and_say_nothing_cost_no_lease_and_no_watch() {
     // Each time a client that does not know yet who answers.
     let stranger = async || Etcd::connect(&endpoints).await.unwrap();
     let store = servers.client().await;
-    let lease = store.grant(Duration::from_secs(3)).await.unwrap();
+    let lease = store.grant(LONG).await.unwrap();
     let from = store.put_if(Put::new("/u/alive", "").with_lease(lease.id), &[]).await.unwrap();
     for _ in 0..8 {
-        stranger().await.keep_alive(lease.id).await.expect("one member is enough");
+        // Less than the timeout of one silent member, and than the shortest lease.
+        let client = stranger().await;
+        within(Duration::from_secs(1), client.keep_alive(lease.id)).await.expect("one member is enough");
     }
     assert!(store.get("/u/alive").await.unwrap().is_some());
     stranger().await.put_if(Put::new("/t/a", "1"), &[Condition::absent("/t/a")]).await.unwrap();
@@ -114,14 +118,14 @@ async fn members_that_listen_and_say_nothing_cost_no_lease_and_no_watch() {
 async fn three_members_of_which_one_at_a_time_is_killed_lose_nothing() {
     let Some(mut servers) = Servers::start(3).await else { return };
     let store = Arc::new(servers.client().await);
-    let lease = store.grant(Duration::from_secs(3)).await.unwrap();
+    let lease = store.grant(LONG).await.unwrap();
     store.put_if(Put::new("/u/alive", "").with_lease(lease.id), &[]).await.unwrap();
     let from = store.put_if(Put::new("/t/count", "0"), &[]).await.unwrap();
     let (seeing, mut seen) = tokio::sync::watch::channel(0);
     tokio::spawn(follow_count(store.watch("/t/", Some(from)), seeing));
     let mut reaches = async |count: u64| {
         let reached =
-            tokio::time::timeout(Duration::from_secs(60), seen.wait_for(|seen| *seen >= count)).await;
+            tokio::time::timeout(Duration::from_secs(120), seen.wait_for(|seen| *seen >= count)).await;
         *reached.expect("the count goes on").expect("the watch goes on")
     };
     let on = Arc::new(AtomicBool::new(true));
@@ -141,7 +145,7 @@ async fn three_members_of_which_one_at_a_time_is_killed_lose_nothing() {
         async move {
             while on.load(Ordering::Relaxed) {
                 store.keep_alive(lease.id).await.expect("it lives through elections");
-                tokio::time::sleep(lease.ttl / 6).await;
+                tokio::time::sleep(Duration::from_millis(500)).await;
             }
         }
     });

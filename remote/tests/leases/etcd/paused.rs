@@ -3,19 +3,19 @@
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use thalweg_remote::leases::keys::Resource;
 use thalweg_remote::leases::owner::{ClaimError, OwnedError, Ownership, Session};
-use thalweg_remote::leases::{Change, Etcd, Metadata, Put, Revision, WatchEvent};
+use thalweg_remote::leases::{Change, Etcd, Put, Revision, WatchEvent};
 
 use super::Servers;
+use crate::leases::owners::lease_of;
+use crate::leases::{LONG, Shared};
 
 /// Where the etcd is of which a process of its own is to be an owner.
 const ROLE: &str = "THALWEG_TEST_OWNER_AT";
 const ROUNDS: u64 = 3;
-const TTL: Duration = Duration::from_secs(3);
 /// Writes after which the other process gives up being refused.
 const WRITES_MAX: usize = 20_000;
 const HEAD: &str = "/t/head";
@@ -36,7 +36,7 @@ async fn write_on(owned: &Ownership, most: usize) -> Result<(), OwnedError> {
 /// The other process: its last words are those of the error.
 async fn own(endpoint: String) {
     let store = Arc::new(Etcd::connect(&[endpoint]).await.unwrap());
-    let session = Session::begin(store, "paused", TTL).await.unwrap();
+    let session = Session::begin(store, "paused", LONG).await.unwrap();
     let owned = session.claim(shard()).await.unwrap();
     let ended = write_on(&owned, WRITES_MAX).await.expect_err("it is refused");
     assert!(matches!(ended, OwnedError::Fenced { by: Some(_), .. }), "{ended:?}");
@@ -82,19 +82,16 @@ async fn who_was_stopped_past_its_lease_is_refused_by_the_store() {
         return own(endpoint).await;
     }
     let Some(servers) = Servers::start(1).await else { return };
-    let store = Arc::new(servers.client().await);
+    let store: Shared = Arc::new(servers.client().await);
     for round in 0..ROUNDS {
         let mut other = Other::start(&servers.endpoints()[0]);
         (0..20).for_each(|_| drop(other.says("wrote")));
         other.signal(Signal::STOP);
-        let session = Session::begin(store.clone(), "waiting", 60 * TTL).await.unwrap();
-        let owned = loop {
-            match session.claim(shard()).await {
-                Ok(owned) => break owned,
-                Err(ClaimError::Held { .. }) => tokio::time::sleep(TTL / 10).await,
-                Err(other) => panic!("{other}"),
-            }
-        };
+        let session = Session::begin(store.clone(), "waiting", LONG).await.unwrap();
+        let Err(ClaimError::Held { by, .. }) = session.claim(shard()).await else { panic!("two owners") };
+        // etcd revokes a lease when it expires. Doing so here keeps it from expiring before the stop.
+        store.revoke(lease_of(&store, &by.writer.unwrap()).await).await.unwrap();
+        let owned = session.claim(shard()).await.unwrap();
         assert_eq!(owned.epoch().0, 2 * round + 2);
         write_on(&owned, 20).await.unwrap();
         other.signal(Signal::CONT);

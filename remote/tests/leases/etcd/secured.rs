@@ -1,7 +1,6 @@
 //! TLS, login, a full database, and the statistics of requests.
 
 use std::path::Path;
-use std::time::Duration;
 
 use etcd_client::{Client, Permission};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -9,6 +8,7 @@ use thalweg_remote::leases::{Etcd, EtcdOptions, Metadata, MetadataError, Put, VA
 use thalweg_remote::store::Failure;
 
 use super::Servers;
+use crate::leases::LONG;
 use crate::leases::contract::told;
 
 #[track_caller]
@@ -86,7 +86,7 @@ async fn a_login_waits_for_the_server_and_is_renewed() {
     servers.kill(0);
     let late = log_in(&servers, "right").await;
     servers.restart(0);
-    let lease = late.grant(Duration::from_secs(60)).await.unwrap().id;
+    let lease = late.grant(LONG).await.unwrap().id;
     late.put_if(Put::new("/t/a", "2").with_lease(lease), &[]).await.unwrap();
     assert_eq!(told(&mut *watch, 1).await, ["/t/a=2"]);
     early.keep_alive(lease).await.unwrap();
@@ -113,7 +113,7 @@ async fn a_full_database_is_reported_as_that_and_counted() {
             failed => break ("txn", refusal(failed)),
         }
         // Some releases of etcd do not count the puts of a nested transaction against the quota.
-        if let failed @ Err(_) = etcd.grant(Duration::from_secs(60)).await {
+        if let failed @ Err(_) = etcd.grant(LONG).await {
             break ("lease_grant", refusal(failed));
         }
         assert!(written < 1000, "the quota has no effect");

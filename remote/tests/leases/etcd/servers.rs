@@ -1,7 +1,7 @@
 //! etcd servers of a test, on ports that are free.
 
 use std::io::{ErrorKind, Write};
-use std::net::TcpListener;
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -9,14 +9,17 @@ use etcd_client::Client;
 use tempfile::TempDir;
 use thalweg_remote::leases::{Etcd, Metadata};
 
+use crate::port::Port;
+
 /// Shorter than etcd's own, so that elections and leases take a second.
 const TIMES: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_WITHIN: Duration = Duration::from_secs(120);
 
 /// Members of one cluster. They end when this is dropped.
 pub(crate) struct Servers {
     members: Vec<Member>,
     _dir: TempDir,
+    _ports: Vec<Port>,
 }
 
 struct Member {
@@ -29,11 +32,12 @@ impl Servers {
     /// Starts so many members, and waits until they answer. None, said loudly, where there is no etcd.
     pub(crate) async fn start(count: usize) -> Option<Servers> {
         let servers = Servers::launch(count, "http", &[])?;
+        servers.leader().await;
         servers.client().await.get("/").await.expect("they answer");
         Some(servers)
     }
 
-    /// Starts members with further flags, whose client URLs have this scheme. Does not wait for them.
+    /// Starts members with further flags, whose client URLs have this scheme. Waits until one listens.
     pub(crate) fn launch(count: usize, scheme: &str, flags: &[String]) -> Option<Servers> {
         if let Err(error) = Command::new("etcd").arg("--version").stdout(Stdio::null()).status() {
             assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
@@ -42,11 +46,8 @@ impl Servers {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        // All are taken before one is let go: no two are the same.
-        let taken: Vec<_> = (0..2 * count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let urls = taken.iter().map(|port| format!("http://{}", port.local_addr().unwrap()));
-        let urls: Vec<_> = urls.collect();
-        drop(taken);
+        let ports: Vec<_> = (0..2 * count).map(|_| Port::reserve()).collect();
+        let urls: Vec<_> = ports.iter().map(|port| format!("http://{}", port.address())).collect();
         let (clients, peers) = urls.split_at(count);
         let cluster: Vec<_> =
             peers.iter().enumerate().map(|(index, url)| format!("m{index}={url}")).collect();
@@ -60,8 +61,13 @@ impl Servers {
             command.stdout(Stdio::null()).stderr(Stdio::null());
             Member { command, process: None, address: client.clone() }
         });
-        let mut servers = Servers { members: members.collect(), _dir: dir };
+        let (first, begun) = (ports[0].address(), Instant::now());
+        let mut servers = Servers { members: members.collect(), _dir: dir, _ports: ports };
         (0..count).for_each(|index| servers.restart(index));
+        while TcpStream::connect(first).is_err() {
+            assert!(begun.elapsed() < READY_WITHIN, "etcd does not listen");
+            std::thread::sleep(Duration::from_millis(20));
+        }
         Some(servers)
     }
 

@@ -82,7 +82,7 @@ impl World {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_heartbeats_are_refused_and_create_no_group() {
     let dir = tempfile::tempdir().unwrap();
     let (mut world, _) = open(dir.path());
@@ -109,7 +109,7 @@ async fn invalid_heartbeats_are_refused_and_create_no_group() {
     assert_eq!(world.describe().error_code, GroupAuthorizationFailed.code());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_may_join_with_its_subscription_alone() {
     let dir = tempfile::tempdir().unwrap();
     let (world, _) = open(dir.path());
@@ -117,7 +117,7 @@ async fn a_member_may_join_with_its_subscription_alone() {
     assert_eq!(count(&world.send(request).await), Some(4));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offsets_are_committed_and_fetched_only_in_the_members_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let (world, _) = open(dir.path());
@@ -141,7 +141,7 @@ async fn offsets_are_committed_and_fetched_only_in_the_members_epoch() {
     assert_eq!(world.commit_as(8, "", -1).await, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_and_its_offsets_are_deleted_only_when_unused() {
     let dir = tempfile::tempdir().unwrap();
     let (world, _) = open(dir.path());
@@ -164,7 +164,7 @@ async fn a_group_and_its_offsets_are_deleted_only_when_unused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_regular_expression_follows_the_topics() {
     let dir = tempfile::tempdir().unwrap();
     let (world, topics) = open(dir.path());
@@ -179,7 +179,7 @@ async fn a_regular_expression_follows_the_topics() {
     assert!(world.describe().members[0].target_assignment.topic_partitions.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revocation_goes_on_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (world, _) = open(dir.path());
@@ -201,7 +201,7 @@ async fn a_revocation_goes_on_after_a_restart() {
     assert_eq!(reopen(world, dir.path()).await.describe(), before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_classic_group_is_converted_and_converted_back() {
     const ALL: &[u8] =
         b"\0\0\0\0\0\x01\0\x06orders\0\0\0\x04\0\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\x03\xff\xff\xff\xff";
@@ -234,7 +234,7 @@ async fn a_classic_group_is_converted_and_converted_back() {
     assert_eq!(world.offsets("g"), [(0, 7)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_whose_assignments_cannot_be_read_stays_classic() {
     let dir = tempfile::tempdir().unwrap();
     let (world, _) = open(dir.path());
@@ -243,7 +243,7 @@ async fn a_group_whose_assignments_cannot_be_read_stays_classic() {
     assert_eq!((world.heartbeat("g", &joined).error_code, world.kind()), (0, "classic Stable".to_owned()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_empty_group_takes_the_protocol_of_its_first_member() {
     let dir = tempfile::tempdir().unwrap();
     let (world, _) = open(dir.path());

@@ -4,17 +4,7 @@ use super::*;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Lets time pass while the sweep runs, then waits until what it deleted is durable.
-async fn pass(world: &World, time: Duration) {
-    tokio::time::pause();
-    tokio::time::sleep(time).await;
-    tokio::time::resume();
-    while world.groups.shared.all().iter().any(|entry| entry.lock().writing) {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn groups_are_listed_with_their_type_and_filtered_by_type_and_state() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -32,7 +22,7 @@ async fn groups_are_listed_with_their_type_and_filtered_by_type_and_state() {
     assert!(list(&["Empty"], &["classic"]).is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_empty_group_id_is_invalid_for_members_and_for_deleting_offsets() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -49,7 +39,7 @@ async fn the_empty_group_id_is_invalid_for_members_and_for_deleting_offsets() {
     assert_eq!(codes, [ResponseError::InvalidGroupId.code(); 6]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sync_group_needs_the_protocol_since_version_5() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -71,7 +61,7 @@ async fn sync_group_needs_the_protocol_since_version_5() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_consumer_that_assigns_partitions_itself_may_send_an_instance_or_member_id() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -92,7 +82,7 @@ async fn a_consumer_that_assigns_partitions_itself_may_send_an_instance_or_membe
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_partition_is_reported_before_an_unknown_group() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -105,7 +95,7 @@ async fn an_unknown_partition_is_reported_before_an_unknown_group() {
     assert_eq!(refused(&world.commit("a", Some(&stale), 4, 1).await), unknown);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offset_metadata_is_limited_in_characters() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -116,7 +106,7 @@ async fn offset_metadata_is_limited_in_characters() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_named_twice_is_deleted_once() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -126,7 +116,7 @@ async fn a_group_named_twice_is_deleted_once() {
     assert_eq!(results.iter().map(|result| result.error_code).collect::<Vec<_>>(), [0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_without_acls_is_told_which_authorization_failed() {
     let dir = tempfile::tempdir().unwrap();
     let world = World { access: Access::nothing(Principal::user("eve")), ..World::open(dir.path()) };
@@ -140,7 +130,7 @@ async fn a_client_without_acls_is_told_which_authorization_failed() {
     assert_eq!(refused(&world.commit("a", None, 4, 1).await), group);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_ipv4_client_of_a_dual_stack_listener_is_described_by_its_ipv4_address() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::open(dir.path());
@@ -149,7 +139,7 @@ async fn an_ipv4_client_of_a_dual_stack_listener_is_described_by_its_ipv4_addres
     assert_eq!(&*world.groups.summaries()[0].members[0].client_host, "/127.0.0.1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_without_offsets_outlives_its_last_member_by_a_minute() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
@@ -164,7 +154,7 @@ async fn a_group_without_offsets_outlives_its_last_member_by_a_minute() {
     assert_eq!(world.listed(), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stable_group_loses_only_old_offsets_of_topics_it_no_longer_reads() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::open(dir.path());
