@@ -32,6 +32,9 @@ EXCLUDED = "thalweg_tests"
 TYPES = ("struct", "enum", "trait")
 #: Compiler-internal traits, which stable Rust cannot name.
 UNSTABLE = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone"}
+#: openraft 0.10.0 gave `EntryPayload` one parameter for the membership, where its alpha had the two parts.
+RAFT_TYPES = "thalweg_raft::openraft::TypeConfig"
+PAYLOAD_PARAMETERS = f"::D, {RAFT_TYPES}::Membership>", f"::D, {RAFT_TYPES}::NodeId, {RAFT_TYPES}::Node>"
 
 #: Identifies an item across crates: its kind and the path of its definition.
 Key = tuple[str, ...]
@@ -292,6 +295,7 @@ def compare(listed: set[Fact], crates: list[Json], features: set[Fact]) -> list[
     current = {*Api(crates, subjects).facts(), *features}
     # A conversion from any reference covers that from a static one.
     current |= {(subject, fact.replace("impl From<&", "impl From<&'static ")) for subject, fact in current}
+    current |= {(subject, fact.replace(*PAYLOAD_PARAMETERS)) for subject, fact in current}
     remaining = {subject for subject, _ in current}
     breaks = [f"{subject}: removed" for subject in subjects - remaining]
     for subject, fact in listed ^ current:

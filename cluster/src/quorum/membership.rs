@@ -15,7 +15,7 @@ fn next_change(
     directories: &BTreeMap<NodeId, u128>,
 ) -> Option<ChangeMembers<u64, BasicNode>> {
     if membership.get_joint_config().len() > 1 {
-        // An earlier leader began a change, which any change completes.
+        // An earlier leader began a change, which any change of the voters completes.
         return Some(ChangeMembers::AddVoterIds([].into()));
     }
     let is_voter = |id: u64| membership.voter_ids().any(|voter| voter == id);

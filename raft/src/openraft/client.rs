@@ -12,8 +12,8 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use tokio::io::AsyncWriteExt;
@@ -25,7 +25,7 @@ use crate::entries::Entries;
 use crate::openraft::blocking;
 use crate::openraft::types::{TypeConfig, to_stored};
 use crate::openraft::wire::{
-    Append, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
+    Append, Campaign, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
 };
 use crate::{Error, Result, Snapshot};
 
@@ -199,18 +199,17 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let entries = Entries(request.entries.into_iter().map(to_stored).collect());
         // openraft allows one heartbeat interval, in which a slow link could never deliver a large request.
         let timeout = if entries.0.is_empty() { option.hard_ttl() } else { FRAME_TIMEOUT };
-        let append = Append {
-            vote: request.vote,
-            previous: request.prev_log_id,
-            commit: request.leader_commit,
-            entries,
-        };
+        let append = Append { vote: request.vote, previous, commit: request.leader_commit, entries };
         match self.exchange(Request::Append(append), timeout).await.map_err(rpc_error)? {
-            Response::Append(response) => Ok(response),
+            Response::Append(response) => {
+                response.into_result(previous, last).ok_or_else(|| rpc_error(unexpected()))
+            }
             _ => Err(rpc_error(unexpected())),
         }
     }
@@ -220,7 +219,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::Vote(request), option).await
+        self.request_vote(Request::Vote(Campaign::new(request)), option).await
     }
 
     async fn pre_vote(
@@ -228,7 +227,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::PreVote(request), option).await
+        self.request_vote(Request::PreVote(Campaign::new(request)), option).await
     }
 
     async fn transfer_leader(

@@ -47,7 +47,7 @@ pub async fn start_with(
     storage: Storage<impl Application>,
     network: Network,
 ) -> Result<Raft> {
-    // A restarted leader could reuse the indexes of entries that it had sent but not stored.
+    // A restarted leader waits for an election timeout, so that it does not disturb its successor.
     config.enable_leader_restore = Some(false);
     config.max_payload_entries = config.max_payload_entries.min(ENTRIES_MAX as u64);
     let config = config.validate().map_err(|error| Error::Refused(error.to_string()))?;

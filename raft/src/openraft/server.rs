@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::type_config::alias::VoteOf;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -21,7 +21,7 @@ use crate::entries::NUMBER_END;
 use crate::openraft::state_machine::with_meta;
 use crate::openraft::types::{MEMBERSHIP_BYTES_MAX, TypeConfig, from_stored};
 use crate::openraft::wire::{
-    Append, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
+    Append, Appended, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
 };
 use crate::openraft::{Raft, blocking};
 use crate::{EntryType, Error, GroupLog, Result};
@@ -127,15 +127,22 @@ impl Server {
         let raft = &self.raft;
         Ok(match request {
             Request::Append(append) => {
-                Response::Append(raft.append_entries(self.check_append(append)?).await.map_err(refused)?)
+                let result = raft.append_entries(self.check_append(append)?).await.map_err(refused)?;
+                Response::Append(Appended::new(result))
             }
             Request::Vote(request) | Request::PreVote(request)
                 if request.vote.committed || request.vote.leader_id.term >= NUMBER_END =>
             {
                 return Err(refused("the sender is not a candidate"));
             }
-            Request::Vote(request) => Response::Vote(raft.vote(request).await.map_err(refused)?),
-            Request::PreVote(request) => Response::Vote(raft.pre_vote(request).await.map_err(refused)?),
+            Request::Vote(request) => {
+                let own = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(refused)?;
+                Response::Vote(raft.vote(request.into_request(own)).await.map_err(refused)?)
+            }
+            Request::PreVote(request) => {
+                let request = VoteRequest::new(request.vote, request.last);
+                Response::Vote(raft.pre_vote(request).await.map_err(refused)?)
+            }
             Request::TransferLeader(request) => {
                 Response::TransferLeader(raft.handle_transfer_leader(request).await.map_err(refused)?)
             }

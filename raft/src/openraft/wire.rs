@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
 };
 use openraft::type_config::alias::{LogIdOf, VoteOf};
@@ -29,6 +29,65 @@ pub(super) struct Append {
     pub entries: Entries,
 }
 
+/// The response to an [`Append`]. The sender knows the log ids, so they are left out.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Appended {
+    Success,
+    /// No release sends it. It keeps the numbers of the variants below.
+    PartialSuccess(Option<LogIdOf<TypeConfig>>),
+    Conflict,
+    HigherVote(VoteOf<TypeConfig>),
+}
+
+impl Appended {
+    /// A follower accepts all the entries of a request or none.
+    pub(super) fn new(result: AppendResult<TypeConfig>) -> Appended {
+        match result {
+            Ok(_) => Appended::Success,
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+        }
+    }
+
+    /// The result of a request with the entries after `previous` up to `last`, if this can respond to it.
+    pub(super) fn into_result(
+        self,
+        previous: Option<LogIdOf<TypeConfig>>,
+        last: Option<LogIdOf<TypeConfig>>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        match self {
+            Appended::Success => Some(Ok(last)),
+            Appended::PartialSuccess(matched) => (previous..=last).contains(&matched).then_some(Ok(matched)),
+            Appended::Conflict => Some(Err(AppendError::Conflict { log_id: previous?, hint: None })),
+            Appended::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
+        }
+    }
+}
+
+/// A request for a vote or a pre-vote.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Campaign {
+    pub vote: VoteOf<TypeConfig>,
+    pub last: Option<LogIdOf<TypeConfig>>,
+    /// The leader asked the candidate to take over, so its lease does not apply.
+    pub is_transfer: bool,
+}
+
+impl Campaign {
+    pub(super) fn new(request: VoteRequest<TypeConfig>) -> Campaign {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        Campaign { vote, last: last_log_id, is_transfer: leadership_transfer_from.is_some() }
+    }
+
+    /// openraft wants to know which leader asked for a transfer. That is the one leader of the term before
+    /// the candidate's, so the receiver's `own` vote tells whether it is the leader that it follows.
+    pub(super) fn into_request(self, own: VoteOf<TypeConfig>) -> VoteRequest<TypeConfig> {
+        let follows = own.committed && self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
+        let leadership_transfer_from = (self.is_transfer && follows).then_some(own);
+        VoteRequest { vote: self.vote, last_log_id: self.last, leadership_transfer_from }
+    }
+}
+
 /// The snapshot's data follows in frames of its own.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SnapshotHeader {
@@ -42,8 +101,8 @@ pub(super) struct SnapshotHeader {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     Append(Append),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
+    Vote(Campaign),
+    PreVote(Campaign),
     TransferLeader(TransferLeaderRequest<TypeConfig>),
     Snapshot(SnapshotHeader),
     Call(Bytes),
@@ -53,7 +112,7 @@ pub(super) enum Request {
 pub(super) enum Response {
     /// The server closes the connection after it.
     Failed(String),
-    Append(AppendEntriesResponse<TypeConfig>),
+    Append(Appended),
     Vote(VoteResponse<TypeConfig>),
     TransferLeader(TransferLeaderResponse<TypeConfig>),
     Snapshot(SnapshotResponse<TypeConfig>),
