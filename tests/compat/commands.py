@@ -8,6 +8,14 @@ from sandbox import Sandbox
 
 #: Documented commands that the help does not list.
 HIDDEN = ["thalweg completions", "thalweg man"]
+#: The ends of facts that the help shows, each with another spelling that it does not list as an entry.
+ALIASES = [
+    ("option --broker", "option --bootstrap-server"),
+    ("option --broker", "option --bootstrap-servers"),
+    ("--acks=all", "--acks=-1"),
+    ("=jsonl", "=json"),
+    ("er-byte-rate", "er_byte_rate"),
+]
 
 
 def entries(help_text: str, section: str) -> list[str]:
@@ -52,7 +60,10 @@ def observe(sandbox: Sandbox, listed: set[Fact]) -> set[Fact]:
     for command, fact in sorted(listed):
         if fact == "command" and (command, fact) not in found:
             found.update(facts(sandbox, command))
-    for command, fact in listed - found:
+    aliases = {
+        (at, it.removesuffix(old) + new) for at, it in found for old, new in ALIASES if it.endswith(old)
+    }
+    for command, fact in (listed | aliases) - found:
         kind, _, word = fact.partition(" ")
         if kind in ("flag", "value", "option"):
             tried = sandbox.attempt(*command.split()[1:], f"{word}=1" if kind == "option" else word, "--help")

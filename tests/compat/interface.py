@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import cluster_scenario
 import commands
 import listing
 import scenario
@@ -30,6 +31,7 @@ client_threads = 1
 engine.shards = 1
 store = { url = "file:///bucket", etcd = ["http://127.0.0.1:2379"] }
 security = { super_users = ["User:admin"], first_user = { name = "admin", password_file = "password" } }
+cluster = { rack = "a", tls = { ca = "ca.pem", certificate = "node.pem", key = "node.key" } }
 [[listeners]]
 address = "127.0.0.1:9092"
 advertised = "localhost:9092"
@@ -63,6 +65,14 @@ def settings(sandbox: Sandbox, listed: set[Fact]) -> Iterator[Fact]:
             yield "settings", fact
 
 
+def documented_metrics() -> Iterator[Fact]:
+    """Some series appear only after a fault, or with etcd. The manual's table has those too."""
+    page = (LIST.parents[2] / "docs/monitoring.md").read_text()
+    for name, kind, labels in re.findall(r"^\| `(thalweg_\w+)` \| (\w+) \|(.*?)\|", page, re.M):
+        yield f"metric {name}", f"documented {kind}"
+        yield from ((f"metric {name}", f"documented label {label}") for label in re.findall(r"\w+", labels))
+
+
 def is_met(subject: str, fact: str, found: set[Fact]) -> bool:
     if (subject, fact) in found or not fact.startswith("field "):
         return (subject, fact) in found
@@ -87,6 +97,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         sandbox = Sandbox(Path(binaries[0]).resolve(), Path(folder))
         found = {*commands.observe(sandbox, listed), *settings(sandbox, listed), *scenario.observe(sandbox)}
+        found |= {*cluster_scenario.observe(sandbox), *documented_metrics()}
     breaks = [f"{subject}: {fact}" for subject, fact in sorted(listed) if not is_met(subject, fact, found)]
     code = listing.report("interface", listed, breaks)
     if code == 0 and "--release" in sys.argv:

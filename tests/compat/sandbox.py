@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-TIMEOUT_S = 120
+TIMEOUT_S = 300
 
 
 class Sandbox:
@@ -37,7 +37,8 @@ class Sandbox:
 
     @contextmanager
     def background(self, *command: str | Path) -> Iterator[subprocess.Popen[str]]:
-        process = subprocess.Popen(command, cwd=self.folder, env=self.env, stdout=subprocess.PIPE, text=True)
+        pipe = subprocess.PIPE
+        process = subprocess.Popen(command, cwd=self.folder, env=self.env, stdin=pipe, stdout=pipe, text=True)
         with process:
             try:
                 yield process

@@ -17,7 +17,7 @@ from sandbox import TIMEOUT_S, Sandbox
 
 ROUTES = "/ /page.css /page.js /icon.svg /overview /metrics /healthz /readyz /debug/latency".split()
 EMPTY = ": empty"
-ARCHIVE = Path(__file__).resolve().parent.parent / "golden/released/7fdd883.tar.xz"
+RELEASED = Path(__file__).resolve().parent.parent / "golden/released"
 
 LOG_COMMANDS = """
 log create events --retention-bytes 1GiB --retention-age 7d
@@ -25,7 +25,10 @@ log append events --key k --header h=v one two three
 log import events lines.txt
 log export events exported.txt
 log read events
+log read events --subscription billing
 log tail events -n 1
+meta dump
+dump --records
 log trim events --before 1
 log configure events --compact true --tombstone-age 1d
 log describe events
@@ -152,6 +155,7 @@ def admin_facts(admin: str) -> Iterator[Fact]:
 def broker_facts(sandbox: Sandbox) -> Iterator[Fact]:
     serve = f"""serve --json --data-dir broker --listen 127.0.0.1:0 --set admin.address=127.0.0.1:0
         --set store.url=file://{sandbox.folder}/bucket --set tier.upload_age_max_ms=200
+        --set engine.threads.pin=false
         --set security.authorization=true --set security.super_users=["User:ANONYMOUS"]"""
     with sandbox.background(sandbox.thalweg, *serve.split()) as broker:
         assert broker.stdout
@@ -178,7 +182,9 @@ def broker_facts(sandbox: Sandbox) -> Iterator[Fact]:
 
 
 def file_facts(sandbox: Sandbox) -> Iterator[Fact]:
-    subprocess.run(["tar", "-xJf", ARCHIVE, "log-data", "broker-data"], cwd=sandbox.folder, check=True)
+    for archive in ("7fdd883.tar.xz", "e0d8571/raft.tar.xz", "e0d8571/cluster.tar.xz"):
+        subprocess.check_call(["tar", "-xJf", RELEASED / archive, "--exclude=bucket"], cwd=sandbox.folder)
+    yield from run_all(sandbox, "dump --data-dir raft-data\ndump --data-dir node-1")
     yield from run_all(sandbox, FILE_COMMANDS)
     with (sandbox.folder / "log-data/shard-1/0000000000000000.log").open("r+b") as file:
         file.seek(100_000)

@@ -122,3 +122,19 @@ pub(super) async fn send_markers(
     let failed = request(&cluster.node, leader, &Request::Markers(marker, targets.clone())).await;
     failed.unwrap_or_else(|| targets.into_iter().map(|(participant, _)| participant).collect())
 }
+
+/// Released nodes wrote these lines. Add lines, and never change one.
+#[test]
+fn transactions_read_and_write_the_golden_frames() {
+    fn again<T: Serialize + DeserializeOwned>(json: &str) -> Bytes {
+        encode(&serde_json::from_str::<T>(json).unwrap())
+    }
+    let mut lines = include_str!("../../tests/golden/peers.jsonl").lines();
+    while let Some((request, response)) = lines.next().zip(lines.next()) {
+        assert_eq!(again::<Request>(request), request);
+        match serde_json::from_str(request).unwrap() {
+            Request::Verify { .. } => assert_eq!(again::<Result<Stamp, i16>>(response), response),
+            Request::Markers(..) => assert_eq!(again::<Vec<Participant>>(response), response),
+        }
+    }
+}

@@ -4,6 +4,8 @@
 //! frames, so that a heartbeat never waits behind records. Raft has a listener of its own.
 
 mod certificates;
+#[cfg(test)]
+pub(crate) mod golden;
 pub(crate) mod link;
 pub(crate) mod tls;
 pub(crate) mod transport;

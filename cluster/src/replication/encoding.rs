@@ -85,7 +85,22 @@ mod tests {
 
     use super::*;
     use crate::image::PartitionKey;
+    use crate::node::messages::Lane;
+    use crate::peer::{golden, wire};
     use crate::replication::frame::{Body, Handshake};
+
+    #[tokio::test]
+    async fn replication_reads_and_writes_the_golden_frames() {
+        golden::check_variants::<Body>("replication");
+        for (bytes, meaning) in golden::frames("replication") {
+            let payload = wire::receive(&mut &bytes[..], bytes.len()).await.unwrap();
+            let lane = [Lane::Metadata, Lane::Data].into_iter().find(|it| *it as u8 == payload[0]).unwrap();
+            let frame = Frame::decode(&payload[1..]).unwrap();
+            assert_eq!(golden::json(&(format!("{lane:?}"), frame.from, frame.to, &frame.messages)), meaning);
+            let prefix = [&[0; wire::HEADER_BYTES][..], &[lane as u8]].concat();
+            golden::check_sent(frame.encode(&prefix).concat(), &bytes, meaning).await;
+        }
+    }
 
     #[test]
     fn a_frame_has_the_documented_bytes() {

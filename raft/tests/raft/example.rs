@@ -3,7 +3,8 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+
+use crate::hosts::until;
 
 fn kv() -> Command {
     let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples").join("kv");
@@ -33,12 +34,10 @@ fn leader(address: &str) -> u64 {
     leader.get()
 }
 
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+/// Ends a node, and waits until its port is free.
+fn kill(signal: &str, (pid, address): &(String, String)) {
+    assert!(Command::new("sh").args(["-c", &format!("kill {signal} {pid}")]).status().unwrap().success());
+    until("the node has ended", || std::net::TcpListener::bind(address).is_ok());
 }
 
 /// A process, and the pid and address of each node that it has announced.
@@ -78,22 +77,25 @@ fn three_processes_survive_a_kill_and_change_their_members() {
 
     let killed = leader(address(3));
     let survivor = address(killed % 3 + 1);
-    let kill = format!("kill -9 {}", cluster.1[killed as usize - 1].0);
-    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+    kill("-9", &cluster.1[killed as usize - 1]);
     assert_eq!(ask(survivor, "get colour").unwrap(), "blue");
     ask(survivor, "delete colour").and_then(|_| ask(survivor, "fill 130")).unwrap();
     let others = (1..=3).filter(|id| *id != killed);
     until("the others have compacted", || others.clone().all(|id| status(address(id), "first") > 50));
 
     // It is too far behind for the log, and so is a new node.
-    let _restarted = Started::node(dir.path(), killed, address(killed));
+    let restarted = Started::node(dir.path(), killed, address(killed));
     let fourth = Started::node(dir.path(), 4, "127.0.0.1:0");
     let new = &fourth.1[0].1;
     // A node that does not answer gets no vote, and can be removed.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let refused = ask(survivor, &format!("add 4 {}", silent.local_addr().unwrap())).unwrap_err();
     assert!(refused.contains("has not caught up"), "{refused}");
-    ask(survivor, "remove 4").and_then(|_| ask(survivor, &format!("add 4 {new}"))).unwrap();
+    ask(survivor, "remove 4").unwrap();
+    until("the new node has caught up", || {
+        let added = ask(survivor, &format!("add 4 {new}"));
+        added.inspect_err(|error| assert!(error.contains("has not caught up"), "{error}")).is_ok()
+    });
     for node in [address(killed), new] {
         until("a node has caught up", || status(node, "applied") > 130 && status(node, "snapshot") > 50);
     }
@@ -105,4 +107,21 @@ fn three_processes_survive_a_kill_and_change_their_members() {
     assert_eq!(ask(member, "get colour").unwrap_err(), "the key is absent");
     let voters: std::collections::BTreeSet<_> = (1..=4).filter(|id| *id != removed).collect();
     until("the change is known", || ask(member, "status").unwrap().ends_with(&format!("voters={voters:?}")));
+
+    let mut nodes = [&cluster.1[..], &fourth.1].concat();
+    nodes[killed as usize - 1] = restarted.1[0].clone();
+    let mut processes = Vec::new();
+    for signal in ["-TERM", "-9"] {
+        ask(member, &format!("put before{signal} kept")).unwrap();
+        voters.iter().for_each(|id| kill(signal, &nodes[*id as usize - 1]));
+        for (id, node) in (1..).zip(&mut nodes).filter(|(id, _)| voters.contains(id)) {
+            let started = Started::node(dir.path(), id, &node.1);
+            *node = started.1[0].clone();
+            processes.push(started);
+        }
+    }
+    for (key, value) in [("key-7", "value-7"), ("before-TERM", "kept"), ("before-9", "kept")] {
+        assert_eq!(ask(member, &format!("get {key}")).unwrap(), value);
+    }
+    assert!(ask(member, "status").unwrap().ends_with(&format!("voters={voters:?}")));
 }

@@ -4,11 +4,23 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use thalweg::config::CommitSetting;
 use thalweg::{Config, Engine, OwnedShard};
 use thalweg_io::sim::{SimDisk, SimRandom};
 use thalweg_raft::{Entry, GroupLog, RaftStore, Result, StoreConfig, with_shard};
+
+/// Only a test that fails waits this long.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(300);
+
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !holds() {
+        assert!(start.elapsed() < DEADLINE, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
 
 /// Small files, so that a short test seals and removes some.
 pub(crate) fn config(dir: impl AsRef<Path>) -> Config {

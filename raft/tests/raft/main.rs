@@ -9,6 +9,7 @@
 #[cfg(feature = "raft-rs")]
 mod cluster;
 mod example;
+mod frames;
 mod hosts;
 mod log;
 mod manual;
@@ -16,6 +17,8 @@ mod manual;
 mod node;
 mod openraft;
 mod recovery;
+#[cfg(feature = "raft-rs")]
+mod released;
 #[cfg(feature = "raft-rs")]
 mod seeded;
 mod storage;

@@ -8,7 +8,7 @@ use thalweg_raft::raft_rs::upstream::eraftpb::{ConfChange, ConfChangeType, Messa
 use thalweg_raft::raft_rs::{Envelope, Event, Node, NodeConfig, RunningNode, bootstrap};
 use thalweg_raft::{Error, GroupLog, Storage};
 
-use crate::hosts::{frame, hostile};
+use crate::hosts::{DEADLINE, frame, hostile, until};
 
 fn new_node(id: u64, voters: &[u64]) -> Node<MemoryMachine> {
     let mut storage = Storage::open(GroupLog::in_memory(), MemoryMachine::default()).unwrap();
@@ -72,7 +72,7 @@ fn a_node_proposes_reads_changes_its_members_and_restarts() {
     run(&mut nodes, 9);
     assert_eq!(nodes[0].leader(), None, "a leader that is removed steps down");
 
-    let [.., joined] = nodes;
+    let [first, second, joined] = nodes;
     let (before, (log, _)) = (joined.status(), joined.stop().unwrap().into_parts());
     assert_eq!((&before.voters[..], &before.learners[..]), (&[2][..], &[3][..]));
     let machine = MemoryMachine::default();
@@ -80,6 +80,32 @@ fn a_node_proposes_reads_changes_its_members_and_restarts() {
     restarted.ready(&mut |_| ()).unwrap();
     assert_eq!((restarted.status().voters, restarted.status().applied), (before.voters, before.applied));
     assert_eq!(machine.get(b"k").unwrap().unwrap(), "v");
+
+    // The two that remain go on: write, restart, write, crash, read.
+    let mut nodes = [first, second, restarted];
+    let elect = |nodes: &mut [Node<MemoryMachine>; 3]| {
+        for _ in 0..60 {
+            nodes[1].tick();
+            run(nodes, 1);
+        }
+    };
+    for key in ["stopped", "crashed"] {
+        elect(&mut nodes);
+        nodes[2].propose(Transaction::new().put(key, "v").encode()).unwrap();
+        run(&mut nodes, 9);
+        for (id, node) in (1..).zip(&mut nodes).skip(1) {
+            let (log, old) = (node.storage().log().clone(), std::mem::replace(node, new_node(id, &[])));
+            if key == "stopped" {
+                old.stop().unwrap();
+            }
+            *node = Node::new(NodeConfig::new(id), Storage::open(log, MemoryMachine::default()).unwrap())
+                .unwrap();
+        }
+    }
+    elect(&mut nodes);
+    for key in ["k", "stopped", "crashed"] {
+        assert_eq!(nodes[2].storage().application().get(key.as_bytes()).unwrap().unwrap(), "v");
+    }
 }
 
 #[test]
@@ -131,19 +157,17 @@ fn running_nodes_serve_requests_and_sleep_between_ticks() {
     std::thread::scope(|scope| {
         let nodes = &nodes;
         scope.spawn(move || {
-            while let Ok(Some(envelope)) = messages.recv_timeout(Duration::from_secs(20)) {
+            while let Ok(Some(envelope)) = messages.recv_timeout(DEADLINE) {
                 let _ = nodes[envelope.to() as usize - 11].step(envelope);
             }
         });
         let put = || nodes[0].propose(Transaction::new().put("k", "v").encode());
-        assert!((0..200).any(|_| put().inspect_err(|_| std::thread::sleep(tick)).is_ok()));
+        until("a leader takes the write", || put().is_ok());
         let read = || nodes[2].read(|machine| machine.get(b"k").unwrap());
-        assert_eq!(
-            (0..200).find_map(|_| read().inspect_err(|_| std::thread::sleep(tick)).ok()),
-            Some(Some("v".into()))
-        );
+        until("a leader confirms the read", || read().map(|value| assert_eq!(value.unwrap(), "v")).is_ok());
         let (before, start) = (sleeps("raft-12"), std::time::Instant::now());
         std::thread::sleep(10 * tick);
+        until("the node has ticked", || sleeps("raft-12") > before);
         let (woken, ticks) = (sleeps("raft-12") - before, start.elapsed().div_duration_f64(tick) as u64);
         assert!((1..=10 * ticks).contains(&woken), "an idle node woke {woken} times in {ticks} ticks");
         wire.send(None).unwrap();

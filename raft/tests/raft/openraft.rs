@@ -11,7 +11,7 @@ use thalweg_raft::openraft::upstream::{BasicNode, Config, StorageError};
 use thalweg_raft::openraft::{Command, Connection, LogStore, StateMachine, TypeConfig, serve, start};
 use thalweg_raft::{Error, GroupLog, Storage};
 
-use crate::hosts::{Real, frame, hostile, uncached};
+use crate::hosts::{DEADLINE, Real, frame, hostile, uncached};
 
 struct Builder {
     is_on_disk: bool,
@@ -45,7 +45,7 @@ async fn the_storage_suite_of_openraft_passes_in_memory() {
 /// Sends bytes, and returns all that comes back until the node closes the connection.
 fn exchange(address: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(bytes).unwrap();
     let _ = stream.shutdown(Shutdown::Write);
     let mut response = Vec::new();
@@ -64,7 +64,7 @@ async fn hostile_bytes_on_the_transport_get_an_error_and_the_node_goes_on() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     raft.initialize(BTreeMap::from([(1, BasicNode::new(&address))])).await.unwrap();
-    raft.wait(Some(Duration::from_secs(20))).current_leader(1, "an election").await.unwrap();
+    raft.wait(Some(DEADLINE)).current_leader(1, "an election").await.unwrap();
     tokio::spawn(serve(listener, raft.clone(), log.clone(), |request| async { request }));
 
     let greeted = |payload: &[u8]| [&b"TLWRFT\0\x01"[..], &frame(payload)].concat();
@@ -81,7 +81,7 @@ async fn hostile_bytes_on_the_transport_get_an_error_and_the_node_goes_on() {
     hostile(&greeted(&append)).for_each(|bytes| _ = exchange(&address, &bytes));
     hostile(&snapshot).for_each(|payload| _ = said(&payload));
 
-    let echoed = Connection::new(&address).call("hello".into(), Duration::from_secs(20)).await;
+    let echoed = Connection::new(&address).call("hello".into(), DEADLINE).await;
     assert_eq!(echoed.unwrap(), "hello");
     raft.client_write(Command::new(Transaction::new().put("k", "v").encode(), &log).unwrap()).await.unwrap();
     assert_eq!(machine.get(b"k").unwrap().unwrap(), "v");

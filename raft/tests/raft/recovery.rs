@@ -1,6 +1,7 @@
 //! The store on a simulated disk: power cuts, shared syncs, freed space and corrupt bytes.
 
 use std::io::{Read, Write};
+use std::rc::Rc;
 
 use thalweg::{Config, LeaderEpoch, Record};
 use thalweg_io::sim::{SimDisk, SimOptions};
@@ -29,6 +30,33 @@ fn snapshot(log: &GroupLog, term: u64, index: u64, bytes: usize) -> Result<()> {
     let mut writer = log.snapshot_writer()?;
     writer.write_all(&vec![index as u8; bytes])?;
     log.save_snapshot(&writer.finish(Applied::new(term, index, ""))?)
+}
+
+/// Goes on with a group after a recovery: write, restart, write, kill, read.
+fn go_on(disk: &SimDisk, id: u64, mut expected: Contents) {
+    let read = |log: &thalweg::Log, expected: &Contents| {
+        let log = RaftStore::open(log).unwrap().group(id).unwrap();
+        assert!(contents(&log) == *expected, "{log:?}");
+        log
+    };
+    disk.kill();
+    for is_killed in [false, true] {
+        let engine = open(disk);
+        engine.run(|log| {
+            let log = read(log, &expected);
+            let (term, index) = (expected.0.term + 10, log.last_index() + 1);
+            let (state, added) = (HardState::new(term, 1, index), entries(term, index..=index, 10));
+            log.save(Some(state), &added).unwrap();
+            expected.0 = state;
+            expected.2.extend(added);
+        });
+        if is_killed {
+            disk.kill();
+        } else {
+            Rc::into_inner(engine.0).unwrap().into_inner().close().unwrap();
+        }
+    }
+    open(disk).run(|log| drop(read(log, &expected)));
 }
 
 /// Each of these is atomic.
@@ -66,6 +94,7 @@ fn a_power_cut_at_any_operation_leaves_the_last_acknowledged_step_or_the_next() 
             STEPS[reached..].iter().for_each(|step| step(&log).unwrap());
             assert!(Some(&contents(&log)) == states.last(), "seed {seed}");
         });
+        go_on(&disk, 1, contents(&model));
         if done == STEPS.len() {
             return assert!(seed > 60, "only {seed} cuts");
         }
@@ -96,7 +125,7 @@ fn a_power_cut_in_a_large_save_leaves_a_valid_prefix() {
             contents(&log)
         });
         disk.crash();
-        assert!(open(&disk).run(|log| contents(&RaftStore::open(log).unwrap().group(1).unwrap())) == last);
+        go_on(&disk, 1, last);
     }
 }
 
@@ -169,7 +198,7 @@ fn compaction_and_removal_free_the_disk_and_idle_groups_keep_their_state() {
         assert!(engine.0.borrow_mut().block_on(state_log).unwrap().log_start.0 > 1000);
     });
     disk.crash();
-    open(&disk).run(|log| {
+    let found = open(&disk).run(|log| {
         let store = RaftStore::open(log).unwrap();
         assert_eq!(store.group_ids(), [1, 2]);
         assert!(
@@ -177,7 +206,9 @@ fn compaction_and_removal_free_the_disk_and_idle_groups_keep_their_state() {
         );
         assert_eq!(store.group(2).unwrap().hard_state(), HardState::new(2, 0, 1500));
         assert!(contents(&store.group(3).unwrap()) == contents(&GroupLog::in_memory()));
+        [1, 2, 3].map(|id| (id, contents(&store.group(id).unwrap())))
     });
+    found.into_iter().for_each(|(id, contents)| go_on(&disk, id, contents));
 }
 
 #[test]
@@ -197,6 +228,7 @@ fn no_commit_index_is_stored_after_entries_that_were_refused() {
         let found = contents(&RaftStore::open(log).unwrap().group(1).unwrap());
         assert!(found == (HardState::default(), 1, entries(1, 1..=3, 10), None));
     });
+    go_on(&disk, 1, (HardState::default(), 1, entries(1, 1..=3, 10), None));
 }
 
 #[test]
@@ -215,6 +247,7 @@ fn a_store_on_a_full_disk_opens_again_and_can_remove_a_group() {
         old[1].save(Some(HardState::new(3, 0, 0)), &[]).unwrap_err();
         store.group(2).unwrap().save(Some(HardState::new(2, 0, 0)), &entries(2, 1..=1, 3000)).unwrap();
     });
+    go_on(&disk, 2, (HardState::new(2, 0, 0), 1, entries(2, 1..=1, 3000), None));
 }
 
 #[test]

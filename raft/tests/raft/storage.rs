@@ -115,6 +115,16 @@ fn recovery_starts_from_the_snapshot_and_stops_at_a_change_of_members<A: Machine
     assert_eq!(counter(&storage), ("7".into(), 7));
     storage.apply(&rest[..1], Some("members".into())).and_then(|_| storage.apply_committed()).unwrap();
     assert_eq!(storage.application().applied().unwrap(), Some(Applied::new(1, 9, "members")));
+    // It goes on, first with the machine that it has, and then after the loss of that machine.
+    let next = |index, count| {
+        log.save(Some(HardState::new(1, 0, index)), &[Entry::new(1, index, increment(count).data)]).unwrap();
+    };
+    next(10, 8);
+    Storage::open(log.clone(), storage.into_parts().1).unwrap().take_snapshot(0).unwrap();
+    next(11, 9);
+    let storage = Storage::open(log.clone(), new()).unwrap();
+    assert_eq!(counter(&storage), ("9".into(), 11));
+    assert_eq!(storage.applied().unwrap().membership, "members");
 }
 
 fn a_snapshot_has_the_state_of_its_start<A: Machine>(log: &GroupLog, mut new: impl FnMut() -> A) {

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod object_log;
+mod released;
 mod subscriptions;
 
 fn small_engine() -> thalweg::Config {

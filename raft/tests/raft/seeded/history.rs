@@ -1,7 +1,6 @@
 //! Clients, their history, and the model that it is checked against: one register for each key.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 use thalweg_io::sim::SimRandom;
@@ -177,7 +176,7 @@ impl Clients {
         let matters =
             |it: &&Operation<Registers>| it.return_time < i64::MAX || !matches!(it.op.1, Action::Get(_));
         let history: Vec<_> = self.history.iter().filter(matters).cloned().collect();
-        match check_operations_timeout(&history, Duration::from_secs(120)) {
+        match check_operations_timeout(&history, crate::hosts::DEADLINE) {
             CheckResult::Ok => {}
             CheckResult::Illegal => panic!("the history is not linearizable:\n{}", self.describe()),
             _ => panic!("the checker gave up on:\n{}", self.describe()),

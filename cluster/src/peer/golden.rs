@@ -1,0 +1,96 @@
+//! The frames of the peer protocol, against those that released nodes wrote. A line of `golden/frames.txt`
+//! has a kind, a frame in hexadecimal, and its meaning in JSON. Add lines, and never change their bytes.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::controller::{Refusal, Request};
+use crate::node::messages::{Call, Reply};
+use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
+use crate::peer::wire;
+use crate::quorum::state::Command;
+
+/// The frames of one kind, each with its meaning.
+pub(crate) fn frames(kind: &str) -> impl Iterator<Item = (Vec<u8>, &'static str)> {
+    include_str!("../../golden/frames.txt").lines().filter_map(move |line| {
+        let (hex, meaning) = line.strip_prefix(kind)?.trim().split_once(' ').unwrap();
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        Some(((0..hex.len()).step_by(2).map(byte).collect(), meaning))
+    })
+}
+
+/// Checks that each variant of `T` is in a frame of this kind. serde lists them when it meets an unknown one.
+pub(crate) fn check_variants<T: DeserializeOwned>(kind: &str) {
+    let error = serde_json::from_str::<T>("\"?\"").err().unwrap().to_string();
+    for variant in error.split_once("expected").unwrap().1.split('`').skip(1).step_by(2) {
+        let quoted = format!("\"{variant}\"");
+        assert!(frames(kind).any(|(_, meaning)| meaning.contains(&quoted)), "add a {kind} with {quoted}");
+    }
+}
+
+pub(crate) async fn check_sent(frame: Vec<u8>, golden: &[u8], meaning: &str) {
+    let mut sent = Vec::new();
+    wire::send(&mut sent, frame).await.unwrap();
+    assert!(sent == golden, "{meaning} is now {:x}", bytes::Bytes::from(sent));
+}
+
+pub(crate) fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap()
+}
+
+async fn check_messages<T: Serialize + DeserializeOwned>(kind: &str) {
+    check_variants::<T>(kind);
+    for (bytes, meaning) in frames(kind) {
+        check_sent(wire::encode(&serde_json::from_str::<(u64, T)>(meaning).unwrap()), &bytes, meaning).await;
+        let payload = wire::receive(&mut &bytes[..], bytes.len()).await.unwrap();
+        assert_eq!(json(&wire::decode::<(u64, T)>(&payload).unwrap()), meaning);
+    }
+}
+
+#[tokio::test]
+async fn calls_and_replies_are_the_golden_frames() {
+    check_messages::<Call>("call").await;
+    check_messages::<Reply>("reply").await;
+    check_variants::<Request>("call");
+    check_variants::<Command>("call");
+    check_variants::<Refusal>("reply");
+}
+
+async fn expect(stream: &mut TcpStream, golden: &[u8]) {
+    let mut received = vec![0; golden.len()];
+    stream.read_exact(&mut received).await.unwrap();
+    assert_eq!(received, golden);
+}
+
+#[tokio::test]
+async fn connections_start_with_the_golden_frames() {
+    check_variants::<Purpose>("greeting");
+    check_variants::<Rejection>("response");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    for ((greeting, meaning), (response, verdict)) in frames("greeting").zip(frames("response")) {
+        let Greeting { cluster, from, directory, to, purpose } = serde_json::from_str(meaning).unwrap();
+        let transport = |node| Arc::new(Transport { node, directory, tls: None, allow_plaintext: false });
+        let dialer = Dialer { transport: transport(from), cluster };
+        let (dialed, ()) = tokio::join!(dialer.dial(to, &address, purpose), async {
+            let mut stream = listener.accept().await.unwrap().0;
+            expect(&mut stream, &greeting).await;
+            stream.write_all(&response).await.unwrap();
+        });
+        assert_eq!(json(&dialed.as_ref().map(drop).map_err(Rejection::of)), verdict);
+
+        let mut stream = TcpStream::connect(&address).await.unwrap();
+        stream.write_all(&greeting).await.unwrap();
+        let judge = |read: &Greeting| {
+            assert_eq!(json(read), meaning);
+            serde_json::from_str(verdict).unwrap()
+        };
+        let accepted = transport(to).accept(listener.accept().await.unwrap().0, judge).await;
+        assert_eq!(accepted.is_ok(), dialed.is_ok());
+        expect(&mut stream, &response).await;
+    }
+}

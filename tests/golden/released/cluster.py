@@ -1,0 +1,208 @@
+"""Opens what each release stored in a cluster and in a stateless broker's bucket, both left by kill -9.
+
+    cluster.py BINARY                  read what the release read; write, restart, write, kill -9, read
+    cluster.py BINARY --release NAME   write a new archive, with the binary of that release
+
+Run it with the Python of tests/clients/install, which has confluent-kafka.
+"""
+
+import argparse
+import hashlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from deployment import TIMEOUT_S, Deployment, settings, use_own_network, wait_until
+
+HERE = Path(__file__).resolve().parent
+TOPICS = {
+    "cluster": {
+        "local": [],
+        "hybrid": ["storage.mode=hybrid"],
+        "diskless": ["storage.mode=diskless"],
+        "tiered": ["remote.storage.enable=true"],
+        "compacted": ["cleanup.policy=compact"],
+    },
+    "stateless": {"diskless": ["storage.mode=diskless"]},
+}
+PARTITIONS, RECORDS = 3, 60
+#: The groups, which are named after their protocols.
+GROUPS = ("classic", "consumer")
+
+
+def new_producer(brokers, name):
+    producer = Producer({**brokers.client, "transactional.id": name})
+    producer.init_transactions(TIMEOUT_S)
+    return producer
+
+
+def begin(brokers, producer, turn):
+    """Opens a transaction on every partition and a group. Returns the acknowledged records."""
+    sent, group = [], Consumer({**brokers.client, "group.id": "readers"})
+    producer.begin_transaction()
+    for topic in TOPICS[brokers.kind]:
+        for n in range(RECORDS):
+            # Some keys are of this turn alone, so that compaction leaves records of every turn.
+            key, value = f"{turn if n < 6 else 'any'}-{n}", f"{turn} {n} " + "x" * 300
+            headers = {"from": "release"}
+            producer.produce(
+                topic, value, key, n % PARTITIONS, lambda _, it: sent.append(it), headers=headers
+            )
+    offsets = [TopicPartition("diskless", 0, turn)]
+    producer.send_offsets_to_transaction(offsets, group.consumer_group_metadata(), TIMEOUT_S)
+    assert producer.flush(TIMEOUT_S) == 0 and not any(record.error() for record in sent)
+    group.close()
+    return sent
+
+
+def row(record):
+    """A record's identity, which in a compacted topic is its key, and its contents."""
+    place = record.key() if record.topic() == "compacted" else record.offset()
+    contents = record.offset(), record.timestamp()[1], record.key(), record.value()
+    return (record.topic(), record.partition(), place), contents
+
+
+def write(brokers, turn):
+    """Commits one transaction and aborts another. Returns the committed records."""
+    producer = new_producer(brokers, "writer")
+    committed = begin(brokers, producer, turn)
+    producer.commit_transaction(TIMEOUT_S)
+    begin(brokers, producer, 1000 + turn)
+    producer.abort_transaction(TIMEOUT_S)
+    return dict(map(row, committed))
+
+
+def read(brokers):
+    """All committed records. A new leader's high watermark may lag, so a record of its own marks the end."""
+    left = {(topic, n) for topic in TOPICS[brokers.kind] for n in range(PARTITIONS)}
+    producer, end, records = Producer(brokers.client), os.urandom(8), []
+    for topic, partition in left:
+        producer.produce(topic, end, "end", partition)
+    assert producer.flush(TIMEOUT_S) == 0
+    consumer = Consumer({**brokers.client, "group.id": "none"})
+    consumer.assign([TopicPartition(*each, OFFSET_BEGINNING) for each in left])
+    while left:
+        record = consumer.poll(TIMEOUT_S)
+        assert record is not None, f"timed out reading {left}"
+        assert not record.error(), record.error()
+        if record.value() == end:
+            left.discard((record.topic(), record.partition()))
+        elif record.key() != b"end":
+            assert record.headers() == [("from", b"release")]
+            records.append(row(record))
+    consumer.close()
+    return dict(records)
+
+
+def committed_offset(brokers, group):
+    consumer = Consumer({**brokers.client, "group.id": group})
+    [found] = consumer.committed([TopicPartition("diskless", 0)], TIMEOUT_S)
+    consumer.close()
+    return found.offset
+
+
+def metadata(brokers):
+    return {
+        "offsets": {group: committed_offset(brokers, group) for group in ("readers", *GROUPS)},
+        "groups": [brokers.ask("group", "describe", group)[0]["type"] for group in GROUPS],
+        "producer": brokers.ask("txn", "describe", "writer")[0]["producer_id"],
+        "settings": {
+            topic: {it["key"]: it["value"] for it in described["settings"] if it["key"] in str(given)}
+            for topic, given in TOPICS[brokers.kind].items()
+            for described in brokers.ask("topic", "describe", topic)
+        },
+        **{kind: brokers.ask(kind, "list") for kind in ("user", "acl", "quota")},
+    }
+
+
+def digests(records):
+    rows = {}
+    for place, contents in sorted(records.items()):
+        rows.setdefault(place[0], []).append((place, contents))
+    return {topic: [len(it), hashlib.sha256(repr(it).encode()).hexdigest()] for topic, it in rows.items()}
+
+
+def compare(expected, found, path):
+    """A later release may print more fields."""
+    if isinstance(expected, dict) and isinstance(found, dict):
+        for name, value in expected.items():
+            compare(value, found.get(name), f"{path}.{name}")
+    elif isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
+        compare(dict(enumerate(expected)), dict(enumerate(found)), path)
+    else:
+        assert expected == found, f"{path}: expected {expected}, found {found}"
+
+
+def make(brokers, archive):
+    brokers.found()
+    for name, given in TOPICS[brokers.kind].items():
+        flags = settings([*given, "retention.ms=-1"])
+        brokers.ask("topic", "create", name, "--partitions", str(PARTITIONS), *flags)
+    brokers.ask("user", "create", "alice")
+    brokers.ask("acl", "add", "alice", "--allow", "read", "--topic", "diskless")
+    brokers.ask("quota", "set", "--for-user", "alice", "--producer-byte-rate", "1MiB")
+    records = write(brokers, 1) | write(brokers, 2)
+    for offset, group in enumerate(GROUPS, 7):
+        member = Consumer({**brokers.client, "group.id": group, "group.protocol": group})
+        member.subscribe(["diskless"])
+        wait_until("a consumer has joined", lambda it=member: it.poll(0) is None and it.assignment())
+        member.commit(offsets=[TopicPartition("diskless", 0, offset)], asynchronous=False)
+        member.close()
+    # The records so far end up in segments, and the rest stay in WAL objects.
+    wait_until("all is merged", lambda: brokers.metric("thalweg_storage_unmerged_objects") == 0)
+    wait_until("all is uploaded", lambda: brokers.metric("thalweg_history_backlog_bytes") == 0)
+    records |= write(brokers, 3)
+    assert read(brokers) == records
+    Path("expected.json").write_text(json.dumps({"records": digests(records), "metadata": metadata(brokers)}))
+    unfinished = new_producer(brokers, "unfinished")
+    begin(brokers, unfinished, 2000)
+    assert brokers.metric("thalweg_storage_unmerged_objects") > 0
+    brokers.stop(signal.SIGKILL)
+    subprocess.run(["tar", "--owner=0", "--group=0", "--exclude=*.stderr", "-cJf", archive, "."], check=True)
+
+
+def check(brokers, archive):
+    subprocess.run(["tar", "-xJf", archive], check=True)
+    expected = json.loads(Path("expected.json").read_text())
+    brokers.start()
+    # This aborts the transaction that the release left open, unless it has timed out.
+    new_producer(brokers, "unfinished")
+    records = read(brokers)
+    compare(expected, {"records": digests(records), "metadata": metadata(brokers)}, "released")
+    for turn, ending in [(4, signal.SIGTERM), (5, signal.SIGKILL)]:
+        brokers.ask("topic", "create", f"new-{turn}")
+        records |= write(brokers, turn)
+        expected["metadata"]["offsets"]["readers"] = turn
+        brokers.stop(ending)
+        brokers.start()
+    compare(digests(records), digests(read(brokers)), "records")
+    compare(expected["metadata"], metadata(brokers), "metadata")
+    assert brokers.ask("topic", "describe", "new-4") and brokers.ask("topic", "describe", "new-5")
+    print(f"{archive.relative_to(HERE)} opens complete, and takes more transactions")
+
+
+def main():
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("binary", type=os.path.abspath)
+    parser.add_argument("--release")
+    arguments = parser.parse_args()
+    use_own_network()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    for kind in TOPICS:
+        name = f"{kind}.tar.xz"
+        archives = [HERE / arguments.release / name] if arguments.release else sorted(HERE.glob(f"*/{name}"))
+        assert archives, f"there is no {name}"
+        for archive in archives:
+            assert not (arguments.release and archive.exists()), "the data of a release never changes"
+            with tempfile.TemporaryDirectory() as folder, Deployment(arguments.binary, kind) as brokers:
+                os.chdir(folder)
+                (make if arguments.release else check)(brokers, archive)
+
+
+if __name__ == "__main__":
+    main()
