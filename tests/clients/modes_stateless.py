@@ -39,7 +39,7 @@ def a_stateless_broker_is_killed_and_has_everything_elsewhere(rig):
         records = batch([value(number)], producer, number)
         assert produce(rig.address(), "quiet", records) == (0, number)
         rig.create(f"new-{number}")
-        rig.ask("topic", "alter", "quiet", f"--set=max.message.bytes={5000 + number}")
+        rig.ask("topic", "alter", "quiet", f"--set=max.message.bytes={50_000 + number}")
         rig.commit("readers", "quiet", number + 1)
         assert (written := rig.counter("io", "write_bytes")) == 0, f"it wrote {written} bytes"
         acknowledged = load.last_offsets()
@@ -49,7 +49,7 @@ def a_stateless_broker_is_killed_and_has_everything_elsewhere(rig):
 
         topics = {it["topic"] for it in rig.run("topic", "list", "--broker", rig.address())}
         assert topics == {"loaded", "quiet", *(f"new-{it}" for it in range(number + 1))}, topics
-        wanted = {"retention.ms": "123456789", "max.message.bytes": str(5000 + number),
+        wanted = {"retention.ms": "123456789", "max.message.bytes": str(50_000 + number),
                   "storage.mode": "diskless"}
         assert wanted.items() <= (found := topic_configs(rig.address(), "quiet")).items(), found
         assert rig.committed("readers", "quiet") == number + 1

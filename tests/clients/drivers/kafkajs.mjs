@@ -160,12 +160,12 @@ await serve({
   async commit() {
     const places = [...this.next].map(([partition, offset]) =>
       ({ topic: this.topic, partition, offset: String(offset) }));
-    // A consumer that has crashed on a dead coordinator drops commits silently until it has restarted.
+    // It keeps a dead coordinator until its heartbeats crash it, and drops commits silently until it has restarted.
     let isCommitted = false;
     const forget = this.member.on(this.member.events.COMMIT_OFFSETS, () => { isCommitted = true; });
     for (const end = Date.now() + 240_000; ; await sleep(200)) {
       await this.member.commitOffsets(places).catch((error) => {
-        if (!error.message.includes("was not initialized")) throw error;
+        if (!/was not initialized|not found in the cached metadata/.test(error.message)) throw error;
       });
       if (isCommitted || !places.length) return forget();
       if (Date.now() > end) throw new Error("kafkajs sends no commit");
