@@ -1,6 +1,10 @@
 //! The history of topics in an object store: those with `remote.storage.enable` leave the disk when they are
 //! old. The broker's own metadata goes with them, so that the store alone is enough to begin again.
 
+mod heal;
+
+pub(crate) use heal::heal_metadata;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

@@ -122,8 +122,7 @@ pub(crate) fn partition(engine: &Engine, name: &str) -> anyhow::Result<Partition
 /// stored, and its owner is not here to raise it.
 pub(crate) fn partition_to_read(engine: &Engine, name: &str) -> anyhow::Result<Partition> {
     let partition = partition(engine, name)?;
-    // A read-only engine refuses to turn a plain partition into a replica.
-    if let Ok(replica) = partition.to_replica().wait() {
+    if let Some(replica) = partition.as_replica() {
         replica.set_high_watermark(Offset(u64::MAX)).wait();
     }
     Ok(partition)

@@ -16,7 +16,7 @@ use crate::admin::Admin;
 use crate::broker::{Broker, BrokerError, NO_STORE, check_message_size, open_engine};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::ConsumerGroupsConfig;
-use crate::history::History;
+use crate::history::{History, heal_metadata};
 use crate::metadata::Journal;
 use crate::producers::PRODUCERS_IN_ALL_MAX;
 use crate::server::{Bound, Stop};
@@ -115,6 +115,7 @@ impl Running {
         let ports = Ports::bind(&mut config, &defaults).await?;
         let opening = blocking(move || {
             let engine = open_engine(&config)?;
+            heal_metadata(&engine)?;
             let history = match store {
                 Some(store) => History::start_on(engine.log(), &config, Some(store))?,
                 None => History::start(engine.log(), &config)?,

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig};
 use thalweg_cluster::image::{NodeId, PartitionKey};
-use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
+use thalweg_cluster::node::{self, Founding, Member, Metadata, Record, is_node};
 
 use crate::broker::{BrokerError, cluster_id, open_engine};
 use crate::cluster::start::with_cluster_defaults;
 use crate::cluster::{ClusterError, GROUPS, GROUPS_PREFIX};
 use crate::config::BrokerConfig;
 use crate::groups::{GROUP_PARTITIONS, group_of_key, partition_of};
+use crate::history::heal_metadata;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::security::secret_if_missing;
 use crate::topics::{EPOCHS, KEYS, LeaderEpochs, Settings, TopicRecord, stored_defaults};
@@ -35,6 +36,9 @@ fn found_in(metadata: &Metadata) -> Found {
 /// [`ClusterError`].
 pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result<String, ClusterError> {
     let engine = open_engine(config)?;
+    if !is_node(&config.engine.data_dir) {
+        heal_metadata(&engine).map_err(BrokerError::from)?;
+    }
     let mut found = found_in(&Metadata::read(&engine)?);
     if engine.partition(node::METADATA_NAME).is_err() {
         Journal::open(&engine).map_err(BrokerError::from)?;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thalweg::{
-    AppendError, AppendResult, ControlError, FetchError, Log, Partition, PartitionConfig, ReadFrom, Record,
-    Ticket,
+    AppendError, AppendResult, ControlError, FetchError, Log, Offset, Partition, PartitionConfig, ReadFrom,
+    Record, Replica, Ticket,
 };
 use thalweg_cluster::node::{self, ChangeError, Node, Proposal};
 use thalweg_cluster::replication::Leadership;
@@ -107,6 +107,9 @@ impl Journal {
             Ok(partition) => partition,
             Err(_) => log.create(PARTITION, config)?,
         };
+        if let Some(replica) = partition.as_replica() {
+            commit_all(&replica);
+        }
         Journal::open_partition(partition)
     }
 
@@ -239,6 +242,11 @@ impl Journal {
     }
 }
 
+/// Lets the high watermark follow the flushed end: a single broker has no other replica to wait for.
+pub(crate) fn commit_all(replica: &Replica) {
+    replica.set_high_watermark(Offset(u64::MAX)).wait();
+}
+
 fn records(changes: Vec<Change>) -> Vec<Record> {
     let record = |Change { key, value }| Record { key: Some(String::into(key)), value, ..Record::default() };
     changes.into_iter().map(record).collect()
@@ -337,6 +345,7 @@ mod tests {
 
     fn engine(dir: &std::path::Path) -> Engine {
         let mut config = Config::new(dir);
+        (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
         config.wal.file_bytes = 4 << 20;
         config.cache.bytes = 16 << 20;
         Engine::open(config).unwrap()
@@ -346,6 +355,7 @@ mod tests {
     fn a_value_that_fills_an_append_is_written_again_by_itself() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::new(dir.path());
+        (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
         config.limits.batch_bytes_max = 4_000_000;
         let engine = Engine::open(config).unwrap();
         let (journal, _) = Journal::open(&engine).unwrap();

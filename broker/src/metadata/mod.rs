@@ -4,6 +4,6 @@
 mod journal;
 mod producer_ids;
 
-pub(crate) use journal::REPLICATION_TIMEOUT;
 pub use journal::{Change, Found, Journal, JournalError, PARTITION};
+pub(crate) use journal::{REPLICATION_TIMEOUT, commit_all};
 pub use producer_ids::ProducerIds;

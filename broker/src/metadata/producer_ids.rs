@@ -46,7 +46,17 @@ impl ProducerIds {
     pub fn leap(found: &mut Found) -> Result<Change, JournalError> {
         let taken: Vec<(String, Taken)> = found.take(KEY)?;
         let end = taken.first().map_or(0, |(_, taken)| taken.end) + LEAP;
-        Ok(Change::put(KEY, &Taken { end }))
+        Ok(ProducerIds::taken_below(end))
+    }
+
+    /// The change that marks all ids below `end` as taken.
+    pub(crate) fn taken_below(end: i64) -> Change {
+        Change::put(KEY, &Taken { end })
+    }
+
+    /// The `end` of such a change, if this is one.
+    pub(crate) fn end_in(key: &str, value: &[u8]) -> Option<i64> {
+        (key == KEY).then(|| serde_json::from_slice::<Taken>(value).ok())?.map(|taken| taken.end)
     }
 
     /// A number that nobody had.
@@ -60,7 +70,7 @@ impl ProducerIds {
             *next = (start, start + AT_ONCE);
         } else if next.0 == next.1 {
             let end = next.1 + AT_ONCE;
-            self.journal.write(vec![Change::put(KEY, &Taken { end })]).await?;
+            self.journal.write(vec![ProducerIds::taken_below(end)]).await?;
             next.1 = end;
         }
         next.0 += 1;
@@ -73,8 +83,7 @@ async fn take_block(node: &Node) -> Result<i64, JournalError> {
     let build = || {
         let metadata = node.metadata();
         let start = metadata.get::<Taken>(KEY).map_or(0, |taken| taken.end);
-        let mut proposal =
-            Proposal::of_records(vec![Change::put(KEY, &Taken { end: start + AT_ONCE }).into()]);
+        let mut proposal = Proposal::of_records(vec![ProducerIds::taken_below(start + AT_ONCE).into()]);
         (proposal.expected, proposal.is_exclusive) =
             (vec![(KEY.into(), metadata.values.get(KEY).cloned())], true);
         Ok((proposal, start))
@@ -97,6 +106,7 @@ mod tests {
         // The third start goes on behind ids that the second one took and did not give out.
         for count in [2, AT_ONCE + 1, 2] {
             let mut config = Config::new(dir.path());
+            (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
             (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
             let engine = Engine::open(config).unwrap();
             let (journal, mut found) = Journal::open(&engine).unwrap();

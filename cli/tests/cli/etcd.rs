@@ -2,32 +2,38 @@
 
 use std::io::ErrorKind;
 use std::io::Write;
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::home::{Home, PATIENCE};
+use crate::home::{Home, PATIENCE, wait_until};
+use crate::port::Port;
 use crate::served::Served;
 
 struct Server {
     process: Child,
     address: String,
+    _ports: [Port; 2],
 }
 
 impl Server {
     /// None, said loudly, where there is no etcd.
     fn start(home: &Home) -> Option<Server> {
-        let taken = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [address, peers] = taken.map(|port| format!("http://{}", port.local_addr().unwrap()));
+        let ports = [(); 2].map(|()| Port::reserve());
+        let [address, peers] = ports.each_ref().map(|port| format!("http://{}", port.address()));
         let mut command = Command::new("etcd");
         command.arg("--data-dir").arg(home.path("etcd")).stdout(Stdio::null()).stderr(Stdio::null());
         command.args(["--listen-client-urls", &address, "--advertise-client-urls", &address]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}")]);
         match command.spawn() {
-            Ok(process) => Some(Server { process, address }),
+            Ok(process) => {
+                let server = Server { process, address, _ports: ports };
+                let dump = format!("meta dump --etcd {}", server.address);
+                wait_until("etcd answers", || home.run(&dump).code == Some(0));
+                Some(server)
+            }
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
                 // Past the capture of the tests' output.
@@ -58,18 +64,14 @@ fn doctor_says_whether_etcd_can_be_trusted() {
             check.map(|check| check["verdict"].as_str().unwrap().to_owned())
         }
     };
-    let begun = Instant::now();
     let there = format!("--etcd {}", server.address);
-    let mut of = verdicts(&there);
-    while of("etcd-answers").as_deref() == Some("fail") {
-        assert!(begun.elapsed() < PATIENCE, "it does not start");
-        of = verdicts(&there);
-    }
+    let of = verdicts(&there);
     assert_eq!(of("etcd-conditions").as_deref(), Some("pass"));
     let left = home.run(&format!("meta dump --etcd {}", server.address));
     assert!(!left.succeeds().contains("/thalweg/races/"));
 
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let unused = Port::reserve();
+    let nobody = unused.address();
     let one_of_two = verdicts(&format!("{there} --etcd http://{nobody}"));
     assert_eq!(one_of_two("etcd-answers").as_deref(), Some("warn"));
     let none = verdicts(&format!("--etcd http://{nobody}"));
@@ -98,7 +100,7 @@ fn the_latency_of_etcd_requests_is_a_metric() {
     let Some(Server { address, .. }) = &Server::start(&home) else { return };
     let broker = crate::store::Observed::start(&home, &format!("etcd = [{address:?}]"));
     let writes = r#"thalweg_etcd_request_duration_seconds_count{operation="txn"}"#;
-    crate::home::wait_until("a write is counted", || broker.metric(writes) >= 1.0);
+    wait_until("a write is counted", || broker.metric(writes) >= 1.0);
 }
 
 #[test]
@@ -106,7 +108,6 @@ fn a_subscription_in_etcd_resumes_and_leaves_the_log_alone() {
     let home = Home::new();
     let Some(Server { address, .. }) = &Server::start(&home) else { return };
     let dump = || home.run(&format!("meta dump --etcd {address}"));
-    crate::home::wait_until("etcd answers", || dump().code == Some(0));
     home.feed("log append p --create", b"0\n1\n2\n").quiet();
     let read = |more: &str| home.run(&format!("log read p --subscription s --etcd {address}{more}"));
     assert_eq!(read(" --max 2").quiet(), "0\n1\n");

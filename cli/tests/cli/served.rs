@@ -4,12 +4,15 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 
 use crate::home::{Home, Ran, signal, wait_for};
+use crate::port::Port;
 
 /// A broker, until it is dropped.
 pub(crate) struct Served {
-    home: Home,
+    pub(crate) home: Home,
     pub(crate) process: Child,
     pub(crate) address: String,
+    /// Keeps the address free during a restart.
+    _port: Port,
 }
 
 impl Served {
@@ -24,12 +27,13 @@ impl Served {
 
     /// Starts a broker on a directory and a configuration that are already there.
     pub(crate) fn in_home(home: Home) -> Served {
-        let mut process = home.spawn("serve --json --listen 127.0.0.1:0", Stdio::null());
+        let port = Port::reserve();
+        let mut process = home.spawn(&format!("serve --json --listen {}", port.address()), Stdio::null());
         let mut ready = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut ready).unwrap();
         let ready: serde_json::Value = serde_json::from_str(&ready).expect("it says that it is ready");
         let address = ready["listeners"][0].as_str().unwrap().to_owned();
-        Served { home, process, address }
+        Served { home, process, address, _port: port }
     }
 
     /// Runs a command; `secrets` are variables of its environment.
@@ -53,8 +57,10 @@ impl Served {
 
 impl Drop for Served {
     fn drop(&mut self) {
-        signal(&self.process, "TERM");
-        wait_for(&mut self.process);
+        if matches!(self.process.try_wait(), Ok(None)) {
+            signal(&self.process, "TERM");
+            wait_for(&mut self.process);
+        }
     }
 }
 

@@ -138,8 +138,7 @@ impl Metadata {
         let mut metadata = Metadata::default();
         let Ok(partition) = log.partition(METADATA_NAME) else { return Ok(metadata) };
         let Some(info) = partition.describe().wait() else { return Err(NodeError::metadata("it is closed")) };
-        // A read-only engine refuses this for a plain partition, which needs no more than a plain fetch.
-        let replica = partition.to_replica().wait().ok();
+        let replica = partition.as_replica();
         metadata.end = info.local_start;
         while metadata.end < info.log_end {
             let fetching = match &replica {

@@ -98,6 +98,14 @@ impl Partition {
         let partition = self.clone();
         OpeningReplica::new(async { Ok(partition) })
     }
+
+    /// The partition as a [`Replica`] if it is one already, and its log is open. This changes nothing, and
+    /// blocks until the shard responds.
+    #[must_use]
+    pub fn as_replica(&self) -> Option<Replica> {
+        let replica = Replica { partition: self.clone() };
+        replica.describe().wait().map(|_| replica)
+    }
 }
 
 /// A future that resolves to a [`Replica`]. It needs no runtime, and can be waited for.

@@ -71,8 +71,7 @@ impl Attachment {
         let missing = || AttachError::NoSuchPartition(name.to_owned());
         let partition = snapshot.log.partition(name).ok().filter(|it| id.is_none_or(|id| id == it.id()));
         let partition = partition.ok_or_else(missing)?;
-        // A read-only log refuses to turn a plain partition into a replica.
-        if partition.to_replica().wait().is_ok() {
+        if partition.as_replica().is_some() {
             return Err(AttachError::Replica(name.to_owned()));
         }
         let info = partition.describe().wait().ok_or_else(missing)?;
