@@ -172,7 +172,8 @@ pub struct LimitsConfig {
     /// Bytes of requests of all connections. Nobody is read from beyond that, except that each may have one
     /// request of 64 KiB on top.
     pub requests_bytes_max: u64,
-    /// Produce requests of one connection that may be under way at once. Idempotent clients send 5.
+    /// Produce requests of one connection in flight at once. By default only `connection_bytes_max` bounds
+    /// them: a client may send thousands of small ones during one upload to an object store.
     pub produce_in_flight_max: u32,
     /// Largest answer to a fetch, bytes, whatever the client asks for. A first batch that is larger goes
     /// whole.
@@ -196,7 +197,7 @@ impl Default for LimitsConfig {
             unauthenticated_frame_bytes_max: 16 << 10,
             connection_bytes_max: 32 << 20,
             requests_bytes_max: 512 << 20,
-            produce_in_flight_max: 16,
+            produce_in_flight_max: u32::MAX,
             fetch_bytes_max: 16 << 20,
             answers_bytes_max: 512 << 20,
             idle_ms: 600_000,

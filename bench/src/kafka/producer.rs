@@ -108,7 +108,7 @@ impl Producer {
 /// As many producers as the requests in flight take, on this thread.
 pub(super) struct Producers(pub(super) SocketAddr);
 
-/// Most requests in flight of one producer: what the broker begins at once by default.
+/// Most requests in flight of one producer. A larger load is spread over more connections.
 const EACH_MAX: usize = 16;
 
 impl Client for Producers {

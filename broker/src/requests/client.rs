@@ -182,8 +182,8 @@ fn begin(
             let wants_answer = request.acks != 0;
             let producing = produce::begin(&call, &request);
             let paused_until = call.meter.produced(frame.len());
-            if !producing.has_begun() || paused_until.is_some() {
-                // What follows has to wait: for the pause, or because it could overtake batches of this one.
+            if !producing.has_begun() || producing.is_throttled() || paused_until.is_some() {
+                // What follows has to wait: for a pause, or because it could overtake batches of this one.
                 *kind = Kind::Change;
             }
             Box::pin(async move {

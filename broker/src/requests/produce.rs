@@ -281,6 +281,12 @@ impl Producing {
         self.pending.iter().all(|one| matches!(one.state, State::InFlight(_) | State::Done(_)))
     }
 
+    /// Whether the response is delayed for uploads to catch up. That slows the producer only if its later
+    /// requests wait too.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.answer.throttle_ms > 0
+    }
+
     /// Validates and submits the deferred batches, in order.
     async fn submit_deferred(&mut self, call: &Call) {
         for one in std::mem::take(&mut self.pending) {

@@ -13,7 +13,7 @@ use thalweg_io::AlignedBuf;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::server::queue::Turn;
+use crate::server::queue::{OVERHEAD_BYTES, Turn};
 
 /// What a connection may keep without leave of a request that is not whole, and of the first one that is
 /// being answered: with 20,000 connections that is 2.6 GB at worst.
@@ -208,7 +208,7 @@ impl FrameReader {
 
     fn has_leave_at_once(&mut self, whole: usize, turn: Turn) -> bool {
         if turn != Turn::Behind && !self.in_line {
-            self.leave = self.memory.clone().try_acquire_many_owned(permits(whole)).ok();
+            self.leave = self.memory.clone().try_acquire_many_owned(permits(whole, turn)).ok();
         }
         self.leave.is_some()
     }
@@ -224,7 +224,7 @@ impl FrameReader {
             return pending().await;
         }
         // It is never closed.
-        self.leave = self.memory.clone().acquire_many_owned(permits(whole)).await.ok();
+        self.leave = self.memory.clone().acquire_many_owned(permits(whole, turn)).await.ok();
         self.in_line = false;
         self.go_on();
     }
@@ -244,9 +244,10 @@ impl FrameReader {
     }
 }
 
-/// One for each byte of a request.
-fn permits(whole: usize) -> u32 {
-    u32::try_from(whole).unwrap_or(u32::MAX)
+/// One for each byte of a request, and of its overhead if it is in flight beside others.
+fn permits(whole: usize, turn: Turn) -> u32 {
+    let overhead = if turn == Turn::Beside { OVERHEAD_BYTES } else { 0 };
+    u32::try_from(whole + overhead).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
@@ -345,12 +346,13 @@ mod tests {
         assert_eq!(first.last(), Some(&Ok(0)));
         // The second gets it when there is some, and can begin.
         assert_eq!([next(Turn::Beside), next(Turn::Beside)], [Err("in line"), Err("waits")]);
-        memory.add_permits(9);
+        let cost = 9 + OVERHEAD_BYTES;
+        memory.add_permits(cost);
         assert_eq!(next(Turn::Behind), Err("waits"));
         while !matches!(beside.last(), Some(Ok(_))) {
             beside.push(next(Turn::Beside));
         }
-        assert_eq!((beside.last(), memory.available_permits()), (Some(&Ok(9)), 9));
+        assert_eq!((beside.last(), memory.available_permits()), (Some(&Ok(cost)), cost));
         // The third doesn't need it any more when it has become the first.
         assert_eq!([next(Turn::Behind), next(Turn::Behind)], [Err("in line"), Err("waits")]);
         assert_eq!(next(Turn::First), Ok(0));

@@ -15,6 +15,13 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::server::outgoing::Held;
 
+/// What a request that is in flight beside others is charged on top of its size: its future, its response
+/// and its ticket. Without this, tiny requests would take many times the memory that the limits allow.
+pub(crate) const OVERHEAD_BYTES: usize = 2 << 10;
+
+/// Slots that an empty queue keeps, so that one burst does not make an idle connection large.
+const IDLE_SLOTS: usize = 16;
+
 /// What a request comes to.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
@@ -72,18 +79,18 @@ pub(crate) struct Queue {
 impl Queue {
     /// Whose turn it is.
     pub(crate) fn turn(&self) -> Turn {
-        if self.answering.is_empty() {
-            Turn::First
-        } else if self.answering.iter().all(|one| one.kind == Kind::Produce) {
-            Turn::Beside
-        } else {
-            Turn::Behind
+        // Nothing begins behind a request of another kind, so only the last can be one.
+        match self.answering.back() {
+            None => Turn::First,
+            Some(last) if last.kind == Kind::Produce => Turn::Beside,
+            Some(_) => Turn::Behind,
         }
     }
 
     /// Whether a request of this kind and size may begin.
     pub(crate) fn has_room(&self, kind: Kind, bytes: usize, requests_max: usize, bytes_max: usize) -> bool {
-        let few = self.answering.len() < requests_max && self.bytes + bytes <= bytes_max;
+        let requests = self.answering.len();
+        let few = requests < requests_max && self.bytes + bytes + requests * OVERHEAD_BYTES <= bytes_max;
         match self.turn() {
             Turn::First => true,
             Turn::Beside => kind == Kind::Produce && few,
@@ -119,6 +126,9 @@ impl Queue {
                 if is_last {
                     break;
                 }
+            }
+            if self.answering.is_empty() {
+                self.answering.shrink_to(IDLE_SLOTS);
             }
             together.map_or(Poll::Pending, Poll::Ready)
         })
@@ -170,6 +180,21 @@ mod tests {
         let last = queue.next().now_or_never().unwrap();
         assert_eq!((last.pieces, last.close.as_deref()), (vec!["c".into(), "d".into()], Some("enough")));
         assert_eq!((queue.answering.len(), queue.bytes), (1, 10));
+    }
+
+    #[test]
+    fn small_requests_are_bounded_by_the_memory_that_they_take() {
+        let admitted = |requests_max, bytes_max| {
+            let mut queue = Queue::default();
+            while queue.has_room(Kind::Produce, 10, requests_max, bytes_max) {
+                queue.push(said("a", None));
+            }
+            let responses = queue.next().now_or_never().unwrap().pieces.len();
+            assert!(queue.answering.capacity() <= IDLE_SLOTS);
+            responses
+        };
+        assert_eq!(admitted(usize::MAX, 1000 * (10 + OVERHEAD_BYTES)), 1000);
+        assert_eq!([admitted(5, usize::MAX), admitted(usize::MAX, 0)], [5, 1]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod fetch;
 mod golden;
 mod mutated;
 mod offsets_topic;
+mod pipelining;
 mod produce;
 mod quotas;
 mod records;
