@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 use std::io;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{LazyLock, OnceLock};
 use std::time::Instant;
 
 use crate::Nanos;
@@ -47,7 +47,7 @@ thread_local! {
 /// The kernel refuses the one or the other, as a container may have it. It does what it allows.
 pub fn give_way() -> io::Result<()> {
     RESUMED.set(Some(now()));
-    let share = rustix::process::nice(NICE);
+    let share = lower_share();
     let mut attributes = attributes()?;
     attributes.sched_runtime = TURN_NS;
     // SAFETY: the kernel only reads `attributes`, which is of the size that it states.
@@ -55,7 +55,16 @@ pub fn give_way() -> io::Result<()> {
     if answer != 0 {
         return Err(io::Error::last_os_error());
     }
-    share.map(drop).map_err(io::Error::from)
+    share
+}
+
+/// A new thread inherits its nice value, so adding [`NICE`] at each call would starve the threads that
+/// background threads start. The first caller's value is the base for all.
+fn lower_share() -> io::Result<()> {
+    static LOWERED: OnceLock<i32> = OnceLock::new();
+    let current = rustix::process::getpriority_process(None)?;
+    let lowered = *LOWERED.get_or_init(|| current + NICE);
+    Ok(rustix::process::setpriority_process(None, lowered.max(current))?)
 }
 
 /// Says that something has begun which should not wait for a core: threads [make way](make_way) for a while.
@@ -209,6 +218,8 @@ mod tests {
             give_way().unwrap();
             let (nice, turn_ns) = std::thread::spawn(granted).join().unwrap();
             assert_eq!(nice, (before.0 + NICE).min(19));
+            let again = std::thread::spawn(|| give_way().map(|()| granted().0));
+            assert_eq!(again.join().unwrap().unwrap(), nice, "it does not add up");
             // Kernels before 6.12 know no turns.
             assert!([0, TURN_NS].contains(&turn_ns), "{turn_ns} ns");
         })
