@@ -6,10 +6,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use smallvec::smallvec;
+use thalweg_io::sim::SimDisk;
 use thalweg_io::{BLOCK, Region, View, Wake};
 
+use crate::api::owned::OwnedShard;
 use crate::append::group::{Assigned, GroupBuilder, GroupStart};
-use crate::config::PartitionConfig;
+use crate::config::{Config, PartitionConfig};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::{Ack, Appended};
 use crate::mailbox::fetch::ReadFrom;
@@ -19,6 +21,7 @@ use crate::mailbox::write::Framing;
 use crate::mailbox::{Mailbox, Refused, Request};
 use crate::read::locate::{Located, locate};
 use crate::record::{Batch, BatchHeader, BatchView};
+use crate::recovery::open::OpenError;
 use crate::segment::IndexEntry;
 use crate::state::cache::TailCache;
 use crate::state::partitions::{Partition, RunRef};
@@ -204,4 +207,14 @@ impl Indexed {
         let entries = self.entries.get(index)?;
         entries.get(target.first_of(entries))
     }
+}
+
+/// Opens a log on the simulated disk. This compiles the engine for that disk here, optimised, and the
+/// unoptimised tests of other crates then link this copy instead of compiling their own.
+///
+/// # Errors
+/// [`OpenError`].
+#[inline(never)]
+pub fn open_simulated(disk: &SimDisk, config: Config) -> Result<OwnedShard, OpenError> {
+    OwnedShard::open_on(disk.backend(), config, None)
 }

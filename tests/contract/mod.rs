@@ -1,5 +1,6 @@
 //! What a log is, stated once and tried on every host.
 
+mod any_host;
 mod appending;
 mod blocking;
 mod catalog;
@@ -20,10 +21,14 @@ mod sealing;
 mod storing;
 mod untimed;
 
-use std::future::Future;
+use std::pin::Pin;
 
 use thalweg::config::{BackendSetting, CommitSetting};
 use thalweg_tests::{Owned, Sim, Threads, TokioUring, block_on, small};
+
+use any_host::AnyHost;
+
+type Case = fn(AnyHost) -> Pin<Box<dyn Future<Output = ()>>>;
 
 /// Makes a test of every case for a host.
 macro_rules! contract {
@@ -148,54 +153,58 @@ macro_rules! contract {
         $(
             #[test]
             fn $case() {
-                super::$host(crate::contract::$topic::$case);
+                super::$host(|host| Box::pin(crate::contract::$topic::$case(host)));
             }
         )+
     };
 }
 
-fn uring<F: Future<Output = ()>>(case: impl Fn(Owned) -> F) {
-    block_on(case(Owned::new(small(), BackendSetting::Auto, CommitSetting::Dsync)));
+fn uring(case: Case) {
+    block_on(case(AnyHost::Owned(Owned::new(small(), BackendSetting::Auto, CommitSetting::Dsync))));
 }
 
-fn uring_write_then_sync<F: Future<Output = ()>>(case: impl Fn(Owned) -> F) {
-    block_on(case(Owned::new(small(), BackendSetting::Auto, CommitSetting::WriteThenSync)));
+fn uring_write_then_sync(case: Case) {
+    block_on(case(AnyHost::Owned(Owned::new(small(), BackendSetting::Auto, CommitSetting::WriteThenSync))));
 }
 
-fn blocking_dsync<F: Future<Output = ()>>(case: impl Fn(Owned) -> F) {
-    block_on(case(Owned::new(small(), BackendSetting::Blocking, CommitSetting::Dsync)));
+fn blocking_dsync(case: Case) {
+    block_on(case(AnyHost::Owned(Owned::new(small(), BackendSetting::Blocking, CommitSetting::Dsync))));
 }
 
-fn blocking_write_then_sync<F: Future<Output = ()>>(case: impl Fn(Owned) -> F) {
-    block_on(case(Owned::new(small(), BackendSetting::Blocking, CommitSetting::WriteThenSync)));
+fn blocking_write_then_sync(case: Case) {
+    block_on(case(AnyHost::Owned(Owned::new(
+        small(),
+        BackendSetting::Blocking,
+        CommitSetting::WriteThenSync,
+    ))));
 }
 
-fn one_thread<F: Future<Output = ()>>(case: impl Fn(Threads) -> F) {
-    block_on(case(Threads::new(small(), 1, BackendSetting::Auto)));
+fn one_thread(case: Case) {
+    block_on(case(AnyHost::Threads(Threads::new(small(), 1, BackendSetting::Auto))));
 }
 
-fn three_threads<F: Future<Output = ()>>(case: impl Fn(Threads) -> F) {
-    block_on(case(Threads::new(small(), 3, BackendSetting::Auto)));
+fn three_threads(case: Case) {
+    block_on(case(AnyHost::Threads(Threads::new(small(), 3, BackendSetting::Auto))));
 }
 
-fn three_threads_blocking<F: Future<Output = ()>>(case: impl Fn(Threads) -> F) {
-    block_on(case(Threads::new(small(), 3, BackendSetting::Blocking)));
+fn three_threads_blocking(case: Case) {
+    block_on(case(AnyHost::Threads(Threads::new(small(), 3, BackendSetting::Blocking))));
 }
 
-fn sim<F: Future<Output = ()>>(case: impl Fn(Sim) -> F) {
+fn sim(case: Case) {
     for seed in 0..4 {
         println!("seed {seed}");
-        block_on(case(Sim::new(small(), seed)));
+        block_on(case(AnyHost::Sim(Sim::new(small(), seed))));
     }
 }
 
 #[cfg(feature = "glommio")]
-fn glommio<F: Future<Output = ()>>(case: impl Fn(thalweg_tests::Glommio) -> F) {
-    thalweg_tests::Glommio::run(case(thalweg_tests::Glommio::new(small())));
+fn glommio(case: Case) {
+    thalweg_tests::Glommio::run(case(AnyHost::Glommio(thalweg_tests::Glommio::new(small()))));
 }
 
-fn tokio_uring<F: Future<Output = ()>>(case: impl Fn(TokioUring) -> F) {
-    thalweg_io::tokio_uring::runtime::start(case(TokioUring::new(small())));
+fn tokio_uring(case: Case) {
+    thalweg_io::tokio_uring::runtime::start(case(AnyHost::TokioUring(TokioUring::new(small()))));
 }
 
 contract!(uring);

@@ -29,7 +29,7 @@ fn killed(backend: &str, method: &str) {
         if let Err(why) = log.cycle() {
             panic!(
                 "cycle {cycle}: {why}\nTHALWEG_SEED={seed} THALWEG_KILLS={cycles} \
-                 cargo test -p thalweg-tests kills::{backend}"
+                 cargo test -p thalweg-tests kills_on_{backend}"
             );
         }
     }

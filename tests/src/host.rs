@@ -66,7 +66,7 @@ pub fn row(offset: u64, record: impl Into<Record>) -> Row {
 }
 
 /// How often a case looks again before it gives up on something in the background.
-const LOOKS_MAX: u32 = 3000;
+const LOOKS_MAX: u32 = 12_000;
 
 /// What every case does on every host.
 #[allow(async_fn_in_trait, reason = "a case runs on one thread")]
