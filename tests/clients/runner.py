@@ -1,6 +1,6 @@
 """What every script of tests shares: its options, its folder, running its suites, and its output.
 
-A run of a test prints `test CASE [VARIANT] ... VERDICT`, which tests/results.py counts. The verdict is `ok`,
+A run of a test prints `test CASE [VARIANT] ... VERDICT`, which tests/run counts. The verdict is `ok`,
 `FAILED`, `ignored, REASON` if a client lacks the feature, or `left out` if only --full runs it.
 """
 

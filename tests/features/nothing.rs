@@ -1,0 +1,3 @@
+//! Empty on purpose: see `Cargo.toml`.
+
+#![forbid(unsafe_code)]

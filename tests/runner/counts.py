@@ -1,0 +1,37 @@
+"""How much each randomized suite does in each tier. A variable that is already set overrides its row."""
+
+TIERS = ("quick", "default", "full")
+#: Variable, quick, default, full and meaning. "+N" stands for N seeds from the run's first seed on.
+COUNTS = """
+THALWEG_SIM_SEEDS        30      300     +1000   simulated worlds
+THALWEG_SIM_TRUNCATING   10      100     +1000   simulated worlds of replicas
+THALWEG_RAFT_SEEDS       5       200     +1000   simulated Raft clusters
+THALWEG_CLUSTER_SEEDS    5       200     +1000   simulated clusters that replicate partitions
+THALWEG_SIM_SAME         5       40      +200    worlds that are run twice and compared
+THALWEG_SEEDS            0..50   0..400  +2000   runs against the model
+THALWEG_RECOVERY_SEEDS   10      50      150     random runs with power cuts and kills
+THALWEG_POINTS           3000    30000   300000  simulated power cuts
+THALWEG_CUT_EVERY        3       3       1       one operation in so many gets a power cut
+THALWEG_PLANTED_FINDS    1       1       3       series of worlds that must find each planted bug
+THALWEG_FUZZ_SECONDS     0       1       10      seconds of fuzzing for each decoder
+THALWEG_KILLS            4       10      50      cycles of kill -9 on each backend
+THALWEG_READER_FAULTS    10      60      1000    kills and stops of a reader in another process
+THALWEG_FUSE_STATES      1000    1000    3000    disk states after a power cut on FUSE
+THALWEG_BLOCK_IMAGES     60      60      500     images of ext4, and of XFS
+THALWEG_LIVE_CUTS        6       6       20      power cuts under a running engine
+THALWEG_HANG_EVERY       25      25      10      one request in so many hangs
+THALWEG_RACES            300     300     2500    races of two owners in etcd
+"""
+SEEDED = ("SEED", "RECOVERY_SEED", "POINTS_SEED", "FUZZ_SEED", "FUSE_SEED", "LIVE_SEED")
+
+
+def variables(tier: str, first_seed: int) -> dict[str, str]:
+    """The environment of a tier. Only the full tier uses `first_seed`."""
+    found = {}
+    for row in COUNTS.strip().splitlines():
+        name, *counts = row.split()
+        count = counts[TIERS.index(tier)]
+        found[name] = f"{first_seed}..{first_seed + int(count)}" if count[0] == "+" else count
+    if tier == "full":
+        found |= {"THALWEG_FULL": "1"} | {f"THALWEG_{name}": str(first_seed) for name in SEEDED}
+    return found

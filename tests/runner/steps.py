@@ -1,0 +1,142 @@
+"""Every step of ./tests/run."""
+
+import os
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from areas import AREAS, WHOLE, Area
+from schedule import Step
+
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or "target").resolve()
+THALWEG = TARGET / "debug/thalweg"
+#: The one that has the Kafka clients.
+PYTHON = f"{TARGET}/clients/venv/bin/python3"
+#: Name, area, and script with its arguments; the longest first.
+CLIENT_SUITES = [
+    ("storage modes", "modes", "modes.py"),
+    ("a cluster under faults", "cluster", "cluster.py"),
+    ("transactions", "transactions", "transactions.py"),
+    ("operating a cluster", "cluster", "cluster_operations.py"),
+    ("Kafka clients [cluster]", "clients", "certify.py --cluster"),
+    ("Kafka clients", "clients", "certify.py"),
+    ("the consumer group protocol", "clients", "consumer_protocol.py"),
+    ("tiered topics", "modes", "tiered.py"),
+    ("kill -9 under Kafka clients", "broker", "kills.py"),
+    ("quotas and __consumer_offsets", "broker", "quotas_and_offsets.py"),
+]
+
+
+class Steps:
+    def __init__(self, tier: str, area: Area, scratch: Path) -> None:
+        self.tier, self.area, self.scratch = tier, area, scratch
+        self.full = ["--full"] if tier == "full" else []
+
+    def cargo(self, command: str, *arguments: str) -> list[str]:
+        return ["cargo", *command.split(), *self.area.selection(), *arguments]
+
+    def build(self, with_binary: bool) -> Step:
+        if self.area is WHOLE:
+            return Step("build", self.cargo("test", "--no-run"))
+        # `--examples` also gives the binary the features of the test build.
+        commands = [self.cargo("build", "--examples", *["--bin=thalweg"] * with_binary)]
+        if self.area.targets:
+            commands.insert(0, self.cargo("test", "--no-run", *self.area.targets.split()))
+        return Step("build", ["sh", "-c", " && ".join(map(shlex.join, commands))])
+
+    def installs(self) -> dict[str, Step]:
+        return {
+            "clients": Step("install Kafka clients", ["tests/clients/install", TARGET / "clients", *self.full]),
+            "stores": Step("install object stores", ["tests/stores/install", TARGET / "stores"]),
+        }
+
+    def side_by_side(self) -> Iterator[Step]:
+        """The long steps come first, so that none is left to run alone at the end."""
+        if self.area.targets:
+            tests = self.nextest("Rust tests", self.tier, "-E", self.area.tests)
+            yield replace(tests, areas=list(AREAS), tier="quick")
+        yield from self.client_suites()
+        yield from self.benchmarks()
+        yield from self.contract()
+        yield from self.compatibility()
+        yield from self.documentation()
+
+    def last(self) -> Iterator[Step]:
+        """These run one at a time, after all others."""
+        guest = 'tests/guest/install "$1" && python3 tests/guest/doctor.py --home "$1" --thalweg "$2"'
+        if os.uname().machine != "x86_64":
+            guest = "echo '!! NOT RUN: doctor in a QEMU guest (it needs x86-64)'"
+        yield Step("doctor in a QEMU guest", ["sh", "-c", guest, "-", TARGET / "guest", THALWEG],
+                   tier="full", needs=["qemu-system-x86_64", "sysctl"])
+        # From here on, each build replaces the binary.
+        optional = "cargo nextest run --profile full -p thalweg-bench -p thalweg-cli --all-features"
+        yield Step("Rust tests [optional features]", [*optional.split(), "-E", "package(thalweg-bench)"],
+                   tier="full", report=report_of("full"))
+        for name in "peers", "waiting", "raft", "kafka":
+            yield replace(self.bench(name, "--rounds=1"), areas=(), tier="full")
+        yield Step("packages", ["tests/packages"], tier="full", needs=["kcat"])
+        scoreboard = os.environ["THALWEG_SCOREBOARD"]
+        yield Step("the scoreboard", ["python3", "tests/scoreboard.py", scoreboard, "--check"])
+
+    def nextest(self, name: str, profile: str, *arguments: str) -> Step:
+        command = self.cargo("nextest run", *self.area.targets.split(), "--profile", profile, *arguments)
+        return Step(name, command, report=report_of(profile))
+
+    def contract(self) -> Iterator[Step]:
+        """Below the full tier, each case runs on one of the seven other hosts, and on XFS on one of all ten."""
+        if not self.full:
+            other_hosts = self.nextest("the contract on other hosts", "other-hosts", "--partition=count:1/7")
+            yield replace(other_hosts, areas=["engine"])
+        xfs = self.nextest("the contract [XFS]", "xfs", *[] if self.full else ["--partition=count:1/10"])
+        yield replace(xfs, command=["tests/runner/on-xfs", *xfs.command], areas=["crash"], needs=["mkfs.xfs"])
+
+    def client_suites(self) -> Iterator[Step]:
+        def step(name: str, area: str, script: str, *tools: str) -> Step:
+            command = [PYTHON, *f"tests/clients/{script}".split(), *self.full]
+            command += [f"--thalweg={THALWEG}", f"--home={TARGET}/clients", f"--stores={TARGET}/stores"]
+            return Step(name, command, [area], needs=["thalweg", "clients", "stores", *tools])
+
+        yield from (step(*suite) for suite in CLIENT_SUITES)
+        yield step("the admin page in a browser", "broker", "page.py", "chromium")
+
+    def bench(self, name: str, *arguments: str) -> Step:
+        command = [str(THALWEG), "bench", name, "--quick", f"--on={self.scratch}", *arguments]
+        return Step(f"thalweg bench {name}", command, ["bench"], needs=["thalweg"])
+
+    def benchmarks(self) -> Iterator[Step]:
+        """This only shows that they run: the figures of a debug build mean nothing."""
+        yield from (self.bench("--all", "--rounds=1"), self.bench("cluster"), self.bench("modes"))
+        yield Step("function benchmarks", self.cargo("test", "--bench=functions"), ["bench"])
+
+    def compatibility(self) -> Iterator[Step]:
+        def step(name: str, *command: str | Path) -> Step:
+            return Step(name, command, ["compat"], needs=["thalweg", "kcat", "protoc", "xz"])
+
+        yield step("released Rust API", "tests/compat/rust_api.py", *WHOLE.selection())
+        yield step("released commands, settings and metrics", "tests/compat/interface.py", THALWEG)
+        for archive in sorted(Path("tests/golden/released").glob("*.tar.xz")):
+            release = archive.name.removesuffix(".tar.xz")
+            yield step(f"released data [{release}]", "tests/golden/released/check", THALWEG, archive)
+        yield step("released C API", "tests/compat/c_api.py", TARGET / "debug/deps/libthalweg_c.so")
+        clusters = step("released clusters", PYTHON, "-B", "tests/golden/released/cluster.py", THALWEG)
+        yield replace(clusters, needs=[*clusters.needs, "clients"])
+        for folder in "tests/compat", "tests/runner":
+            command = ["python3", "-B", "-m", "unittest", "discover", "-s", folder]
+            yield Step(f"the scripts in {folder}", command, ["compat"], "quick")
+
+    def documentation(self) -> Iterator[Step]:
+        libraries = ["io", "engine", "raft", "remote", "cluster", "broker", "tuning", "bench"]
+        yield Step("doctests", self.cargo("test", "--doc", "--no-fail-fast"), libraries, "quick")
+        for name in "engine", "turn", "glommio", "tokio_uring", "diskless":
+            (self.scratch / name).mkdir(exist_ok=True)
+            command = [TARGET / "debug/examples" / name, self.scratch / name]
+            yield Step(f"the {name} example", command, ["remote" if name == "diskless" else "engine"], "quick")
+        tidy = ["python3", "tests/tidy.py"]
+        if not Path(".git").exists():
+            tidy = ["echo", "!! NOT RUN: tidy (this is not a git checkout)"]
+        yield Step("tidy", tidy, list(AREAS), "quick")
+
+
+def report_of(profile: str) -> Path:
+    return Path("target/nextest", profile, "junit.xml")
