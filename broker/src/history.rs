@@ -3,7 +3,7 @@
 
 mod heal;
 
-pub(crate) use heal::heal_metadata;
+pub use heal::heal_metadata;
 
 use std::collections::BTreeMap;
 use std::path::Path;

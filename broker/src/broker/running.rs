@@ -115,7 +115,7 @@ impl Running {
         let ports = Ports::bind(&mut config, &defaults).await?;
         let opening = blocking(move || {
             let engine = open_engine(&config)?;
-            heal_metadata(&engine)?;
+            heal_metadata(&engine, &config.engine.data_dir)?;
             let history = match store {
                 Some(store) => History::start_on(engine.log(), &config, Some(store))?,
                 None => History::start(engine.log(), &config)?,

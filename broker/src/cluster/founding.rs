@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig};
 use thalweg_cluster::image::{NodeId, PartitionKey};
-use thalweg_cluster::node::{self, Founding, Member, Metadata, Record, is_node};
+use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
 
 use crate::broker::{BrokerError, cluster_id, open_engine};
 use crate::cluster::start::with_cluster_defaults;
@@ -36,9 +36,7 @@ fn found_in(metadata: &Metadata) -> Found {
 /// [`ClusterError`].
 pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result<String, ClusterError> {
     let engine = open_engine(config)?;
-    if !is_node(&config.engine.data_dir) {
-        heal_metadata(&engine).map_err(BrokerError::from)?;
-    }
+    heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     let mut found = found_in(&Metadata::read(&engine)?);
     if engine.partition(node::METADATA_NAME).is_err() {
         Journal::open(&engine).map_err(BrokerError::from)?;

@@ -5,50 +5,66 @@
 //! whole log brings all of them back, but two kinds would now do harm, and are undone here.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use bytes::Bytes;
 use thalweg::{Log, ReadFrom};
+use thalweg_cluster::node::is_node;
 
 use crate::metadata::{Change, Journal, JournalError, PARTITION, ProducerIds, commit_all};
-use crate::topics::{KEYS, TopicRecord, name_in_engine};
+use crate::topics::{EPOCHS, KEYS, TopicRecord, name_in_engine};
 
-/// Call it before tiered storage starts: compaction then drops the earlier values that this needs.
-pub(crate) fn heal_metadata(log: &Log) -> Result<(), JournalError> {
+/// Commits all of a single broker's metadata log, if release e0d8571 has made that a replica. It does nothing
+/// in other directories. Call it before tiered storage starts, which uploads only what is committed.
+///
+/// # Errors
+/// [`JournalError`].
+pub fn heal_metadata(log: &Log, data_dir: &Path) -> Result<(), JournalError> {
+    if is_node(data_dir) {
+        return Ok(());
+    }
     let Some(replica) = log.partition(PARTITION).ok().and_then(|it| it.as_replica()) else { return Ok(()) };
     commit_all(&replica);
-    // The first and the last value of each topic, and the end of each block of producer ids.
-    let (mut topics, mut id_ends) = (BTreeMap::new(), Vec::new());
+    let (mut first, mut last_of_topics, mut id_ends) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for record in replica.partition().read(ReadFrom::Earliest).to_end().records() {
         let (_, thalweg::Record { key, value, .. }) = record?;
         let key = String::from_utf8_lossy(key.as_deref().unwrap_or_default());
         id_ends.extend(value.as_ref().and_then(|value| ProducerIds::end_in(&key, value)));
         if let Some(name) = key.strip_prefix(KEYS) {
-            let (_, last) = topics.entry(name.to_owned()).or_insert_with(|| (value.clone(), None));
-            *last = value;
+            last_of_topics.insert(name.to_owned(), topic_in(value.as_ref()));
+        }
+        if key.starts_with(KEYS) || key.starts_with(EPOCHS) {
+            first.entry(key.into_owned()).or_insert(value);
         }
     }
+    let as_recovered = |key: String| Change { value: first.get(&key).cloned().flatten(), key };
     let journal = Journal::on(replica.partition().clone());
     // A later run may have given out fewer producer ids than an earlier one.
     if let Some(highest) = id_ends.iter().max().filter(|highest| Some(*highest) != id_ends.last()) {
         journal.write_now(vec![ProducerIds::taken_below(*highest)])?;
     }
-    for (name, (first, last)) in topics {
-        if outlived_its_deletion(log, &name, first.as_ref(), last.as_ref()) {
+    for (name, last) in last_of_topics {
+        let restore = as_recovered(format!("{KEYS}{name}"));
+        if let Some(topic) = topic_in(restore.value.as_ref())
+            && outlived_its_deletion(log, &name, &topic, last.as_ref())
+        {
             tracing::warn!(topic = name, "keeping a deleted topic that still has its partitions and records");
-            journal.write_now(vec![Change { key: format!("{KEYS}{name}"), value: first }])?;
+            journal.write_now(vec![restore, as_recovered(format!("{EPOCHS}{}", topic.id))])?;
         }
     }
     Ok(())
 }
 
+/// The broker's start reports a value that cannot be parsed.
+fn topic_in(value: Option<&Bytes>) -> Option<TopicRecord> {
+    serde_json::from_slice(value?).ok()
+}
+
 /// Whether a run deleted the topic, and a later run, which did not know that, stored records in partitions
 /// that the `last` value lacks. A crash at the start of a deletion looks alike, and may be undone too.
-fn outlived_its_deletion(log: &Log, name: &str, first: Option<&Bytes>, last: Option<&Bytes>) -> bool {
-    let local_partitions = |value: Option<&Bytes>| {
-        let record = value.and_then(|value| serde_json::from_slice::<TopicRecord>(value).ok());
-        record.filter(|record| !record.named_by_id).map_or(0, |record| record.partitions as usize)
-    };
-    let (had, has) = (local_partitions(first), local_partitions(last));
+fn outlived_its_deletion(log: &Log, name: &str, first: &TopicRecord, last: Option<&TopicRecord>) -> bool {
+    let local_partitions = |it: &TopicRecord| if it.named_by_id { 0 } else { it.partitions as usize };
+    let (had, has) = (local_partitions(first), last.map_or(0, local_partitions));
     if has >= had {
         return false;
     }
@@ -63,7 +79,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::topics::{Catalog, Settings};
+    use crate::topics::{Catalog, Settings, raise_leader_epochs};
 
     fn topic(name: &str, partitions: u32) -> Change {
         let record = TopicRecord::new(Uuid::new_v4(), partitions, &Settings::default());
@@ -79,8 +95,13 @@ mod tests {
         let (journal, _) = Journal::open(&engine).unwrap();
         let recovered = ["deleted", "shrunk", "unused"];
         journal.write_now(recovered.map(|name| topic(name, 2)).into()).unwrap();
+        let (_, mut found) = Journal::open(&engine).unwrap();
+        raise_leader_epochs(&engine, &mut found).await.unwrap();
+        let epochs = found.take_where(|key| key.starts_with(EPOCHS));
+        journal.write_now(epochs.clone()).unwrap();
         engine.partition(PARTITION).unwrap().to_replica().wait().unwrap();
         // The first run.
+        journal.write_now(epochs.into_iter().map(|change| Change::delete(change.key)).collect()).unwrap();
         journal.write_now(recovered.map(|name| Change::delete(format!("{KEYS}{name}"))).into()).unwrap();
         journal.write_now(vec![topic("shrunk", 1), topic("new", 3), ProducerIds::taken_below(5000)]).unwrap();
         // The second run, which saw none of that.
@@ -95,8 +116,9 @@ mod tests {
 
         for next_id in [5000, 6000] {
             let engine = Engine::open(config.clone()).unwrap();
-            heal_metadata(&engine).unwrap();
+            heal_metadata(&engine, dir.path()).unwrap();
             let (journal, mut found) = Journal::open(&engine).unwrap();
+            assert!(found.has_key(|key| key.starts_with(EPOCHS)), "a kept topic's leader epoch would fall");
             let catalog = Catalog::open(&engine, journal.clone(), &mut found, 10).unwrap();
             let ends = |name| {
                 let topic = catalog.topic(name)?;

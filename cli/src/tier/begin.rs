@@ -63,6 +63,7 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
             left_behind.insert(kept.meta.name.clone(), to.0 - from.0);
         }
     }
+    thalweg_broker::history::heal_metadata(&engine, &data_dir)?;
     let tier = Tier::start(engine.log(), store, copy, TierConfig::default(), true)?;
     let mut progress = Progress::start(args.progress, Unit::Bytes, None);
     let mut look = |status: &TierStatus| {

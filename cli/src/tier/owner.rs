@@ -26,6 +26,7 @@ pub(super) fn open(
     let config = open::config(global)?;
     let data_dir = config.data_dir.clone();
     let engine = open_as_owner(config, open::open_existing, store, catalog)?;
+    thalweg_broker::history::heal_metadata(&engine, &data_dir)?;
     Ok((engine, copy_in(&data_dir)?))
 }
 

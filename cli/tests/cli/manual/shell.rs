@@ -70,10 +70,7 @@ impl Shell {
     fn start_broker(&mut self, serve: &str) {
         assert!(self.broker.is_none(), "a broker is already running");
         let line = format!("exec {serve} --json --listen 127.0.0.1:0 --set admin.address=127.0.0.1:0");
-        let mut command = self.command(&line);
-        // Every broker would pin the same core.
-        command.env("THALWEG_ENGINE__THREADS__PIN", "false");
-        let process = command.stdout(Stdio::piped()).spawn().expect("sh is installed");
+        let process = self.command(&line).stdout(Stdio::piped()).spawn().expect("sh is installed");
         let broker = self.broker.insert(Broker { process, ready: Value::Null });
         let stdout = broker.process.stdout.take().expect("stdout is a pipe");
         let mut ready = String::new();
