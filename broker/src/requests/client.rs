@@ -135,12 +135,12 @@ impl Prepared {
 
     /// Begins to answer it.
     pub(crate) fn begin(self, metrics: &Arc<Metrics>) -> Answering {
-        let (mut kind, bytes, mut leave) = (self.kind(), self.bytes(), self.leave);
+        let (mut kind, mut bytes, mut leave) = (self.kind(), self.bytes(), self.leave);
         let answer = match self.what {
             What::Request(call, request) => {
                 let timed = Timed::begin(metrics, request.key);
                 let waits = matches!(request.body, RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_));
-                let answer = begin(call, request, self.frame, timed, &mut kind);
+                let answer = begin(call, request, self.frame, timed, &mut kind, &mut bytes);
                 if waits { with_leave_until_it_waits(answer, leave.take()) } else { answer }
             }
             What::Login(login, request) => {
@@ -175,12 +175,14 @@ fn begin(
     frame: Bytes,
     timed: Timed,
     kind: &mut Kind,
+    bytes: &mut usize,
 ) -> BoxFuture<'static, Answer> {
     let Request { key, version, correlation_id, body, .. } = request;
     match body {
         RequestKind::Produce(request) => {
             let wants_answer = request.acks != 0;
             let producing = produce::begin(&call, &request);
+            *bytes = frame.len().max(producing.batch_bytes());
             let paused_until = call.meter.produced(frame.len());
             if !producing.has_begun() || producing.is_throttled() || paused_until.is_some() {
                 // What follows has to wait: for a pause, or because it could overtake batches of this one.

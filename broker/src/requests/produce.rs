@@ -281,6 +281,11 @@ impl Producing {
         self.pending.iter().all(|one| matches!(one.state, State::InFlight(_) | State::Done(_)))
     }
 
+    /// Bytes of the batches as they are stored.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.pending.iter().map(|one| one.load.bytes as usize).sum()
+    }
+
     /// Whether the response is delayed for uploads to catch up. That slows the producer only if its later
     /// requests wait too.
     pub(crate) fn is_throttled(&self) -> bool {

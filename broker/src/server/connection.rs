@@ -14,7 +14,7 @@ use crate::server::frame::{Arrived, FrameError, FrameReader};
 use crate::server::listener::Stop;
 use crate::server::outgoing::Held;
 use crate::server::pieces::Pieces;
-use crate::server::queue::{Answer, Queue, Turn};
+use crate::server::queue::{Answer, Queue, Turn, requests_max};
 
 /// A client has `limits.slow_ms` to read each so many bytes of a response.
 const SLOW_BYTES: usize = 16 << 20;
@@ -141,9 +141,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Begins the request that waits, if it may.
     fn begin_waiting(&mut self) {
         let limits = &self.broker.config.limits;
-        let (requests_max, bytes_max) = (limits.produce_in_flight_max, limits.connection_bytes_max);
         let may_begin = self.waiting.as_ref().is_some_and(|next| {
-            self.queue.has_room(next.kind(), next.bytes(), requests_max as usize, bytes_max as usize)
+            let requests_max = requests_max(limits, self.broker.request_memory.available_permits());
+            self.queue.has_room(next.kind(), next.bytes(), requests_max, limits.connection_bytes_max as usize)
         });
         if may_begin && let Some(next) = self.waiting.take() {
             self.queue.push(next.begin(&self.broker.metrics));

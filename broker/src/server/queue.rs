@@ -11,8 +11,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::config::LimitsConfig;
 use crate::server::outgoing::Held;
 
 /// What a request that is in flight beside others is charged on top of its size: its future, its response
@@ -21,6 +22,16 @@ pub(crate) const OVERHEAD_BYTES: usize = 2 << 10;
 
 /// Slots that an empty queue keeps, so that one burst does not make an idle connection large.
 const IDLE_SLOTS: usize = 16;
+
+/// Requests in flight that a connection may have while memory is short. Idempotent clients send 5.
+const FEW_REQUESTS: u32 = 16;
+
+/// How many requests a connection may have in flight while so much of the memory for all requests is free.
+/// Long queues get only half of it, or the producers of a stalled partition would keep all others out.
+pub(crate) fn requests_max(limits: &LimitsConfig, free_bytes: usize) -> usize {
+    let is_short = free_bytes < limits.requests_bytes_max.min(Semaphore::MAX_PERMITS as u64) as usize / 2;
+    limits.produce_in_flight_max.min(if is_short { FEW_REQUESTS } else { u32::MAX }) as usize
+}
 
 /// What a request comes to.
 #[derive(Debug, Default)]
@@ -41,7 +52,7 @@ pub(crate) struct Answering {
     pub answer: BoxFuture<'static, Answer>,
     /// What it is.
     pub kind: Kind,
-    /// Bytes of the request.
+    /// Bytes of the request, or of its batches if they grew when they were compressed again.
     pub bytes: usize,
     /// The leave to keep those in memory.
     pub leave: Option<OwnedSemaphorePermit>,
@@ -195,6 +206,10 @@ mod tests {
         };
         assert_eq!(admitted(usize::MAX, 1000 * (10 + OVERHEAD_BYTES)), 1000);
         assert_eq!([admitted(5, usize::MAX), admitted(usize::MAX, 0)], [5, 1]);
+        let limits = LimitsConfig::default();
+        let with_free = |bytes| admitted(requests_max(&limits, bytes), limits.connection_bytes_max as usize);
+        assert!(with_free(300 << 20) > 15_000);
+        assert_eq!(with_free(200 << 20), 16);
     }
 
     #[test]
