@@ -1,5 +1,7 @@
 //! Transactions on a single broker. `tests/clients/transactions.py` has real clients, clusters and faults.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -12,7 +14,7 @@ use kafka_protocol::messages::{
     TransactionalId, TxnOffsetCommitRequest,
 };
 
-use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, produce};
+use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, batch, fetch, produce};
 use crate::clock::Clock;
 use crate::wire::records::{append, sending};
 use crate::wire::world::{World, until};
@@ -189,4 +191,27 @@ async fn a_successor_and_a_timeout_each_abort_the_transaction_and_fence_its_prod
     assert_ne!(second.end(&mut client, true).await, 0);
     assert_eq!(read(&mut client, 0, 1 << 20).await, (4, true, vec![first.id; 2]));
     clock.run_until(world.end()).await;
+}
+
+#[tokio::test]
+async fn a_restarted_coordinator_aborts_an_expired_transaction_within_fifteen_seconds() {
+    const TIMEOUT: Duration = Duration::from_millis(500);
+    let clock = Clock::stop();
+    let world = World::start().await;
+    let mut client = world.client().await;
+    let mut producer = Producer::start(&mut client, "a", TIMEOUT.as_millis() as i32).await;
+    assert_eq!(producer.write(&mut client, 12).await, (0, 0));
+    let world = clock.run_until(world.restart()).await;
+    // The coordinator stores the time of day, which no test can advance.
+    std::thread::sleep(TIMEOUT);
+    let (mut client, mut seconds_left, began) = (world.client().await, 0..15, Instant::now());
+    while read(&mut client, 0, 1).await.0 != 2 {
+        assert!(began.elapsed() < PATIENCE, "it is still open after 15 s of virtual time");
+        if seconds_left.next().is_some() {
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+    }
+    assert_ne!(producer.end(&mut client, true).await, 0);
+    tokio::time::resume();
+    world.end().await;
 }
