@@ -95,9 +95,11 @@ def a_hanging_store_pushes_back_on_producers(rig):
     rig.proxy.set_rule(lambda _: HANG)
     taken, unstored = BUFFER_BYTES // MIB - 2, REQUEST_TIMED_OUT if acks == ALL else 0
     with contextlib.ExitStack() as stack:
-        connections = [stack.enter_context(Connection(rig.address())) for _ in range(taken)]
-        for connection in connections:
-            connection.send("flooded", records, acks=acks, timeout_ms=1)
+        connections = []
+        # The broker closes a new connection that stays silent, so each sends at once.
+        for _ in range(taken):
+            connections.append(stack.enter_context(Connection(rig.address())))
+            connections[-1].send("flooded", records, acks=acks, timeout_ms=1)
         assert {connection.receive()[0] for connection in connections} == {unstored}
     with Connection(rig.address()) as connection:
         # The buffer is not full yet, so no append has begun to wait.
@@ -148,7 +150,9 @@ def a_default_producer_is_not_limited_to_a_few_requests_per_upload(rig):
         return rig.metric("buffer_bytes", "diskless") >= sum(map(len, values))
     rig.single()
     rig.create("events", "storage.mode=diskless")
-    producer = Producer({"bootstrap.servers": rig.bootstrap()})
+    # Batching and pipelining are the defaults. No request times out while the test holds the upload.
+    timeouts = {f"{it}.timeout.ms": TIMEOUT_SECONDS * 1000 for it in ("request", "socket")}
+    producer = Producer({"bootstrap.servers": rig.bootstrap(), **timeouts})
     values, results = [b"%0100d" % number for number in range(500)], []
     producer.produce("events", b"connected")
     assert producer.flush(TIMEOUT_SECONDS) == 0

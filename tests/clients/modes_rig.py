@@ -95,8 +95,9 @@ class Load(Producers):
 
     def last_offsets(self):
         """By partition, the highest offset that has been acknowledged."""
-        return {index: max(offset for one in self.acknowledged for offset in list(one[index].values()))
-                for index in range(PARTITIONS)}
+        offsets = {index: [offset for one in self.acknowledged for offset in list(one[index].values())]
+                   for index in range(PARTITIONS)}
+        return {index: max(some) for index, some in offsets.items() if some}
 
     def await_served(self, offsets):
         """Waits until the running leaders return these offsets, and returns that moment."""
@@ -127,10 +128,11 @@ class Load(Producers):
 
 
 def advance(loads, records=300):
-    """Waits until each load has so many more records acknowledged."""
+    """Waits until each load has so many more records acknowledged, and has some in every partition."""
     for load, wanted in [(load, load.demand(records)) for load in loads]:
         until(f"acknowledgements for {load.topic}", lambda load=load, wanted=wanted: load.count >= wanted,
               pause_max=0.02)
+        until(f"each partition of {load.topic}", lambda load=load: len(load.last_offsets()) == PARTITIONS)
 
 
 def check(loads):

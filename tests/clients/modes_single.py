@@ -262,6 +262,7 @@ def wal_objects_are_deleted_after_they_are_merged_and_not_before(rig):
     def are_deleted():
         # A fence is never deleted, and neither is the object that has a stream's floor.
         left = {name for folder in FOLDERS.values() for name in rig.objects(f"{folder}wal/stream")}
+        left = {name for name in left if not name.endswith(str(2**64 - 1))}  # marks a stream as all merged
         return not left & first and len(left & second) <= 2 * len(REMOTE_MODES)
     until("the WAL objects to be deleted", are_deleted)
     rig.stop(1)
