@@ -1,7 +1,7 @@
 //! Bugs planted on purpose: what proves the log is itself proved by finding them.
 //!
 //! Each is one call at the place where the bug would be. Only a build with the feature `planted` can
-//! have one; without it [`planted`] is a constant `false`, and nothing of this is left in the program.
+//! have one; without it `planted` is a constant `false`, and nothing of this is left in the program.
 
 #![cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "tests alone choose a bug"))]
 

@@ -1,4 +1,4 @@
-"""The areas of `./tests/run AREA`, and the Rust tests of each. steps.py names the areas of the other steps."""
+"""The areas of `./tests/run AREA`, and the Rust tests of each. steps.py names the areas of other steps."""
 
 import shutil
 from dataclasses import dataclass
@@ -44,6 +44,9 @@ AREAS = {
     "bench": Area("thalweg-bench", "--lib"),
     "clients": Area(),
     "transactions": Area(),
+    "operations": Area(),
+    "groups": Area(),
+    "failover": Area(),
     "modes": Area(),
     "compat": Area(),
 }

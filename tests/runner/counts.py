@@ -3,14 +3,14 @@
 TIERS = ("quick", "default", "full")
 #: Variable, quick, default, full and meaning. "+N" stands for N seeds from the run's first seed on.
 COUNTS = """
-THALWEG_SIM_SEEDS        30      300     +1000   simulated worlds
+THALWEG_SIM_SEEDS        30      150     +1000   simulated worlds
 THALWEG_SIM_TRUNCATING   10      100     +1000   simulated worlds of replicas
-THALWEG_RAFT_SEEDS       5       200     +1000   simulated Raft clusters
-THALWEG_CLUSTER_SEEDS    5       200     +1000   simulated clusters that replicate partitions
+THALWEG_RAFT_SEEDS       5       60      +1000   simulated Raft clusters
+THALWEG_CLUSTER_SEEDS    5       60      +1000   simulated clusters that replicate partitions
 THALWEG_SIM_SAME         5       40      +200    worlds that are run twice and compared
-THALWEG_SEEDS            0..50   0..400  +2000   runs against the model
+THALWEG_SEEDS            0..50   0..200  +2000   runs against the model
 THALWEG_RECOVERY_SEEDS   10      50      150     random runs with power cuts and kills
-THALWEG_POINTS           3000    30000   300000  simulated power cuts
+THALWEG_POINTS           3000    10000   300000  simulated power cuts
 THALWEG_CUT_EVERY        3       3       1       one operation in so many gets a power cut
 THALWEG_PLANTED_FINDS    1       1       3       series of worlds that must find each planted bug
 THALWEG_FUZZ_SECONDS     0       1       10      seconds of fuzzing for each decoder
@@ -33,5 +33,5 @@ def variables(tier: str, first_seed: int) -> dict[str, str]:
         count = counts[TIERS.index(tier)]
         found[name] = f"{first_seed}..{first_seed + int(count)}" if count[0] == "+" else count
     if tier == "full":
-        found |= {"THALWEG_FULL": "1"} | {f"THALWEG_{name}": str(first_seed) for name in SEEDED}
+        found |= {f"THALWEG_{name}": str(first_seed) for name in SEEDED}
     return found

@@ -14,6 +14,7 @@ The last line is `N passed, N failed, N skipped`. The output of each step stays 
 """
 
 import argparse
+import importlib.util
 import os
 import random
 import shutil
@@ -32,7 +33,7 @@ from schedule import Schedule, Step
 from steps import TARGET, Steps
 
 #: Most steps wait for timers and disks, so this is more than the two cores of the smallest machine.
-AT_ONCE = 4
+AT_ONCE = 3
 #: A step that takes this many hours is stuck.
 HOURS_MAX = {"quick": 2, "default": 2, "full": 24}
 RESULTS = TARGET / "test-results"
@@ -98,7 +99,7 @@ def run(what: str | None, may_sudo: bool, scratch: Path) -> None:
 
 
 def is_installed(tool: str) -> bool:
-    return tool == "venv" or shutil.which(tool) is not None
+    return bool(importlib.util.find_spec("ensurepip") if tool == "venv" else shutil.which(tool))
 
 
 def main() -> int:

@@ -45,7 +45,6 @@ class Results:
         self.causes: list[str] = []
 
     def add(self, case: tuple[str, str], run: str, verdict: Verdict) -> None:
-        # One step may run what another leaves out.
         self.cases[case][run] = max(verdict, self.cases[case].get(run, verdict))
         if verdict == Verdict.FAILED:
             self.failures.append(f"{case[0]}: {run}")
@@ -57,6 +56,7 @@ class Results:
         self.add(case, run, Verdict.FAILED if refused else Verdict.SKIPPED)
 
     def add_report(self, report: str, variant: str) -> None:
+        filtered = []
         for test in ElementTree.fromstring(report).iter("testcase"):
             binary, name = test.get("classname", ""), test.get("name", "")
             # The integration suites run a case on each host or store, in a module for each.
@@ -68,13 +68,15 @@ class Results:
             elif skipped is not None and "ignored" in skipped.get("message", "ignored"):
                 self.skip(case, run, [f"{binary} {name} (ignored)"])
             elif skipped is not None:
-                # A variant's filter says what the variant is for, and its partition what is left out.
-                if "partition" in skipped.get("message", "") or not variant:
-                    self.add(case, run, Verdict.LEFT_OUT)
+                filtered.append((case, run))
             elif notices := NOTICE.findall("\n".join(test.itertext())):
                 self.skip(case, run, notices)
             else:
                 self.add(case, run, Verdict.PASSED)
+        for case, run in filtered:
+            # A variant is only for the cases that ran in it.
+            if not variant or any(other.endswith(variant) for other in self.cases.get(case, ())):
+                self.add(case, run, Verdict.LEFT_OUT)
 
     def add_log(self, step: str, log: str, code: int) -> None:
         suite, runs, notices = VARIANT.sub("", step), RUN.findall(log), NOTICE.findall(log)
@@ -130,7 +132,8 @@ def summarize(folder: Path) -> int:
         print("\n  | ".join(line[:300] for line in cause.splitlines()[:CAUSE_LINES]))
     print_counted("FAILED", results.failures)
     cases = Counter(max(runs.values()) for runs in results.cases.values())
-    print(f"The cases below passed in {len(results.runs(Verdict.PASSED))} runs. Left out: {len(left_out)} runs, "
-          f"among them all runs of {cases[Verdict.LEFT_OUT]} cases; see {os.path.relpath(listing)}")
+    print(f"The cases below passed in {len(results.runs(Verdict.PASSED))} runs. "
+          f"Left out: {len(left_out)} runs, among them all runs of {cases[Verdict.LEFT_OUT]} cases; "
+          f"see {os.path.relpath(listing)}")
     print(f"{cases[Verdict.PASSED]} passed, {cases[Verdict.FAILED]} failed, {cases[Verdict.SKIPPED]} skipped")
     return 1 if results.failures else 0

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 FAILURE_LINES = 60
+HEAVY_MAX = max(1, len(os.sched_getaffinity(0)) // 2)
 
 
 @dataclass
@@ -23,6 +24,8 @@ class Step:
     needs: Sequence[str] = ()
     #: The JUnit report that it writes.
     report: Path | None = None
+    #: Whether it fills two cores by itself. Two such steps at once only make each other poll for longer.
+    is_heavy: bool = False
 
 
 class Schedule:
@@ -37,8 +40,11 @@ class Schedule:
         waiting, failed = list(steps), []
         try:
             while waiting or self.running:
-                while waiting and len(self.running) < at_once:
-                    self.start(waiting.pop(0))
+                for step in list(waiting):
+                    heavy = sum(other.is_heavy for _, other, *_ in self.running.values())
+                    if len(self.running) < at_once and heavy + step.is_heavy <= HEAVY_MAX:
+                        waiting.remove(step)
+                        self.start(step)
                 failed += self.finish_one()
         finally:
             for process, *_ in self.running.values():

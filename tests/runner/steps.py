@@ -2,10 +2,12 @@
 
 import os
 import shlex
+import shutil
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+import contract
 from areas import AREAS, WHOLE, Area
 from schedule import Step
 
@@ -13,18 +15,20 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or "target").resolve()
 THALWEG = TARGET / "debug/thalweg"
 #: The one that has the Kafka clients.
 PYTHON = f"{TARGET}/clients/venv/bin/python3"
-#: Name, area, and script with its arguments; the longest first.
-CLIENT_SUITES = [
+#: Name, area, and script with its arguments. Each of these runs several deployments or clients at once.
+HEAVY_CLIENT_SUITES = [
     ("storage modes", "modes", "modes.py"),
-    ("a cluster under faults", "cluster", "cluster.py"),
     ("transactions", "transactions", "transactions.py"),
-    ("operating a cluster", "cluster", "cluster_operations.py"),
-    ("Kafka clients [cluster]", "clients", "certify.py --cluster"),
+    ("operating a cluster", "operations", "cluster_operations.py"),
+    ("Kafka clients [cluster]", "failover", "certify.py --cluster"),
     ("Kafka clients", "clients", "certify.py"),
-    ("the consumer group protocol", "clients", "consumer_protocol.py"),
+]
+CLIENT_SUITES = [
+    ("a cluster under faults", "failover", "cluster.py"),
+    ("the consumer group protocol", "groups", "consumer_protocol.py"),
     ("tiered topics", "modes", "tiered.py"),
-    ("kill -9 under Kafka clients", "broker", "kills.py"),
-    ("quotas and __consumer_offsets", "broker", "quotas_and_offsets.py"),
+    ("kill -9 under Kafka clients", "failover", "kills.py"),
+    ("quotas and __consumer_offsets", "groups", "quotas_and_offsets.py"),
 ]
 
 
@@ -47,18 +51,21 @@ class Steps:
 
     def installs(self) -> dict[str, Step]:
         return {
-            "clients": Step("install Kafka clients", ["tests/clients/install", TARGET / "clients", *self.full]),
+            "clients": Step("install clients", ["tests/clients/install", TARGET / "clients", *self.full]),
             "stores": Step("install object stores", ["tests/stores/install", TARGET / "stores"]),
         }
 
     def side_by_side(self) -> Iterator[Step]:
         """The long steps come first, so that none is left to run alone at the end."""
         if self.area.targets:
-            tests = self.nextest("Rust tests", self.tier, "-E", self.area.tests)
-            yield replace(tests, areas=list(AREAS), tier="quick")
+            tests = self.area.tests if self.full else f"({self.area.tests}) & {contract.DEFAULT}"
+            yield replace(self.nextest("Rust tests", self.tier, tests), areas=list(AREAS), tier="quick")
+        if not shutil.which("protoc"):
+            notice = ["echo", "!! NOT RUN: the tests of etcd (protoc is missing)"]
+            yield Step("etcd", notice, ["remote", "cli"])
         yield from self.client_suites()
         yield from self.benchmarks()
-        yield from self.contract()
+        yield self.contract_on_xfs()
         yield from self.compatibility()
         yield from self.documentation()
 
@@ -79,17 +86,14 @@ class Steps:
         scoreboard = os.environ["THALWEG_SCOREBOARD"]
         yield Step("the scoreboard", ["python3", "tests/scoreboard.py", scoreboard, "--check"])
 
-    def nextest(self, name: str, profile: str, *arguments: str) -> Step:
-        command = self.cargo("nextest run", *self.area.targets.split(), "--profile", profile, *arguments)
+    def nextest(self, name: str, profile: str, tests: str) -> Step:
+        command = self.cargo("nextest run", *self.area.targets.split(), "--profile", profile, "-E", tests)
         return Step(name, command, report=report_of(profile))
 
-    def contract(self) -> Iterator[Step]:
-        """Below the full tier, each case runs on one of the seven other hosts, and on XFS on one of all ten."""
-        if not self.full:
-            other_hosts = self.nextest("the contract on other hosts", "other-hosts", "--partition=count:1/7")
-            yield replace(other_hosts, areas=["engine"])
-        xfs = self.nextest("the contract [XFS]", "xfs", *[] if self.full else ["--partition=count:1/10"])
-        yield replace(xfs, command=["tests/runner/on-xfs", *xfs.command], areas=["crash"], needs=["mkfs.xfs"])
+    def contract_on_xfs(self) -> Step:
+        step = self.nextest("the contract [XFS]", "xfs", "all()" if self.full else contract.ON_XFS)
+        command = ["tests/runner/on-xfs", *step.command]
+        return replace(step, command=command, areas=["crash"], needs=["mkfs.xfs"])
 
     def client_suites(self) -> Iterator[Step]:
         def step(name: str, area: str, script: str, *tools: str) -> Step:
@@ -97,6 +101,7 @@ class Steps:
             command += [f"--thalweg={THALWEG}", f"--home={TARGET}/clients", f"--stores={TARGET}/stores"]
             return Step(name, command, [area], needs=["thalweg", "clients", "stores", *tools])
 
+        yield from (replace(step(*suite), is_heavy=True) for suite in HEAVY_CLIENT_SUITES)
         yield from (step(*suite) for suite in CLIENT_SUITES)
         yield step("the admin page in a browser", "broker", "page.py", "chromium")
 
@@ -131,7 +136,8 @@ class Steps:
         for name in "engine", "turn", "glommio", "tokio_uring", "diskless":
             (self.scratch / name).mkdir(exist_ok=True)
             command = [TARGET / "debug/examples" / name, self.scratch / name]
-            yield Step(f"the {name} example", command, ["remote" if name == "diskless" else "engine"], "quick")
+            area = "remote" if name == "diskless" else "engine"
+            yield Step(f"the {name} example", command, [area], "quick")
         tidy = ["python3", "tests/tidy.py"]
         if not Path(".git").exists():
             tidy = ["echo", "!! NOT RUN: tidy (this is not a git checkout)"]

@@ -68,7 +68,7 @@ class Summary(unittest.TestCase):
         log = "test a [x] ... ok\ntest a [y] ... left out\ntest b ... left out"
         self.assertEqual(summary(log, no_skips=True), ("1 passed, 0 failed, 0 skipped", 0))
         self.assertEqual(run(log)[2], "a step: a [y]\na step: b\n")
-        self.assertEqual(run(cases=['<skipped message="in a different partition"/>'])[2], "c::suites: 0\n")
+        self.assertEqual(run(cases=['<skipped message="does not match a filter"/>'])[2], "c::suites: 0\n")
 
     def test_the_cause_of_each_failure_is_repeated(self):
         shown = run("test a ... ok\ntest b ... FAILED\nthe cause\ntest c ... ok", 1)[0]

@@ -16,7 +16,7 @@
 //! | `THALWEG_SIM_WITHOUT`, `THALWEG_SIM_STEPS` | less of that one | |
 //! | `THALWEG_PLANTED`, `THALWEG_PLANTED_SEEDS`, `THALWEG_PLANTED_SEED` | see `planted.rs` | |
 //!
-//! The long runs: `THALWEG_SIM_SEEDS=100000 THALWEG_SIM_SAME=5000 cargo test -p thalweg-tests --test suites sim::`.
+//! The long runs: `THALWEG_SIM_SEEDS=100000 THALWEG_SIM_SAME=5000 cargo test -p thalweg-tests sim::`.
 //! Planted bugs: `cargo test -p thalweg-tests --features planted sim::planted`.
 //! With `THALWEG_SCOREBOARD` naming a file, a line of what was counted is added to it.
 
