@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
 """Checks that each library compiles as a dependency, where Cargo ignores this project's lock file.
 
-    tests/compat/unlocked.py
+    tests/compat/unlocked.py [--full]
 
 A new package depends on one library, with its default features and then with all of them. If Cargo chooses
 only versions that Cargo.lock has, the locked build has covered them. Otherwise each other version is
 type-checked with everything that depends on it, in as few builds as cover them, in the project's target
 directory. `cargo update` makes the check quick again.
+
+Only `--full` includes the features that add other systems to the benchmarks, which take a second build.
 """
 
 import json
@@ -25,6 +27,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 #: A type check links nothing, so the build scripts that compile these C libraries are skipped.
 C_LIBRARIES = ("rdkafka", "z", "zstd")
+BENCHMARK_PEERS = {"peers", "librdkafka"}
 
 
 @dataclass(frozen=True)
@@ -44,11 +47,12 @@ def output(*command: str | Path) -> str:
 def selections(packages: list[Any]) -> Iterator[tuple[str, str]]:
     """A name and the dependencies of each new package."""
     everything = ""
+    left_out = {"default", "planted"} | (set() if "--full" in sys.argv else BENCHMARK_PEERS)
     for package in packages:
         kinds = {kind for target in package["targets"] for kind in target["kind"]}
         if package["publish"] == [] or not kinds & {"lib", "rlib"}:
             continue
-        name, features = package["name"], sorted(set(package["features"]) - {"default", "planted"})
+        name, features = package["name"], sorted(set(package["features"]) - left_out)
         default = f"{name}.path = {json.dumps(str(Path(package['manifest_path']).parent))}\n"
         optional = f"{default}{name}.features = {json.dumps(features)}\n"
         everything += optional

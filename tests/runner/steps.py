@@ -82,6 +82,7 @@ class Steps:
                    tier="full", report=report_of("full"))
         for name in "peers", "waiting", "raft", "kafka":
             yield replace(self.bench(name, "--rounds=1"), areas=(), tier="full")
+        yield Step("all features without the lock file", ["tests/compat/unlocked.py", "--full"], tier="full")
         yield Step("packages", ["tests/packages"], tier="full", needs=["kcat"])
         scoreboard = os.environ["THALWEG_SCOREBOARD"]
         yield Step("the scoreboard", ["python3", "tests/scoreboard.py", scoreboard, "--check"])
