@@ -150,3 +150,9 @@ if __name__ == "__main__":
         Teller(**arguments).run()
     except KafkaException as fatal:
         leave(arguments["name"], fatal.args[0].name(), fatal.args[0].str())
+    except SystemError as wrapped:
+        # confluent-kafka raises a fatal error like this when a delivery report follows it in the same call.
+        cause = wrapped.__cause__
+        if not isinstance(cause, KafkaException):
+            raise
+        leave(arguments["name"], cause.args[0].name(), cause.args[0].str())
