@@ -129,7 +129,7 @@ impl Tier {
         if is_unbound {
             self.catalog.update(|_| ());
         }
-        let (stored, _) = publish(&self.catalog, &self.reader, partition).await;
+        let (stored, _) = publish(&self.shared, &self.catalog, &self.reader, partition).await;
         self.shared.set_published(partition.id(), None);
         stored.end
     }

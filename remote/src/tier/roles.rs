@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -17,6 +17,7 @@ use super::error::TierError;
 use super::manifest::edit::Change;
 use super::manifest::log::SharedCatalog;
 use super::read::reader::Reader;
+use super::status::Shared;
 use super::worker::Worker;
 
 /// How old a node's view of the manifest may get while it uploads nothing.
@@ -44,16 +45,23 @@ pub trait Roles: Send + Sync + 'static {
 /// its high watermark, or it would take records for committed that differ from those in the store. That holds
 /// for a leader too, which may have been deposed.
 pub(super) async fn publish(
+    shared: &Shared,
     catalog: &SharedCatalog,
     reader: &Reader,
     partition: &Partition,
 ) -> (Range<Offset>, Range<Offset>) {
-    let stored =
-        catalog.read().of_id(partition.id()).map_or(Offset(0)..Offset(0), |it| it.meta.start..it.end());
-    let committed = partition.watermarks().await.map_or(Offset(0), |marks| marks.high_watermark());
-    let end = stored.end.min(committed);
-    let told = stored.start.min(end)..end;
-    let local_start = partition.set_remote_range(told.clone(), Arc::new(reader.clone())).await;
+    let watermarks = partition.watermarks().await;
+    let (stored, told, ticket) = {
+        // The worker and `Tier::attach` both publish, and the shard keeps the range that arrives last. A
+        // stale one would hide the stored records from readers.
+        let _in_order = shared.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored =
+            catalog.read().of_id(partition.id()).map_or(Offset(0)..Offset(0), |it| it.meta.start..it.end());
+        let end = stored.end.min(watermarks.map_or(Offset(0), |marks| marks.high_watermark()));
+        let told = stored.start.min(end)..end;
+        (stored, told.clone(), partition.set_remote_range(told, Arc::new(reader.clone())))
+    };
+    let local_start = ticket.await;
     if local_start.is_some_and(|local_start| local_start < told.start) {
         // A later change of the range tries again.
         let _ = partition.trim(told.start).await;
@@ -96,7 +104,7 @@ impl Worker {
             changed.filter_map(|it| self.log.partition(&it.meta.name).ok()).collect()
         };
         for partition in changed {
-            let (_, told) = publish(self.manifest.catalog(), &self.reader, &partition).await;
+            let (_, told) = publish(&self.shared, self.manifest.catalog(), &self.reader, &partition).await;
             self.shared.set_published(partition.id(), Some(told));
         }
     }

@@ -97,11 +97,18 @@ pub(crate) struct Shared {
     pub roles: Option<Arc<dyn Roles>>,
     /// See [`Tier::refreshes`](super::Tier::refreshes).
     pub refreshes: AtomicU64,
+    /// Held from reading a replica's remote range until that is sent to its shard.
+    pub publishing: Mutex<()>,
 }
 
 impl Shared {
     pub(crate) fn new(roles: Option<Arc<dyn Roles>>) -> Shared {
-        Shared { counters: Mutex::default(), roles, refreshes: AtomicU64::new(0) }
+        Shared {
+            counters: Mutex::default(),
+            roles,
+            refreshes: AtomicU64::new(0),
+            publishing: Mutex::default(),
+        }
     }
 
     /// Whether this log uploads the partition of that name.

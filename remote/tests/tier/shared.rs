@@ -1,9 +1,11 @@
 //! Logs that share one store, as the nodes of a cluster do.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, maybe_done};
 use thalweg::{LeaderEpoch, Offset, Record, Retention};
 use thalweg_remote::store::{Memory, ObjectStore};
 use thalweg_remote::tier::{Roles, Tier, TierConfig, read_catalog, verify};
@@ -95,6 +97,23 @@ fn a_new_leader_continues_the_uploads_and_a_new_node_reads_them() {
     third.world.partition("a").begin_at(Offset(1000)).wait().unwrap();
     third.world.flush();
     third.world.check("a", 0, 1000);
+}
+
+#[test]
+fn a_delayed_attach_does_not_hide_records_that_were_uploaded_meanwhile() {
+    let store: Arc<dyn ObjectStore> = Arc::new(Memory::default());
+    let leader = node(&store, asked(), &["a"], &["a"]);
+    let (world, partition) = (&leader.world, leader.world.partition("a"));
+    // Several rounds, because the shard may respond before the first poll returns.
+    for end in (10..=200).step_by(10) {
+        let mut attaching = pin!(maybe_done(world.tier().attach(&partition)));
+        attaching.as_mut().now_or_never();
+        world.fill("a", end - 10, end);
+        world.flush();
+        partition.trim(Offset(end)).wait().unwrap();
+        wait(attaching.map(Ok)).unwrap();
+        world.check("a", 0, end);
+    }
 }
 
 #[test]
