@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use thalweg::{AppendError, Batch, FetchOptions, Offset, ReadFrom, Record};
+use thalweg::{AppendError, Batch, FetchError, FetchOptions, Offset, ReadFrom, Record};
 
 use super::{PartitionOptions, Storage, StorageMode};
 use crate::store::CONCURRENT_REQUESTS;
@@ -56,6 +56,34 @@ fn record(key: &str, value: Option<&Bytes>) -> Record {
     Record { key: Some(key.to_owned().into()), value: value.cloned(), ..Record::default() }
 }
 
+/// The first offset that the store has.
+fn stored_start(partition: &WalPartition) -> Offset {
+    partition.tier().remote_range(partition.partition().id()).map_or(Offset(0), |range| range.start)
+}
+
+/// Reads the table from `start`. It fails rather than skip a record, because the owner deletes every
+/// partition that the table does not list.
+async fn load(partition: &WalPartition, mut start: Offset) -> Result<State, WalError> {
+    let log = partition.partition();
+    let read_from = |start| (State::default(), log.read(ReadFrom::Offset(start)).strict().to_end());
+    let (mut state, mut reader) = read_from(start);
+    while let Some(batch) = reader.next_batch().await {
+        // The fenced owner may still complete the trim of its last checkpoint.
+        if matches!(batch, Err(FetchError::BelowLogStart { .. })) && stored_start(partition) > start {
+            start = stored_start(partition);
+            (state, reader) = read_from(start);
+            continue;
+        }
+        for record in batch?.records() {
+            let record = record.map_err(|error| WalError::Invalid(format!("{}: {error}", log.name())))?;
+            let key = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
+            state.apply(key, record.value().map(Bytes::copy_from_slice));
+        }
+    }
+    state.changes_bytes -= state.bytes;
+    Ok(state)
+}
+
 impl Table {
     /// Opens or creates the table in the partition `name`, and reads all of it.
     ///
@@ -72,15 +100,7 @@ impl Table {
         let last_offsets = partition.tier().run_ends(log.id()).into_iter().map(|end| Offset(end.0 - 1));
         let prefetch = |last| async move { drop(log.fetch(last, FetchOptions::default()).await) };
         stream::iter(last_offsets).for_each_concurrent(CONCURRENT_REQUESTS, prefetch).await;
-        let (mut state, mut reader) = (State::default(), log.read(ReadFrom::Earliest).to_end());
-        while let Some(batch) = reader.next_batch().await {
-            for record in batch?.records() {
-                let record = record.map_err(|error| WalError::Invalid(format!("{name}: {error}")))?;
-                let key = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
-                state.apply(key, record.value().map(Bytes::copy_from_slice));
-            }
-        }
-        state.changes_bytes -= state.bytes;
+        let state = load(&partition, stored_start(&partition)).await?;
         Ok(Table {
             partition,
             state: Arc::new(Mutex::new(state)),
@@ -176,5 +196,41 @@ impl Table {
         }
         self.partition.flush().await?;
         self.partition.trim(start).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::modes::StorageConfig;
+    use crate::store::Memory;
+
+    /// A table with two keys, whose records are merged only on request.
+    async fn table() -> (Storage, Table) {
+        let mut config = StorageConfig::new(Arc::new(Memory::default()));
+        config.tier.upload_age_max_ms = 1 << 40;
+        let storage = Storage::new(config);
+        let table = Table::open(&storage, "table").await.unwrap();
+        for key in ["a", "b"] {
+            table.write(vec![(key.to_owned(), Some("value".into()))]).await.unwrap();
+        }
+        (storage, table)
+    }
+
+    #[tokio::test]
+    async fn loading_fails_if_the_engine_hides_a_record() {
+        let (_storage, Table { partition, .. }) = table().await;
+        partition.partition().trim(Offset(1)).await.unwrap();
+        let loaded = load(&partition, stored_start(&partition)).await;
+        assert!(matches!(loaded, Err(WalError::Read(FetchError::BelowLogStart { .. }))));
+    }
+
+    #[tokio::test]
+    async fn loading_starts_again_after_a_checkpoint() {
+        let (_storage, table) = table().await;
+        let start = stored_start(&table.partition);
+        table.checkpoint().await.unwrap();
+        assert!(stored_start(&table.partition) > start);
+        assert_eq!(load(&table.partition, start).await.unwrap().values, table.values());
     }
 }
