@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, advance};
 
-/// Tokio's clock, which stands still except during [`run_until`](Self::run_until).
+/// Tokio's clock, which stands still except during [`step`](Self::step) and
+/// [`run_until`](Self::run_until).
 pub(crate) struct Clock {
     _held: mpsc::Sender<()>,
 }
@@ -19,6 +20,13 @@ impl Clock {
         let (held, released) = mpsc::channel();
         spawn_blocking(move || released.recv());
         Clock { _held: held }
+    }
+
+    /// Lets `time` pass on both clocks, in one step. The timers of the work that this starts never expire.
+    pub(crate) async fn step(&self, time: Duration) {
+        // Meanwhile the running tasks get to their next timer.
+        spawn_blocking(move || std::thread::sleep(time)).await.unwrap();
+        advance(time).await;
     }
 
     /// Follows the real clock until `work` is done. It never gets ahead, because the broker computes its

@@ -1,6 +1,6 @@
 //! Transactions on a single broker. `tests/clients/transactions.py` has real clients, clusters and faults.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::offset_commit_request::{
@@ -14,10 +14,14 @@ use kafka_protocol::messages::{
     TransactionalId, TxnOffsetCommitRequest,
 };
 
-use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, batch, fetch, produce};
+use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, produce};
 use crate::clock::Clock;
 use crate::wire::records::{append, sending};
 use crate::wire::world::{World, until};
+
+/// Longer than the coordinator's sweep interval. It is shorter than the timeout of a marker, which a slow
+/// disk would otherwise make the coordinator write twice.
+const SWEEP_WITHIN: Duration = Duration::from_secs(2);
 
 /// A producer that gets a new epoch with each transaction (KIP-890).
 #[derive(Clone)]
@@ -187,31 +191,24 @@ async fn a_successor_and_a_timeout_each_abort_the_transaction_and_fence_its_prod
     let mut second = Producer::start(&mut client, "a", 500).await;
     assert_eq!(first.end(&mut client, true).await, 90);
     assert_eq!(second.write(&mut client, 12).await, (0, 2));
-    clock.run_until(await_stable(&mut client, 4)).await;
+    clock.step(SWEEP_WITHIN).await;
+    await_stable(&mut client, 4).await;
     assert_ne!(second.end(&mut client, true).await, 0);
     assert_eq!(read(&mut client, 0, 1 << 20).await, (4, true, vec![first.id; 2]));
     clock.run_until(world.end()).await;
 }
 
 #[tokio::test]
-async fn a_restarted_coordinator_aborts_an_expired_transaction_within_fifteen_seconds() {
-    const TIMEOUT: Duration = Duration::from_millis(500);
+async fn a_restarted_coordinator_aborts_an_expired_transaction_within_two_seconds() {
     let clock = Clock::stop();
     let world = World::start().await;
     let mut client = world.client().await;
-    let mut producer = Producer::start(&mut client, "a", TIMEOUT.as_millis() as i32).await;
+    let mut producer = Producer::start(&mut client, "a", 500).await;
     assert_eq!(producer.write(&mut client, 12).await, (0, 0));
-    let world = clock.run_until(world.restart()).await;
-    // The coordinator stores the time of day, which no test can advance.
-    std::thread::sleep(TIMEOUT);
-    let (mut client, mut seconds_left, began) = (world.client().await, 0..15, Instant::now());
-    while read(&mut client, 0, 1).await.0 != 2 {
-        assert!(began.elapsed() < PATIENCE, "it is still open after 15 s of virtual time");
-        if seconds_left.next().is_some() {
-            tokio::time::advance(Duration::from_secs(1)).await;
-        }
-    }
+    let world = world.restart().await;
+    client = world.client().await;
+    clock.step(SWEEP_WITHIN).await;
+    await_stable(&mut client, 2).await;
     assert_ne!(producer.end(&mut client, true).await, 0);
-    tokio::time::resume();
-    world.end().await;
+    clock.run_until(world.end()).await;
 }
