@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -52,9 +52,7 @@ pub(super) async fn publish(
 ) -> (Range<Offset>, Range<Offset>) {
     let watermarks = partition.watermarks().await;
     let (stored, told, ticket) = {
-        // The worker and `Tier::attach` both publish, and the shard keeps the range that arrives last. A
-        // stale one would hide the stored records from readers.
-        let _in_order = shared.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _in_order = shared.lock_publishing();
         let stored =
             catalog.read().of_id(partition.id()).map_or(Offset(0)..Offset(0), |it| it.meta.start..it.end());
         let end = stored.end.min(watermarks.map_or(Offset(0), |marks| marks.high_watermark()));

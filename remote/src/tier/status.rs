@@ -97,8 +97,7 @@ pub(crate) struct Shared {
     pub roles: Option<Arc<dyn Roles>>,
     /// See [`Tier::refreshes`](super::Tier::refreshes).
     pub refreshes: AtomicU64,
-    /// Held from reading a replica's remote range until that is sent to its shard.
-    pub publishing: Mutex<()>,
+    publishing: Mutex<()>,
 }
 
 impl Shared {
@@ -114,6 +113,12 @@ impl Shared {
     /// Whether this log uploads the partition of that name.
     pub(crate) fn uploads(&self, partition: &str) -> bool {
         self.roles.as_ref().is_none_or(|roles| roles.leads(partition))
+    }
+
+    /// Hold this from reading a remote range until it is sent to its shard. The worker and `Tier::attach`
+    /// both send ranges, and the shard keeps the last. A stale one would hide stored records from readers.
+    pub(crate) fn lock_publishing(&self) -> MutexGuard<'_, ()> {
+        self.publishing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_published(&self, partition: PartitionId, range: &Range<Offset>) -> bool {

@@ -351,6 +351,7 @@ impl Worker {
         }
         let mut told = Vec::new();
         for id in partitions {
+            let _in_order = self.shared.lock_publishing();
             let kept = self
                 .manifest
                 .catalog()
