@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use thalweg::{AppendError, Batch, FetchError, FetchOptions, Offset, ReadFrom, Record};
+use thalweg::{AppendError, Batch, FetchOptions, Offset, ReadFrom, Record};
 
 use super::{PartitionOptions, Storage, StorageMode};
 use crate::store::CONCURRENT_REQUESTS;
@@ -67,13 +67,16 @@ async fn load(partition: &WalPartition, mut start: Offset) -> Result<State, WalE
     let log = partition.partition();
     let read_from = |start| (State::default(), log.read(ReadFrom::Offset(start)).strict().to_end());
     let (mut state, mut reader) = read_from(start);
-    while let Some(batch) = reader.next_batch().await {
-        // The fenced owner may still complete the trim of its last checkpoint.
-        if matches!(batch, Err(FetchError::BelowLogStart { .. })) && stored_start(partition) > start {
+    loop {
+        let batch = reader.next_batch().await;
+        // The fenced owner may still complete the trim of its last checkpoint. The read then fails, or skips
+        // a deletion if the engine has not learned of the trim yet.
+        if stored_start(partition) > start {
             start = stored_start(partition);
             (state, reader) = read_from(start);
             continue;
         }
+        let Some(batch) = batch else { break };
         for record in batch?.records() {
             let record = record.map_err(|error| WalError::Invalid(format!("{}: {error}", log.name())))?;
             let key = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
@@ -201,6 +204,8 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use thalweg::FetchError;
+
     use super::*;
     use crate::modes::StorageConfig;
     use crate::store::Memory;
