@@ -24,7 +24,6 @@ impl Clock {
 
     /// Lets `time` pass on both clocks, in one step. The timers of the work that this starts never expire.
     pub(crate) async fn step(&self, time: Duration) {
-        // Meanwhile the running tasks get to their next timer.
         spawn_blocking(move || std::thread::sleep(time)).await.unwrap();
         advance(time).await;
     }

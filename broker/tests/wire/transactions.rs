@@ -90,8 +90,9 @@ async fn await_stable(client: &mut Raw, offset: i64) {
     until("the markers are written", async || read(client, 0, 1).await.0 == offset).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_open_transaction_holds_back_later_records_also_after_a_restart() {
+    let _clock = Clock::stop();
     let mut world = World::start().await;
     let mut client = world.client().await;
     let mut producer = Producer::start(&mut client, "a", 600_000).await;
@@ -108,11 +109,12 @@ async fn an_open_transaction_holds_back_later_records_also_after_a_restart() {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn outcomes_that_memory_has_dropped_are_found_in_the_log() {
     // More aborts than a partition remembers.
     const TRANSACTIONS: i64 = 450;
     let commits = |number: i64| number % 3 == 0;
+    let _clock = Clock::stop();
     let mut world = World::start().await;
     let mut client = world.client().await;
     let mut producer = Producer::start(&mut client, "a", 600_000).await;
@@ -133,8 +135,9 @@ async fn outcomes_that_memory_has_dropped_are_found_in_the_log() {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_plain_commit_after_a_transactions_offset_wins() {
+    let _clock = Clock::stop();
     let mut world = World::start().await;
     let mut client = world.client().await;
     let mut producer = Producer::start(&mut client, "a", 600_000).await;
@@ -166,8 +169,9 @@ async fn a_plain_commit_after_a_transactions_offset_wins() {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_late_write_opens_no_transaction() {
+    let _clock = Clock::stop();
     let world = World::start().await;
     let mut client = world.client().await;
     let mut producer = Producer::start(&mut client, "a", 600_000).await;
@@ -195,7 +199,7 @@ async fn a_successor_and_a_timeout_each_abort_the_transaction_and_fence_its_prod
     await_stable(&mut client, 4).await;
     assert_ne!(second.end(&mut client, true).await, 0);
     assert_eq!(read(&mut client, 0, 1 << 20).await, (4, true, vec![first.id; 2]));
-    clock.run_until(world.end()).await;
+    world.end().await;
 }
 
 #[tokio::test]
@@ -207,8 +211,10 @@ async fn a_restarted_coordinator_aborts_an_expired_transaction_within_two_second
     assert_eq!(producer.write(&mut client, 12).await, (0, 0));
     let world = world.restart().await;
     client = world.client().await;
+    // By the time of a response, the new coordinator has set its timer.
+    read(&mut client, 0, 1).await;
     clock.step(SWEEP_WITHIN).await;
     await_stable(&mut client, 2).await;
     assert_ne!(producer.end(&mut client, true).await, 0);
-    clock.run_until(world.end()).await;
+    world.end().await;
 }
