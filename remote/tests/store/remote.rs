@@ -16,7 +16,13 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// Gives up on an attempt after `answer_ms`, and never on the operation.
 fn patient(store: Arc<dyn ObjectStore>, answer_ms: u64) -> Arc<RetryingStore> {
-    let config = RetryConfig { answer_ms, pause_ms: 5, deadline_ms: HOUR_MS, ..RetryConfig::default() };
+    let config = RetryConfig {
+        answer_ms,
+        pause_ms: 5,
+        deadline_ms: HOUR_MS,
+        settle_ms: 60_000,
+        ..RetryConfig::default()
+    };
     Arc::new(RetryingStore::new(store, config).unwrap())
 }
 

@@ -66,6 +66,15 @@ struct Entrance {
     /// About one of so many requests meets each of them.
     one_in: u8,
     random: Mutex<fastrand::Rng>,
+    /// A range has no checksum in S3, so only tiered storage detects its corruption.
+    corrupts_ranges: bool,
+}
+
+impl Entrance {
+    fn new(faults: &[Fault], one_in: u8, seed: u64) -> Entrance {
+        let random = Mutex::new(fastrand::Rng::with_seed(seed));
+        Entrance { faults: faults.to_vec(), one_in, random, corrupts_ranges: true }
+    }
 }
 
 /// Where the bucket is for whoever asks at `address`.
@@ -87,7 +96,7 @@ pub(crate) async fn start(faults: &[Fault]) -> (Arc<Server>, String) {
         happened: Mutex::default(),
         root,
     });
-    let address = server.listen(faults, 30, 7).await;
+    let address = server.open(Entrance { corrupts_ranges: false, ..Entrance::new(faults, 30, 7) }).await;
     (server, url(&address))
 }
 
@@ -119,9 +128,11 @@ impl Server {
     /// Opens one more address to it, where each of `faults` happens to about one of `one_in` requests, as
     /// `seed` says.
     pub(crate) async fn listen(self: &Arc<Self>, faults: &[Fault], one_in: u8, seed: u64) -> String {
-        let random = Mutex::new(fastrand::Rng::with_seed(seed));
-        let entrance = Arc::new(Entrance { faults: faults.to_vec(), one_in, random });
-        let server = self.clone();
+        self.open(Entrance::new(faults, one_in, seed)).await
+    }
+
+    async fn open(self: &Arc<Self>, entrance: Entrance) -> String {
+        let (server, entrance) = (self.clone(), Arc::new(entrance));
         serve(move |request| server.clone().answer(entrance.clone(), request)).await
     }
 
@@ -131,7 +142,8 @@ impl Server {
         request: Request<Incoming>,
     ) -> io::Result<Response<Body>> {
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
-        let fault = self.draw(&entrance, &path, &method);
+        let may_corrupt = entrance.corrupts_ranges || !request.headers().contains_key(hyper::header::RANGE);
+        let fault = self.draw(&entrance, &path, &method, may_corrupt);
         match fault {
             Some(Fault::Latency) => tokio::time::sleep(Duration::from_millis(30)).await,
             Some(Fault::SlowDown) => {
@@ -154,13 +166,13 @@ impl Server {
         }
         let is_of_upload = request.uri().query().is_some_and(|query| query.contains("uploadId="));
         let lock = self.locks.lock().unwrap().entry(path.clone()).or_default().clone();
-        let held = lock.lock().await;
-        let answer = self
-            .s3
-            .call(request.map(Body::from))
-            .await
-            .map_err(|error| io::Error::other(format!("{error:?}")))?;
-        drop(held);
+        let (held, s3) = (lock.lock_owned().await, self.s3.clone());
+        // In its own task: s3s-fs would leave an object half written if the client timed out and hung up.
+        let calling = tokio::spawn(async move {
+            let _held = held;
+            s3.call(request.map(Body::from)).await
+        });
+        let answer = calling.await?.map_err(|error| io::Error::other(format!("{error:?}")))?;
         // So s3s-fs answers for an upload that it does not know.
         if is_of_upload && answer.status() == StatusCode::FORBIDDEN {
             return Ok(respond(StatusCode::NOT_FOUND, "<Error><Code>NoSuchUpload</Code></Error>"));
@@ -176,7 +188,7 @@ impl Server {
     }
 
     /// What happens to this request, if anything does.
-    fn draw(&self, entrance: &Entrance, path: &str, method: &Method) -> Option<Fault> {
+    fn draw(&self, entrance: &Entrance, path: &str, method: &Method, may_corrupt: bool) -> Option<Fault> {
         let was_fresh = method != Method::PUT && self.fresh.lock().unwrap().remove(path);
         let one_in = entrance.one_in;
         let mut random = entrance.random.lock().unwrap();
@@ -186,7 +198,10 @@ impl Server {
             }
             // A list has no checksum.
             Fault::Corrupted => {
-                method == Method::GET && path.matches('/').count() > 2 && random.u8(..one_in / 2) == 0
+                method == Method::GET
+                    && path.matches('/').count() > 2
+                    && random.u8(..one_in / 2) == 0
+                    && may_corrupt
             }
             Fault::Truncated => method == Method::GET && random.u8(..one_in / 2) == 0,
             _ => random.u8(..one_in) == 0,
