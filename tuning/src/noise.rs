@@ -138,9 +138,8 @@ pub fn measure(core: usize, time: Duration) -> io::Result<Noise> {
     let spin = move || {
         pin::pin_to(core)?;
         let mut gaps = Gaps::new()?;
-        let start = Instant::now();
-        let mut last = start;
-        while last - start < time {
+        let mut last = Instant::now();
+        while u128::from(gaps.quiet_ns + gaps.stalled_ns) < time.as_nanos() {
             let now = Instant::now();
             let gap = u64::try_from((now - last).as_nanos()).unwrap_or(u64::MAX);
             // Counting a stall takes time, which is none.
