@@ -49,6 +49,8 @@ impl Home {
         command.env("THALWEG_DATA_DIR", self.path("data")).env("THALWEG_CONFIG", self.path("config.toml"));
         // Every process would pin the same core.
         command.env("THALWEG_ENGINE__THREADS__PIN", "false");
+        // A commit that takes a tenth of this time logs a warning, which `quiet` rejects.
+        command.env("THALWEG_ENGINE__COMMIT__STUCK_MS", "1200000");
         command.env_remove("THALWEG_LOG").stdin(Stdio::null());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
