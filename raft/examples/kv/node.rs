@@ -7,7 +7,8 @@ use std::time::Duration;
 use thalweg_raft::kv::{Query, RedbMachine, Transaction};
 use thalweg_raft::openraft::upstream::async_runtime::WatchReceiver;
 use thalweg_raft::openraft::upstream::errors::{
-    ClientWriteError, ForwardToLeader, InitializeError, LinearizableReadError, RaftError,
+    ChangeMembershipError, ClientWriteError, ForwardToLeader, InitializeError, LinearizableReadError,
+    RaftError,
 };
 use thalweg_raft::openraft::upstream::raft::ClientWriteResponse;
 use thalweg_raft::openraft::upstream::{
@@ -104,6 +105,10 @@ impl Node {
         };
         match written {
             Ok(_) => Ok(Response::Done(None)),
+            // A new leader changes the membership only after it has committed an entry.
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::UncommittedLeaderLog(_),
+            ))) => Ok(Response::Retry(None)),
             Err(error) => Ok(error.forward_to_leader().map(redirect).ok_or(error.to_string())?),
         }
     }
