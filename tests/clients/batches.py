@@ -12,7 +12,7 @@ from wire import Response, string
 
 PRODUCE, FETCH = 0, 1
 ALL = -1
-OFFSET_OUT_OF_RANGE, REQUEST_TIMED_OUT, KAFKA_STORAGE_ERROR = 1, 7, 56
+OFFSET_OUT_OF_RANGE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, KAFKA_STORAGE_ERROR = 1, 6, 7, 56
 
 
 def batch(values, producer=-1, sequence=-1):

@@ -4,7 +4,7 @@ import signal
 import time
 
 import kafka
-from batches import Connection, batch, produce
+from batches import NOT_LEADER_OR_FOLLOWER, Connection, batch, produce
 from load import PARTITIONS, Group
 from modes_rig import REMOTE_MODES, advance, check
 from modes_single import check_deletions
@@ -13,7 +13,7 @@ from nodes import STEADY, until
 from operated import value
 from runner import Suite, report
 from store_proxy import hold_uploads_of
-from wire import metadata
+from wire import metadata, producer_ids
 
 NODES = [1, 2, 3]
 
@@ -85,6 +85,30 @@ def a_killed_leader_loses_nothing(rig):
         rig.start(victim)
     rig.healthy()
     check(loads)
+
+
+def a_batch_behind_a_refused_one_is_retried(rig):
+    """It arrives a whole failover later. If it were out of order, librdkafka would duplicate others."""
+    old = min(set(NODES) - {rig.healthy()["controller"]})
+    others, modes = sorted(set(NODES) - {old}), ["local", *REMOTE_MODES]
+    [producer] = producer_ids(rig.address(), 1)
+    batches = [batch([value(number)], producer, number) for number in range(3)]
+
+    def append(node, topic, number):
+        until(f"node {node} to take a batch of {topic}",
+              lambda: produce(rig.address(node), topic, batches[number]) == (0, number))
+    for mode in modes:
+        rig.create(mode, f"storage.mode={mode}", on=[old, *others])
+        append(old, mode, 0)
+    with Connection(rig.address(others[0])) as connection:
+        for topic in modes:
+            until(f"the follower to know {topic}",
+                  lambda it=topic: connection.produce(it, batches[1]) == (NOT_LEADER_OR_FOLLOWER, -1))
+        with rig.without(old):
+            for topic in modes:
+                append(others[0], topic, 0)
+                responses = [connection.produce(topic, batches[number]) for number in (2, 1, 2)]
+                assert responses == [(NOT_LEADER_OR_FOLLOWER, -1), (0, 1), (0, 2)], f"{topic}: {responses}"
 
 
 def a_paused_leader_commits_nothing_after_its_successor(rig):
@@ -159,7 +183,7 @@ def leaders_move_under_load(rig):
 
 
 SUITES = [
-    Suite([a_killed_leader_loses_nothing], three_nodes),
+    Suite([a_batch_behind_a_refused_one_is_retried, a_killed_leader_loses_nothing], three_nodes),
     Suite([followers_get_no_records, a_paused_leader_commits_nothing_after_its_successor],
           three_nodes_with_a_counted_network),
     Suite([leaders_move_under_load, deleted_records_and_topics_stay_deleted], three_nodes, "cluster",

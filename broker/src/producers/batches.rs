@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::producers::partition::{BATCHES_KEPT, Verdict};
 
 /// The number of a record that comes `steps` after another: 2^31 - 1 is followed by 0.
-pub(super) fn after(sequence: i32, steps: i32) -> i32 {
+pub(crate) fn after(sequence: i32, steps: i32) -> i32 {
     sequence.wrapping_add(steps) & i32::MAX
 }
 

@@ -8,6 +8,7 @@ mod silence;
 mod snapshot;
 mod transactions;
 
+pub(crate) use batches::after as sequence_after;
 pub(crate) use fences::{Fences, Marker, ProducerEpoch, Stamp};
 pub use partition::{BATCHES_KEPT, IDLE_MS_MAX, PRODUCERS_MAX, Producers, Ticket, Verdict};
 pub use silence::{PRODUCERS_IN_ALL_MAX, Silent};

@@ -17,6 +17,7 @@ use crate::producers::{ProducerEpoch, Stamp};
 use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
 use crate::requests::Call;
 use crate::requests::refusal::Refusal;
+use crate::requests::refused_batches::Sequences;
 use crate::security::{Operation, Resource};
 use crate::topics::{Appending, Guarded, Placed, Topic, TopicPartition, now_ms};
 use crate::transactions::{self, Participant, Participants};
@@ -66,6 +67,7 @@ struct Pending {
     place: (usize, usize),
     append_time: bool,
     load: Load,
+    sequences: Option<Sequences>,
     state: State,
     /// The partition, if the response has to wait for its commit.
     committing: Option<Arc<TopicPartition>>,
@@ -136,19 +138,14 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
             .push(ProducedTopic { name: data.name.clone(), partitions: partitions.collect() });
         for (at, part) in data.partition_data.iter().enumerate() {
             let (place, bytes) = ((topic_at, at), part.records.clone().unwrap_or_default());
-            let mut found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
+            let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
                 let partition = topic.led(part.index).map_err(Refusal::of)?;
                 if request.acks == -1 {
                     partition.check_replicas().map_err(Refusal::of)?;
                 }
                 Ok((partition, topic.policy()))
             });
-            if call.broker.cluster.is_some()
-                || call.broker.modes.is_some()
-                || request.transactional_id.is_some()
-            {
-                found = call.refused_batches.keep_order((&data.name, part.index), &bytes, found);
-            }
+            let found = call.refused_batches.keep_order((&data.name, part.index), &bytes, found);
             match found.and_then(|found| check_features(call, request, &bytes).map(|()| found)) {
                 Ok((partition, policy)) => producing.add(place, partition, bytes, policy, &mut budget),
                 Err(refusal) => producing.refuse(place, refusal),
@@ -227,6 +224,7 @@ impl Producing {
                     place,
                     append_time: false,
                     load: Load::default(),
+                    sequences: None,
                     state,
                     committing: None,
                 });
@@ -252,10 +250,11 @@ impl Producing {
             true => Appending::Waiting,
             false => partition.append(header, bytes.clone(), self.ack, now),
         };
+        let (sequences, append_time) = (Sequences::of(header), policy.append_time);
         let state =
             State::of(appending).unwrap_or_else(|| State::Blocked(Box::new((partition.clone(), batch))));
         let committing = partition.waits_for_commit(self.acks).then(|| partition.clone());
-        self.pending.push(Pending { place, append_time: policy.append_time, load, state, committing });
+        self.pending.push(Pending { place, append_time, load, sequences, state, committing });
     }
 
     fn produced(&mut self, place: (usize, usize)) -> &mut ProducedPartition {
@@ -266,6 +265,14 @@ impl Producing {
     fn refuse(&mut self, place: (usize, usize), refusal: Refusal) {
         let produced = self.produced(place);
         (produced.error, produced.message) = (refusal.code(), refusal.message());
+    }
+
+    /// Refuses a batch that was admitted but may not be in the log, and so those in flight behind it.
+    #[cold]
+    fn fail(&mut self, call: &Call, place: (usize, usize), batch: Option<Sequences>, error: ResponseError) {
+        let (topic, refusal) = (&self.answer.topics[place.0], refusal_of(error, call.version));
+        call.refused_batches.remember((&topic.name, topic.partitions[place.1].index), batch, refusal.error());
+        self.refuse(place, refusal);
     }
 
     #[cold]
@@ -301,7 +308,7 @@ impl Producing {
             };
             let (partition, bytes, policy) = *deferred;
             if Instant::now() >= self.deadline {
-                self.refuse(one.place, Refusal::of(ResponseError::RequestTimedOut));
+                self.fail(call, one.place, Sequences::read(&bytes), ResponseError::RequestTimedOut);
                 continue;
             }
             match validate_blocking(call, bytes, policy).await {
@@ -333,10 +340,6 @@ impl Producing {
                 Ok(stamp) => partition.append_verified(header, bytes.clone(), self.ack, now, Some(stamp)),
                 Err(error) => Appending::Done(Err(error)),
             };
-            if let Appending::Done(Err(ResponseError::ConcurrentTransactions)) = appending {
-                let place = (&*self.answer.topics[one.place.0].name.0, partition.index);
-                call.refused_batches.remember(place, bytes);
-            }
             if let Some(state) = State::of(appending) {
                 one.state = state;
             }
@@ -388,8 +391,12 @@ impl Producing {
             // A duplicate waits too: its original may not be committed yet.
             if let (Ok(at), Some(partition)) = (placed, &one.committing) {
                 let committing = Box::pin(partition.committed(at.base_offset + one.load.records));
-                let committed = call.alarm.until(self.commit_by, committing).await;
-                placed = committed.unwrap_or(Err(ResponseError::RequestTimedOut)).map(|()| at);
+                let Some(committed) = call.alarm.until(self.commit_by, committing).await else {
+                    // The batch is in the log, so its producer's next ones may follow.
+                    self.refuse(one.place, Refusal::of(ResponseError::RequestTimedOut));
+                    continue;
+                };
+                placed = committed.map(|()| at);
             }
             match placed {
                 Ok(placed) => {
@@ -398,7 +405,7 @@ impl Producing {
                     produced.append_time_ms = if one.append_time { placed.appended_ms } else { -1 };
                     stored += one.load;
                 }
-                Err(error) => self.refuse(one.place, refusal_of(error, call.version)),
+                Err(error) => self.fail(call, one.place, one.sequences, error),
             }
         }
         call.broker.metrics.traffic.produced(stored);

@@ -1,76 +1,97 @@
-//! Keeps a producer's batches in order when a node refuses one of them before it leads the partition.
+//! Gives a retriable error to the batches that a producer has in flight behind a refused one.
 //!
-//! A new leader takes any later sequence number from a producer that it does not know, or whose last batches
-//! compaction may have removed. So if it becomes ready between two batches in flight, it would store the
-//! second, and then reject the retry of the first for good.
+//! If the partition becomes ready between two batches, the second must not reach it. A partition that does
+//! not know the producer would store it first. One that does would report it as out of order, and librdkafka
+//! would then start a new epoch and duplicate every batch that is stored but not acknowledged.
+//!
+//! There is no timeout, because the second batch can wait behind other requests for any time. If the first
+//! has been stored elsewhere meanwhile, the second is retried once without need.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kafka_protocol::ResponseError;
 
 use crate::batch::BatchHeader;
+use crate::producers::sequence_after;
 use crate::requests::Refusal;
-use crate::topics::TOPIC_BYTES_MAX;
 
-/// The batches that were in flight behind a refused one arrive within this time. It may be retried elsewhere.
-const HOLD: Duration = Duration::from_secs(2);
-const REMEMBERED_MAX: usize = 10_000;
+/// Bounds a connection's memory. A producer needs about one entry for each partition.
+const ENTRIES_MAX: usize = 50_000;
 
-/// A topic and partition, and a producer id.
-type Key = (Box<str>, i32, i64);
-
-#[derive(Default)]
-struct Refusals {
-    /// The lowest sequence number that was refused, and when.
-    lowest: HashMap<Key, (i32, Instant)>,
-    /// When the last of them expires.
-    until: Option<Instant>,
+/// The sequence numbers of an idempotent producer's batch.
+#[derive(Clone, Copy)]
+pub(super) struct Sequences {
+    producer: (i64, i16),
+    first: i32,
+    /// The first of the following batch.
+    next: i32,
 }
 
-/// The batches that one connection was refused.
-#[derive(Default)]
-pub(super) struct RefusedBatches(Mutex<Refusals>);
-
-impl RefusedBatches {
-    /// Holds back the batches that follow one which its producer will retry.
-    pub(super) fn remember(&self, place: (&str, i32), batch: &[u8]) {
-        let _ = self.keep_order::<()>(place, batch, Err(Refusal::of(ResponseError::NotLeaderOrFollower)));
+impl Sequences {
+    pub(super) fn of(header: &BatchHeader) -> Option<Sequences> {
+        (header.is_idempotent() && header.count > 0).then(|| Sequences {
+            producer: (header.producer_id, header.producer_epoch),
+            first: header.base_sequence,
+            next: sequence_after(header.base_sequence, header.count),
+        })
     }
 
-    /// Passes on `admission`, unless the batch would overtake a refused one of its producer.
+    pub(super) fn read(batch: &[u8]) -> Option<Sequences> {
+        Sequences::of(&BatchHeader::read(batch).ok()?)
+    }
+
+    /// A hash keeps entries small, whatever the topic's name. A collision costs one retry.
+    fn key(&self, partition: (&str, i32), sequence: i32) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((partition, self.producer, sequence))
+    }
+}
+
+/// The errors of one connection's refused batches, each under the key of the batch that follows it.
+#[derive(Default)]
+pub(super) struct RefusedBatches(Mutex<HashMap<u64, ResponseError>>);
+
+impl RefusedBatches {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, ResponseError>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a batch may be missing from the log, if its producer will retry it.
+    pub(super) fn remember(&self, partition: (&str, i32), batch: Option<Sequences>, error: ResponseError) {
+        let Some(batch) = batch.filter(|_| error.is_retriable()) else { return };
+        let mut errors = self.lock();
+        // The entries of batches that were retried on another node are removed only here.
+        if errors.len() >= ENTRIES_MAX {
+            errors.clear();
+        }
+        errors.insert(batch.key(partition, batch.next), error);
+    }
+
+    /// Passes on `admission`, unless the batch directly follows a refused one.
     pub(super) fn keep_order<T>(
         &self,
-        (topic, partition): (&str, i32),
+        partition: (&str, i32),
         batch: &[u8],
         admission: Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let refused = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if refused.until.take_if(|until| *until <= Instant::now()).is_some() {
-            refused.lowest = HashMap::new();
-        }
-        if (admission.is_ok() && refused.lowest.is_empty()) || topic.len() > TOPIC_BYTES_MAX {
+        let mut errors = self.lock();
+        if admission.is_ok() && errors.is_empty() {
             return admission;
         }
-        let Some(header) = BatchHeader::read(batch).ok().filter(BatchHeader::is_idempotent) else {
-            return admission;
-        };
-        let (key, sequence) = ((topic.into(), partition, header.producer_id), header.base_sequence);
-        let lowest = refused.lowest.get(&key).filter(|(_, at)| at.elapsed() < HOLD).map(|(it, _)| *it);
-        // Sequence numbers wrap: half of them are ahead.
-        let is_ahead =
-            lowest.is_some_and(|it| (1..=i32::MAX / 2).contains(&(sequence.wrapping_sub(it) & i32::MAX)));
-        match admission {
-            Ok(_) if is_ahead => return Err(Refusal::of(ResponseError::NotLeaderOrFollower)),
-            Ok(_) if lowest.is_none_or(|lowest| lowest == sequence) => drop(refused.lowest.remove(&key)),
-            Err(_) if !is_ahead && refused.lowest.len() < REMEMBERED_MAX => {
-                refused.lowest.insert(key, (sequence, Instant::now()));
-                refused.until = Some(Instant::now() + HOLD);
+        let Some(batch) = Sequences::read(batch) else { return admission };
+        let earlier = errors.remove(&batch.key(partition, batch.first));
+        errors.remove(&batch.key(partition, batch.next));
+        drop(errors);
+        let refusal = match (admission, earlier) {
+            (Ok(admitted), None) => return Ok(admitted),
+            (Ok(_), Some(error)) => {
+                Refusal::new(error, "the producer's previous batch was refused; retry both")
             }
-            _ => {}
-        }
-        admission
+            (Err(refusal), _) => refusal,
+        };
+        self.remember(partition, Some(batch), refusal.error());
+        Err(refusal)
     }
 }
 
@@ -81,20 +102,36 @@ mod tests {
     use super::*;
     use crate::batch::tests::{batch, record};
 
+    type Outcome = Result<(), ResponseError>;
+
+    const REFUSED: Outcome = Err(ResponseError::NotLeaderOrFollower);
+
+    fn send(batches: &RefusedBatches, sequence: i32, admission: Outcome) -> Outcome {
+        let bytes = batch(&[Record { producer_id: 7, sequence, ..record(0, None, Some("value")) }]);
+        batches.keep_order(("orders", 0), &bytes, admission.map_err(Refusal::of)).map_err(|it| it.error())
+    }
+
     #[test]
-    fn a_later_batch_waits_for_the_retry_of_a_refused_one() {
-        for (first, second) in [(0, 1), (10, 11), (i32::MAX, 0)] {
-            let (batches, refused) = (RefusedBatches::default(), Err(ResponseError::NotLeaderOrFollower));
-            let send = |sequence, admission: Result<(), ResponseError>| {
-                let bytes = batch(&[Record { producer_id: 7, sequence, ..record(0, None, Some("value")) }]);
-                batches
-                    .keep_order(("orders", 0), &bytes, admission.map_err(Refusal::of))
-                    .map_err(|it| it.code())
-            };
-            let outcomes =
-                [send(first, refused), send(second, Ok(())), send(first, Ok(())), send(second, Ok(()))];
-            let refused = refused.map_err(|it| it.code());
-            assert_eq!(outcomes, [refused, refused, Ok(()), Ok(())]);
+    fn later_batches_wait_for_the_retry_of_a_refused_one() {
+        for [first, second, third] in [[0, 1, 2], [10, 11, 12], [i32::MAX, 0, 1]] {
+            let batches = RefusedBatches::default();
+            assert_eq!(send(&batches, first, REFUSED), REFUSED);
+            assert_eq!([second, third].map(|it| send(&batches, it, Ok(()))), [REFUSED; 2]);
+            assert_eq!([first, second, third].map(|it| send(&batches, it, Ok(()))), [Ok(()); 3]);
+            assert!(batches.lock().is_empty());
         }
+    }
+
+    #[test]
+    fn a_batch_that_was_retried_on_another_node_costs_the_next_one_retry() {
+        let batches = RefusedBatches::default();
+        assert_eq!(send(&batches, 0, REFUSED), REFUSED);
+        assert_eq!([1, 1, 2].map(|it| send(&batches, it, Ok(()))), [REFUSED, Ok(()), Ok(())]);
+    }
+
+    #[test]
+    fn no_batch_waits_for_one_that_will_not_be_retried() {
+        let (batches, denied) = (RefusedBatches::default(), Err(ResponseError::TopicAuthorizationFailed));
+        assert_eq!([send(&batches, 0, denied), send(&batches, 1, Ok(()))], [denied, Ok(())]);
     }
 }

@@ -32,9 +32,7 @@ pub use definitions::{Kind, SETTINGS, Setting, all_settings, defaultable_setting
 pub(crate) use epochs::LeaderEpochs;
 pub use error::TopicError;
 pub(crate) use leader::Leader;
-pub(crate) use name::{
-    TOPIC_BYTES_MAX, check as check_name, in_engine as name_in_engine, of_replica, replica_name,
-};
+pub(crate) use name::{check as check_name, in_engine as name_in_engine, of_replica, replica_name};
 pub(crate) use offsets_topic::OFFSETS_TOPIC_ID;
 pub use partition::{Placed, TopicPartition, now_ms};
 pub(crate) use recovery::raise_leader_epochs;

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 /// Longest name of a topic, bytes, as in Kafka.
-pub(crate) const TOPIC_BYTES_MAX: usize = 249;
+const TOPIC_BYTES_MAX: usize = 249;
 /// What the engine's names of topics' partitions begin with: `topics/orders/0`.
 const PREFIX: &str = "topics/";
 

@@ -261,9 +261,9 @@ impl TopicPartition {
                 Appending::Done(Ok(Placed { base_offset, appended_ms }))
             }
             Verdict::InFlight => Appending::Waiting,
-            // The buffer was full. Told that it is out of order, librdkafka would start a new epoch, and
-            // duplicate the batches that were appended but have timed out.
-            Verdict::OutOfOrder { .. } if self.in_store().is_some() && producers.follows_failure(header) => {
+            // Told that it is out of order, librdkafka would start a new epoch, and duplicate the batches
+            // that are stored but not acknowledged.
+            Verdict::OutOfOrder { .. } if producers.follows_failure(header) => {
                 Appending::Done(Err(ResponseError::KafkaStorageError))
             }
             refused @ (Verdict::OutOfOrder { .. } | Verdict::Fenced { .. }) => {
@@ -365,6 +365,7 @@ impl TopicPartition {
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::records::Record;
     use thalweg::PartitionConfig;
 
     use super::*;
@@ -374,6 +375,22 @@ mod tests {
     async fn found(log: &Partition, noted: Option<&ProducersSnapshot>) -> Arc<TopicPartition> {
         let extent = log.watermarks().await.unwrap();
         Arc::new(TopicPartition::found(0, log.clone(), extent, noted))
+    }
+
+    #[tokio::test]
+    async fn a_batch_behind_a_failed_append_gets_a_retriable_error() {
+        let (_dir, engine) = open_engine();
+        let log = engine.start_create("orders", PartitionConfig::default()).await.unwrap();
+        let partition = found(&log, None).await;
+        let append = async |sequence| {
+            let bytes = batch(&[Record { sequence, ..record(0, None, Some("value")) }]);
+            partition.append_later(&BatchHeader::read(&bytes).unwrap(), &bytes, Ack::Flushed).await.map(drop)
+        };
+        assert_eq!(append(0).await, Ok(()));
+        assert_eq!(append(2).await, Err(ResponseError::OutOfOrderSequenceNumber));
+        engine.start_delete("orders").unwrap().await.unwrap();
+        assert_eq!(append(1).await, Err(ResponseError::UnknownTopicOrPartition));
+        assert_eq!(append(2).await, Err(ResponseError::KafkaStorageError));
     }
 
     #[tokio::test]
