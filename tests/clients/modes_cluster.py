@@ -9,13 +9,14 @@ from load import PARTITIONS, Group
 from modes_rig import REMOTE_MODES, advance, check
 from modes_single import check_deletions
 from network import Network
-from nodes import STEADY, until
+from nodes import STEADY, TIMEOUT_SECONDS, until
 from operated import value
 from runner import Suite, report
-from store_proxy import hold_uploads_of
-from wire import metadata, producer_ids
+from store_proxy import HANG, hold_uploads_of
+from wire import metadata
 
 NODES = [1, 2, 3]
+NOT_LEADER = (NOT_LEADER_OR_FOLLOWER, -1)
 
 
 def three_nodes(rig):
@@ -87,28 +88,61 @@ def a_killed_leader_loses_nothing(rig):
     check(loads)
 
 
-def a_batch_behind_a_refused_one_is_retried(rig):
-    """It arrives a whole failover later. If it were out of order, librdkafka would duplicate others."""
-    old = min(set(NODES) - {rig.healthy()["controller"]})
-    others, modes = sorted(set(NODES) - {old}), ["local", *REMOTE_MODES]
-    [producer] = producer_ids(rig.address(), 1)
-    batches = [batch([value(number)], producer, number) for number in range(3)]
+def numbered(number):
+    return batch([b"numbered %d" % number], producer=7, sequence=number)
 
-    def append(node, topic, number):
-        until(f"node {node} to take a batch of {topic}",
-              lambda: produce(rig.address(node), topic, batches[number]) == (0, number))
-    for mode in modes:
-        rig.create(mode, f"storage.mode={mode}", on=[old, *others])
-        append(old, mode, 0)
-    with Connection(rig.address(others[0])) as connection:
-        for topic in modes:
-            until(f"the follower to know {topic}",
-                  lambda it=topic: connection.produce(it, batches[1]) == (NOT_LEADER_OR_FOLLOWER, -1))
-        with rig.without(old):
-            for topic in modes:
-                append(others[0], topic, 0)
-                responses = [connection.produce(topic, batches[number]) for number in (2, 1, 2)]
-                assert responses == [(NOT_LEADER_OR_FOLLOWER, -1), (0, 1), (0, 2)], f"{topic}: {responses}"
+
+def lead(rig, topic, node):
+    """Moves the leadership, and waits until the node has loaded the producer of the numbered batches."""
+    rig.place(topic, [node, *sorted(set(NODES) - {node})])
+    until(f"node {node} to serve {topic}", lambda: produce(rig.address(node), topic, numbered(0)) == (0, 0))
+
+
+def check_retries(connection, topic):
+    for number in 1, 2:
+        until(f"batch {number}", lambda it=number: connection.produce(topic, numbered(it)) == (0, it))
+
+
+def a_batch_behind_a_refused_one_is_retried(rig):
+    """It arrives much later. If it were out of order, librdkafka would duplicate other batches."""
+    topics = ["local", *REMOTE_MODES]
+    for topic in topics:
+        rig.create(topic, f"storage.mode={topic}")
+        lead(rig, topic, 1)
+    with Connection(rig.address(2)) as connection:
+        for topic in topics:
+            until("a refusal", lambda it=topic: connection.produce(it, numbered(1)) == NOT_LEADER)
+        for topic in topics:
+            lead(rig, topic, 2)
+        time.sleep(3)
+        for topic in topics:
+            assert (response := connection.produce(topic, numbered(2))) == NOT_LEADER, f"{topic}: {response}"
+            check_retries(connection, topic)
+
+
+def a_batch_behind_one_lost_with_its_epoch_is_retried(rig):
+    """The leadership leaves and returns, while the lost batch's response waits behind a slow commit."""
+    for topic, mode in zip(("slow", "lost"), REMOTE_MODES, strict=True):
+        rig.create(topic, f"storage.mode={mode}")
+        lead(rig, topic, 1)
+    held = set()
+
+    def hold(request):
+        if hold_uploads_of(b"numbered 1")(request):
+            held.add("/diskless/" in request.path)
+            return HANG
+    with Connection(rig.address(1)) as connection:
+        rig.proxy.set_rule(hold)
+        for topic in "slow", "lost":
+            connection.send(topic, numbered(1), timeout_ms=1000 * TIMEOUT_SECONDS)
+        until("both uploads to be held", lambda: len(held) == 2)
+        for node in 2, 1:
+            lead(rig, "lost", node)
+        connection.send("lost", numbered(2))
+        rig.proxy.set_rule(None)
+        responses = [connection.receive() for _ in range(3)]
+        assert responses[1:] == [NOT_LEADER] * 2, responses
+        check_retries(connection, "lost")
 
 
 def a_paused_leader_commits_nothing_after_its_successor(rig):
@@ -183,7 +217,8 @@ def leaders_move_under_load(rig):
 
 
 SUITES = [
-    Suite([a_batch_behind_a_refused_one_is_retried, a_killed_leader_loses_nothing], three_nodes),
+    Suite([a_batch_behind_a_refused_one_is_retried, a_batch_behind_one_lost_with_its_epoch_is_retried,
+           a_killed_leader_loses_nothing], three_nodes),
     Suite([followers_get_no_records, a_paused_leader_commits_nothing_after_its_successor],
           three_nodes_with_a_counted_network),
     Suite([leaders_move_under_load, deleted_records_and_topics_stay_deleted], three_nodes, "cluster",

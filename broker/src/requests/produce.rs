@@ -56,6 +56,8 @@ pub(crate) struct Producing {
     acks: i16,
     /// When to stop waiting for the other replicas or for the object store.
     commit_by: Instant,
+    /// See `RefusedBatches::drained_at`.
+    drained_at: Instant,
     transactional_id: Option<TransactionalId>,
     /// The ids of the response's topics, in a transaction.
     topic_ids: Vec<Uuid>,
@@ -77,7 +79,7 @@ struct Pending {
 enum State {
     InFlight(Guarded),
     Done(Result<Placed, ResponseError>),
-    /// It has to wait for the partition's producer state, for an earlier attempt of the same batch, for
+    /// It has to wait for the partition's producer state, for an earlier batch of its producer, for
     /// room in the write buffer, or for its transaction's coordinator.
     Blocked(Box<(Arc<TopicPartition>, Validated)>),
     /// It is over the request's `INLINE_BUDGET`.
@@ -116,6 +118,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         deadline: now + timeout.max(TIMEOUT_MIN),
         acks: request.acks,
         commit_by: now + timeout.max(COMMIT_TIMEOUT_MIN),
+        drained_at: call.refused_batches.drained_at(),
         transactional_id: request.transactional_id.clone(),
         topic_ids: Vec::new(),
     };
@@ -219,12 +222,13 @@ impl Producing {
             Err(invalid) => self.reject(place, invalid),
             Ok(None) => {
                 *budget = None;
+                let sequences = Sequences::read(&bytes);
                 let state = State::Unvalidated(Box::new((partition.clone(), bytes, policy)));
                 self.pending.push(Pending {
                     place,
                     append_time: false,
                     load: Load::default(),
-                    sequences: None,
+                    sequences,
                     state,
                     committing: None,
                 });
@@ -246,11 +250,12 @@ impl Producing {
             ..Load::default()
         };
         let now = if policy.append_time { header.max_timestamp_ms } else { now_ms() };
-        let appending = match partition.needs_verification(header) {
+        let (sequences, append_time) = (Sequences::of(header), policy.append_time);
+        let may_overtake = sequences.is_some() && partition.opened_at > self.drained_at;
+        let appending = match may_overtake || partition.needs_verification(header) {
             true => Appending::Waiting,
             false => partition.append(header, bytes.clone(), self.ack, now),
         };
-        let (sequences, append_time) = (Sequences::of(header), policy.append_time);
         let state =
             State::of(appending).unwrap_or_else(|| State::Blocked(Box::new((partition.clone(), batch))));
         let committing = partition.waits_for_commit(self.acks).then(|| partition.clone());
@@ -270,8 +275,8 @@ impl Producing {
     /// Refuses a batch that was admitted but may not be in the log, and so those in flight behind it.
     #[cold]
     fn fail(&mut self, call: &Call, place: (usize, usize), batch: Option<Sequences>, error: ResponseError) {
-        let (topic, refusal) = (&self.answer.topics[place.0], refusal_of(error, call.version));
-        call.refused_batches.remember((&topic.name, topic.partitions[place.1].index), batch, refusal.error());
+        let refusal = refusal_of(error, call.version);
+        call.refused_batches.remember(partition_at(&self.answer, place), batch, refusal.error());
         self.refuse(place, refusal);
     }
 
@@ -299,6 +304,19 @@ impl Producing {
         self.answer.throttle_ms > 0
     }
 
+    /// Fails the batches whose predecessors have failed while this request waited for its turn.
+    fn inherit_failures(&mut self, call: &Call) {
+        call.refused_batches.set_drained();
+        for one in &mut self.pending {
+            if let (State::Blocked(_) | State::Unvalidated(_), Some(batch)) = (&one.state, one.sequences)
+                && let Some(error) =
+                    call.refused_batches.take_earlier(partition_at(&self.answer, one.place), batch)
+            {
+                one.state = State::Done(Err(error));
+            }
+        }
+    }
+
     /// Validates and submits the deferred batches, in order.
     async fn submit_deferred(&mut self, call: &Call) {
         for one in std::mem::take(&mut self.pending) {
@@ -308,7 +326,7 @@ impl Producing {
             };
             let (partition, bytes, policy) = *deferred;
             if Instant::now() >= self.deadline {
-                self.fail(call, one.place, Sequences::read(&bytes), ResponseError::RequestTimedOut);
+                self.fail(call, one.place, one.sequences, ResponseError::RequestTimedOut);
                 continue;
             }
             match validate_blocking(call, bytes, policy).await {
@@ -377,6 +395,7 @@ impl Producing {
     /// The response, when every batch is durable or has failed, or the request has timed out.
     pub(crate) async fn finish(mut self, call: &Call) -> (ProduceAnswer, RecordErrors) {
         if !self.has_begun() {
+            self.inherit_failures(call);
             Box::pin(self.submit_deferred(call)).await;
             Box::pin(self.append_blocked(call)).await;
         }
@@ -391,12 +410,8 @@ impl Producing {
             // A duplicate waits too: its original may not be committed yet.
             if let (Ok(at), Some(partition)) = (placed, &one.committing) {
                 let committing = Box::pin(partition.committed(at.base_offset + one.load.records));
-                let Some(committed) = call.alarm.until(self.commit_by, committing).await else {
-                    // The batch is in the log, so its producer's next ones may follow.
-                    self.refuse(one.place, Refusal::of(ResponseError::RequestTimedOut));
-                    continue;
-                };
-                placed = committed.map(|()| at);
+                let committed = call.alarm.until(self.commit_by, committing).await;
+                placed = committed.unwrap_or(Err(ResponseError::RequestTimedOut)).map(|()| at);
             }
             match placed {
                 Ok(placed) => {
@@ -414,6 +429,12 @@ impl Producing {
         }
         (self.answer, self.invalid)
     }
+}
+
+/// The topic's name and the partition's index at a position in the response.
+fn partition_at(answer: &ProduceAnswer, place: (usize, usize)) -> (&str, i32) {
+    let topic = &answer.topics[place.0];
+    (&topic.name, topic.partitions[place.1].index)
 }
 
 /// What a client of this version understands of an append's error.

@@ -10,6 +10,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use kafka_protocol::ResponseError;
 
@@ -48,19 +49,48 @@ impl Sequences {
     }
 }
 
-/// The errors of one connection's refused batches, each under the key of the batch that follows it.
-#[derive(Default)]
-pub(super) struct RefusedBatches(Mutex<HashMap<u64, ResponseError>>);
+struct State {
+    /// The error of each refused batch, under the key of the batch that follows it.
+    errors: HashMap<u64, ResponseError>,
+    drained_at: Instant,
+}
+
+/// The batches that one connection was refused.
+pub(super) struct RefusedBatches(Mutex<State>);
+
+impl Default for RefusedBatches {
+    fn default() -> RefusedBatches {
+        RefusedBatches(Mutex::new(State { errors: HashMap::new(), drained_at: Instant::now() }))
+    }
+}
 
 impl RefusedBatches {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, ResponseError>> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// All requests that began before this time have recorded their failures. A batch for a partition that
+    /// was opened later must wait for its turn: its predecessor may have been lost with an earlier epoch.
+    pub(super) fn drained_at(&self) -> Instant {
+        self.lock().drained_at
+    }
+
+    /// Called by a request that no other one of the connection runs beside.
+    pub(super) fn set_drained(&self) {
+        self.lock().drained_at = Instant::now();
+    }
+
+    /// The error of the batch before this one, if that was refused. The caller must refuse this one too.
+    pub(super) fn take_earlier(&self, partition: (&str, i32), batch: Sequences) -> Option<ResponseError> {
+        let errors = &mut self.lock().errors;
+        errors.remove(&batch.key(partition, batch.next));
+        errors.remove(&batch.key(partition, batch.first))
     }
 
     /// Records that a batch may be missing from the log, if its producer will retry it.
     pub(super) fn remember(&self, partition: (&str, i32), batch: Option<Sequences>, error: ResponseError) {
         let Some(batch) = batch.filter(|_| error.is_retriable()) else { return };
-        let mut errors = self.lock();
+        let errors = &mut self.lock().errors;
         // The entries of batches that were retried on another node are removed only here.
         if errors.len() >= ENTRIES_MAX {
             errors.clear();
@@ -75,15 +105,11 @@ impl RefusedBatches {
         batch: &[u8],
         admission: Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let mut errors = self.lock();
-        if admission.is_ok() && errors.is_empty() {
+        if admission.is_ok() && self.lock().errors.is_empty() {
             return admission;
         }
         let Some(batch) = Sequences::read(batch) else { return admission };
-        let earlier = errors.remove(&batch.key(partition, batch.first));
-        errors.remove(&batch.key(partition, batch.next));
-        drop(errors);
-        let refusal = match (admission, earlier) {
+        let refusal = match (admission, self.take_earlier(partition, batch)) {
             (Ok(admitted), None) => return Ok(admitted),
             (Ok(_), Some(error)) => {
                 Refusal::new(error, "the producer's previous batch was refused; retry both")
@@ -118,7 +144,7 @@ mod tests {
             assert_eq!(send(&batches, first, REFUSED), REFUSED);
             assert_eq!([second, third].map(|it| send(&batches, it, Ok(()))), [REFUSED; 2]);
             assert_eq!([first, second, third].map(|it| send(&batches, it, Ok(()))), [Ok(()); 3]);
-            assert!(batches.lock().is_empty());
+            assert!(batches.lock().errors.is_empty());
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -38,6 +38,8 @@ pub struct TopicPartition {
     pub(super) leader: Option<Leader>,
     /// Those of a single broker.
     pub(crate) epochs: LeaderEpochs,
+    /// Each leader epoch has a new instance.
+    pub(crate) opened_at: Instant,
     producers: Mutex<Producers>,
     /// Whether `producers` knows everything that is in the log.
     known: OnceCell<()>,
@@ -94,6 +96,7 @@ impl TopicPartition {
             commit: None,
             leader: None,
             epochs: LeaderEpochs::default(),
+            opened_at: Instant::now(),
             producers: Mutex::default(),
             known: OnceCell::new(),
             ended: Notify::new(),
@@ -261,9 +264,9 @@ impl TopicPartition {
                 Appending::Done(Ok(Placed { base_offset, appended_ms }))
             }
             Verdict::InFlight => Appending::Waiting,
-            // Told that it is out of order, librdkafka would start a new epoch, and duplicate the batches
-            // that are stored but not acknowledged.
-            Verdict::OutOfOrder { .. } if producers.follows_failure(header) => {
+            // The buffer was full. Told that it is out of order, librdkafka would start a new epoch, and
+            // duplicate the batches that were appended but have timed out.
+            Verdict::OutOfOrder { .. } if self.in_store().is_some() && producers.follows_failure(header) => {
                 Appending::Done(Err(ResponseError::KafkaStorageError))
             }
             refused @ (Verdict::OutOfOrder { .. } | Verdict::Fenced { .. }) => {
@@ -365,7 +368,6 @@ impl TopicPartition {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::records::Record;
     use thalweg::PartitionConfig;
 
     use super::*;
@@ -375,22 +377,6 @@ mod tests {
     async fn found(log: &Partition, noted: Option<&ProducersSnapshot>) -> Arc<TopicPartition> {
         let extent = log.watermarks().await.unwrap();
         Arc::new(TopicPartition::found(0, log.clone(), extent, noted))
-    }
-
-    #[tokio::test]
-    async fn a_batch_behind_a_failed_append_gets_a_retriable_error() {
-        let (_dir, engine) = open_engine();
-        let log = engine.start_create("orders", PartitionConfig::default()).await.unwrap();
-        let partition = found(&log, None).await;
-        let append = async |sequence| {
-            let bytes = batch(&[Record { sequence, ..record(0, None, Some("value")) }]);
-            partition.append_later(&BatchHeader::read(&bytes).unwrap(), &bytes, Ack::Flushed).await.map(drop)
-        };
-        assert_eq!(append(0).await, Ok(()));
-        assert_eq!(append(2).await, Err(ResponseError::OutOfOrderSequenceNumber));
-        engine.start_delete("orders").unwrap().await.unwrap();
-        assert_eq!(append(1).await, Err(ResponseError::UnknownTopicOrPartition));
-        assert_eq!(append(2).await, Err(ResponseError::KafkaStorageError));
     }
 
     #[tokio::test]
