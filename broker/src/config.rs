@@ -10,6 +10,9 @@ use thalweg_remote::store::RetryConfig;
 use thalweg_remote::tier::TierConfig;
 
 use batch_limit::BATCH_BYTES_DEFAULT;
+
+use crate::batch::KafkaRecords;
+
 pub use batch_limit::fit_batch_limit;
 
 /// Kafka's `socket.request.max.bytes`. A smaller limit would disconnect a producer that Kafka tells
@@ -324,7 +327,7 @@ impl SecurityConfig {
         }
         let Some(first) = &self.first_user else { return Ok(()) };
         let refused = |rule| Err(ConfigError::new("security.first_user.name", &first.name, rule));
-        if !crate::security::is_user_name(&first.name) {
+        if !crate::session::is_user_name(&first.name) {
             return refused("must have 1 to 255 bytes and no control characters");
         }
         let is_super =
@@ -456,6 +459,13 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, u16)> {
         Err(_) => !host.is_empty() && !host.contains(['/', ':', '[']),
     };
     is_reached.then(|| (bare.to_owned(), port))
+}
+
+pub(crate) fn engine_config(config: &BrokerConfig) -> thalweg::Config {
+    thalweg::Config {
+        opaque: Some(thalweg::OpaqueFormat::new(KafkaRecords)),
+        ..fit_batch_limit(config.engine.clone())
+    }
 }
 
 #[cfg(test)]

@@ -10,22 +10,59 @@
 
 pub mod admin;
 pub mod batch;
-pub mod broker;
+mod catalog;
 pub mod client;
-pub mod cluster;
+mod clock;
 pub mod config;
 pub mod errors;
+#[cfg(test)]
+mod fixture;
 pub mod groups;
-pub mod history;
 pub mod metadata;
 pub mod metrics;
 mod modes;
+mod node;
+mod partition;
 pub mod producers;
 pub mod protocol;
 mod quotas;
+mod recovery;
+mod refusal;
 mod requests;
 pub mod security;
 pub mod server;
+mod services;
 pub mod session;
-pub mod topics;
+mod settings;
+mod tiering;
+mod topology;
 pub mod transactions;
+mod transport;
+
+/// Starts, serves and stops a broker.
+pub mod broker {
+    pub use crate::node::{BrokerError, Running};
+    pub use crate::services::Broker;
+}
+
+/// The broker as a node of a cluster.
+pub mod cluster {
+    pub use crate::node::{ClusterError, init, is_recovered_cluster, read_metadata, recover_quorum};
+    pub use crate::topology::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
+}
+
+/// Tiered storage, and recovery from it.
+pub mod history {
+    pub use crate::recovery::{bring_metadata_home, heal_metadata};
+    pub use crate::tiering::{History, HistoryError, Places, copy};
+}
+
+/// Topics, their settings and their partitions.
+pub mod topics {
+    pub use crate::catalog::{Catalog, Rules, Topic, TopicError};
+    pub use crate::clock::now_ms;
+    pub use crate::partition::{Appending, Guarded, Placed, TopicPartition};
+    pub use crate::settings::{
+        Kind, SETTINGS, Setting, Settings, SettingsError, TimestampType, all_settings, defaultable_settings,
+    };
+}

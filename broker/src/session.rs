@@ -33,3 +33,11 @@ pub struct Session {
     /// Host and port that this listener's clients use.
     pub advertised: Arc<(String, u16)>,
 }
+
+const USER_NAME_BYTES_MAX: usize = 255;
+
+/// Whether a user can have this name.
+#[must_use]
+pub(crate) fn is_user_name(name: &str) -> bool {
+    (1..=USER_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
+}

@@ -5,7 +5,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::admin::exposition::Family;
 use crate::admin::families::{gauge, one};
-use crate::broker::Broker;
+use crate::services::Broker;
 
 #[derive(Debug)]
 pub(super) struct ClusterFigures {

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use crate::admin::server::{Site, Stage};
-use crate::broker::Broker;
+use crate::services::Broker;
 
 /// Why clients are not served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

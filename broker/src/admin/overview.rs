@@ -10,8 +10,8 @@ use thalweg_cluster::node::ClusterStatus;
 use crate::admin::health::Unavailable;
 use crate::admin::server::Site;
 use crate::admin::survey::{GroupFigures, PartitionFigures, Survey, TopicFigures};
-use crate::broker::Broker;
 use crate::metrics::{Moment, SAMPLES_MAX};
+use crate::services::Broker;
 
 /// Topics, and groups, that the page gets.
 const ROWS_MAX: usize = 200;

@@ -7,7 +7,7 @@ use thalweg_remote::store::OperationStats;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::families::{counter, gauge, one};
-use crate::history::RemoteStats;
+use crate::tiering::RemoteStats;
 
 /// Upper bounds of the latency buckets, ms: from an etcd nearby to the upload of a large object.
 const BOUNDS_MS: [u64; 14] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000];

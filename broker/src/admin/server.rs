@@ -15,10 +15,10 @@ use tokio::task::JoinSet;
 use crate::admin::bounded::Bounded;
 use crate::admin::survey::{Survey, Surveys};
 use crate::admin::{exposition, guard, health, latencies, overview, page};
-use crate::broker::Broker;
 use crate::config::AdminConfig;
 use crate::metrics::Metrics;
 use crate::server::ListenError;
+use crate::services::Broker;
 
 /// How long those who are being answered have at the end.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);

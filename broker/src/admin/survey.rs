@@ -11,10 +11,11 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::cluster::ClusterFigures;
-use crate::broker::Broker;
+use crate::catalog::Topic;
 use crate::groups::GroupSummary;
-use crate::history::RemoteStats;
-use crate::topics::{Topic, TopicPartition};
+use crate::partition::TopicPartition;
+use crate::services::Broker;
+use crate::tiering::RemoteStats;
 use crate::transactions::TransactionFigures;
 
 /// A look at the broker is good for so long, whoever asks: many pages cost no more than one.

@@ -4,7 +4,6 @@
 //! Opening needs the store, so until then requests see a partition that is led elsewhere, and retry.
 
 mod partition;
-mod stateless;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -18,11 +17,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::broker::Broker;
-use crate::cluster::key_of;
+use crate::catalog::Topic;
 use crate::modes::partition::{Control, Supervisor};
 use crate::producers::ProducersSnapshot;
-use crate::topics::{Topic, replica_name};
+use crate::services::Broker;
+use crate::settings::replica_name;
+use crate::topology::key_of;
 
 /// How long a start, or the creation of a topic, waits for the object store.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);

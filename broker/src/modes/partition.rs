@@ -10,9 +10,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use crate::broker::Broker;
 use crate::modes::{Role, Wanted, lock};
-use crate::topics::{Commit, TopicPartition};
+use crate::partition::{Commit, TopicPartition};
+use crate::services::Broker;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 
 use super::entity::{CLIENT_ID, Entity, IP, Rate, USER};
 use super::table::{Edit, Quotas, Rates};
-use crate::requests::{Refusal, duplicates, outcome};
+use crate::refusal::{Refusal, duplicates, outcome};
 use crate::security::{Access, Operation, Resource};
 
 pub(super) const ENTITIES_MAX: usize = 10_000;

@@ -6,12 +6,13 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
 
-use crate::cluster::{OPERATION_KEY, RESOURCE_TYPE};
+use crate::catalog::TopicError;
+use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::config_resource::ConfigResource;
-use crate::requests::refusal::{Refusal, outcome};
-use crate::requests::{Call, cluster_operations, duplicates};
+use crate::requests::{Call, cluster_operations};
 use crate::security::Operation;
-use crate::topics::{DEFINITIONS, Definition, Kind, Settings, SettingsError, TopicError};
+use crate::settings::{DEFINITIONS, Definition, Kind, Settings, SettingsError};
+use crate::topology::{OPERATION_KEY, RESOURCE_TYPE};
 
 /// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;

@@ -9,7 +9,6 @@ use futures_util::future::BoxFuture;
 use kafka_protocol::messages::{ApiKey, FetchRequest, RequestKind};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::broker::Broker;
 use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, Timed};
 use crate::protocol::{self, FetchAnswer, Refused, Request};
@@ -17,10 +16,11 @@ use crate::quotas::Rate;
 use crate::requests::{Call, Caller, fetch, produce, room};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
-use crate::server::frame::Frame;
-use crate::server::outgoing::Held;
-use crate::server::queue::{Answer, Answering, Kind, ready};
+use crate::services::Broker;
 use crate::session::{Principal, Session};
+use crate::transport::frame::Frame;
+use crate::transport::outgoing::Held;
+use crate::transport::queue::{Answer, Answering, Kind, ready};
 
 /// The client of one connection.
 pub(crate) struct Client {

@@ -3,9 +3,11 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 
-use crate::cluster::{Cluster, shown};
-use crate::requests::{Call, Refusal};
+use crate::node::shown;
+use crate::refusal::Refusal;
+use crate::requests::Call;
 use crate::security::{Operation, Resource};
+use crate::topology::Cluster;
 
 fn authorized(call: &Call, operation: Operation) -> Result<&Cluster, Refusal> {
     if !call.access.allows(operation, Resource::Cluster) {

@@ -2,10 +2,10 @@
 
 use kafka_protocol::ResponseError;
 
+use crate::catalog::Scope;
+use crate::refusal::Refusal;
 use crate::requests::Call;
-use crate::requests::refusal::Refusal;
 use crate::security::{Operation, Resource};
-use crate::topics::Scope;
 
 /// Resource types of Kafka's protocol.
 const TOPIC: i8 = 2;

@@ -7,8 +7,8 @@ use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::{BrokerId, CreatePartitionsRequest, CreatePartitionsResponse};
 
-use crate::requests::refusal::{Refusal, outcome};
-use crate::requests::{Call, duplicates};
+use crate::refusal::{Refusal, duplicates, outcome};
+use crate::requests::Call;
 use crate::security::{Operation, Resource};
 
 pub(crate) async fn answer(call: &Call, request: CreatePartitionsRequest) -> CreatePartitionsResponse {

@@ -8,11 +8,11 @@ use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, Cr
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use uuid::Uuid;
 
-use crate::cluster::NewPartitions;
-use crate::requests::refusal::Refusal;
-use crate::requests::{Call, duplicates};
+use crate::refusal::{Refusal, duplicates};
+use crate::requests::Call;
 use crate::security::{Operation, Resource};
-use crate::topics::{DEFINITIONS, Definition, Settings};
+use crate::settings::{DEFINITIONS, Definition, Settings};
+use crate::topology::NewPartitions;
 
 pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let repeated = duplicates(request.topics.iter().map(|topic| &topic.name));

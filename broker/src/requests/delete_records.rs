@@ -8,10 +8,10 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use thalweg::Offset;
 
-use crate::cluster::key_of;
 use crate::errors;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
+use crate::topology::key_of;
 
 /// As an offset to delete before: all there is.
 const ALL: i64 = -1;

@@ -8,10 +8,10 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
-use crate::requests::refusal::{Refusal, outcome};
-use crate::requests::{Call, duplicates};
+use crate::catalog::Topic;
+use crate::refusal::{Refusal, duplicates, outcome};
+use crate::requests::Call;
 use crate::security::{Operation, Resource};
-use crate::topics::Topic;
 
 pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let by_name =

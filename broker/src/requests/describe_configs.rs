@@ -9,12 +9,13 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use crate::cluster::RESOURCE_TYPE;
+use crate::catalog::Scope;
+use crate::refusal::Refusal;
 use crate::requests::config_resource::ConfigResource;
-use crate::requests::refusal::Refusal;
 use crate::requests::{Call, cluster_operations};
 use crate::security::Operation;
-use crate::topics::{DEFINITIONS, Definition, Kind, Scope, Settings, Source, check_name};
+use crate::settings::{DEFINITIONS, Definition, Kind, Settings, Source, check_name};
+use crate::topology::RESOURCE_TYPE;
 
 /// The number of the boolean type in DescribeConfigs.
 const BOOLEAN: i8 = 1;

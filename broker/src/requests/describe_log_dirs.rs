@@ -8,9 +8,9 @@ use kafka_protocol::messages::describe_log_dirs_response::{
 };
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
 
-use crate::cluster::key_of;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
+use crate::topology::key_of;
 
 pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     if !call.access.allows(Operation::Describe, Resource::Cluster) {

@@ -3,6 +3,7 @@
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 
 use crate::groups::{find_coordinator, find_coordinator_among};
+use crate::protocol;
 use crate::quotas::{alter_client_quotas, describe_client_quotas};
 use crate::requests::{
     Call, alter_configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
@@ -12,7 +13,6 @@ use crate::requests::{
 use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
 };
-use crate::{protocol, transactions};
 
 /// What FindCoordinator asks about.
 const GROUP_KEY_TYPE: i8 = 0;
@@ -48,7 +48,7 @@ pub(crate) async fn answer(call: &Call, request: RequestKind) -> Option<Response
         RequestKind::DescribeLogDirs(request) => {
             ResponseKind::DescribeLogDirs(describe_log_dirs::answer(call, request).await)
         }
-        other => match transactions::requests::respond(call, other).await {
+        other => match crate::requests::transactions::respond(call, other).await {
             Ok(response) => response,
             Err(other) => return topics(call, other).await,
         },

@@ -6,9 +6,9 @@ use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicN
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::PartitionKey;
 
+use crate::refusal::{Refusal, outcome};
+use crate::requests::Call;
 use crate::requests::reassignments::{decide, find};
-use crate::requests::refusal::outcome;
-use crate::requests::{Call, Refusal};
 use crate::security::{Operation, Resource};
 
 const PREFERRED: i8 = 0;

@@ -16,12 +16,13 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::batch::{Compression, filler, transaction_part};
+use crate::catalog::Topic;
 use crate::metrics::Load;
+use crate::partition::{AbortedTransaction, TopicPartition};
 use crate::protocol::{AbortedTransactions, FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch};
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
-use crate::server::outgoing::Held;
-use crate::topics::{AbortedTransaction, Topic, TopicPartition};
+use crate::transport::outgoing::Held;
 
 /// Largest request, bytes: some 30,000 partitions. It is in memory for as long as it waits for records, and
 /// all requests share `limits.requests_bytes_max`.

@@ -4,10 +4,10 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
+use crate::errors;
 use crate::producers::ProducerEpoch;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
-use crate::{errors, transactions};
 
 pub(crate) async fn answer(call: &Call, request: &InitProducerIdRequest) -> InitProducerIdResponse {
     match give(call, request).await {
@@ -28,7 +28,7 @@ async fn give(call: &Call, request: &InitProducerIdRequest) -> Result<ProducerEp
     }
     if let Some(id) = &request.transactional_id {
         let former = Some(former).filter(|it| it.id != -1);
-        return transactions::requests::init(call, id, request.transaction_timeout_ms, former).await;
+        return crate::requests::transactions::init(call, id, request.transaction_timeout_ms, former).await;
     }
     // Who may write to any topic may do so idempotently (KIP-679).
     let idempotent = || call.access.allows(Operation::IdempotentWrite, Resource::Cluster);

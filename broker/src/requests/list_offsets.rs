@@ -7,10 +7,11 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
+use crate::partition::TopicPartition;
+use crate::refusal::duplicates;
+use crate::requests::Call;
 use crate::requests::fetch::READ_COMMITTED;
-use crate::requests::{Call, duplicates};
 use crate::security::{Operation, Resource};
-use crate::topics::TopicPartition;
 
 /// Times that stand for places: the end, the start, the latest time there is (KIP-734), and the start of what
 /// is on local disks (KIP-405).

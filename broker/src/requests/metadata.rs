@@ -11,11 +11,12 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
 use thalweg_cluster::image::Image;
 
-use crate::cluster::{NewPartitions, key_of};
+use crate::catalog::Topic;
 use crate::requests::authorized::operations;
 use crate::requests::{Call, create_topics};
 use crate::security::{Operation, Resource};
-use crate::topics::{Settings, Topic, check_name};
+use crate::settings::{Settings, check_name};
+use crate::topology::{NewPartitions, key_of};
 
 pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataResponse {
     // Version 0 says "all" with an empty list, later ones with none (KIP-4).

@@ -22,12 +22,10 @@ mod metadata;
 mod offset_for_leader_epoch;
 mod produce;
 mod reassignments;
-mod refusal;
 mod refused_batches;
 mod room;
+mod transactions;
 
-use std::collections::HashSet;
-use std::hash::Hash;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,16 +34,15 @@ use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
 
 pub(crate) use client::{Client, Prepared};
-pub(crate) use refusal::{Refusal, outcome};
 
-use crate::broker::Broker;
-use crate::cluster::Endpoint;
+use crate::partition::TopicPartition;
 use crate::quotas::Meter;
 use crate::requests::refused_batches::RefusedBatches;
 use crate::security::Access;
-use crate::server::alarm::SharedAlarm;
+use crate::services::Broker;
 use crate::session::Session;
-use crate::topics::TopicPartition;
+use crate::topology::Endpoint;
+use crate::transport::alarm::SharedAlarm;
 
 /// Who asks whom: the same for one request after the other.
 pub(crate) struct Caller {
@@ -133,10 +130,4 @@ impl Call {
         let controller = wanted.into_iter().find(|id| all.iter().any(|it| it.id == *id)).unwrap_or(all[0].id);
         (all, controller)
     }
-}
-
-/// The items that a request names more than once.
-pub(crate) fn duplicates<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>) -> HashSet<T> {
-    let mut seen = HashSet::new();
-    items.filter(|item| !seen.insert(*item)).collect()
 }

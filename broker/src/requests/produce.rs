@@ -12,14 +12,16 @@ use thalweg::Ack;
 use uuid::Uuid;
 
 use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, validate};
+use crate::catalog::Topic;
+use crate::clock::now_ms;
 use crate::metrics::Load;
+use crate::partition::{Appending, Guarded, Placed, TopicPartition};
 use crate::producers::{ProducerEpoch, Stamp};
 use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
+use crate::refusal::Refusal;
 use crate::requests::Call;
-use crate::requests::refusal::Refusal;
 use crate::requests::refused_batches::Sequences;
 use crate::security::{Operation, Resource};
-use crate::topics::{Appending, Guarded, Placed, Topic, TopicPartition, now_ms};
 use crate::transactions::{self, Participant, Participants};
 
 /// The first version in which a producer may use zstd (KIP-110).

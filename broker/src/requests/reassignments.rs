@@ -16,10 +16,10 @@ use kafka_protocol::messages::{
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::PartitionKey;
 
-use crate::cluster::{key_of, refusal_of};
-use crate::requests::refusal::outcome;
-use crate::requests::{Call, Refusal};
+use crate::refusal::{Refusal, outcome};
+use crate::requests::Call;
 use crate::security::{Operation, Resource};
+use crate::topology::{key_of, refusal_of};
 
 /// A partition that exists.
 pub(super) fn find(call: &Call, topic: &str, index: i32) -> Result<PartitionKey, Refusal> {

@@ -16,7 +16,7 @@ use kafka_protocol::ResponseError;
 
 use crate::batch::BatchHeader;
 use crate::producers::sequence_after;
-use crate::requests::Refusal;
+use crate::refusal::Refusal;
 
 /// Bounds a connection's memory. A producer needs about one entry for each partition.
 const ENTRIES_MAX: usize = 50_000;

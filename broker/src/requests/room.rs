@@ -9,8 +9,8 @@ use crate::groups::sync_again;
 use crate::metrics::Timed;
 use crate::protocol;
 use crate::requests::{Call, dispatch};
-use crate::server::outgoing::Held;
-use crate::server::queue::Answer;
+use crate::transport::outgoing::Held;
+use crate::transport::queue::Answer;
 
 /// How an answer is had a second time.
 enum Again {

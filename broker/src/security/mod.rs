@@ -20,4 +20,3 @@ pub use exchange::Step;
 pub use hash::Hash;
 pub use login::{Login, Peer};
 pub use tls::{Tls, TlsError, certificate_principal};
-pub(crate) use users::is_user_name;

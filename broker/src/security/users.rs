@@ -11,14 +11,6 @@ use super::hash::Hash;
 
 /// Most users.
 pub(crate) const USERS_MAX: usize = 100_000;
-/// Longest name of a user, bytes.
-pub(crate) const USER_NAME_BYTES_MAX: usize = 255;
-
-/// Whether a user can have this name.
-#[must_use]
-pub(crate) fn is_user_name(name: &str) -> bool {
-    (1..=USER_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
-}
 
 /// A user's credentials: one for each mechanism that he may use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use crate::broker::Broker;
 use crate::requests::{Client, Prepared};
-use crate::server::alarm::Alarm;
-use crate::server::frame::{Arrived, FrameError, FrameReader};
 use crate::server::listener::Stop;
-use crate::server::outgoing::Held;
-use crate::server::pieces::Pieces;
-use crate::server::queue::{Answer, Queue, Turn, requests_max};
+use crate::services::Broker;
+use crate::transport::alarm::Alarm;
+use crate::transport::frame::{Arrived, FrameError, FrameReader};
+use crate::transport::outgoing::Held;
+use crate::transport::pieces::Pieces;
+use crate::transport::queue::{Answer, Queue, Turn, requests_max};
 
 /// A client has `limits.slow_ms` to read each so many bytes of a response.
 const SLOW_BYTES: usize = 16 << 20;

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::server::connection::End;
-use crate::server::frame::FrameError;
+use crate::transport::frame::FrameError;
 
 /// Each kind of line is logged at most `LINES_MAX` times per `WINDOW`.
 const LINES_MAX: u32 = 10;

@@ -9,12 +9,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use crate::broker::Broker;
 use crate::config::{ListenerConfig, host_and_port};
 use crate::requests::Client;
 use crate::security::{Peer, Tls, TlsError, certificate_principal};
 use crate::server::connection::{Connection, End};
 use crate::server::disconnects::DisconnectLog;
+use crate::services::Broker;
 
 /// Why a listener could not be bound.
 #[derive(Debug, thiserror::Error)]

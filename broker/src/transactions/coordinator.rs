@@ -8,10 +8,10 @@ use kafka_protocol::ResponseError;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::broker::Broker;
+use crate::clock::now_ms;
 use crate::metadata::JournalError;
 use crate::producers::{ProducerEpoch, Stamp};
-use crate::topics::now_ms;
+use crate::services::Broker;
 use crate::transactions::record::{Record, State, Step};
 use crate::transactions::table::{Current, Entry, Partition};
 use crate::transactions::usage::Weight;
@@ -111,7 +111,7 @@ impl Turn {
 }
 
 /// Gives a transactional id's producer its next epoch, after aborting what the former one has left open.
-pub(super) async fn init(
+pub(crate) async fn init(
     broker: &Arc<Broker>,
     id: &str,
     timeout_ms: u32,
@@ -155,7 +155,7 @@ pub(super) fn verify(
 }
 
 /// Adds participants to the producer's transaction, which begins if none is open.
-pub(super) async fn add(
+pub(crate) async fn add(
     broker: &Arc<Broker>,
     id: &str,
     producer: ProducerEpoch,
@@ -177,7 +177,7 @@ pub(super) async fn add(
 }
 
 /// Commits or aborts. Returns who the producer is from now on, as soon as the decision is stored.
-pub(super) async fn end(
+pub(crate) async fn end(
     broker: &Arc<Broker>,
     id: &str,
     producer: ProducerEpoch,

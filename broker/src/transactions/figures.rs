@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::broker::Broker;
-use crate::topics::now_ms;
+use crate::clock::now_ms;
+use crate::services::Broker;
 
 #[derive(Debug, Default)]
 pub(crate) struct TransactionFigures {

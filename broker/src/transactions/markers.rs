@@ -8,9 +8,9 @@ use kafka_protocol::ResponseError;
 use thalweg_cluster::image::{NodeId, PartitionKey};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::broker::Broker;
-use crate::cluster::coordinator_key;
 use crate::producers::Marker;
+use crate::services::Broker;
+use crate::topology::coordinator_key;
 use crate::transactions::coordinator::Turn;
 use crate::transactions::record::{Record, State};
 use crate::transactions::table::next_number;

@@ -8,13 +8,12 @@
 //! `producers/transactions.rs` is a partition's side, and `groups/pending.rs` a group's.
 
 mod config;
-mod coordinator;
+pub(crate) mod coordinator;
 mod figures;
 mod markers;
 mod participants;
 mod peers;
-mod record;
-pub(crate) mod requests;
+pub(crate) mod record;
 mod table;
 mod usage;
 

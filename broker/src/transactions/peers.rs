@@ -11,9 +11,9 @@ use thalweg_cluster::image::{NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
 use tokio::time::sleep;
 
-use crate::broker::Broker;
-use crate::cluster::coordinator_key;
 use crate::producers::{Marker, ProducerEpoch, Stamp};
+use crate::services::Broker;
+use crate::topology::coordinator_key;
 use crate::transactions::markers::{self, MARKER_TIMEOUT, Target};
 use crate::transactions::{Participant, Participants, coordinator};
 

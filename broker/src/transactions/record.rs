@@ -8,7 +8,7 @@ use crate::transactions::Participants;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum State {
+pub(crate) enum State {
     Empty,
     Ongoing,
     /// The decision is made, and markers with this producer and epoch are due.
@@ -23,7 +23,7 @@ pub(super) enum State {
 
 impl State {
     /// Kafka's name for it.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             State::Empty => "Empty",
             State::Ongoing => "Ongoing",
@@ -34,7 +34,7 @@ impl State {
         }
     }
 
-    pub(super) fn is_open(self) -> bool {
+    pub(crate) fn is_open(self) -> bool {
         matches!(self, State::Ongoing | State::Ending { .. })
     }
 }
@@ -42,7 +42,7 @@ impl State {
 /// A transactional id as it is stored. `docs/format.md`, "Broker metadata".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Record {
+pub(crate) struct Record {
     pub producer: ProducerEpoch,
     /// What the same producer was before its last bump, so that it can retry that request.
     pub previous: Option<ProducerEpoch>,
@@ -56,14 +56,14 @@ pub(super) struct Record {
 
 /// What a request needs.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// Nothing: it repeats the request that led to this state.
     Retry,
     Change,
 }
 
 impl Record {
-    pub(super) fn new(producer: ProducerEpoch, previous: Option<ProducerEpoch>, timeout_ms: u32) -> Record {
+    pub(crate) fn new(producer: ProducerEpoch, previous: Option<ProducerEpoch>, timeout_ms: u32) -> Record {
         let participants = Participants::default();
         Record {
             producer,
@@ -77,12 +77,12 @@ impl Record {
     }
 
     /// The producer's next epoch. None if it needs a new id: the very last epoch is reserved for markers.
-    pub(super) fn bumped(&self) -> Option<ProducerEpoch> {
+    pub(crate) fn bumped(&self) -> Option<ProducerEpoch> {
         let epoch = self.producer.epoch.checked_add(1).filter(|epoch| *epoch < i16::MAX)?;
         Some(ProducerEpoch { epoch, ..self.producer })
     }
 
-    pub(super) fn check(&self, producer: ProducerEpoch) -> Result<(), ResponseError> {
+    pub(crate) fn check(&self, producer: ProducerEpoch) -> Result<(), ResponseError> {
         if producer == self.producer {
             Ok(())
         } else if producer.id == self.producer.id || self.previous.is_some_and(|it| it.id == producer.id) {
@@ -93,7 +93,7 @@ impl Record {
     }
 
     /// InitProducerId. A producer that recovers from an error says who it was (KIP-360).
-    pub(super) fn init(&self, former: Option<ProducerEpoch>) -> Result<Step, ResponseError> {
+    pub(crate) fn init(&self, former: Option<ProducerEpoch>) -> Result<Step, ResponseError> {
         match former {
             Some(_) if former == self.previous => Ok(Step::Retry),
             Some(former) if former != self.producer => Err(ResponseError::ProducerFenced),
@@ -103,7 +103,7 @@ impl Record {
 
     /// EndTxn. A producer that `bumps` gets a new epoch with each transaction (KIP-890), and may abort one
     /// that the coordinator has never heard of.
-    pub(super) fn end(
+    pub(crate) fn end(
         &self,
         producer: ProducerEpoch,
         is_commit: bool,
@@ -123,11 +123,11 @@ impl Record {
         }
     }
 
-    pub(super) fn has(&self, participants: &Participants) -> bool {
+    pub(crate) fn has(&self, participants: &Participants) -> bool {
         self.state == State::Ongoing && self.participants.includes(participants)
     }
 
-    pub(super) fn with(&self, more: &Participants, now_ms: i64) -> Record {
+    pub(crate) fn with(&self, more: &Participants, now_ms: i64) -> Record {
         let started_ms = if self.state == State::Ongoing { self.started_ms } else { now_ms };
         let mut next = Record { state: State::Ongoing, started_ms, ..self.clone() };
         next.participants.extend(more.iter());
@@ -135,7 +135,7 @@ impl Record {
     }
 
     /// The decision. With a `successor`, the markers fence the producer's present epoch.
-    pub(super) fn ending(&self, is_commit: bool, successor: Option<ProducerEpoch>) -> Record {
+    pub(crate) fn ending(&self, is_commit: bool, successor: Option<ProducerEpoch>) -> Record {
         let Some(producer) = successor else {
             return Record { state: State::Ending { is_commit, marker: self.producer }, ..self.clone() };
         };
@@ -144,7 +144,7 @@ impl Record {
         Record { producer, previous: Some(self.producer), state, ..self.clone() }
     }
 
-    pub(super) fn has_timed_out(&self, now_ms: i64) -> bool {
+    pub(crate) fn has_timed_out(&self, now_ms: i64) -> bool {
         self.state == State::Ongoing && now_ms.saturating_sub(self.started_ms) >= self.timeout_ms.into()
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct Transactions {
 }
 
 /// A partition of the coordinator's log, for as long as this broker leads it.
-pub(super) struct Partition {
+pub(crate) struct Partition {
     pub journal: Journal,
     entries: Mutex<HashMap<Arc<str>, Arc<Entry>>>,
     is_unloaded: AtomicBool,
@@ -49,7 +49,7 @@ pub(super) struct Partition {
 }
 
 /// One transactional id.
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub id: Arc<str>,
     /// Held while the record is changed, and while markers are written.
     pub turn: Arc<tokio::sync::Mutex<()>>,
@@ -58,7 +58,7 @@ pub(super) struct Entry {
 }
 
 #[derive(Default)]
-pub(super) struct Current {
+pub(crate) struct Current {
     /// None until it is first stored.
     pub record: Option<Record>,
     /// Rises before and after each round of markers.
@@ -148,12 +148,12 @@ impl Transactions {
         (0..self.partitions().len()).for_each(|index| self.unload(index, false));
     }
 
-    pub(super) fn partitions(&self) -> Vec<Result<Arc<Partition>, ResponseError>> {
+    pub(crate) fn partitions(&self) -> Vec<Result<Arc<Partition>, ResponseError>> {
         lock(&self.partitions).clone()
     }
 
     /// The partition of an id, if this broker coordinates it.
-    pub(super) fn partition(&self, id: &str) -> Result<Arc<Partition>, ResponseError> {
+    pub(crate) fn partition(&self, id: &str) -> Result<Arc<Partition>, ResponseError> {
         let partitions = lock(&self.partitions);
         let partition = partitions[partition_of(id) % partitions.len()].clone()?;
         if partition.journal.is_deposed() { Err(ResponseError::NotCoordinator) } else { Ok(partition) }
@@ -169,11 +169,11 @@ impl Partition {
         Stamp { coordinator_epoch: self.journal.epoch(), number }
     }
 
-    pub(super) fn entries(&self) -> Vec<Arc<Entry>> {
+    pub(crate) fn entries(&self) -> Vec<Arc<Entry>> {
         lock(&self.entries).values().cloned().collect()
     }
 
-    pub(super) fn find(&self, id: &str) -> Option<Arc<Entry>> {
+    pub(crate) fn find(&self, id: &str) -> Option<Arc<Entry>> {
         lock(&self.entries).get(id).cloned()
     }
 
@@ -204,7 +204,7 @@ impl Partition {
 }
 
 impl Entry {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Current> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Current> {
         lock(&self.state)
     }
 

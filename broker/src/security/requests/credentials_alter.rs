@@ -14,7 +14,8 @@ use crate::security::access::{Access, Operation};
 use crate::security::authority::{Edit, Security};
 use crate::security::credential::{Credential, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
 use crate::security::hash::Hash;
-use crate::security::users::{USERS_MAX, User, Users, is_user_name};
+use crate::security::users::{USERS_MAX, User, Users};
+use crate::session::is_user_name;
 
 /// Changes credentials. Clients send passwords salted and hashed, so the broker never sees them. What is
 /// asked for one user happens whole or not at all, and has one result.

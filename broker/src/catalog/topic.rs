@@ -1,0 +1,85 @@
+//! A topic as it is at the moment. A change makes a new one; who holds the old one finishes with it.
+
+use std::sync::Arc;
+
+use kafka_protocol::ResponseError;
+use uuid::Uuid;
+
+use crate::batch::{BatchLimits, Policy};
+use crate::partition::TopicPartition;
+use crate::settings::{Settings, TimestampType};
+
+/// A topic.
+#[derive(Debug)]
+pub struct Topic {
+    /// Its name.
+    pub name: Arc<str>,
+    /// Its id: another one each time a topic of the name is made (KIP-516).
+    pub id: Uuid,
+    /// What was set for it.
+    pub settings: Settings,
+    /// What that means for each batch.
+    pub rules: Rules,
+    /// Its partitions, by index.
+    pub partitions: Vec<Arc<TopicPartition>>,
+}
+
+/// What a topic asks of a batch: its settings, read once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// Size and times.
+    pub limits: BatchLimits,
+    /// Whose time records carry.
+    pub timestamp_type: TimestampType,
+    /// Whether every record needs a key.
+    pub keys: bool,
+}
+
+impl Topic {
+    /// A topic with these settings.
+    #[must_use]
+    pub fn new(name: Arc<str>, id: Uuid, settings: Settings, partitions: Vec<Arc<TopicPartition>>) -> Topic {
+        let timestamp_type = settings.timestamp_type();
+        let (before, after) = match timestamp_type {
+            TimestampType::CreateTime => settings.timestamp_bounds_ms(),
+            // Whatever the producer says is replaced.
+            TimestampType::LogAppendTime => (i64::MAX, i64::MAX),
+        };
+        let limits = BatchLimits {
+            batch_bytes_max: settings.batch_bytes_max(),
+            before_ms_max: before,
+            after_ms_max: after,
+        };
+        let rules = Rules { limits, timestamp_type, keys: settings.compacts() };
+        Topic { name, id, settings, rules, partitions }
+    }
+
+    /// The same topic with other settings.
+    pub(crate) fn with_settings(&self, settings: Settings) -> Topic {
+        Topic::new(self.name.clone(), self.id, settings, self.partitions.clone())
+    }
+
+    /// What validation requires of the topic's batches.
+    pub(crate) fn policy(&self) -> Policy {
+        let Rules { limits, timestamp_type, keys } = self.rules;
+        let append_time = timestamp_type == TimestampType::LogAppendTime;
+        Policy { limits, requires_keys: keys, append_time, compression: self.settings.compression() }
+    }
+
+    /// The partition of this index, if this broker leads it.
+    pub(crate) fn led(&self, index: i32) -> Result<&Arc<TopicPartition>, ResponseError> {
+        let partition = self.partition(index).ok_or(ResponseError::UnknownTopicOrPartition)?;
+        let is_isolated = partition.leader.as_ref().is_some_and(|leader| leader.node.is_isolated());
+        if partition.is_led() && !is_isolated {
+            Ok(partition)
+        } else {
+            Err(ResponseError::NotLeaderOrFollower)
+        }
+    }
+
+    /// The partition of this index.
+    #[must_use]
+    pub fn partition(&self, index: i32) -> Option<&Arc<TopicPartition>> {
+        self.partitions.get(usize::try_from(index).ok()?)
+    }
+}

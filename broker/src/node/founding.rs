@@ -1,0 +1,153 @@
+//! The broker's part of the commands for a data directory that is not in use.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig};
+use thalweg_cluster::image::{NodeId, PartitionKey};
+use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
+
+use crate::catalog::{EPOCHS, KEYS, TopicRecord, stored_defaults};
+use crate::config::BrokerConfig;
+use crate::groups::{GROUP_PARTITIONS, group_of_key, partition_of};
+use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
+use crate::node::cluster::with_cluster_defaults;
+use crate::node::{BrokerError, ClusterError};
+use crate::partition::LeaderEpochs;
+use crate::recovery::heal_metadata;
+use crate::security::secret_if_missing;
+use crate::services::{cluster_id, open_engine};
+use crate::settings::Settings;
+use crate::topology::{GROUPS, GROUPS_PREFIX};
+use crate::transactions::transactional_id_of_key;
+
+/// Changes in one append.
+const CHANGES_BYTES: usize = 512 << 10;
+
+fn found_in(metadata: &Metadata) -> Found {
+    metadata
+        .values
+        .iter()
+        .map(|(key, value)| Change { key: key.clone(), value: Some(value.clone()) })
+        .collect()
+}
+
+/// Makes a data directory the first node of a cluster, with all its topics, groups and users. It is created
+/// if it does not exist. After a crash the call can be repeated. Returns the cluster's id.
+///
+/// # Errors
+/// [`ClusterError`].
+pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result<String, ClusterError> {
+    let engine = open_engine(config)?;
+    heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
+    let mut found = found_in(&Metadata::read(&engine)?);
+    if engine.partition(node::METADATA_NAME).is_err() {
+        Journal::open(&engine).map_err(BrokerError::from)?;
+    }
+    let (id, new_id) = cluster_id(&mut found).map_err(BrokerError::from)?;
+    let mut founding = Founding::begin(&engine, &config.engine.data_dir, config.node_id, &id)?;
+    let mut changes =
+        Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut found).map_err(BrokerError::from)?));
+    changes.extend(move_groups(&engine, &mut found).map_err(BrokerError::from)?);
+    let partitions =
+        partitions(&mut found, with_cluster_defaults(defaults), &mut founding).map_err(BrokerError::from)?;
+    founding.finish(&engine, member, &partitions, changes.into_iter().map(Record::from).collect())?;
+    close(engine).map(|()| id)
+}
+
+fn close(engine: Engine) -> Result<(), ClusterError> {
+    Ok(engine.close().map_err(BrokerError::from)?)
+}
+
+/// The partition that stores a key, if the key belongs to a group or a transactional id.
+fn coordinator_of(key: &str) -> Option<usize> {
+    group_of_key(key).or_else(|| transactional_id_of_key(key)).map(partition_of)
+}
+
+/// Copies the groups and transactions to their partitions, and returns the changes that delete them from the
+/// metadata log.
+fn move_groups(log: &Log, found: &mut Found) -> Result<Vec<Change>, JournalError> {
+    let all = found.take_where(|key| coordinator_of(key).is_some());
+    for index in 0..GROUP_PARTITIONS {
+        let name = format!("{GROUPS_PREFIX}{index}");
+        let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let journal = Journal::on(log.partition(&name).or_else(|_| log.create(&name, config))?);
+        let (mut some, mut bytes) = (Vec::new(), 0);
+        for change in all.iter().filter(|it| coordinator_of(&it.key) == Some(index)) {
+            let more = change.key.len() + change.value.as_ref().map_or(0, bytes::Bytes::len);
+            if bytes + more > CHANGES_BYTES && bytes > 0 {
+                journal.write_now(std::mem::take(&mut some))?;
+                bytes = 0;
+            }
+            bytes += more;
+            some.push(change.clone());
+        }
+        if !some.is_empty() {
+            journal.write_now(some)?;
+        }
+    }
+    Ok(all.into_iter().map(|change| Change::delete(change.key)).collect())
+}
+
+/// Every partition, with its minimum ISR and its leader epoch as a single broker.
+fn partitions(
+    found: &mut Found,
+    file: Settings,
+    founding: &mut Founding,
+) -> Result<Vec<(PartitionKey, usize, LeaderEpoch)>, JournalError> {
+    let defaults = Arc::new(stored_defaults(found, file)?);
+    let epochs: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
+    let mut all = Vec::from_iter(
+        (0..GROUP_PARTITIONS as u32).map(|index| (PartitionKey::new(GROUPS, index), 2, LeaderEpoch(0))),
+    );
+    for (_, TopicRecord { id, partitions, settings, in_store, .. }) in found.take(KEYS)? {
+        if in_store {
+            founding.set_external(id.as_u128());
+        }
+        let (min_isr, epochs) = (settings.with_defaults(&defaults).min_isr(), epochs.get(&id.to_string()));
+        all.extend((0..partitions).map(|index| {
+            let epoch = epochs.and_then(|all| all.get(index as usize)).map_or(0, LeaderEpochs::current);
+            (PartitionKey::new(id.as_u128(), index), min_isr, LeaderEpoch(epoch.cast_unsigned()))
+        }));
+    }
+    Ok(all)
+}
+
+/// Rebuilds a lost quorum from this node's copy of the metadata log. Returns the members.
+///
+/// # Errors
+/// [`ClusterError`].
+pub fn recover_quorum(config: &BrokerConfig) -> Result<BTreeMap<NodeId, Member>, ClusterError> {
+    let engine = open_engine(config)?;
+    // The copy may lack the last blocks of producer ids that were given out.
+    let leap = |metadata: &Metadata| {
+        ProducerIds::leap(&mut found_in(metadata)).map(Record::from).into_iter().collect()
+    };
+    let members = node::recover_quorum(&engine, &config.engine.data_dir, leap)?;
+    close(engine).map(|()| members)
+}
+
+/// Whether a log that was rebuilt from an object store is that of a cluster.
+///
+/// # Errors
+/// [`ClusterError`].
+pub fn is_recovered_cluster(log: &Log) -> Result<bool, ClusterError> {
+    Ok(Metadata::read(log)?.values.keys().any(|key| Record::is_of_cluster(key)))
+}
+
+/// The keys and values of the metadata log of a node that is not running, without secrets.
+///
+/// # Errors
+/// [`ClusterError`].
+pub fn read_metadata(log: &Log) -> Result<Vec<(String, String)>, ClusterError> {
+    Ok(shown(&Metadata::read(log)?))
+}
+
+pub(crate) fn shown(metadata: &Metadata) -> Vec<(String, String)> {
+    let show = |Record { key, value, .. }: Record| {
+        let is_secret = key.starts_with("user/") || key.starts_with("login/");
+        let value = value.filter(|_| !is_secret).map(|value| String::from_utf8_lossy(&value).into_owned());
+        (key, value.unwrap_or_else(|| "(hidden)".to_owned()))
+    };
+    metadata.records().map(show).collect()
+}

@@ -1,0 +1,89 @@
+//! Starts a broker that has no disk. Its topics are diskless, and its metadata is in the object store too.
+
+use std::sync::Arc;
+
+use thalweg_remote::modes::{Storage, StorageMode, Table, WalError};
+use thalweg_remote::store::{ObjectStore, RetryingStore};
+
+use crate::catalog::TopicError;
+use crate::config::{BrokerConfig, ConfigError, engine_config};
+use crate::metadata::{Journal, PARTITION};
+use crate::modes::Modes;
+use crate::node::{BrokerError, Ports, Running, blocking};
+use crate::services::Broker;
+use crate::settings::{MODE, Settings};
+use crate::tiering::{open_raw_store, storage_config};
+
+/// Keeps its objects apart from those of a broker with a disk.
+const FOLDER: &str = "stateless";
+
+fn refused(config: &BrokerConfig, rule: impl ToString) -> BrokerError {
+    ConfigError::new("store.url", config.store.url.as_deref().unwrap_or_default(), rule.to_string()).into()
+}
+
+/// It would otherwise start without topics beside the data of another broker.
+async fn check_store(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> Result<(), BrokerError> {
+    let store = RetryingStore::new(store, config.store.requests.clone()).map_err(|it| refused(config, it))?;
+    let own = format!("{FOLDER}/wal/claim/");
+    let listed = tokio::try_join!(store.list(&own, "", 1), store.list("catalog/", "", 1));
+    let (own, other) = listed.map_err(|error| refused(config, error))?;
+    if own.is_empty() && !other.is_empty() {
+        let rule = "belongs to a broker with a data directory: give the stateless broker its own bucket or \
+            prefix, or run `thalweg recover`";
+        return Err(refused(config, rule));
+    }
+    Ok(())
+}
+
+impl Running {
+    /// As [`start_with`](Self::start_with), for a single broker that writes no file. It has only diskless
+    /// topics, and finds them with its groups, producers and users in `store.url`. It fences the previous
+    /// stateless broker of that store, and [stops](Self::serve) when it is fenced itself.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_stateless(
+        mut config: BrokerConfig,
+        mut defaults: Settings,
+    ) -> Result<Running, BrokerError> {
+        let store = open_raw_store(&config)?;
+        let store = store.ok_or_else(|| refused(&config, "must be set for a stateless broker"))?;
+        if defaults.is_given(MODE) && defaults.mode() != StorageMode::Diskless {
+            let rule = "must be diskless on a stateless broker";
+            return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), rule).into());
+        }
+        defaults.set(MODE, StorageMode::Diskless.name()).map_err(TopicError::from)?;
+        let ports = Ports::bind(&mut config, &defaults).await?;
+        check_store(&config, store.clone()).await?;
+        let like = engine_config(&config);
+        let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
+        let mut storage = storage_config(&config, store);
+        (storage.folders[1], storage.memory) = (FOLDER.to_owned(), Some(engine.log().clone()));
+        let modes = Modes::new(Storage::new(storage));
+        let table = Table::open(&modes.storage, PARTITION).await;
+        let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
+        let opening = blocking(move || {
+            let metadata = Journal::of_table(table);
+            Ok((Broker::open(config, defaults, &engine, metadata, None, Some(modes))?, engine))
+        });
+        let (broker, engine) = opening.await?;
+        Ok(Running::single(broker, engine, ports).await)
+    }
+}
+
+impl Broker {
+    /// Whether it was started [without a disk](Running::start_stateless).
+    #[must_use]
+    pub fn is_stateless(&self) -> bool {
+        self.modes.is_some() && self.history.is_none()
+    }
+
+    /// Resolves when another stateless broker has taken over from this one.
+    pub(crate) async fn fenced(&self) -> BrokerError {
+        let Some(modes) = self.modes.as_ref().filter(|_| self.is_stateless()) else {
+            return std::future::pending().await;
+        };
+        modes.storage.fenced(StorageMode::Diskless).await;
+        refused(&self.config, format!("{}; this broker has stopped", WalError::Fenced))
+    }
+}

@@ -1,0 +1,320 @@
+//! The history of topics in an object store: those with `remote.storage.enable` leave the disk when they are
+//! old. The broker's own metadata goes with them, so that the store alone is enough to begin again.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
+#[cfg(feature = "etcd")]
+use thalweg_remote::leases::{Etcd, EtcdOptions};
+use thalweg_remote::modes::{Storage, StorageConfig};
+use thalweg_remote::store::{
+    self, Folder, ObjectStore, OperationStats, RetryingStore, StoreOptions, StoreStats,
+};
+use thalweg_remote::tier::{Roles, StartError, Tier, TierError, TierStatus};
+
+use crate::config::{BrokerConfig, ConfigError, engine_config};
+use crate::metadata::{JournalError, PARTITION};
+use crate::modes::Modes;
+
+/// The copy of the history's catalog, below the data directory.
+const COPY: &str = "history";
+/// How much of the backlog that is allowed makes producers wait, and how much is worth a warning.
+const SLOW_FROM: f64 = 0.95;
+const WARN_FROM: f64 = 0.8;
+/// The wait of each produce request, from the first of these up to the second when the backlog is full.
+const WAIT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// Why the history did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// The store can't be had, or a setting can't work.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The place for the catalog's copy.
+    #[error("cannot use {path} for the local copy of the remote manifest: {source}")]
+    Copy {
+        /// The folder.
+        path: String,
+        /// What the file system said.
+        source: std::io::Error,
+    },
+    /// The history itself.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// A step of it.
+    #[error(transparent)]
+    Tier(#[from] TierError),
+    /// The metadata partition could not be changed.
+    #[error("cannot configure the metadata log: {0}")]
+    Metadata(#[from] ControlError),
+    /// The metadata log can't be read or written.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+}
+
+/// Where the history is: the store that settings name, and the copy of its catalog.
+pub struct Places {
+    /// The store, asked with patience.
+    pub store: Arc<dyn ObjectStore>,
+    /// The copy.
+    pub copy: Arc<dyn ObjectStore>,
+}
+
+impl Places {
+    /// What `store.url` names; none if it is not set.
+    ///
+    /// # Errors
+    /// [`HistoryError`]. The store is not asked yet.
+    pub fn open(config: &BrokerConfig) -> Result<Option<Places>, HistoryError> {
+        let Some(store) = open_store(config)? else { return Ok(None) };
+        Ok(Some(Places { store, copy: copy(&config.engine.data_dir)? }))
+    }
+}
+
+/// The store that `store.url` names; none if it is not set.
+pub(crate) fn open_raw_store(config: &BrokerConfig) -> Result<Option<Arc<dyn ObjectStore>>, ConfigError> {
+    let Some(url) = &config.store.url else { return Ok(None) };
+    let opened = store::open(url, &StoreOptions::default());
+    opened.map(Some).map_err(|error| ConfigError::new("store.url", url, error.to_string()))
+}
+
+/// What hybrid and diskless topics take from the broker's settings.
+pub(crate) fn storage_config(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> StorageConfig {
+    let mut storage = StorageConfig::new(store);
+    (storage.requests, storage.tier) = (config.store.requests.clone(), config.tier.clone());
+    storage.engine = engine_config(config);
+    storage
+}
+
+/// The same store with retries.
+fn open_store(config: &BrokerConfig) -> Result<Option<Arc<RetryingStore>>, ConfigError> {
+    open_raw_store(config)?.map(|store| with_retries(config, store)).transpose()
+}
+
+fn with_retries(
+    config: &BrokerConfig,
+    store: Arc<dyn ObjectStore>,
+) -> Result<Arc<RetryingStore>, ConfigError> {
+    let retrying = RetryingStore::new(store, config.store.requests.clone());
+    let retrying = retrying.map_err(|error| {
+        ConfigError::new(format!("store.requests.{}", error.key), error.value, error.rule)
+    })?;
+    Ok(Arc::new(retrying))
+}
+
+/// The copy of the history's catalog that a data directory has.
+///
+/// # Errors
+/// [`HistoryError::Copy`].
+pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
+    let path = data_dir.join(COPY);
+    let opened = Folder::open_journaled(&path);
+    let opened = opened.map_err(|source| HistoryError::Copy { path: path.display().to_string(), source });
+    Ok(Arc::new(opened?))
+}
+
+/// The history of an open log.
+pub struct History {
+    tier: Arc<Tier>,
+    store: Arc<RetryingStore>,
+    #[cfg(feature = "etcd")]
+    etcd: Option<Etcd>,
+    warned: std::sync::atomic::AtomicBool,
+}
+
+/// The requests to the object store and to etcd so far.
+#[derive(Debug)]
+pub(crate) struct RemoteStats {
+    pub(crate) store: StoreStats,
+    /// By operation; none without `store.etcd`.
+    pub(crate) etcd: Option<BTreeMap<&'static str, OperationStats>>,
+}
+
+impl History {
+    fn new(tier: Tier, store: Arc<RetryingStore>) -> History {
+        History {
+            tier: Arc::new(tier),
+            store,
+            #[cfg(feature = "etcd")]
+            etcd: None,
+            warned: false.into(),
+        }
+    }
+
+    /// Starts it, before anybody reads from the log: until then old records seem to be gone.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub fn start(log: &Log, config: &BrokerConfig) -> Result<Option<Arc<History>>, HistoryError> {
+        History::start_on(log, config, open_raw_store(config)?)
+    }
+
+    pub(crate) fn start_on(
+        log: &Log,
+        config: &BrokerConfig,
+        store: Option<Arc<dyn ObjectStore>>,
+    ) -> Result<Option<Arc<History>>, HistoryError> {
+        let Some(store) = store.map(|store| with_retries(config, store)).transpose()? else {
+            leave_metadata(log)?;
+            return Ok(None);
+        };
+        let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
+        let history = match &config.store.etcd[..] {
+            #[cfg(feature = "etcd")]
+            members @ [_, ..] => {
+                let (etcd, terms) = in_etcd(members)?;
+                let tier = Tier::start_leased(log, store.clone(), copy, settings, terms)?;
+                History { etcd: Some(etcd), ..History::new(tier, store) }
+            }
+            _ => History::new(Tier::start(log, store.clone(), copy, settings, false)?, store),
+        };
+        keep_metadata(log)?;
+        Ok(Some(Arc::new(history)))
+    }
+
+    /// Starts it for a node of a cluster, whose nodes share the store as `owner`.
+    pub(crate) fn start_shared(
+        log: &Log,
+        config: &BrokerConfig,
+        owner: u128,
+        roles: Arc<dyn Roles>,
+    ) -> Result<Option<Arc<History>>, HistoryError> {
+        let Some(store) = open_store(config)? else { return Ok(None) };
+        let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
+        let tier = Tier::start_shared(log, store.clone(), copy, settings, owner, roles)?;
+        Ok(Some(Arc::new(History::new(tier, store))))
+    }
+
+    /// Hybrid and diskless topics in the same store. `roles` are those of a cluster's node.
+    pub(crate) fn modes(
+        &self,
+        config: &BrokerConfig,
+        log: &Log,
+        roles: Option<Arc<dyn Roles>>,
+    ) -> Arc<Modes> {
+        let mut storage = storage_config(config, self.store.inner());
+        (storage.disk, storage.disk_tier, storage.roles) =
+            (Some(log.clone()), Some(self.tier.clone()), roles);
+        Modes::new(Storage::new(storage))
+    }
+
+    /// See [`Tier::flush`].
+    pub(crate) async fn flush(&self) -> Result<(), TierError> {
+        self.tier.flush().await
+    }
+
+    /// See [`Tier::attach`].
+    pub(crate) async fn attach(&self, replica: &Partition) -> Offset {
+        self.tier.attach(replica).await
+    }
+
+    pub(crate) fn remote_stats(&self) -> RemoteStats {
+        #[cfg(feature = "etcd")]
+        let etcd = self.etcd.as_ref().map(Etcd::stats);
+        #[cfg(not(feature = "etcd"))]
+        let etcd = None;
+        RemoteStats { store: self.store.stats(), etcd }
+    }
+
+    /// How it is doing.
+    #[must_use]
+    pub fn status(&self) -> TierStatus {
+        self.tier.status()
+    }
+
+    /// Says how much of a partition is kept in all.
+    pub fn retain(&self, partition: PartitionId, retention: Retention) {
+        self.tier.retain(partition, retention);
+    }
+
+    /// As [`Tier::refreshes`].
+    pub(crate) fn refreshes(&self) -> u64 {
+        self.tier.refreshes()
+    }
+
+    /// Drops records below `to`, for good.
+    ///
+    /// # Errors
+    /// [`TierError`]: they are still there.
+    pub async fn trim(&self, partition: &Partition, to: Offset) -> Result<(), TierError> {
+        self.tier.trim(partition.id(), to).await
+    }
+
+    /// The offset after the last one that the store has of a partition.
+    #[must_use]
+    pub fn end(&self, partition: PartitionId) -> Option<Offset> {
+        self.tier.remote_range(partition).map(|range| range.end)
+    }
+
+    /// How long a produce request waits, for the store to catch up: a full disk would refuse it.
+    pub fn wait(&self) -> Option<Duration> {
+        wait_of(self.tier.pressure())
+    }
+
+    /// Says it once when much of the backlog that is allowed is there.
+    pub fn watch(&self) {
+        use std::sync::atomic::Ordering::Relaxed;
+        let pressure = self.tier.pressure();
+        if pressure < WARN_FROM / 2.0 {
+            self.warned.store(false, Relaxed);
+        } else if pressure >= WARN_FROM && !self.warned.swap(true, Relaxed) {
+            let status = self.status();
+            tracing::warn!(
+                backlog_bytes = status.backlog_bytes,
+                backlog_age_ms = status.backlog_age_ms,
+                last_failure = status.last_failure,
+                "uploads to the object store are falling behind; producers are throttled once the backlog \
+                 reaches 95% of a tier.backlog_* limit"
+            );
+        }
+    }
+}
+
+/// A lease in this etcd, which is not asked yet. For a thread of tokio's that may block.
+#[cfg(feature = "etcd")]
+fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
+    /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
+    const TTL: Duration = Duration::from_secs(10);
+    // Without a password that was put into a URL by mistake.
+    let shown: Vec<_> = members.iter().filter_map(|member| member.rsplit('@').next()).collect();
+    let refused = |rule: String| ConfigError::new("store.etcd", shown.join(", "), rule);
+    let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
+    let etcd = runtime.block_on(Etcd::connect_with(members, &EtcdOptions::from_env()));
+    let etcd = etcd.map_err(|error| refused(error.to_string()))?;
+    Ok((etcd.clone(), thalweg_remote::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
+}
+
+/// None below the bound; from there on the longer the fuller.
+fn wait_of(pressure: f64) -> Option<Duration> {
+    let part = ((pressure - SLOW_FROM) / (1.0 - SLOW_FROM)).min(1.0);
+    (part >= 0.0).then(|| WAIT.0 + (WAIT.1 - WAIT.0).mul_f64(part))
+}
+
+/// The metadata log was kept in a store that is no longer set: without this nothing of it would be compacted.
+fn leave_metadata(log: &Log) -> Result<(), ControlError> {
+    if let Ok(partition) = log.partition(PARTITION)
+        && partition.describe().wait().is_some_and(|info| info.config.tiered)
+    {
+        // The store may be set again, and has what they delete.
+        let config =
+            PartitionConfig { compact: true, tombstone_age_ms: u64::MAX, ..PartitionConfig::default() };
+        partition.configure(config).wait()?;
+    }
+    Ok(())
+}
+
+/// The metadata log is a part of the history too.
+fn keep_metadata(log: &Log) -> Result<(), ControlError> {
+    let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
+    match log.partition(PARTITION) {
+        Ok(partition) => drop(partition.configure(config).wait()?),
+        Err(_) => drop(log.create(PARTITION, config)?),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,108 @@
+//! The replicas on this node, and the settings that the engine has for them.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use thalweg::{CompactionTrigger, Partition, PartitionConfig, Retention, Watermarks};
+use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::node::{METADATA, METADATA_NAME, Node};
+
+use crate::services::Broker;
+use crate::topology::{GROUPS, GROUPS_PREFIX};
+
+/// What a replica should be like.
+pub(crate) struct Wanted {
+    pub name: String,
+    pub config: PartitionConfig,
+    trigger: CompactionTrigger,
+    /// On disk and in the object store together.
+    retention: Retention,
+}
+
+impl Wanted {
+    /// None if the partition's topic is not known.
+    pub(crate) fn of(broker: &Broker, node: &Node, key: PartitionKey) -> Option<Wanted> {
+        let internal = |name| {
+            let config = PartitionConfig {
+                compact: true,
+                tiered: broker.history.is_some(),
+                ..PartitionConfig::default()
+            };
+            Wanted { name, config, trigger: CompactionTrigger::default(), retention: Retention::default() }
+        };
+        let mut wanted = match key {
+            METADATA => internal(METADATA_NAME.to_owned()),
+            PartitionKey { topic: GROUPS, index, .. } => internal(format!("{GROUPS_PREFIX}{index}")),
+            _ => {
+                let (topic, name) = broker.topics.locate(key)?;
+                let settings = &topic.settings;
+                let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
+                Wanted { name, config, trigger, retention: settings.retention() }
+            }
+        };
+        // A replica that is away must still get the tombstones, or it would keep deleted values for ever.
+        if wanted.config.compact && node.assignment(key).is_none_or(|it| it.isr.len() < it.replicas.len()) {
+            wanted.config.tombstone_age_ms = u64::MAX;
+        }
+        Some(wanted)
+    }
+}
+
+pub(crate) struct Open {
+    pub partition: Partition,
+    pub marks: Watermarks,
+    pub config: PartitionConfig,
+    pub trigger: CompactionTrigger,
+}
+
+/// The replicas that have been opened since the start.
+#[derive(Default)]
+pub(crate) struct Replicas(Mutex<BTreeMap<PartitionKey, Open>>);
+
+impl Replicas {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, Open>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn partition(&self, key: PartitionKey) -> Option<Partition> {
+        self.lock().get(&key).map(|open| open.partition.clone())
+    }
+
+    pub(crate) fn of_topic(&self, topic: u128) -> Vec<PartitionKey> {
+        self.lock()
+            .range(PartitionKey::new(topic, 0)..=PartitionKey::new(topic, u32::MAX))
+            .map(|(key, _)| *key)
+            .collect()
+    }
+
+    /// Tells the engine and tiered storage what has changed in a replica's settings.
+    pub(crate) fn configure(&self, broker: &Broker, node: &Node, key: PartitionKey) {
+        let mut all = self.lock();
+        let Some(open) = all.get_mut(&key) else { return };
+        let Some(Wanted { name, config, trigger, retention }) = Wanted::of(broker, node, key) else { return };
+        if let Some(history) = broker.history.as_ref().filter(|_| config.tiered) {
+            history.retain(open.partition.id(), retention);
+        }
+        if std::mem::replace(&mut open.trigger, trigger) != trigger {
+            tokio::spawn(open.partition.set_compaction_trigger(trigger));
+        }
+        if std::mem::replace(&mut open.config, config) != config {
+            let configuring = open.partition.configure(config);
+            tokio::spawn(async move {
+                if let Err(error) = configuring.await {
+                    tracing::warn!(replica = name, %error, "could not apply the settings to a replica");
+                }
+            });
+        }
+    }
+
+    /// Drops the records before `start`, as far as the replica has them committed.
+    pub(crate) fn trim(&self, key: PartitionKey, start: u64) {
+        if let Some(Open { partition, marks, .. }) = self.lock().get(&key) {
+            let start = marks.high_watermark().min(thalweg::Offset(start));
+            if start > marks.local_start() {
+                tokio::spawn(partition.trim(start));
+            }
+        }
+    }
+}

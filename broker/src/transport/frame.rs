@@ -1,0 +1,373 @@
+//! Requests as they arrive: a length, then so many bytes. Memory is taken as the bytes come, never because
+//! a client says that they will.
+
+use std::cell::RefCell;
+use std::future::{pending, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Instant;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use thalweg_io::AlignedBuf;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::transport::queue::{OVERHEAD_BYTES, Turn};
+
+/// What a connection may keep without leave of a request that is not whole, and of the first one that is
+/// being answered: with 20,000 connections that is 2.6 GB at worst.
+const SMALL_BYTES: usize = 64 << 10;
+/// Most that the buffer grows ahead of what has arrived.
+const AHEAD_BYTES: usize = 1 << 20;
+
+thread_local! {
+    /// Where bytes go first. So an idle connection holds no memory, and a request as much as it has.
+    static ARRIVING: RefCell<Vec<u8>> = RefCell::new(vec![0; SMALL_BYTES]);
+}
+
+/// Why no further request can be read from a connection.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FrameError {
+    /// Not a length that a request can have here.
+    #[error("a request of {len} bytes is not within 1 to {limit} bytes: {}", likely_cause(*len))]
+    Length { len: i32, limit: u32 },
+    /// It ended in the middle of a request.
+    #[error("the connection ended in the middle of a request")]
+    Truncated,
+    /// The connection is broken.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+/// What a client probably did if its first four bytes read as this length.
+fn likely_cause(len: i32) -> &'static str {
+    match &len.to_be_bytes() {
+        [0x16, 0x03, ..] => "the client uses TLS, and this listener does not",
+        b"GET " | b"POST" | b"HEAD" | b"PUT " => "the client uses HTTP, and this is the Kafka port",
+        _ => "see limits.frame_bytes_max, or limits.unauthenticated_frame_bytes_max before authentication",
+    }
+}
+
+/// A request's bytes, and the leave to keep them in memory.
+pub(crate) struct Frame {
+    /// Without the length in front.
+    pub bytes: Bytes,
+    /// Given back when the request is answered.
+    pub leave: Option<OwnedSemaphorePermit>,
+}
+
+/// What has come from a client.
+pub(crate) enum Arrived {
+    /// A request.
+    Whole(Frame),
+    /// A part of one, or leave to keep it: [`FrameReader::begun`] says something else than before.
+    Part,
+    /// The client has closed the connection.
+    End,
+}
+
+/// A large request whose rest is still to come. Its memory is the kind that is kept from one use to the next:
+/// an allocator returns such pieces to the kernel, and to get them anew takes longer than to fill them.
+struct Large {
+    buffer: AlignedBuf,
+    filled: usize,
+    whole: usize,
+}
+
+impl Large {
+    /// Room for `whole` bytes, of which `begun` are the first.
+    fn new(begun: &[u8], whole: usize) -> Large {
+        let mut buffer = AlignedBuf::to_fill(whole);
+        buffer[..begun.len()].copy_from_slice(begun);
+        Large { buffer, filled: begun.len(), whole }
+    }
+
+    /// Reads up to its end. May be dropped, and called again.
+    async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<(), FrameError> {
+        while self.filled < self.whole {
+            match stream.read(&mut self.buffer[self.filled..self.whole]).await? {
+                0 => return Err(FrameError::Truncated),
+                read => self.filled += read,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl AsRef<[u8]> for Large {
+    /// Only what has arrived: behind it is what others left there.
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer[..self.filled]
+    }
+}
+
+/// Puts requests together. [`next`](Self::next) may be dropped at any await: what has arrived stays.
+pub(crate) struct FrameReader {
+    buffer: BytesMut,
+    /// While there is one, `buffer` is empty.
+    large: Option<Large>,
+    leave: Option<OwnedSemaphorePermit>,
+    memory: Arc<Semaphore>,
+    /// Whether a request waits for leave.
+    in_line: bool,
+    begun: Option<Instant>,
+}
+
+impl FrameReader {
+    /// Takes leave for requests from `memory`, one permit a byte.
+    pub(crate) fn new(memory: Arc<Semaphore>) -> FrameReader {
+        FrameReader { buffer: BytesMut::new(), large: None, leave: None, memory, in_line: false, begun: None }
+    }
+
+    /// Since when a part of a request is here, and the rest is not, though it would be read.
+    pub(crate) fn begun(&self) -> Option<Instant> {
+        self.begun
+    }
+
+    /// Nothing was read for a while, for reasons of ours: the client's time begins anew.
+    pub(crate) fn go_on(&mut self) {
+        let has_part = !self.buffer.is_empty() || self.large.is_some();
+        self.begun = (has_part && !self.in_line).then(Instant::now);
+    }
+
+    /// What comes next; a request has at most `limit` bytes.
+    pub(crate) async fn next(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        limit: u32,
+        turn: Turn,
+    ) -> Result<Arrived, FrameError> {
+        loop {
+            if let Some(large) = &mut self.large {
+                large.fill(stream).await?;
+            }
+            if let Some(large) = self.large.take() {
+                return Ok(Arrived::Whole(self.frame(Bytes::from_owner(large))));
+            }
+            let mut missing = 0;
+            if let Some(len) = self.buffer.first_chunk::<4>() {
+                let len = i32::from_be_bytes(*len);
+                if len <= 0 || len.unsigned_abs() > limit {
+                    return Err(FrameError::Length { len, limit });
+                }
+                let whole = 4 + len as usize;
+                if self.needs_leave(whole, turn) && !self.has_leave_at_once(whole, turn) {
+                    self.wait_for_leave(whole, turn).await;
+                    return Ok(Arrived::Part);
+                }
+                if self.buffer.len() >= whole {
+                    let bytes = self.buffer.split_to(whole).freeze();
+                    return Ok(Arrived::Whole(self.frame(bytes)));
+                }
+                missing = whole - self.buffer.len();
+            }
+            if self.begun.is_none() && !self.buffer.is_empty() {
+                self.go_on();
+                return Ok(Arrived::Part);
+            }
+            let read = match self.leave {
+                Some(_) if self.buffer.len() + missing <= SMALL_BYTES + AHEAD_BYTES => {
+                    let begun = std::mem::take(&mut self.buffer);
+                    self.large = Some(Large::new(&begun, begun.len() + missing));
+                    continue;
+                }
+                Some(_) => {
+                    self.buffer.reserve(missing.min(AHEAD_BYTES));
+                    // Not more: the leave is for this request.
+                    stream.read_buf(&mut (&mut self.buffer).limit(missing)).await?
+                }
+                None => self.read_little(stream).await?,
+            };
+            if read == 0 {
+                return if self.buffer.is_empty() { Ok(Arrived::End) } else { Err(FrameError::Truncated) };
+            }
+        }
+    }
+
+    /// Reads as much as may be here without leave.
+    async fn read_little(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<usize> {
+        let room = SMALL_BYTES - self.buffer.len();
+        poll_fn(|context| {
+            ARRIVING.with_borrow_mut(|arriving| {
+                let mut read = ReadBuf::new(&mut arriving[..room]);
+                ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
+                self.buffer.extend_from_slice(read.filled());
+                Poll::Ready(Ok(read.filled().len()))
+            })
+        })
+        .await
+    }
+
+    /// Requests wait while others take the memory, but for a small one that is alone. Only who has sent a
+    /// good part may ask.
+    fn needs_leave(&self, whole: usize, turn: Turn) -> bool {
+        let is_free = turn == Turn::First && whole <= SMALL_BYTES;
+        !is_free && self.leave.is_none() && self.buffer.len() >= whole.min(SMALL_BYTES)
+    }
+
+    fn has_leave_at_once(&mut self, whole: usize, turn: Turn) -> bool {
+        if turn != Turn::Behind && !self.in_line {
+            self.leave = self.memory.clone().try_acquire_many_owned(permits(whole, turn)).ok();
+        }
+        self.leave.is_some()
+    }
+
+    /// Stands in line the first time, and waits there the next: the client can't help it if that takes long.
+    async fn wait_for_leave(&mut self, whole: usize, turn: Turn) {
+        if !std::mem::replace(&mut self.in_line, true) {
+            self.begun = None;
+            return;
+        }
+        if turn == Turn::Behind {
+            // What can't begin takes no memory from others. The next answer changes that.
+            return pending().await;
+        }
+        // It is never closed.
+        self.leave = self.memory.clone().acquire_many_owned(permits(whole, turn)).await.ok();
+        self.in_line = false;
+        self.go_on();
+    }
+
+    /// A request is whole: `bytes` is all of it, with its length.
+    fn frame(&mut self, mut bytes: Bytes) -> Frame {
+        bytes.advance(4);
+        self.in_line = false;
+        if self.buffer.is_empty() {
+            // What is left would keep the memory of this request.
+            self.buffer = BytesMut::new();
+            self.begun = None;
+        } else {
+            self.begun = Some(Instant::now());
+        }
+        Frame { bytes, leave: self.leave.take() }
+    }
+}
+
+/// One for each byte of a request, and of its overhead if it is in flight beside others.
+fn permits(whole: usize, turn: Turn) -> u32 {
+    let overhead = if turn == Turn::Beside { OVERHEAD_BYTES } else { 0 };
+    u32::try_from(whole + overhead).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    fn reader() -> FrameReader {
+        FrameReader::new(Arc::new(Semaphore::new(2 << 20)))
+    }
+
+    /// The next request, in however many parts it comes.
+    async fn whole(
+        reader: &mut FrameReader,
+        stream: &mut (impl AsyncRead + Unpin),
+        limit: u32,
+    ) -> Result<Option<Bytes>, FrameError> {
+        loop {
+            match reader.next(stream, limit, Turn::First).await? {
+                Arrived::Whole(frame) => return Ok(Some(frame.bytes)),
+                Arrived::Part => {}
+                Arrived::End => return Ok(None),
+            }
+        }
+    }
+
+    fn frame(body: &[u8]) -> Vec<u8> {
+        [&(body.len() as i32).to_be_bytes(), body].concat()
+    }
+
+    #[tokio::test]
+    async fn requests_come_out_whole_however_they_arrive() {
+        let body = |len: usize| (0..len).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
+        let bodies = [3, 100_000, SMALL_BYTES - 3, SMALL_BYTES + AHEAD_BYTES, 5].map(body);
+        let sent = bodies.each_ref().map(|body| frame(body)).concat();
+        for piece in [1, 3, 4096, sent.len()] {
+            let (mut client, mut stream) = tokio::io::duplex(1 << 16);
+            let sent = sent.clone();
+            tokio::spawn(async move {
+                for piece in sent.chunks(piece) {
+                    client.write_all(piece).await.unwrap();
+                }
+            });
+            let mut reader = reader();
+            for want in &bodies {
+                assert_eq!(whole(&mut reader, &mut stream, 2 << 20).await.unwrap().unwrap(), want);
+            }
+            assert!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_large_request_stays_owed_until_it_is_whole_and_is_nothing_if_it_is_cut() {
+        let (mut client, mut stream) = tokio::io::duplex(1 << 20);
+        let (mut reader, sent) = (reader(), frame(&[7; 100_000]));
+        client.write_all(&sent[..80_000]).await.unwrap();
+        assert!(whole(&mut reader, &mut stream, 1 << 20).now_or_never().is_none());
+        reader.go_on();
+        assert!(reader.begun().is_some(), "its client could stall for ever");
+        client.write_all(&[&sent[80_000..], &sent[..80_000]].concat()).await.unwrap();
+        assert_eq!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().unwrap(), sent[4..]);
+        assert!(reader.begun().is_none());
+        drop(client);
+        assert!(matches!(whole(&mut reader, &mut stream, 1 << 20).await, Err(FrameError::Truncated)));
+    }
+
+    #[tokio::test]
+    async fn who_has_nothing_to_say_holds_no_memory() {
+        let (mut client, mut stream) = tokio::io::duplex(1 << 20);
+        let mut reader = reader();
+        client.write_all(&frame(&[7; 1020]).repeat(64)).await.unwrap();
+        for _ in 0..64 {
+            assert!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().is_some());
+        }
+        assert!(reader.next(&mut stream, 1 << 20, Turn::First).now_or_never().is_none());
+        assert_eq!(reader.buffer.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn only_a_small_request_that_is_alone_needs_no_leave() {
+        let memory = Arc::new(Semaphore::new(0));
+        let mut reader = FrameReader::new(memory.clone());
+        let mut sent = &frame(b"small").repeat(3)[..];
+        let mut next = |turn| match reader.next(&mut sent, 1 << 20, turn).now_or_never() {
+            Some(Ok(Arrived::Whole(frame))) => Ok(frame.leave.map_or(0, |leave| leave.num_permits())),
+            Some(Ok(Arrived::Part)) => Err("in line"),
+            None => Err("waits"),
+            _ => panic!("not what was sent"),
+        };
+        let (mut first, mut beside) = (Vec::new(), Vec::new());
+        while !matches!(first.last(), Some(Ok(_))) {
+            first.push(next(Turn::First));
+        }
+        assert_eq!(first.last(), Some(&Ok(0)));
+        // The second gets it when there is some, and can begin.
+        assert_eq!([next(Turn::Beside), next(Turn::Beside)], [Err("in line"), Err("waits")]);
+        let cost = 9 + OVERHEAD_BYTES;
+        memory.add_permits(cost);
+        assert_eq!(next(Turn::Behind), Err("waits"));
+        while !matches!(beside.last(), Some(Ok(_))) {
+            beside.push(next(Turn::Beside));
+        }
+        assert_eq!((beside.last(), memory.available_permits()), (Some(&Ok(cost)), cost));
+        // The third doesn't need it any more when it has become the first.
+        assert_eq!([next(Turn::Behind), next(Turn::Behind)], [Err("in line"), Err("waits")]);
+        assert_eq!(next(Turn::First), Ok(0));
+    }
+
+    #[tokio::test]
+    async fn an_announced_length_takes_no_memory() {
+        let mut reader = reader();
+        let mut sent = &frame(&[0; 60_000])[..10];
+        assert!(matches!(whole(&mut reader, &mut sent, 1 << 30).await, Err(FrameError::Truncated)));
+        assert!(reader.buffer.capacity() < 100, "{}", reader.buffer.capacity());
+        for len in [-1, 0, 11, i32::MAX] {
+            let sent = len.to_be_bytes();
+            let read = whole(&mut self::reader(), &mut &sent[..], 10).await;
+            assert!(matches!(read, Err(FrameError::Length { limit: 10, .. })), "{len}");
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! What a connection is being answered: in the order in which it asked.
+//!
+//! Kafka answers one request of a connection after the other. Here produce requests that follow each other
+//! are under way together, so that they share a group of the log; anything else begins when everything before
+//! it is answered.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::config::LimitsConfig;
+use crate::transport::outgoing::Held;
+
+/// What a request that is in flight beside others is charged on top of its size: its future, its response
+/// and its ticket. Without this, tiny requests would take many times the memory that the limits allow.
+pub(crate) const OVERHEAD_BYTES: usize = 2 << 10;
+
+/// Slots that an empty queue keeps, so that one burst does not make an idle connection large.
+const IDLE_SLOTS: usize = 16;
+
+/// Requests in flight that a connection may have while memory is short. Idempotent clients send 5.
+const FEW_REQUESTS: u32 = 16;
+
+/// How many requests a connection may have in flight while so much of the memory for all requests is free.
+/// Long queues get only half of it, or the producers of a stalled partition would keep all others out.
+pub(crate) fn requests_max(limits: &LimitsConfig, free_bytes: usize) -> usize {
+    let is_short = free_bytes < limits.requests_bytes_max.min(Semaphore::MAX_PERMITS as u64) as usize / 2;
+    limits.produce_in_flight_max.min(if is_short { FEW_REQUESTS } else { u32::MAX }) as usize
+}
+
+/// What a request comes to.
+#[derive(Debug, Default)]
+pub(crate) struct Answer {
+    /// The response, length and header included. Nothing for a produce request with acks=0.
+    pub pieces: Vec<Bytes>,
+    /// The connection ends behind it, for this reason.
+    pub close: Option<String>,
+    /// Memory that others may wait for, held until all of it is written.
+    pub room: Held,
+    /// A quota pauses the connection after it, until this time (KIP-219).
+    pub paused_until: Option<Instant>,
+}
+
+/// A request being answered.
+pub(crate) struct Answering {
+    /// The answer to come.
+    pub answer: BoxFuture<'static, Answer>,
+    /// What it is.
+    pub kind: Kind,
+    /// Bytes of the request, or of its batches if they grew when they were compressed again.
+    pub bytes: usize,
+    /// The leave to keep those in memory.
+    pub leave: Option<OwnedSemaphorePermit>,
+}
+
+/// How a request goes together with others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Under way together with others of its kind, and finished also if the client has gone.
+    Produce,
+    /// Changes something, or may: finished also if the client has gone.
+    Change,
+    /// Nobody needs the answer if the client has gone.
+    Look,
+}
+
+/// What the next request of a connection is to those being answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// There are none.
+    First,
+    /// It may be under way together with them, if it is of their kind.
+    Beside,
+    /// It has to wait for them.
+    Behind,
+}
+
+/// Requests being answered.
+#[derive(Default)]
+pub(crate) struct Queue {
+    answering: VecDeque<Answering>,
+    bytes: usize,
+}
+
+impl Queue {
+    /// Whose turn it is.
+    pub(crate) fn turn(&self) -> Turn {
+        // Nothing begins behind a request of another kind, so only the last can be one.
+        match self.answering.back() {
+            None => Turn::First,
+            Some(last) if last.kind == Kind::Produce => Turn::Beside,
+            Some(_) => Turn::Behind,
+        }
+    }
+
+    /// Whether a request of this kind and size may begin.
+    pub(crate) fn has_room(&self, kind: Kind, bytes: usize, requests_max: usize, bytes_max: usize) -> bool {
+        let requests = self.answering.len();
+        let few = requests < requests_max && self.bytes + bytes + requests * OVERHEAD_BYTES <= bytes_max;
+        match self.turn() {
+            Turn::First => true,
+            Turn::Beside => kind == Kind::Produce && few,
+            Turn::Behind => false,
+        }
+    }
+
+    pub(crate) fn push(&mut self, answering: Answering) {
+        self.bytes += answering.bytes;
+        self.answering.push_back(answering);
+    }
+
+    /// The answers that are there, as one, so that they leave in one write; waits for the first, for ever if
+    /// there is none. May be dropped at any time.
+    pub(crate) async fn next(&mut self) -> Answer {
+        poll_fn(|context| {
+            let mut together: Option<Answer> = None;
+            while let Some(first) = self.answering.front_mut()
+                && let Poll::Ready(answer) = first.answer.as_mut().poll(context)
+            {
+                self.bytes -= first.bytes;
+                self.answering.pop_front();
+                let is_last = answer.close.is_some();
+                match &mut together {
+                    None => together = Some(answer),
+                    Some(together) => {
+                        together.pieces.extend(answer.pieces);
+                        together.close = answer.close;
+                        together.paused_until = together.paused_until.max(answer.paused_until);
+                        together.room.add(answer.room);
+                    }
+                }
+                if is_last {
+                    break;
+                }
+            }
+            if self.answering.is_empty() {
+                self.answering.shrink_to(IDLE_SLOTS);
+            }
+            together.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// The client has gone: finishes what must be finished.
+    pub(crate) async fn abandon(self) {
+        for one in self.answering.into_iter().filter(|one| one.kind != Kind::Look) {
+            let _ = one.answer.await;
+            drop(one.leave);
+        }
+    }
+}
+
+/// A future that has its value.
+pub(crate) fn ready(answer: Answer) -> BoxFuture<'static, Answer> {
+    let mut answer = Some(answer);
+    Box::pin(poll_fn(move |_| Poll::Ready(answer.take().unwrap_or_default())))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn produced(answer: BoxFuture<'static, Answer>) -> Answering {
+        Answering { answer, kind: Kind::Produce, bytes: 10, leave: None }
+    }
+
+    fn said(text: &'static str, close: Option<&str>) -> Answering {
+        let close = close.map(str::to_owned);
+        produced(ready(Answer { pieces: vec![text.into()], close, ..Answer::default() }))
+    }
+
+    #[test]
+    fn answers_leave_together_in_order_up_to_the_first_that_is_not_there() {
+        let mut queue = Queue::default();
+        assert!(queue.next().now_or_never().is_none());
+        let (send, late) = tokio::sync::oneshot::channel();
+        [said("a", None), said("b", None)].into_iter().for_each(|one| queue.push(one));
+        queue.push(produced(late.map(Result::unwrap).boxed()));
+        queue.push(said("d", Some("enough")));
+        queue.push(said("e", None));
+        assert_eq!(queue.next().now_or_never().unwrap().pieces, ["a", "b"]);
+        assert!(queue.next().now_or_never().is_none());
+        send.send(Answer { pieces: vec!["c".into()], ..Answer::default() }).unwrap();
+        let last = queue.next().now_or_never().unwrap();
+        assert_eq!((last.pieces, last.close.as_deref()), (vec!["c".into(), "d".into()], Some("enough")));
+        assert_eq!((queue.answering.len(), queue.bytes), (1, 10));
+    }
+
+    #[test]
+    fn small_requests_are_bounded_by_the_memory_that_they_take() {
+        let admitted = |requests_max, bytes_max| {
+            let mut queue = Queue::default();
+            while queue.has_room(Kind::Produce, 10, requests_max, bytes_max) {
+                queue.push(said("a", None));
+            }
+            let responses = queue.next().now_or_never().unwrap().pieces.len();
+            assert!(queue.answering.capacity() <= IDLE_SLOTS);
+            responses
+        };
+        assert_eq!(admitted(usize::MAX, 1000 * (10 + OVERHEAD_BYTES)), 1000);
+        assert_eq!([admitted(5, usize::MAX), admitted(usize::MAX, 0)], [5, 1]);
+        let limits = LimitsConfig::default();
+        let with_free = |bytes| admitted(requests_max(&limits, bytes), limits.connection_bytes_max as usize);
+        assert!(with_free(300 << 20) > 15_000);
+        assert_eq!(with_free(200 << 20), 16);
+    }
+
+    #[test]
+    fn who_has_gone_leaves_when_his_changes_are_made() {
+        let mut queue = Queue::default();
+        let (made, change) = tokio::sync::oneshot::channel();
+        queue.push(Answering { kind: Kind::Change, ..produced(change.map(Result::unwrap).boxed()) });
+        queue.push(Answering { kind: Kind::Look, ..produced(std::future::pending().boxed()) });
+        let mut leaving = Box::pin(queue.abandon());
+        assert!((&mut leaving).now_or_never().is_none());
+        made.send(Answer::default()).unwrap();
+        assert!(leaving.now_or_never().is_some());
+    }
+}
