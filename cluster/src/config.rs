@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::NodeError;
+use crate::node::{FEATURE_LEVEL_MAX, NodeError};
 use crate::replication::ReplicationConfig;
 
 /// The table `cluster` of the broker's configuration.
@@ -36,6 +36,8 @@ pub struct ClusterConfig {
     pub move_bytes_per_s: u64,
     /// Whether leadership returns to each partition's first replica once that is in sync.
     pub prefer_leaders: bool,
+    /// Keeps the cluster's feature level from rising above this, so that an upgrade can be rolled back.
+    pub feature_level_max: Option<u32>,
 }
 
 /// PEM files, as `thalweg cluster certs` writes them.
@@ -65,6 +67,7 @@ impl Default for ClusterConfig {
             lag_max_ms: 10_000,
             move_bytes_per_s: 100 << 20,
             prefer_leaders: true,
+            feature_level_max: None,
         }
     }
 }
@@ -80,6 +83,7 @@ impl ClusterConfig {
             ("failure_timeout_ms", self.failure_timeout_ms, 500, 600_000),
             ("lag_max_ms", self.lag_max_ms, 500, 3_600_000),
             ("move_bytes_per_s", self.move_bytes_per_s, 1024, 1 << 40),
+            ("feature_level_max", self.supported_feature_level().into(), 1, FEATURE_LEVEL_MAX.into()),
         ];
         for (key, value, least, most) in ranges {
             if !(least..=most).contains(&value) {
@@ -97,6 +101,10 @@ impl ClusterConfig {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn supported_feature_level(&self) -> u32 {
+        self.feature_level_max.unwrap_or(FEATURE_LEVEL_MAX)
     }
 
     pub(crate) fn failure_timeout(&self) -> Duration {

@@ -58,6 +58,12 @@ pub(super) fn families(figures: &ClusterFigures) -> Vec<Family> {
         gauge("cluster_offline_partitions", "Partitions without a leader.", None, one(status.offline)),
         gauge("cluster_moving_partitions", "Partitions that are being reassigned.", None, one(status.moving)),
         gauge(
+            "cluster_feature_level",
+            "The feature level of the cluster.",
+            None,
+            one(status.feature_level.into()),
+        ),
+        gauge(
             "cluster_is_controller",
             "Whether this node is the controller.",
             None,

@@ -19,6 +19,7 @@ pub(super) fn show(global: &Global, status: &ClusterStatus) -> anyhow::Result<()
         "partitions  {partitions}; with the internal ones: {under_replicated} under-replicated, \
          {offline} offline, {moving} moving"
     ))?;
+    out.line(format_args!("features    {}", describe_features(status)))?;
     out.line("")?;
     let row = |node: &NodeStatus| {
         let role = if node.is_voter { "voter" } else { "learner" };
@@ -39,4 +40,15 @@ pub(super) fn show(global: &Global, status: &ClusterStatus) -> anyhow::Result<()
         out.line(format_args!("cannot connect to node {node}: {error}"))?;
     }
     Ok(out.flush()?)
+}
+
+/// The feature level, and during an upgrade the nodes that keep it from rising.
+fn describe_features(status: &ClusterStatus) -> String {
+    let level = status.feature_level;
+    let highest = status.nodes.iter().filter_map(|node| node.feature_level_max).max().unwrap_or(level);
+    let behind = status.nodes.iter().filter(|node| node.feature_level_max.unwrap_or(level) < highest);
+    match Vec::from_iter(behind.map(|node| format!("node {}", node.id))).join(", ") {
+        nodes if nodes.is_empty() => format!("level {level}"),
+        nodes => format!("level {level}; level {highest} waits for {nodes}"),
+    }
 }

@@ -18,7 +18,7 @@ use crate::controller::Request;
 use crate::image::{Change, NodeId, PartitionKey};
 use crate::node::deciding::Deciding;
 use crate::node::messages::{Lane, Proposal, Reply};
-use crate::node::records::{BARRIER_KEY, Record, THROTTLE_KEY};
+use crate::node::records::{self, BARRIER_KEY, Record, THROTTLE_KEY};
 use crate::node::{Host, METADATA, METADATA_NAME, Node, NodeError, duties};
 use crate::quorum::state::Command;
 use crate::replication::{Frame, Leadership, Output, Replicator, Standing, is_corrupt};
@@ -144,7 +144,7 @@ impl Driver {
             Event::Reconnected(peer) => {
                 [&mut self.metadata, &mut self.data].into_iter().for_each(|it| it.reconnected(peer))
             }
-            Event::QuorumChanged => self.follow_quorum(),
+            Event::QuorumChanged => self.follow_quorum()?,
             Event::Records(records, end) => self.apply(&records, end)?,
             Event::Propose(proposal, reply) => self.decide(proposal, Some(reply)),
             Event::Barrier(None) => self.role = Role::Failed,
@@ -169,8 +169,10 @@ impl Driver {
         Ok(())
     }
 
-    fn follow_quorum(&mut self) {
-        let changes = self.metadata.image().changes_to(&self.node.0.quorum.state().image);
+    fn follow_quorum(&mut self) -> Result<(), NodeError> {
+        let state = self.node.0.quorum.state();
+        self.node.learn_feature_level(state.feature_level())?;
+        let changes = self.metadata.image().changes_to(&state.image);
         for change in &changes {
             if let Change::Node(id, node) = change
                 && self.metadata.image().incarnation(*id) != Some(node.registration.incarnation)
@@ -180,6 +182,7 @@ impl Driver {
         }
         self.metadata.apply(&changes);
         self.host.apply(&[], &[METADATA]);
+        Ok(())
     }
 
     fn apply(&mut self, records: &[Record], end: Offset) -> Result<(), NodeError> {
@@ -188,6 +191,7 @@ impl Driver {
             metadata.end = end;
             metadata.apply(records)?
         };
+        self.node.learn_feature_level(records::feature_level(&self.node.metadata().values))?;
         let (mut partitions, mut elected) = (Vec::new(), Vec::new());
         for change in &changes {
             if let Change::Partition(key, assignment) = change {

@@ -55,6 +55,9 @@ pub(super) fn of_controller(node: &Node, deciding: &Deciding, tick: u64) -> Vec<
     let mut requests = fencing(node, image, |beat| beat.is_fenced);
     requests.iter().for_each(|request| tracing::info!(?request, "the state of a node has changed"));
     let mut records = Vec::new();
+    if records::feature_level(&deciding.values) < node.feature_level() {
+        records.push(Record::feature_level(node.feature_level()));
+    }
     if requests.is_empty() && tick.is_multiple_of(5) {
         let removed = image.nodes.iter().filter(|(id, it)| it.is_draining && !state.members.contains_key(id));
         requests.extend(removed.map(|(id, _)| Request::RemoveNode(*id)));
@@ -179,7 +182,7 @@ pub(super) async fn watch_controller(node: Node) -> Result<(), NodeError> {
     }
 }
 
-/// On the Raft leader, adds, promotes and removes Raft's members.
+/// On the Raft leader, adds, promotes and removes Raft's members, and raises the feature level.
 pub(super) async fn adjust_membership(node: Node) -> Result<(), NodeError> {
     loop {
         sleep(TICK).await;
@@ -189,6 +192,8 @@ pub(super) async fn adjust_membership(node: Node) -> Result<(), NodeError> {
             };
             let directories: BTreeMap<_, _> = node.members().into_keys().filter_map(directory).collect();
             let _ = timeout(STEP_TIMEOUT, node.0.quorum.adjust_membership(&directories)).await;
+            let _ =
+                timeout(STEP_TIMEOUT, node.0.quorum.raise_feature_level(node.common_feature_level())).await;
         }
     }
 }

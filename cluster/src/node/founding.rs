@@ -8,7 +8,7 @@ use thalweg::{LeaderEpoch, Log};
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
 use crate::node::deciding::batches;
 use crate::node::identity::{ClusterId, Identity, Stage, unusable};
-use crate::node::records::{FORMAT, FORMAT_KEY, Metadata, Record};
+use crate::node::records::{Metadata, Record, feature_level};
 use crate::node::{METADATA_NAME, Member, NodeError};
 use crate::quorum::{self, state::Seed};
 
@@ -71,7 +71,8 @@ impl Founding {
                 Assignment { epoch, is_external, ..Assignment::new(vec![id], vec![id], *min_isr) },
             );
         }
-        let mut all = vec![Record::json(FORMAT_KEY.into(), Some(&FORMAT))];
+        // The first start raises the level as far as its settings allow.
+        let mut all = vec![Record::feature_level(feature_level(&before.values))];
         all.extend(before.image.changes_to(&image).iter().map(Record::of).chain(records));
         self.identity.stage =
             Stage::Founder(Seed { members: BTreeMap::from([(id, member)]), epoch: append(log, all)? });

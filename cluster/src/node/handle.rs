@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -72,6 +72,7 @@ pub(super) struct Shared {
     pub is_registered: watch::Sender<bool>,
     pub is_isolated: watch::Sender<bool>,
     pub is_stopping: AtomicBool,
+    pub feature_level: AtomicU32,
     pub failure: watch::Sender<Option<NodeError>>,
     pub service: OnceLock<Service>,
 }

@@ -13,6 +13,7 @@ use crate::image::NodeId;
 use crate::node::Member;
 use crate::node::messages::{Call, Heartbeat, Reply};
 use crate::peer::link::Link;
+use crate::peer::transport::{Greeting, Process};
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Heartbeats are sent every so many ticks.
@@ -26,6 +27,8 @@ struct Peer {
     /// Since it was last silent or restarted.
     alive_ticks: u32,
     last: Option<Heartbeat>,
+    /// The process that has last sent a heartbeat to this node, if its greeting named it.
+    caller: Option<Process>,
     /// The heartbeat in flight, and its age.
     asked: Option<(oneshot::Receiver<Reply>, u32)>,
     /// Why it can't be reached.
@@ -72,6 +75,7 @@ impl Peers {
                     silent_ticks: 0,
                     alive_ticks: 0,
                     last: None,
+                    caller: None,
                     asked: None,
                     trouble: None,
                     warned_ticks: 0,
@@ -106,6 +110,20 @@ impl Peers {
             }
             peer.trouble = Some(reason);
         }
+    }
+
+    /// A peer has sent a heartbeat on the connection that began with this greeting.
+    pub(super) fn called(&self, greeting: &Greeting) {
+        if let Some(peer) = self.lock().get_mut(&greeting.from) {
+            peer.caller = greeting.process;
+        }
+    }
+
+    /// The highest feature level that a peer's running process has stated. None if it does not respond.
+    pub(super) fn supported_feature_level(&self, node: NodeId) -> Option<u32> {
+        let Health::Alive(heartbeat, _) = self.health(node) else { return None };
+        let running = self.lock().get(&node)?.caller.filter(|it| it.incarnation == heartbeat.incarnation);
+        Some(running.map_or(1, |process| process.feature_level_max))
     }
 
     pub(super) fn trouble(&self, node: NodeId) -> Option<String> {

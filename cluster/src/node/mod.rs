@@ -9,12 +9,14 @@
 //! | `driver` | The task that owns the replicators and applies the metadata log. |
 //! | `deciding` | The controller's side of a change of the metadata. |
 //! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
+//! | `feature_level` | Which records and frames all members understand. |
 //! | `server` | Responds to other nodes. |
 
 mod deciding;
 mod driver;
 mod duties;
 mod error;
+mod feature_level;
 mod founding;
 mod handle;
 mod health;
@@ -26,6 +28,7 @@ mod server;
 mod status;
 
 pub use error::{ChangeError, NodeError};
+pub use feature_level::FEATURE_LEVEL_MAX;
 pub use founding::{Founding, mark_recovered, mark_repaired, recover_quorum};
 pub use handle::{Host, Node};
 pub(crate) use identity::ClusterId;

@@ -9,18 +9,17 @@ use serde::{Deserialize, Serialize};
 use thalweg::{BatchView, FetchOptions, Log, Offset};
 
 use crate::image::{Change, Image, NodeId, PartitionKey};
-use crate::node::{METADATA_NAME, Member, NodeError};
+use crate::node::{FEATURE_LEVEL_MAX, METADATA_NAME, Member, NodeError};
 
 /// The keys of the cluster itself start with this. All others are the broker's.
 const OWN: &str = "replication/";
-pub(super) const FORMAT_KEY: &str = "replication/format";
+/// The feature level. A node refuses a log with one that it does not support.
+const FORMAT_KEY: &str = "replication/format";
 pub(super) const BARRIER_KEY: &str = "replication/controller";
 pub(super) const THROTTLE_KEY: &str = "replication/throttle";
 const MEMBERS: &str = "replication/member/";
 const NODES: &str = "replication/node/";
 const PARTITIONS: &str = "replication/partition/";
-/// The feature level: a node refuses a log with a higher one.
-pub(super) const FORMAT: u32 = 1;
 
 /// A key of the metadata log gets a value in JSON, or is deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +55,10 @@ impl Record {
         Record { key, value: value.map(encode) }
     }
 
+    pub(super) fn feature_level(level: u32) -> Record {
+        Record::json(FORMAT_KEY.into(), Some(&level))
+    }
+
     pub(super) fn member(node: NodeId, member: Option<&Member>) -> Record {
         Record::json(format!("{MEMBERS}{node}"), member)
     }
@@ -89,8 +92,10 @@ impl Record {
             let id = id.parse().map_err(|error| self.malformed(error))?;
             return Ok(Some(self.parse()?.map_or(Change::NodeRemoved(id), |node| Change::Node(id, node))));
         }
-        if self.key == FORMAT_KEY && self.parse()? != Some(FORMAT) {
-            return Err(self.malformed(format_args!("this version knows only format {FORMAT}")));
+        if self.key == FORMAT_KEY && self.parse()? > Some(FEATURE_LEVEL_MAX) {
+            return Err(
+                self.malformed(format_args!("this version knows feature levels up to {FEATURE_LEVEL_MAX}"))
+            );
         }
         let Some(name) = self.key.strip_prefix(PARTITIONS) else { return Ok(None) };
         let key = name.split_once('-').and_then(|(topic, index)| {
@@ -208,6 +213,10 @@ pub(super) fn with_prefix<'a>(
 ) -> impl Iterator<Item = (&'a String, &'a Bytes)> {
     let from = values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
     from.take_while(move |(key, _)| key.starts_with(prefix))
+}
+
+pub(super) fn feature_level(values: &BTreeMap<String, Bytes>) -> u32 {
+    values.get(FORMAT_KEY).and_then(|value| serde_json::from_slice(value).ok()).unwrap_or(1)
 }
 
 pub(super) fn members(values: &BTreeMap<String, Bytes>) -> BTreeMap<NodeId, Member> {

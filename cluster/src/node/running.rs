@@ -24,7 +24,7 @@ use crate::node::health::{Health, Peers, TICK};
 use crate::node::identity::{Identity, Stage, unusable};
 use crate::node::{ChangeError, Host, Node, NodeError, Proposal, duties, server};
 use crate::peer::tls::Tls;
-use crate::peer::transport::{Dialer, Greeting, Transport};
+use crate::peer::transport::{Dialer, Greeting, Process, Transport};
 use crate::quorum::Quorum;
 use crate::quorum::state::Command;
 
@@ -65,15 +65,20 @@ impl RunningNode {
         let (directory, allow_plaintext) = (log.identity(), config.allow_plaintext);
         let transport = Arc::new(Transport { node: id, directory, tls, allow_plaintext });
         let identity = prepare(log, data_dir, &transport, &wal).await?;
-        let dialer = Dialer { transport, cluster: identity.cluster.clone() };
+        let incarnation = getrandom::u64().map_err(|error| unusable(data_dir, error))?;
+        let process = Process { incarnation, feature_level_max: config.supported_feature_level() };
+        let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
         let quorum = Quorum::start(log, dialer.clone(), config.failure_timeout()).await?;
         if let Stage::Founder(seed) = identity.stage.clone() {
+            let is_alone = seed.members.len() == 1;
             quorum.found(id, directory, seed).await?;
+            if is_alone {
+                quorum.raise_feature_level(process.feature_level_max).await?;
+            }
         }
         if identity.stage != Stage::Member {
             Identity { stage: Stage::Member, ..identity }.save(data_dir)?;
         }
-        let incarnation = getrandom::u64().map_err(|error| unusable(data_dir, error))?;
         let (events, queued) = mpsc::channel(EVENTS_MAX);
         let node = Node(Arc::new(Shared {
             id,
@@ -94,6 +99,7 @@ impl RunningNode {
             is_registered: watch::Sender::new(false),
             is_isolated: watch::Sender::new(false),
             is_stopping: false.into(),
+            feature_level: 1.into(),
             failure: watch::Sender::new(None),
             service: Default::default(),
         }));

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::image::NodeId;
 use crate::node::driver::Event;
+use crate::node::feature_level::unsupported;
 use crate::node::handle::SETTLE_TIMEOUT;
 use crate::node::identity::{Identity, Stage};
 use crate::node::messages::{Call, Lane, REQUEST_BYTES_MAX, Reply, Report};
@@ -97,6 +98,8 @@ fn judge(node: &Node, greeting: &Greeting, is_for_raft: bool) -> Result<(), Reje
         reject(format!("node {id} has to restart to join the rebuilt quorum"))
     } else if node.0.quorum.state().retired.contains(&greeting.directory) {
         Err(Rejection::Removed)
+    } else if greeting.feature_level_max() < node.feature_level() {
+        reject(unsupported(greeting.from, greeting.feature_level_max(), node.feature_level()))
     } else if is_for_raft != (greeting.purpose == Purpose::Raft) {
         reject(format!("the addresses of node {id} are swapped: check --wal and --raft"))
     } else {
@@ -128,10 +131,16 @@ async fn respond_to_all(node: &Node, stream: Box<dyn Stream>, greeting: &Greetin
     let ((input, mut output), (calls, mut called)) = (tokio::io::split(stream), mpsc::channel(1));
     let receiving = async {
         let mut input = BufReader::new(input);
-        // A removed node reconnects, and is then told why.
-        while !node.0.quorum.state().retired.contains(&greeting.directory) {
+        // A removed or outdated node reconnects, and is then told why.
+        while !node.0.quorum.state().retired.contains(&greeting.directory)
+            && greeting.feature_level_max() >= node.feature_level()
+        {
             let payload = within(IDLE_MAX, wire::receive(&mut input, REQUEST_BYTES_MAX)).await?;
-            let _ = calls.send(wire::decode::<(u64, Call)>(&payload)?).await;
+            let (id, call) = wire::decode::<(u64, Call)>(&payload)?;
+            if matches!(call, Call::Heartbeat) {
+                node.0.peers.called(greeting);
+            }
+            let _ = calls.send((id, call)).await;
         }
         Ok(())
     };

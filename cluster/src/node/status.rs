@@ -71,6 +71,8 @@ pub struct NodeStatus {
     pub metadata_digest: Option<u32>,
     /// Why the node that was asked can't connect to it.
     pub error: Option<String>,
+    /// The highest feature level that it supports, if it responds.
+    pub feature_level_max: Option<u32>,
 }
 
 /// The cluster, as one node sees it.
@@ -95,6 +97,13 @@ pub struct ClusterStatus {
     pub offline: u64,
     /// Partitions that are being reassigned.
     pub moving: u64,
+    /// See [`Node::feature_level`].
+    #[serde(default = "first_feature_level")]
+    pub feature_level: u32,
+}
+
+fn first_feature_level() -> u32 {
+    1
 }
 
 impl Node {
@@ -114,6 +123,7 @@ impl Node {
             controller: state.controller(),
             raft_leader: self.0.quorum.leader(),
             leaving: state.leaving.keys().copied().collect(),
+            feature_level: self.feature_level(),
             ..ClusterStatus::default()
         };
         let metadata = self.metadata();
@@ -155,6 +165,7 @@ impl Node {
                 metadata_offset: None,
                 metadata_digest: None,
                 error: self.0.peers.trouble(*id),
+                feature_level_max: self.supported_feature_level(*id),
             });
         }
         status

@@ -73,9 +73,10 @@ async fn connections_start_with_the_golden_frames() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     for ((greeting, meaning), (response, verdict)) in frames("greeting").zip(frames("response")) {
-        let Greeting { cluster, from, directory, to, purpose } = serde_json::from_str(meaning).unwrap();
+        let Greeting { cluster, from, directory, to, purpose, process } =
+            serde_json::from_str(meaning).unwrap();
         let transport = |node| Arc::new(Transport { node, directory, tls: None, allow_plaintext: false });
-        let dialer = Dialer { transport: transport(from), cluster };
+        let dialer = Dialer { transport: transport(from), cluster, process };
         let (dialed, ()) = tokio::join!(dialer.dial(to, &address, purpose), async {
             let mut stream = listener.accept().await.unwrap().0;
             expect(&mut stream, &greeting).await;

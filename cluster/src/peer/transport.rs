@@ -35,6 +35,22 @@ pub(crate) struct Greeting {
     pub directory: u128,
     pub to: NodeId,
     pub purpose: Purpose,
+    /// Release e0d8571 neither sends nor reads this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<Process>,
+}
+
+/// One run of a node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub incarnation: u64,
+    pub feature_level_max: u32,
+}
+
+impl Greeting {
+    pub(crate) fn feature_level_max(&self) -> u32 {
+        self.process.map_or(1, |process| process.feature_level_max)
+    }
 }
 
 /// Why a node does not accept a greeting.
@@ -67,6 +83,7 @@ pub(crate) struct Transport {
 pub(crate) struct Dialer {
     pub transport: Arc<Transport>,
     pub cluster: ClusterId,
+    pub process: Option<Process>,
 }
 
 async fn send_json(stream: &mut Box<dyn Stream>, value: &impl Serialize) -> io::Result<()> {
@@ -81,7 +98,8 @@ impl Dialer {
         purpose: Purpose,
     ) -> io::Result<Box<dyn Stream>> {
         let Transport { node: from, directory, .. } = *self.transport;
-        let greeting = Greeting { cluster: self.cluster.clone(), from, directory, to, purpose };
+        let greeting =
+            Greeting { cluster: self.cluster.clone(), from, directory, to, purpose, process: self.process };
         within(GREETING_TIMEOUT, async {
             let mut stream = self.transport.connect(to, address).await?;
             stream.write_all(&MAGIC).await?;

@@ -89,6 +89,14 @@ impl Quorum {
         self.write(&Command::Found { node, directory, seed }).await.map_err(failed)?.map_err(failed)
     }
 
+    /// Commits a feature level, if it is higher than the present one. This node must lead.
+    pub(crate) async fn raise_feature_level(&self, level: u32) -> Result<(), NodeError> {
+        if level <= self.state().feature_level() {
+            return Ok(());
+        }
+        self.write(&Command::RaiseFeatureLevel(level)).await.map_err(failed)?.map_err(failed)
+    }
+
     pub(crate) fn server(&self) -> Server {
         Server::new(self.raft.clone(), self.log.clone())
     }

@@ -40,6 +40,8 @@ pub(crate) enum Command {
     Retire(NodeId),
     /// A request about the metadata log.
     Decide(Request),
+    /// Every member supports this feature level.
+    RaiseFeatureLevel(u32),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,9 +54,16 @@ pub(crate) struct QuorumState {
     /// The members that have registered, and the metadata log as the only partition.
     #[serde(with = "single_partition")]
     pub image: Image,
+    /// None at level 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    feature_level: Option<u32>,
 }
 
 impl QuorumState {
+    pub(crate) fn feature_level(&self) -> u32 {
+        self.feature_level.unwrap_or(1)
+    }
+
     pub(crate) fn metadata(&self) -> Option<&Assignment> {
         self.image.partitions.get(&METADATA)
     }
@@ -90,6 +99,7 @@ impl QuorumState {
                 return Err(format!("node {node} is not a member"));
             }
             Command::Decide(request) => self.decide(request)?,
+            Command::RaiseFeatureLevel(level) => self.feature_level = self.feature_level.max(Some(level)),
         }
         self.fit_to_members();
         Ok(())
