@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::fetch::{FetchError, FetchRequest, Found};
+use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
 use crate::mailbox::{Mailbox, Request};
 use crate::record::BatchView;
 
@@ -33,6 +33,7 @@ pub struct RemoteFetch {
     mailbox: Arc<Mailbox>,
     from: RemoteFrom,
     start: Offset,
+    local_start: Offset,
     end: Offset,
     rate_min: Option<u64>,
 }
@@ -80,6 +81,23 @@ impl RemoteFetch {
     /// way to go sends it at once.
     pub fn promise(&self, next: Offset) {
         self.request.promise(next);
+    }
+
+    /// Applies a trim to `start` that the log may not have been told of yet. A fetch of an earlier offset is
+    /// answered with [`FetchError::BelowLogStart`], and any other is returned.
+    #[must_use]
+    pub fn trimmed_to(mut self, start: Offset) -> Option<RemoteFetch> {
+        self.start = self.start.max(start.min(self.local_start));
+        match self.request.from {
+            ReadFrom::Offset(wanted) if wanted < self.start => {
+                let (partition, log_start) = (self.partition(), self.start);
+                self.request.slot.fill(Err(FetchError::BelowLogStart { partition, wanted, log_start }));
+                return None;
+            }
+            ReadFrom::Earliest => self.from = RemoteFrom::Offset(self.start),
+            _ => {}
+        }
+        Some(self)
     }
 
     /// Answers with whole batches in offset order; `next` is where to go on, behind the last of them.
@@ -138,7 +156,15 @@ impl RemoteRange {
     ) -> Result<RemoteFetch, FetchRequest> {
         let start = self.first(log_start);
         match request.in_history(start, log_start) {
-            Some(from) => Ok(RemoteFetch { request, mailbox: mailbox.clone(), from, start, end, rate_min }),
+            Some(from) => Ok(RemoteFetch {
+                request,
+                mailbox: mailbox.clone(),
+                from,
+                start,
+                local_start: log_start,
+                end,
+                rate_min,
+            }),
             None => Err(request),
         }
     }
