@@ -151,7 +151,7 @@ def planted(tree):
         enabled = [name for name, on in package["features"].items() if name != "planted"
                    and any(re.fullmatch(r"(?:.*/)?planted", each) for each in on)]
         enabled += [needed["name"] for needed in package["dependencies"] if "planted" in needed["features"]]
-        if "planted" in package["features"] and not manifest.startswith(("io/", "engine/", "raft/", "cluster/")):
+        if "planted" in package["features"] and not manifest.startswith(("io/", "engine/", "raft/", "cluster/", "broker/")):
             enabled.append("planted")
         for name in enabled:
             line = next((line for _, line, *_ in find(tree.of(manifest), rf"\b{re.escape(name)}\b.*planted|^planted")), 1)

@@ -23,6 +23,10 @@ pub mod metrics;
 mod modes;
 mod node;
 mod partition;
+#[cfg(feature = "planted")]
+pub mod planted;
+#[cfg(not(feature = "planted"))]
+mod planted;
 pub mod producers;
 pub mod protocol;
 mod quotas;

@@ -110,6 +110,9 @@ fn with_retries(
 /// # Errors
 /// [`HistoryError::Copy`].
 pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
+    if let Some(stores) = thalweg_io::sim::Process::service::<store::SimulatedStores>() {
+        return Ok(stores.local.clone());
+    }
     let path = data_dir.join(COPY);
     let opened = Folder::open_journaled(&path);
     let opened = opened.map_err(|source| HistoryError::Copy { path: path.display().to_string(), source });

@@ -12,6 +12,8 @@ pub mod controller;
 #[cfg(test)]
 mod golden;
 pub mod image;
+#[doc(hidden)]
+pub mod net;
 pub mod node;
 pub mod peer;
 #[cfg(feature = "planted")]

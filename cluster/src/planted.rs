@@ -35,23 +35,4 @@ pub enum Planted {
     GapDropsPrefix,
 }
 
-#[cfg(feature = "planted")]
-thread_local! {
-    static CHOSEN: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };
-}
-
-/// Plants a bug for what runs on this thread, or takes it out.
-#[cfg(feature = "planted")]
-pub fn plant(bug: Option<Planted>) {
-    CHOSEN.set(bug);
-}
-
-#[cfg(feature = "planted")]
-pub(crate) fn planted(bug: Planted) -> bool {
-    CHOSEN.get() == Some(bug)
-}
-
-#[cfg(not(feature = "planted"))]
-pub(crate) const fn planted(_bug: Planted) -> bool {
-    false
-}
+thalweg_io::planted_switch!(feature = "planted");

@@ -203,36 +203,7 @@ bugs! {
     EpochsNotInManifest,
 }
 
-#[cfg(feature = "planted")]
-mod chosen {
-    use crate::planted::Planted;
-
-    thread_local! {
-        static CHOSEN: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };
-    }
-
-    /// Plants a bug for what runs on this thread from here on; none takes it out.
-    pub fn plant(bug: Option<Planted>) {
-        CHOSEN.set(bug);
-    }
-
-    /// Whether this bug is planted on this thread.
-    pub(crate) fn planted(bug: Planted) -> bool {
-        CHOSEN.get() == Some(bug)
-    }
-}
-
-#[cfg(feature = "planted")]
-pub use chosen::plant;
-#[cfg(feature = "planted")]
-pub(crate) use chosen::planted;
-
-/// No bug is planted.
-#[cfg(not(feature = "planted"))]
-#[inline(always)]
-pub(crate) const fn planted(_bug: Planted) -> bool {
-    false
-}
+thalweg_io::planted_switch!(feature = "planted");
 
 // Decided while compiling: what a bug would do is not in the program.
 #[cfg(not(feature = "planted"))]

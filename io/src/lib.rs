@@ -46,6 +46,7 @@ pub mod reactor;
 mod real_files;
 pub mod shared;
 pub mod sim;
+pub mod small_file;
 pub mod spin;
 mod stat;
 pub mod time_sync;

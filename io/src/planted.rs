@@ -15,40 +15,42 @@ pub enum Planted {
 }
 
 #[cfg(feature = "planted")]
-mod chosen {
-    use super::Planted;
-
-    thread_local! {
-        static CHOSEN: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };
-    }
-
-    impl Planted {
-        /// Every bug.
-        pub const ALL: &[Planted] = &[Planted::ChunkRecycledWhileHeld, Planted::ShortWriteIgnored];
-    }
-
-    /// Plants a bug for what runs on this thread from here on; none takes it out.
-    pub fn plant(bug: Option<Planted>) {
-        CHOSEN.set(bug);
-    }
-
-    /// Whether this bug is planted on this thread.
-    pub(crate) fn planted(bug: Planted) -> bool {
-        CHOSEN.get() == Some(bug)
-    }
+impl Planted {
+    /// Every bug.
+    pub const ALL: &[Planted] = &[Planted::ChunkRecycledWhileHeld, Planted::ShortWriteIgnored];
 }
 
-#[cfg(feature = "planted")]
-pub use chosen::plant;
-#[cfg(feature = "planted")]
-pub(crate) use chosen::planted;
+/// Defines `plant` and `planted` for the enum `Planted` beside it. Unless the `cfg` condition holds,
+/// `planted` is a constant `false`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! planted_switch {
+    ($condition:meta) => {
+        #[cfg($condition)]
+        thread_local! {
+            static CHOSEN: ::std::cell::Cell<Option<Planted>> = const { ::std::cell::Cell::new(None) };
+        }
 
-/// No bug is planted.
-#[cfg(not(feature = "planted"))]
-#[inline(always)]
-pub(crate) const fn planted(_bug: Planted) -> bool {
-    false
+        /// Plants a bug for what runs on this thread, or takes it out.
+        #[cfg($condition)]
+        pub fn plant(bug: Option<Planted>) {
+            CHOSEN.set(bug);
+        }
+
+        #[cfg($condition)]
+        pub(crate) fn planted(bug: Planted) -> bool {
+            CHOSEN.get() == Some(bug)
+        }
+
+        #[cfg(not($condition))]
+        #[inline(always)]
+        pub(crate) const fn planted(_bug: Planted) -> bool {
+            false
+        }
+    };
 }
+
+planted_switch!(feature = "planted");
 
 // Decided while compiling: what a bug would do is not in the program.
 #[cfg(not(feature = "planted"))]

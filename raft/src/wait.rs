@@ -27,7 +27,7 @@ pub fn with_shard<T>(shard: &Rc<RefCell<OwnedShard>>, work: impl FnOnce() -> T) 
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     match SHARD.with_borrow(Clone::clone) {
         Some(shard) => shard.borrow_mut().block_on(future),
-        None => futures_lite::future::block_on(future),
+        None => thalweg::block_on(future),
     }
 }
 

@@ -9,7 +9,8 @@ pub mod modes;
 pub mod store;
 mod stretches;
 pub mod subscriptions;
-mod threads;
+#[doc(hidden)]
+pub mod threads;
 mod throttle;
 pub mod tier;
 mod wal;

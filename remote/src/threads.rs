@@ -1,15 +1,30 @@
-//! A tokio runtime that may be dropped anywhere.
+//! Threads besides the caller's. A simulated process has none, and does their work on its one runtime.
 
+use std::io;
 use std::time::Duration;
 
-use tokio::runtime::{Handle, Runtime};
+use thalweg_io::sim::Process;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
 
-/// Shuts the runtime down on drop. An interrupted upload leaves an unreferenced object.
+/// As [`tokio::task::spawn_blocking`]. `work` may block on the local disk, but not on another task.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    if Process::current().is_some() {
+        return tokio::spawn(tokio::task::unconstrained(async { work() }));
+    }
+    tokio::task::spawn_blocking(work)
+}
+
+/// A runtime that may be dropped anywhere. An interrupted upload leaves an unreferenced object.
 pub(crate) struct Threads(Option<Runtime>);
 
 impl Threads {
-    pub(crate) fn new(runtime: Runtime) -> Threads {
-        Threads(Some(runtime))
+    pub(crate) fn start(builder: &mut Builder) -> io::Result<(Handle, Threads)> {
+        if Process::current().is_some() {
+            return Ok((Handle::current(), Threads(None)));
+        }
+        let runtime = builder.enable_all().build()?;
+        Ok((runtime.handle().clone(), Threads(Some(runtime))))
     }
 }
 

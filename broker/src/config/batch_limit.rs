@@ -21,7 +21,7 @@ pub fn fit_batch_limit(mut engine: Config) -> Config {
     let mut trial = engine.clone();
     if trial.wal.file_bytes == WalConfig::default().file_bytes {
         // Opening the directory reports a superblock that cannot be read.
-        let bytes = std::fs::read(engine.data_dir.join(SUPERBLOCK_NAME)).unwrap_or_default();
+        let bytes = thalweg_io::small_file::read(&engine.data_dir, SUPERBLOCK_NAME).unwrap_or_default();
         if let Ok(superblock) = Superblock::decode(&bytes) {
             trial.wal.file_bytes = superblock.wal_file_bytes;
         }

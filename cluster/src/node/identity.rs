@@ -1,10 +1,10 @@
 //! The file that says which cluster a data directory belongs to.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use thalweg_io::small_file;
 
 use crate::image::NodeId;
 use crate::node::NodeError;
@@ -66,7 +66,7 @@ pub(super) struct Identity {
 /// Whether a data directory belongs to a cluster.
 #[must_use]
 pub fn is_node(data_dir: &Path) -> bool {
-    data_dir.join(FILE).exists()
+    small_file::exists(data_dir, FILE)
 }
 
 pub(super) fn unusable(data_dir: &Path, reason: impl ToString) -> NodeError {
@@ -76,7 +76,7 @@ pub(super) fn unusable(data_dir: &Path, reason: impl ToString) -> NodeError {
 impl Identity {
     pub(super) fn load(data_dir: &Path) -> Result<Option<Identity>, NodeError> {
         let path = data_dir.join(FILE);
-        match fs::read(&path) {
+        match small_file::read(data_dir, FILE) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(unusable(&path, error)),
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| unusable(&path, error)),
@@ -85,15 +85,8 @@ impl Identity {
 
     /// Replaces the file atomically and durably.
     pub(super) fn save(&self, data_dir: &Path) -> Result<(), NodeError> {
-        let (path, draft) = (data_dir.join(FILE), data_dir.join(FILE).with_extension("new"));
-        let write = || {
-            let mut file = File::create(&draft)?;
-            file.write_all(&serde_json::to_vec_pretty(self)?)?;
-            file.sync_all()?;
-            fs::rename(&draft, &path)?;
-            File::open(data_dir)?.sync_all()
-        };
-        write().map_err(|error| unusable(&path, error))
+        let write = || small_file::replace(data_dir, FILE, &serde_json::to_vec_pretty(self)?);
+        write().map_err(|error| unusable(&data_dir.join(FILE), error))
     }
 }
 

@@ -9,12 +9,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use thalweg_raft::openraft::Stream;
 use tokio::io::BufReader;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::image::NodeId;
+use crate::net::{TcpListener, TcpStream};
 use crate::node::driver::Event;
 use crate::node::feature_level::unsupported;
 use crate::node::handle::SETTLE_TIMEOUT;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::controller::{Refusal, Request};
+use crate::net::{TcpListener, TcpStream};
 use crate::node::messages::{Call, Reply};
 use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
 use crate::peer::wire;
@@ -70,7 +70,7 @@ async fn expect(stream: &mut TcpStream, golden: &[u8]) {
 async fn connections_start_with_the_golden_frames() {
     check_variants::<Purpose>("greeting");
     check_variants::<Rejection>("response");
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     for ((greeting, meaning), (response, verdict)) in frames("greeting").zip(frames("response")) {
         let Greeting { cluster, from, directory, to, purpose, process } =

@@ -7,9 +7,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thalweg_raft::openraft::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::lookup_host;
 
 use crate::image::NodeId;
+use crate::net::TcpStream;
 use crate::node::ClusterId;
 use crate::peer::tls::{Tls, names_node, server_name};
 use crate::peer::wire::{self, HEADER_BYTES, malformed, within};

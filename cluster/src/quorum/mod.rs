@@ -59,7 +59,7 @@ fn failed(error: impl ToString) -> NodeError {
 impl Quorum {
     pub(crate) async fn start(log: &Log, dialer: Dialer, timeout: Duration) -> Result<Quorum, NodeError> {
         let ((sender, state), engine) = (watch::channel(Arc::default()), log.clone());
-        let opening = tokio::task::spawn_blocking(move || {
+        let opening = thalweg_remote::threads::spawn_blocking(move || {
             Storage::open(RaftStore::open(&engine)?.group(0)?, Machine { state: sender, applied: None })
         });
         let storage = opening.await.map_err(failed)?.map_err(failed)?;

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use thalweg_io::boot::{self, BackendKind, Chosen};
+use thalweg_io::sim::Process;
 use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pin};
 
 use crate::api::in_memory;
@@ -71,6 +72,11 @@ impl Engine {
     /// # Errors
     /// [`OpenError`]. Damage to acknowledged records is refused, with the place.
     pub fn open(config: Config) -> Result<Engine, OpenError> {
+        #[cfg(feature = "planted")]
+        if let Some(process) = Process::current() {
+            let (log, reports) = super::simulated::open(&process, process.disk().clone(), config)?;
+            return Ok(Engine::without_device(log, Vec::new(), reports));
+        }
         Engine::open_as(config, OpenMode::ReadWrite, None)
     }
 
@@ -111,6 +117,11 @@ impl Engine {
         // There is no device to poll.
         (config.shards, config.threads.poll_us) = (Some(1), 0);
         config.validate()?;
+        #[cfg(feature = "planted")]
+        if let Some(process) = Process::current() {
+            let (log, reports) = super::simulated::open(&process, Process::memory(), config)?;
+            return Ok(Engine::without_device(log, Vec::new(), reports));
+        }
         let config = Arc::new(config);
         let ((report, reported), own) = (mpsc::channel(), config.clone());
         let builder = std::thread::Builder::new().name("thalweg-memory".to_owned());
@@ -118,10 +129,14 @@ impl Engine {
         let thread = spawned.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
         let opened = reported.recv().map_err(|_| OpenError::Thread { shard: ShardId(0) })??;
         let log = make_log(&config, std::slice::from_ref(&opened), next_joint(&[]))?;
+        Ok(Engine::without_device(log, vec![thread], vec![opened.report]))
+    }
+
+    fn without_device(log: Log, threads: Vec<JoinHandle<()>>, reports: Vec<RecoveryReport>) -> Engine {
         let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
         let (strategy, why) = (CommitStrategy::Blocking, "the log is in memory".to_owned());
         let commit = CommitChoice { strategy, polls: false, why, profile: None };
-        Ok(Engine { log, threads: vec![thread], reports: vec![opened.report], chosen, commit, _held: None })
+        Engine { log, threads, reports, chosen, commit, _held: None }
     }
 
     fn open_as(mut config: Config, mode: OpenMode, cores: Option<&[usize]>) -> Result<Engine, OpenError> {
@@ -263,6 +278,9 @@ impl Deref for Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         self.log.stop_taking();
+        if let Some(process) = Process::current() {
+            process.join_shards(self.log.identity());
+        }
         for thread in self.threads.drain(..) {
             // A panic there has been reported by its own thread; its callers got their errors.
             let _ = thread.join();

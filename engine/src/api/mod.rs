@@ -14,6 +14,8 @@ pub(crate) mod partition;
 pub(crate) mod reader;
 pub(crate) mod replica;
 pub(crate) mod shared;
+#[cfg(feature = "planted")]
+mod simulated;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;

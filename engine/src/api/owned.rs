@@ -106,7 +106,7 @@ pub(super) fn settled<B: Backend>(reactor: Reactor<B>) -> Pin<Box<dyn Future<Out
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct OwnedShard {
-    shard: Box<dyn Turn>,
+    pub(super) shard: Box<dyn Turn>,
     log: Log,
     reports: Vec<RecoveryReport>,
     commit: Option<CommitChoice>,
@@ -207,6 +207,15 @@ impl OwnedShard {
 
     async fn open_async<B: Backend>(
         reactor: &Reactor<B>,
+        config: Config,
+        lock: Option<DirLock>,
+        device: Arc<Device>,
+    ) -> Result<OwnedShard, OpenError> {
+        OwnedShard::recover(reactor, config, lock, device).await.inspect(|it| it.log.turned_here())
+    }
+
+    pub(super) async fn recover<B: Backend>(
+        reactor: &Reactor<B>,
         mut config: Config,
         lock: Option<DirLock>,
         device: Arc<Device>,
@@ -233,7 +242,6 @@ impl OwnedShard {
             opened.push(of_shard);
         }
         let log = make_log(&config, &opened, next_joint(&atomics))?;
-        log.turned_here();
         if lock.is_some() {
             log.owns_directory(&config);
         }

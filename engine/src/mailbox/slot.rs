@@ -10,6 +10,7 @@ use std::thread::Thread;
 use std::thread::ThreadId;
 
 use crossbeam_queue::ArrayQueue;
+use thalweg_io::sim::Process;
 use thalweg_io::spin::SpinWait;
 
 /// Learns whether a caller took an answer: if none did, it is dropped with the slot and was never called.
@@ -164,7 +165,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     loop {
         match Pin::as_mut(&mut future).poll(&mut context) {
             Poll::Ready(value) => return value,
-            Poll::Pending => std::thread::park(),
+            Poll::Pending => Process::current().map_or_else(std::thread::park, |process| process.block()),
         }
     }
 }

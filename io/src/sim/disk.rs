@@ -17,7 +17,7 @@ use super::trace::{Event, content_hash};
 /// A simulated disk. Clones share it; [`snapshot`](SimDisk::snapshot) makes an independent copy.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    state: Rc<RefCell<State>>,
+    pub(super) state: Rc<RefCell<State>>,
 }
 
 impl SimDisk {

@@ -39,8 +39,11 @@ mod file;
 pub mod names;
 mod options;
 mod pages;
+mod process;
 mod random;
 mod state;
+#[doc(hidden)]
+pub mod system;
 mod trace;
 
 #[cfg(test)]
@@ -52,5 +55,7 @@ pub use disk::SimDisk;
 pub use fault::{Effect, FaultRule, OpKind};
 pub use options::SimOptions;
 pub use pages::SECTOR;
+#[doc(hidden)]
+pub use process::{Process, Step};
 pub use random::SimRandom;
 pub use trace::Event;

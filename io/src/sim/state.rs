@@ -17,7 +17,7 @@ use super::random::SimRandom;
 use super::trace::Trace;
 
 /// What the wall clock shows when the disk is made, ms since the Unix epoch.
-const WALL_MS_START: i64 = 1_700_000_000_000;
+pub(super) const WALL_MS_START: i64 = 1_700_000_000_000;
 
 /// Words of the trace for what is no operation.
 const CRASHED: u64 = u64::MAX;
@@ -29,6 +29,8 @@ pub(super) struct State {
     pub(super) options: SimOptions,
     /// Virtual time, ns.
     pub(super) now: u64,
+    /// While it is set, parking stores here when it would end, and leaves the clock to a scheduler.
+    pub(super) alarm: Option<u64>,
     pub(super) wall_shift_ms: i64,
     pub(super) files: BTreeMap<FileKey, File>,
     pub(super) next_file: FileKey,
@@ -63,6 +65,7 @@ impl State {
         State {
             options,
             now: 0,
+            alarm: None,
             wall_shift_ms: 0,
             files: BTreeMap::new(),
             next_file: 1,
@@ -269,7 +272,10 @@ impl State {
             (due > now || *other == key).then_some(due)
         };
         let next = self.clients.iter().filter_map(due).chain(deadline).min();
-        self.now = next.map_or(now, |next| next.max(now));
+        match &mut self.alarm {
+            Some(alarm) => *alarm = next.unwrap_or(u64::MAX),
+            None => self.now = next.map_or(now, |next| next.max(now)),
+        }
     }
 
     /// Copies of what is in flight, in the order it would have completed in.

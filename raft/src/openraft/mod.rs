@@ -56,7 +56,11 @@ pub async fn start_with(
     started.map_err(|error| Error::Refused(error.to_string()))
 }
 
-/// Runs blocking work off the runtime's threads.
+/// Runs blocking work off the runtime's threads. A simulated process has no others.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    if thalweg_io::sim::Process::current().is_some() {
+        tokio::task::yield_now().await;
+        return work();
+    }
     tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
 }

@@ -6,14 +6,13 @@ use std::sync::{Arc, OnceLock};
 use thalweg::{Config, Engine, LeaderEpoch, Log, Offset};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
-use tokio::task::spawn_blocking;
 
 use super::components::{Components, LocalSegments};
 use super::registry::Registry;
 use super::{PartitionOptions, StorageMode};
 use crate::store::{Memory, ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats};
-use crate::threads::Threads;
-use crate::tier::{OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
+use crate::threads::{Threads, spawn_blocking};
+use crate::tier::{self, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
 use crate::wal::{Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
 
 /// Threads for the WALs' uploads. Unlike those of tiered storage they keep their priority, because producers
@@ -155,14 +154,8 @@ impl Storage {
 
     pub(super) fn runtime(&self) -> Result<&Handle, WalError> {
         let start = || {
-            let built = Builder::new_multi_thread()
-                .worker_threads(THREADS)
-                .thread_name("thalweg-wal")
-                .enable_all()
-                .build();
-            let runtime =
-                built.map_err(|error| invalid(format!("cannot start the WAL's threads: {error}")))?;
-            Ok((runtime.handle().clone(), Threads::new(runtime)))
+            Threads::start(Builder::new_multi_thread().worker_threads(THREADS).thread_name("thalweg-wal"))
+                .map_err(|error| invalid(format!("cannot start the WAL's threads: {error}")))
         };
         self.threads.get_or_init(start).as_ref().map(|(handle, _)| handle).map_err(WalError::clone)
     }
@@ -417,11 +410,9 @@ async fn start_tier(
     roles: Arc<dyn Roles>,
 ) -> Result<Arc<Tier>, WalError> {
     let copy = Arc::new(Memory::default());
-    match spawn_blocking(move || Tier::start_shared(&log, store, copy, config, OBJECT_WAL_OWNER, roles)).await
-    {
-        Ok(Ok(tier)) => Ok(Arc::new(tier)),
-        Ok(Err(StartError::Tier(error))) => Err(error.into()),
-        Ok(Err(error)) => Err(invalid(error)),
-        Err(_) => Err(WalError::Closed),
+    match Tier::open(&log, store, copy, config, tier::Ownership::Shared(OBJECT_WAL_OWNER, roles)).await {
+        Ok(tier) => Ok(Arc::new(tier)),
+        Err(StartError::Tier(error)) => Err(error.into()),
+        Err(error) => Err(invalid(error)),
     }
 }

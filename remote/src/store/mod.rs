@@ -15,6 +15,7 @@ mod race;
 #[cfg(feature = "remote")]
 mod remote;
 mod retrying;
+mod simulated;
 mod url;
 
 use std::future::Future;
@@ -37,6 +38,8 @@ pub use self::race::{RaceReport, race};
 #[cfg(feature = "etcd")]
 pub(crate) use self::retrying::StatsRecorder;
 pub use self::retrying::{OperationStats, RetryConfig, RetryConfigError, RetryingStore, StoreStats};
+#[doc(hidden)]
+pub use self::simulated::SimulatedStores;
 pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open, open_with_environment};
 use crate::stretches::checksum;
 

@@ -90,6 +90,9 @@ pub(super) const KEYS: &str =
 /// # Errors
 /// [`OpenError`] says what to change. A remote store is not asked yet: see [`race`](super::race()).
 pub fn open(url: &str, options: &StoreOptions) -> Result<Arc<dyn ObjectStore>, OpenError> {
+    if let Some(stores) = thalweg_io::sim::Process::service::<super::SimulatedStores>() {
+        return Ok(stores.remote.clone());
+    }
     // A service may have a home directory and no variable for it.
     let home = std::env::home_dir().map(|home| ("HOME".into(), home.into_os_string()));
     let variables = std::env::vars_os().chain(home);

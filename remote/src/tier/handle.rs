@@ -20,6 +20,7 @@ use super::roles::{Roles, publish};
 use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
 use super::worker::{Command, Job, Worker};
+use crate::modes::block_on;
 use crate::store::{ObjectStore, StoreError};
 use crate::threads::Threads;
 
@@ -43,9 +44,16 @@ pub enum StartError {
 }
 
 /// On whose behalf a log commits to the remote manifest.
-enum Ownership {
-    Exclusive { takes_over: bool },
+#[non_exhaustive]
+pub enum Ownership {
+    /// Its own, as with [`Tier::start`].
+    Exclusive {
+        /// Whether it takes the store from another data directory.
+        takes_over: bool,
+    },
+    /// Its own while it has a lease, as with [`Tier::start_leased`].
     Leased(LeaseTerms),
+    /// That of several logs, as with [`Tier::start_shared`].
     Shared(u128, Arc<dyn Roles>),
 }
 
@@ -81,10 +89,7 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
-        Tier::on_threads(
-            log,
-            Tier::begin(log.clone(), store, copy, config, Ownership::Exclusive { takes_over }),
-        )
+        block_on(Tier::open(log, store, copy, config, Ownership::Exclusive { takes_over }))
     }
 
     /// As [`start`](Self::start), but uploads need a lease. Until it is granted, records wait on disk as
@@ -99,7 +104,7 @@ impl Tier {
         config: TierConfig,
         terms: LeaseTerms,
     ) -> Result<Tier, StartError> {
-        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, Ownership::Leased(terms)))
+        block_on(Tier::open(log, store, copy, config, Ownership::Leased(terms)))
     }
 
     /// As [`start`](Self::start), for one of several logs that replicate partitions and share the store. All
@@ -115,7 +120,7 @@ impl Tier {
         owner: u128,
         roles: Arc<dyn Roles>,
     ) -> Result<Tier, StartError> {
-        Tier::on_threads(log, Tier::begin(log.clone(), store, copy, config, Ownership::Shared(owner, roles)))
+        block_on(Tier::open(log, store, copy, config, Ownership::Shared(owner, roles)))
     }
 
     /// Connects a replica to what a shared store has under its name. Returns the end of that, as far as this
@@ -192,20 +197,27 @@ impl Tier {
         Ok(batches.iter().find(|batch| batch.end_offset() == end).map(|batch| batch.header().leader_epoch))
     }
 
-    fn on_threads(
+    /// As [`start`](Self::start) and its variants, but without blocking. Any executor can await it.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn open(
         log: &Log,
-        starting: impl Future<Output = Result<Tier, StartError>> + Send + 'static,
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        config: TierConfig,
+        ownership: Ownership,
     ) -> Result<Tier, StartError> {
         let shards = log.clone();
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(THREADS)
-            .thread_name("thalweg-tier")
-            .on_thread_start(move || shards.deprioritize_current_thread())
-            .enable_all()
-            .build()
-            .map_err(StartError::Threads)?;
-        let (runtime, threads) = (runtime.handle().clone(), Threads::new(runtime));
-        Ok(Tier { _threads: Some(threads), ..run_on(&runtime, starting)? })
+        let (runtime, threads) = Threads::start(
+            Builder::new_multi_thread()
+                .worker_threads(THREADS)
+                .thread_name("thalweg-tier")
+                .on_thread_start(move || shards.deprioritize_current_thread()),
+        )
+        .map_err(StartError::Threads)?;
+        let started = runtime.spawn(Tier::begin(log.clone(), store, copy, config, ownership)).await;
+        Ok(Tier { _threads: Some(threads), ..started.map_err(|_| TierError::Stopped)?? })
     }
 
     /// As [`start`](Self::start), but on the caller's tokio runtime and clock. Remote reads work until that
@@ -369,14 +381,4 @@ impl Tier {
             _ => Err(TierError::Stopped),
         }
     }
-}
-
-/// Runs `starting` on `runtime` and waits for it. This works inside and outside another runtime.
-fn run_on(
-    runtime: &Handle,
-    starting: impl Future<Output = Result<Tier, StartError>> + Send + 'static,
-) -> Result<Tier, StartError> {
-    let (done, reply) = std::sync::mpsc::channel();
-    runtime.spawn(async move { done.send(starting.await) });
-    reply.recv().unwrap_or(Err(StartError::Tier(TierError::Stopped)))
 }

@@ -27,7 +27,7 @@ mod worker;
 
 pub use config::{TierConfig, TierConfigError};
 pub use error::TierError;
-pub use handle::{StartError, Tier};
+pub use handle::{Ownership, StartError, Tier};
 pub use maintenance::offline_gc::{UnusedObject, delete_unused, find_unused};
 pub use manifest::lease::LeaseTerms;
 pub use manifest::{catalog, edit};

@@ -1,7 +1,7 @@
 //! Bugs that the simulation plants, to show that it finds them. They exist only in tests.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Planted {
+pub(crate) enum Planted {
     /// A writer takes a fence for its own object.
     WriterIgnoresFence,
     /// A successor reads a stream without fencing it.
@@ -16,17 +16,4 @@ pub(super) enum Planted {
     DivergenceKept,
 }
 
-#[cfg(test)]
-thread_local! {
-    pub(super) static CHOSEN: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };
-}
-
-#[cfg(test)]
-pub(super) fn planted(bug: Planted) -> bool {
-    CHOSEN.get() == Some(bug)
-}
-
-#[cfg(not(test))]
-pub(super) const fn planted(_bug: Planted) -> bool {
-    false
-}
+thalweg_io::planted_switch!(test);

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use self::link::ms;
 use self::process::{Disk, Process, World};
-use super::planted::{CHOSEN, Planted};
+use super::planted::{Planted, plant};
 use super::{Ownership, WalPartition, format};
 use crate::store::{Memory, ObjectStore};
 
@@ -93,7 +93,7 @@ async fn check(world: &World, epoch: LeaderEpoch) -> Result<usize, String> {
 
 fn run(seed: u64, bug: Option<Planted>) -> Result<usize, String> {
     fastrand::seed(seed);
-    CHOSEN.set(bug);
+    plant(bug);
     let ownership = if seed % 3 == 2 { Ownership::Exclusive } else { Ownership::Shared };
     let fault_percent = Arc::new([0, 3, 10][fastrand::usize(..3)].into());
     let world =

@@ -1,0 +1,17 @@
+//! Bugs that the tests plant, to show that the whole-broker simulation finds them. Without the feature
+//! `planted`, nothing of them is left in the program.
+
+#![cfg_attr(not(feature = "planted"), allow(unreachable_pub))]
+
+/// A bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Planted {
+    // The metadata path.
+
+    // Producer state.
+
+    // Recovery from a bucket.
+}
+
+thalweg_io::planted_switch!(feature = "planted");

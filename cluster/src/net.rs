@@ -1,0 +1,127 @@
+//! TCP sockets: tokio's, or those of the [`Network`] of a simulated process.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use thalweg_io::sim::Process;
+use thalweg_raft::openraft::Stream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{ToSocketAddrs, lookup_host};
+
+/// A simulated network, as one process sees it. The process's service is a `Box<dyn Network>`.
+pub trait Network {
+    /// Listens on an address.
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Accept>>;
+
+    /// Connects to an address.
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
+}
+
+/// A listener of a simulated network.
+pub trait Accept: Send + Sync + UnwindSafe + RefUnwindSafe {
+    /// The next connection, and where it comes from.
+    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<(TcpStream, SocketAddr)>;
+}
+
+/// As [`tokio::net::TcpListener`].
+#[non_exhaustive]
+pub enum TcpListener {
+    /// The kernel's.
+    Real(tokio::net::TcpListener),
+    /// A simulated one, with its address.
+    Simulated(Box<dyn Accept>, SocketAddr),
+}
+
+impl TcpListener {
+    /// Listens on an address.
+    pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+        if let Some(network) = Process::service::<Box<dyn Network>>() {
+            return Ok(TcpListener::Simulated(network.bind(address)?, address));
+        }
+        tokio::net::TcpListener::bind(address).await.map(TcpListener::Real)
+    }
+
+    /// The address that it has.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            TcpListener::Real(listener) => listener.local_addr(),
+            TcpListener::Simulated(_, address) => Ok(*address),
+        }
+    }
+
+    /// The next connection, and where it comes from.
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match self {
+            TcpListener::Real(it) => it.accept().await.map(|(stream, from)| (TcpStream::Real(stream), from)),
+            TcpListener::Simulated(it, _) => {
+                Ok(std::future::poll_fn(|context| it.poll_accept(context)).await)
+            }
+        }
+    }
+}
+
+/// As [`tokio::net::TcpStream`].
+#[non_exhaustive]
+pub enum TcpStream {
+    /// The kernel's.
+    Real(tokio::net::TcpStream),
+    /// A simulated one.
+    Simulated(Box<dyn Stream>),
+}
+
+impl TcpStream {
+    /// Connects to the first of the addresses that accepts.
+    pub async fn connect(addresses: impl ToSocketAddrs) -> io::Result<TcpStream> {
+        let addresses = Vec::from_iter(lookup_host(addresses).await?);
+        let simulated =
+            Process::service::<Box<dyn Network>>().zip(addresses.first()).map(|(it, to)| it.connect(*to));
+        match simulated {
+            Some(connecting) => connecting.await,
+            None => tokio::net::TcpStream::connect(&addresses[..]).await.map(TcpStream::Real),
+        }
+    }
+
+    /// Sets `TCP_NODELAY`.
+    pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
+        match self {
+            TcpStream::Real(stream) => stream.set_nodelay(is_on),
+            TcpStream::Simulated(_) => Ok(()),
+        }
+    }
+}
+
+/// Passes a method on to the stream inside.
+macro_rules! forward {
+    ($method:ident($($argument:ident: $type:ty)?) -> $result:ty) => {
+        #[inline]
+        fn $method(
+            self: Pin<&mut Self>,
+            context: &mut Context<'_>,
+            $($argument: $type)?
+        ) -> Poll<io::Result<$result>> {
+            match self.get_mut() {
+                TcpStream::Real(stream) => Pin::new(stream).$method(context, $($argument)?),
+                TcpStream::Simulated(stream) => Pin::new(stream).$method(context, $($argument)?),
+            }
+        }
+    };
+}
+
+impl AsyncRead for TcpStream {
+    forward!(poll_read(buffer: &mut ReadBuf<'_>) -> ());
+}
+
+impl AsyncWrite for TcpStream {
+    forward!(poll_write(bytes: &[u8]) -> usize);
+    forward!(poll_write_vectored(slices: &[IoSlice<'_>]) -> usize);
+    forward!(poll_flush() -> ());
+    forward!(poll_shutdown() -> ());
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+}
