@@ -1,0 +1,15 @@
+//! A Kafka client.
+//!
+//! A method that takes a node sends one request there, and returns its error. The others find the leader or
+//! the coordinator, and retry as real clients do. A missing response is `NetworkException`.
+
+mod admin;
+mod connection;
+mod consumer;
+mod producer;
+mod routing;
+mod security;
+
+pub(crate) use consumer::Isolation;
+pub(crate) use producer::Producer;
+pub(crate) use routing::{Client, LOGIN_PORT, PORT, Result, To, check, retry, text};

@@ -1,0 +1,13 @@
+//! Whole brokers in one process, on virtual time, with simulated disks, network and object store.
+//!
+//! `world/` runs deployments and injects faults, and `client/` speaks the Kafka protocol to them.
+//! `scenarios/` has scripted tests. `docs/simulation.md` explains the design.
+
+#![forbid(unsafe_code)]
+#![allow(dead_code)]
+
+mod client;
+mod scenarios;
+mod world;
+
+thalweg_io::simulate_system!();

@@ -1,0 +1,3 @@
+//! Scripted scenarios, one file for each area.
+
+mod restarts;

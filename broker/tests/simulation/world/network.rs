@@ -1,0 +1,274 @@
+//! TCP between machines. Bytes arrive in order after a random delay. While a link is down they wait, as
+//! they would be retransmitted, so a request can arrive long after its sender has given up.
+
+use std::any::Any;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use thalweg_cluster::net::{self, Accept, TcpStream};
+use thalweg_io::Nanos;
+use thalweg_io::sim::system;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::pass;
+use super::scheduler::{Waiter, schedule};
+
+/// The machines of all clients, and of the object store.
+pub(crate) const CLIENTS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 1, 0, 1));
+pub(crate) const STORE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 1, 0, 2));
+
+const RETRANSMIT_MS: u64 = 200;
+
+thread_local! {
+    static NETWORK: RefCell<Network> = RefCell::default();
+}
+
+#[derive(Default)]
+struct Network {
+    listeners: BTreeMap<SocketAddr, Backlog>,
+    /// By socket. The two ends of a connection differ in the lowest bit.
+    inboxes: BTreeMap<u64, Inbox>,
+    sockets: u64,
+    /// The directions that are down.
+    cuts: BTreeSet<(IpAddr, IpAddr)>,
+    powered_off: BTreeSet<IpAddr>,
+    jitter_us: u64,
+    digest: u32,
+}
+
+#[derive(Default)]
+struct Backlog {
+    connections: VecDeque<(Socket, IpAddr)>,
+    acceptor: Option<Waiter>,
+}
+
+/// One direction of a connection.
+struct Inbox {
+    route: (IpAddr, IpAddr),
+    /// With their times of arrival. `None` closes the connection.
+    in_flight: VecDeque<(Nanos, Option<Bytes>)>,
+    arrived: VecDeque<Bytes>,
+    is_closed: bool,
+    reader: Option<Waiter>,
+}
+
+impl Network {
+    fn is_up(&self, (from, to): (IpAddr, IpAddr)) -> bool {
+        !self.cuts.contains(&(from, to))
+            && !self.powered_off.contains(&from)
+            && !self.powered_off.contains(&to)
+    }
+
+    fn open(&mut self, route: (IpAddr, IpAddr)) -> Socket {
+        let (in_flight, arrived, is_closed, reader) = Default::default();
+        self.inboxes.insert(self.sockets, Inbox { route, in_flight, arrived, is_closed, reader });
+        self.sockets += 1;
+        Socket(self.sockets - 1)
+    }
+
+    fn send(&mut self, to: u64, bytes: Option<Bytes>) {
+        let Some(inbox) = self.inboxes.get_mut(&to) else { return };
+        let at = system::now().plus_us(fastrand::u64(100..500 + self.jitter_us));
+        self.digest = crc32c::crc32c_append(self.digest ^ at.0 as u32, bytes.as_deref().unwrap_or_default());
+        inbox.in_flight.push_back((at, bytes));
+        deliver_at(at, to);
+    }
+
+    fn deliver(&mut self, to: u64) -> Option<Waiter> {
+        let is_up = self.is_up(self.inboxes.get(&to)?.route);
+        let inbox = self.inboxes.get_mut(&to).filter(|_| is_up)?;
+        while let Some((_, bytes)) = inbox.in_flight.pop_front_if(|(at, _)| *at <= system::now()) {
+            inbox.is_closed |= bytes.is_none();
+            inbox.arrived.extend(bytes.filter(|_| !inbox.is_closed));
+        }
+        inbox.reader.take()
+    }
+
+    fn retransmit(&self) {
+        for (to, _) in self.inboxes.iter().filter(|(_, inbox)| !inbox.in_flight.is_empty()) {
+            deliver_at(system::now().plus_us(fastrand::u64(..RETRANSMIT_MS * 1000)), *to);
+        }
+    }
+}
+
+fn deliver_at(at: Nanos, to: u64) {
+    schedule(at, move || NETWORK.with_borrow_mut(|it| it.deliver(to)).into_iter().for_each(Waiter::wake));
+}
+
+/// Whether packets pass in both directions.
+pub(super) fn is_connected(one: IpAddr, other: IpAddr) -> bool {
+    NETWORK.with_borrow(|it| it.is_up((one, other)) && it.is_up((other, one)))
+}
+
+/// Takes one direction of a link down.
+pub(crate) fn cut(from: IpAddr, to: IpAddr) {
+    tracing::info!("cut the link from {from} to {to}");
+    NETWORK.with_borrow_mut(|it| it.cuts.insert((from, to)));
+}
+
+/// Brings all links up.
+pub(crate) fn heal() {
+    tracing::info!("heal the network");
+    NETWORK.with_borrow_mut(|it| {
+        it.cuts.clear();
+        it.retransmit();
+    });
+}
+
+/// Breaks a machine's connections, and loses what is in flight on them.
+pub(crate) fn reset(machine: IpAddr) {
+    NETWORK.with_borrow_mut(|it| {
+        for (to, inbox) in &mut it.inboxes {
+            if inbox.route.0 == machine || inbox.route.1 == machine {
+                inbox.in_flight = [(system::now(), None)].into();
+                deliver_at(system::now(), *to);
+            }
+        }
+    });
+}
+
+/// Its peers hear nothing, not even that their connections are gone, until it is on again.
+pub(super) fn power_off(machine: IpAddr) {
+    NETWORK.with_borrow_mut(|it| it.powered_off.insert(machine));
+    reset(machine);
+}
+
+pub(super) fn power_on(machine: IpAddr) {
+    NETWORK.with_borrow_mut(|it| it.powered_off.remove(&machine).then(|| it.retransmit()));
+}
+
+/// Delays each write by up to this much more.
+pub(crate) fn set_jitter_ms(ms: u64) {
+    NETWORK.with_borrow_mut(|it| it.jitter_us = ms * 1000);
+}
+
+/// A checksum of all bytes that were sent, and of their times.
+pub(crate) fn digest() -> u32 {
+    NETWORK.with_borrow(|it| it.digest)
+}
+
+/// The service that connects a process on this machine.
+pub(super) fn interface(machine: IpAddr) -> Rc<dyn Any> {
+    Rc::new(Box::new(Interface(machine)) as Box<dyn net::Network>)
+}
+
+struct Interface(IpAddr);
+
+impl net::Network for Interface {
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Accept>> {
+        if NETWORK.with_borrow(|it| it.listeners.contains_key(&address)) {
+            return Err(ErrorKind::AddrInUse.into());
+        }
+        NETWORK.with_borrow_mut(|it| it.listeners.insert(address, Backlog::default()));
+        Ok(Box::new(Listener(address)))
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>> {
+        let (from, to) = (self.0, address.ip());
+        Box::pin(async move {
+            pass(1).await;
+            while !is_connected(from, to) {
+                pass(RETRANSMIT_MS).await;
+            }
+            NETWORK.with_borrow_mut(|it| {
+                let mut backlog = it.listeners.remove(&address).ok_or(ErrorKind::ConnectionRefused)?;
+                let (near, far) = (it.open((to, from)), it.open((from, to)));
+                backlog.connections.push_back((far, from));
+                backlog.acceptor.take().into_iter().for_each(Waiter::wake);
+                it.listeners.insert(address, backlog);
+                Ok(TcpStream::Simulated(Box::new(near)))
+            })
+        })
+    }
+}
+
+struct Listener(SocketAddr);
+
+impl Accept for Listener {
+    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<(TcpStream, SocketAddr)> {
+        NETWORK.with_borrow_mut(|it| {
+            let backlog = it.listeners.get_mut(&self.0).expect("it is bound");
+            let Some((socket, from)) = backlog.connections.pop_front() else {
+                backlog.acceptor = Some(Waiter::new(context));
+                return Poll::Pending;
+            };
+            let from = SocketAddr::new(from, socket.0 as u16);
+            Poll::Ready((TcpStream::Simulated(Box::new(socket)), from))
+        })
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        NETWORK.with_borrow_mut(|it| it.listeners.remove(&self.0));
+    }
+}
+
+struct Socket(u64);
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        NETWORK.with_borrow_mut(|it| {
+            let inbox = it.inboxes.get_mut(&self.0).expect("it is open");
+            if inbox.arrived.is_empty() && !inbox.is_closed {
+                inbox.reader = Some(Waiter::new(context));
+                return Poll::Pending;
+            }
+            while let Some(bytes) = inbox.arrived.front_mut().filter(|_| buffer.remaining() > 0) {
+                buffer.put_slice(&bytes.split_to(bytes.len().min(buffer.remaining())));
+                inbox.arrived.pop_front_if(|bytes| bytes.is_empty());
+            }
+            Poll::Ready(Ok(()))
+        })
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(NETWORK.with_borrow_mut(|it| {
+            if it.inboxes[&self.0].is_closed {
+                return Err(ErrorKind::BrokenPipe.into());
+            } else if !bytes.is_empty() {
+                it.send(self.0 ^ 1, Some(Bytes::copy_from_slice(bytes)));
+            }
+            Ok(bytes.len())
+        }))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write(context, &Vec::from_iter(slices.iter().map(|slice| &**slice)).concat())
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        NETWORK.with_borrow_mut(|it| it.send(self.0 ^ 1, None));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        NETWORK.with_borrow_mut(|it| {
+            it.send(self.0 ^ 1, None);
+            it.inboxes.remove(&self.0)
+        });
+    }
+}

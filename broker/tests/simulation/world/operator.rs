@@ -1,0 +1,79 @@
+//! The procedures of the manual.
+
+use thalweg::Engine;
+use thalweg_broker::cluster::{self, ClusterOperation};
+use thalweg_broker::history::{self, Places};
+use thalweg_cluster::node::{ClusterStatus, NodeState};
+
+use super::deployment::State;
+use super::setup::Kind;
+use super::{Setup, Sim, until};
+use crate::client::retry;
+
+impl Sim {
+    pub(crate) async fn deploy(setup: Setup) -> Sim {
+        let sim = Sim::new(setup);
+        sim.bring_up().await;
+        sim
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.setup.borrow().kind
+    }
+
+    /// Starts node 1. In a cluster, it runs `cluster init` first, and then adds the other nodes.
+    pub(crate) async fn bring_up(&self) {
+        if self.kind() == Kind::Cluster {
+            let init = async |it: Setup| cluster::init(&it.broker, it.topic_defaults.clone(), it.member());
+            self.offline(1, init).await.unwrap();
+        }
+        self.start(1).await;
+        for node in self.nodes().skip(1) {
+            self.launch(node);
+            let add = ClusterOperation::AddNode(node, self.setup_of(node).member());
+            retry(async || self.operate(1, &add).await).await.unwrap();
+        }
+        self.healthy().await;
+    }
+
+    /// Whether all nodes serve and vote, and all replicas are in sync.
+    pub(crate) async fn is_healthy(&self) -> bool {
+        let is_settled = |status: ClusterStatus| {
+            let replicated = status.nodes.iter().filter(|it| it.internal_replicas > 1).count();
+            status.nodes.iter().all(|it| it.state == NodeState::Up && it.is_voter)
+                && replicated >= status.nodes.len().min(3)
+                && status.under_replicated + status.offline + status.moving == 0
+        };
+        for node in self.nodes() {
+            if self.state(node) != State::Serving
+                || (self.kind() == Kind::Cluster && !self.status(node).await.is_ok_and(is_settled))
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    pub(crate) async fn healthy(&self) {
+        until("the deployment is healthy", async || self.is_healthy().await).await;
+    }
+
+    /// Brings up a successor from the bucket alone, on new machines. This deployment is left as it is.
+    pub(crate) async fn recover(&self) -> Sim {
+        let successor = Sim::new(self.setup.borrow().clone());
+        if self.kind() != Kind::Stateless {
+            successor.offline(1, recover).await;
+        }
+        successor.bring_up().await;
+        successor
+    }
+}
+
+/// What `thalweg recover` does.
+pub(crate) async fn recover(setup: Setup) {
+    let Places { store, copy } = Places::open(&setup.broker).unwrap().expect("the deployment has a store");
+    let engine = Engine::open(setup.broker.engine.clone()).unwrap();
+    thalweg_remote::tier::recover(&engine, store.clone(), copy.clone(), |_, _| ()).await.unwrap();
+    history::bring_metadata_home(&engine, store, copy).await.unwrap();
+    engine.close().unwrap();
+}

@@ -1,0 +1,149 @@
+//! The one bucket of a run. A request that was sent takes effect even if its sender has died.
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use thalweg_io::sim::system;
+use thalweg_remote::store::{
+    Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture,
+};
+use tokio::sync::oneshot;
+
+use super::network::{STORE, is_connected};
+use super::pass;
+use super::scheduler::schedule;
+
+pub(super) const URL: &str = "memory:";
+/// In each direction.
+const LATENCY_MS: Range<u64> = 2..20;
+
+thread_local! {
+    static BUCKET: Memory = Memory::default();
+    static FAULT_PERCENT: Cell<u32> = Cell::default();
+}
+
+/// The bucket itself, without delays or faults.
+pub(crate) fn bucket() -> Memory {
+    BUCKET.with(Memory::clone)
+}
+
+/// The result of a request to a store in memory.
+pub(super) fn at_once<T>(request: StoreFuture<'_, T>) -> T {
+    request.now_or_never().expect("it does not wait").unwrap()
+}
+
+/// The names that start with `prefix`.
+pub(crate) fn objects(prefix: &str) -> Vec<String> {
+    at_once(bucket().list(prefix, "", usize::MAX)).into_iter().map(|object| object.name).collect()
+}
+
+/// Flips a bit wherever an object contains `text`. Returns the number of such objects.
+pub(crate) fn corrupt(text: &str) -> usize {
+    let corrupt = |name: &String| {
+        let mut bytes = at_once(bucket().get(name)).to_vec();
+        let found = super::disk::positions(&bytes, text);
+        if !found.is_empty() {
+            found.iter().for_each(|at| bytes[*at] ^= 1);
+            at_once(bucket().delete(name));
+            at_once(bucket().create(name, bytes.into()));
+        }
+        !found.is_empty()
+    };
+    objects("").into_iter().filter(corrupt).count()
+}
+
+/// Makes this share of the requests fail, take long, or lose their response.
+pub(crate) fn set_fault_percent(percent: u32) {
+    FAULT_PERCENT.set(percent);
+}
+
+/// The bucket, as one machine reaches it.
+pub(super) struct Link(pub IpAddr);
+
+impl Link {
+    /// Holds a request or a response during an outage, and may lose it.
+    async fn cross(&self, operation: Operation, name: &str) -> Result<(), StoreError> {
+        while !is_connected(self.0, STORE) {
+            pass(200).await;
+        }
+        if !is_faulty() {
+            return Ok(());
+        }
+        let failure = fastrand::choice([Failure::Other, Failure::Throttled, Failure::Unreachable]).unwrap();
+        let (store, name, reason) = (URL.to_owned(), name.to_owned(), "a simulated fault".to_owned());
+        Err(StoreError { store, operation, name, failure, reason })
+    }
+
+    fn send<'a, T: Send + 'static>(
+        &'a self,
+        operation: Operation,
+        name: &'a str,
+        request: impl AsyncFnOnce(Memory, String) -> Result<T, StoreError> + Send + 'static,
+    ) -> StoreFuture<'a, T> {
+        Box::pin(async move {
+            self.cross(operation, name).await?;
+            let delay_ms = fastrand::u64(if is_faulty() { 100..4000 } else { LATENCY_MS });
+            let ((respond, mut response), owned) = (oneshot::channel(), name.to_owned());
+            schedule(system::now().plus_us(delay_ms * 1000), move || {
+                let _ = respond.send(request(bucket(), owned).now_or_never().expect("it does not wait"));
+            });
+            pass(delay_ms + fastrand::u64(LATENCY_MS)).await;
+            self.cross(operation, name).await?;
+            loop {
+                match response.try_recv() {
+                    Ok(response) => return response,
+                    // A blocking call has moved the clock past the event.
+                    Err(_) => pass(1).await,
+                }
+            }
+        })
+    }
+}
+
+/// A request has three chances.
+fn is_faulty() -> bool {
+    fastrand::u32(..300) < FAULT_PERCENT.get()
+}
+
+impl ObjectStore for Link {
+    fn url(&self) -> &str {
+        URL
+    }
+
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
+        self.send(Operation::Create, name, async move |bucket, name| bucket.create(&name, bytes).await)
+    }
+
+    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
+        Box::pin(async move {
+            let bucket = self.send(Operation::Multipart, name, async |bucket, _| Ok(bucket)).await?;
+            bucket.multipart(name, step).await
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
+        self.send(Operation::Get, name, async |bucket, name| bucket.get(&name).await)
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
+        self.send(Operation::GetRange, name, async move |bucket, name| bucket.get_range(&name, range).await)
+    }
+
+    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
+        self.send(Operation::Info, name, async |bucket, name| bucket.info(&name).await)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
+        let after = after.to_owned();
+        self.send(Operation::List, prefix, async move |bucket, prefix| {
+            bucket.list(&prefix, &after, max).await
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
+        self.send(Operation::Delete, name, async |bucket, name| bucket.delete(&name).await)
+    }
+}
