@@ -311,6 +311,10 @@ const CHUNK_BYTES_MAX: u64 = 4 << 20;
 const CACHE_CHUNKS_SPARE: u64 = 4;
 
 impl Config {
+    pub(crate) fn derived_prefix(&self) -> Option<&'static str> {
+        self.opaque.as_ref()?.derived_prefix
+    }
+
     /// The defaults, in `data_dir`.
     pub fn new(data_dir: impl Into<PathBuf>) -> Config {
         Config { data_dir: data_dir.into(), ..Config::default() }

@@ -116,8 +116,8 @@ pub use mailbox::watermarks::Watermarks;
 pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 pub use metrics::{Latency, ShardStats};
 pub use record::{
-    Batch, BatchView, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction,
-    Record, RecordView,
+    Batch, BatchView, DerivedState, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords,
+    OpaqueTransaction, Record, RecordView, StateSnapshot,
 };
 pub use recovery::open::OpenError;
 pub use recovery::recover::{RecoverError, RecoveryReport};

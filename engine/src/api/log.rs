@@ -37,6 +37,7 @@ pub(super) struct Inner {
     identity: u128,
     pub directory: Arc<Directory>,
     pub limits: Arc<LimitsConfig>,
+    derived_prefix: Option<&'static str>,
     /// Joint appends reach every mailbox in one order, which recovery relies on.
     pub joint: Mutex<()>,
     pub next_joint: AtomicU64,
@@ -56,6 +57,7 @@ impl Log {
         identity: u128,
         limits: Arc<LimitsConfig>,
         next_joint: u64,
+        derived_prefix: Option<&'static str>,
     ) -> Log {
         let directory = Arc::new(Directory::new(links.len()));
         let inner = Inner {
@@ -63,6 +65,7 @@ impl Log {
             identity,
             directory,
             limits,
+            derived_prefix,
             joint: Mutex::new(()),
             next_joint: AtomicU64::new(next_joint),
             creating: Mutex::new(()),
@@ -171,6 +174,13 @@ impl Log {
     #[must_use]
     pub fn identity(&self) -> u128 {
         self.inner.identity
+    }
+
+    /// Whether a derived state [is announced](crate::OpaqueFormat::with_derived_state) for partitions of this
+    /// name.
+    #[must_use]
+    pub fn has_derived_state(&self, name: &str) -> bool {
+        self.inner.derived_prefix.is_some_and(|prefix| name.starts_with(prefix))
     }
 
     /// Shards of this log.

@@ -3,6 +3,7 @@
 mod atomic;
 pub(crate) mod deadline;
 mod debug;
+mod derived;
 pub(crate) mod engine;
 pub(crate) mod feed;
 pub(crate) mod fetching;

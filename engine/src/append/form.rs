@@ -6,6 +6,7 @@ use crate::append::assign::take_append;
 use crate::append::capacity::Capacity;
 use crate::append::committer::{Admission, Committer, NextGroup};
 use crate::append::control::take_control;
+use crate::append::derive::show_to_derived;
 use crate::append::formed::Formed;
 use crate::append::group::Assigned;
 use crate::append::replica::{admit_write, take_write};
@@ -166,6 +167,7 @@ impl<B: Backend> Committer<B> {
             self.formed_pool.push(formed.recycle());
         } else {
             self.write_group(&mut assigned, formed);
+            show_to_derived(&core.state().derived, &assigned);
         }
         assigned.clear();
         self.assigned = assigned;

@@ -9,6 +9,7 @@ mod capacity;
 pub(crate) mod committer;
 mod complete;
 mod control;
+mod derive;
 mod feed;
 mod form;
 pub(crate) mod formed;

@@ -129,6 +129,7 @@ impl<B: Backend> Committer<B> {
                 state.remote_ranges.remove(&partition);
                 state.compaction.remove(&partition);
                 state.triggers.remove(&partition);
+                state.derived.delete(partition);
                 if let Some(gone) = state.partitions.remove(partition) {
                     gone.runs.iter().for_each(|run| state.release_run(run.file, run.bytes));
                 }

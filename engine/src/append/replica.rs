@@ -140,6 +140,9 @@ fn take_removal(state: &mut State, partition: PartitionId, removal: Removal, for
             active.touched.push(partition);
             active.seal_within(known.config.segment_age_max_ms, active.since_ms);
         }
+        if let Some(derived) = state.derived.get(partition) {
+            derived.truncated(end);
+        }
         state.start_truncation(partition, end);
         formed.replica_controls.push(ReplicaControl::Truncate { partition, end });
     }

@@ -13,6 +13,7 @@ use crate::mailbox::slot::Slot;
 use crate::mailbox::watermarks::Watermarks;
 use crate::mailbox::write::ReplicaInfo;
 use crate::metrics::ShardStats;
+use crate::record::DerivedState;
 use crate::segment::ReadError;
 
 /// A request and the slot for its response. A shard that has ended responds with none.
@@ -23,6 +24,8 @@ pub(crate) enum QueryRequest {
     /// Registers the offsets in tiered storage. The response is the first offset on disk.
     RemoteRange(PartitionId, RemoteRange, Arc<Slot<Option<Offset>>>),
     Trigger(PartitionId, CompactionTrigger, Arc<Slot<Option<()>>>),
+    /// Sets a partition's derived state if one is given. The response is the one that it has.
+    Derived(PartitionId, Option<Arc<dyn DerivedState>>, Arc<Slot<Option<Arc<dyn DerivedState>>>>),
     UploadBacklog(Arc<Slot<Option<Vec<UploadBacklog>>>>),
     /// Whether the first segment from a file on is whole.
     Check(FileNumber, Arc<Slot<Option<CheckedSegment>>>),
@@ -53,6 +56,7 @@ impl QueryRequest {
             QueryRequest::Stats(slot) => slot.fill(None),
             QueryRequest::RemoteRange(_, _, slot) => slot.fill(None),
             QueryRequest::Trigger(_, _, slot) => slot.fill(None),
+            QueryRequest::Derived(_, _, slot) => slot.fill(None),
             QueryRequest::UploadBacklog(slot) => slot.fill(None),
             QueryRequest::Check(_, slot) => slot.fill(None),
             QueryRequest::DescribeReplica(_, slot) => slot.fill(None),

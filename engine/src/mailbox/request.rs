@@ -129,6 +129,9 @@ pub enum ControlError {
     /// shows whether there is.
     #[error("a partition named {0:?} already exists")]
     NameTaken(String),
+    /// The partition's derived state has no snapshot that covers the records.
+    #[error("partition {0}: the state derived from these records is not stored yet; retry later")]
+    StateNotSaved(PartitionId),
     /// The name is empty, too long, or has characters that no name may have.
     #[error("{name:?} is not a valid partition name: {rule}")]
     BadName {

@@ -113,7 +113,10 @@ pub(super) fn ripe_runs<'a>(
     };
     let is_disabled = state.compaction.get(&id).is_some_and(|grace| grace.is_disabled);
     let count = partition.runs.iter().take_while(|run| compact && !is_disabled && ripe(run)).count();
-    &partition.runs[..count]
+    let runs = &partition.runs[..count];
+    let Some(last) = runs.last() else { return runs };
+    let limit = state.derived.removable_to(id, &partition.name, last.end_offset);
+    &runs[..runs.partition_point(|run| run.end_offset <= limit)]
 }
 
 /// Where the records start that compaction has not looked at.

@@ -94,6 +94,7 @@ impl MaintainError {
 
 /// Starts the background tasks.
 pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
+    core.state_mut().derived.prefix = core.config.derived_prefix();
     core.maintenance_tasks.set(5);
     core.reactor.spawn(keep_spares(core.clone()));
     core.reactor.spawn(keep_sealed(core.clone()));

@@ -91,8 +91,12 @@ pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
         }
         let state = core.state();
         let newest_ms = |run: &RunRef| state.newest_ms(run, now_ms);
-        let start = allowed_start(partition, state.retention_limit(id, partition), now_ms, newest_ms);
-        due.extend(start.filter(|start| *start > partition.log_start).map(|start| (id, start)));
+        let start_within = |limit| {
+            allowed_start(partition, limit, now_ms, newest_ms).filter(|start| *start > partition.log_start)
+        };
+        let Some(wanted) = start_within(state.retention_limit(id, partition)) else { return };
+        let start = start_within(state.derived.removable_to(id, &partition.name, wanted));
+        due.extend(start.map(|start| (id, start)));
     })
     .await;
     for some in due.chunks(TRIMS_MAX) {

@@ -3,12 +3,14 @@
 mod batch;
 mod body;
 pub(crate) mod cut;
+mod derived;
 mod given;
 mod opaque;
 mod view;
 
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
+pub use derived::{DerivedState, StateSnapshot};
 pub use given::{Batch, Header, Record};
 pub use opaque::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
 pub use view::{BatchView, RecordView};

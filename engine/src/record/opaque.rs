@@ -81,16 +81,26 @@ pub trait OpaqueRecords: Send + Sync {
 
 /// A format of opaque batches, as a part of the configuration.
 #[derive(Clone)]
-pub struct OpaqueFormat(Arc<dyn OpaqueRecords>);
+pub struct OpaqueFormat {
+    records: Arc<dyn OpaqueRecords>,
+    pub(crate) derived_prefix: Option<&'static str>,
+}
 
 impl OpaqueFormat {
     /// Batches that `records` can read.
     pub fn new(records: impl OpaqueRecords + 'static) -> OpaqueFormat {
-        OpaqueFormat(Arc::new(records))
+        OpaqueFormat { records: Arc::new(records), derived_prefix: None }
+    }
+
+    /// Announces a [`DerivedState`](crate::DerivedState) for each partition whose name starts with `prefix`.
+    /// Retention and compaction skip such a partition until it has one.
+    #[must_use]
+    pub fn with_derived_state(self, prefix: &'static str) -> OpaqueFormat {
+        OpaqueFormat { derived_prefix: Some(prefix), ..self }
     }
 
     pub(crate) fn records(&self) -> &dyn OpaqueRecords {
-        &*self.0
+        &*self.records
     }
 }
 
@@ -103,7 +113,7 @@ impl fmt::Debug for OpaqueFormat {
 /// The same format is the one that was made once.
 impl PartialEq for OpaqueFormat {
     fn eq(&self, other: &OpaqueFormat) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.records, &other.records) && self.derived_prefix == other.derived_prefix
     }
 }
 

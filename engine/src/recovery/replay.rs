@@ -14,6 +14,7 @@ use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::truncations::Truncations;
 use crate::segment::Run;
 use crate::state::cache::TailCache;
+use crate::state::derived::DerivedStates;
 use crate::state::failures::Failures;
 use crate::state::partitions::{Partitions, RunRef, TailEntry};
 use crate::state::replica::ReplicaState;
@@ -152,6 +153,7 @@ impl Found<'_> {
             remote_ranges: FxHashMap::default(),
             compaction: FxHashMap::default(),
             triggers: FxHashMap::default(),
+            derived: DerivedStates::default(),
             catalog: Vec::new(),
             replica_changes: Vec::new(),
             has_replicas: false,

@@ -32,6 +32,15 @@ pub(crate) fn serve_query<B: Backend>(
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),
         QueryRequest::RemoteRange(id, kept, slot) => slot.fill(set_remote_range(core, id, kept)),
         QueryRequest::Trigger(id, trigger, slot) => slot.fill(set_trigger(&core.state, id, trigger)),
+        QueryRequest::Derived(id, given, slot) => {
+            let mut state = core.state_mut();
+            match given {
+                Some(given) if state.partitions.get(id).is_none() => given.deleted(),
+                Some(given) => state.derived.insert(id, given),
+                None => {}
+            }
+            slot.fill(state.derived.get(id).cloned());
+        }
         QueryRequest::UploadBacklog(slot) => list_upload_backlog(core, slot),
         QueryRequest::Check(from, slot) => scrub_next(core, from, slot),
         QueryRequest::DescribeReplica(id, slot) => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod core;
+pub(crate) mod derived;
 pub(crate) mod failures;
 pub(crate) mod grace;
 pub(crate) mod partitions;

@@ -15,6 +15,7 @@ use crate::mailbox::remote::RemoteRange;
 use crate::mailbox::request::Queued;
 use crate::manifest::{Change, ReplicaChange, SegmentKind, SegmentMeta};
 use crate::state::cache::TailCache;
+use crate::state::derived::DerivedStates;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
 use crate::state::partitions::{Partitions, RunRef, TailEntry};
@@ -105,6 +106,7 @@ pub(crate) struct State {
     pub compaction: FxHashMap<PartitionId, CompactionState>,
     /// When to compact, for the partitions that were given a trigger.
     pub triggers: FxHashMap<PartitionId, CompactionTrigger>,
+    pub derived: DerivedStates,
     /// Durable changes of the catalog that the manifest does not have yet.
     pub catalog: Vec<Change>,
     /// The same for replicas.

@@ -98,7 +98,7 @@ pub struct LocalSegments;
 
 impl SegmentBackend for LocalSegments {
     fn trim<'a>(&'a self, partition: &'a Partition, to: Offset) -> BoxFuture<'a, Result<(), WalError>> {
-        Box::pin(async move { Ok(partition.trim(to).await.map(drop)?) })
+        Box::pin(async move { Ok(partition.save_and_trim(to).await.map(drop)?) })
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg::{LeaderEpoch, Log, Offset, Partition, PartitionId, Retention};
+use thalweg::{LeaderEpoch, Log, Offset, Partition, PartitionId, Retention, StateSnapshot};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -17,6 +17,7 @@ use super::read::limit::ReadLimit;
 use super::read::ranges;
 use super::read::reader::Reader;
 use super::roles::{Roles, publish};
+use super::state::Archive;
 use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
 use super::worker::{Command, Job, Worker};
@@ -66,6 +67,7 @@ pub struct Tier {
     config: TierConfig,
     shared: Arc<Shared>,
     reader: Reader,
+    archive: Arc<Archive>,
     commands: mpsc::Sender<Command>,
     /// The background tasks, which are aborted on drop.
     _tasks: JoinSet<()>,
@@ -269,10 +271,11 @@ impl Tier {
             taken,
         );
         worker.begin(takes_over).await?;
+        let archive = worker.archive.clone();
         let mut tasks = JoinSet::new();
         tasks.spawn(keep_measuring(log.clone(), shared.clone()));
         tasks.spawn(worker.run());
-        Ok(Tier { store, catalog, config, shared, reader, commands, _tasks: tasks, _threads: None })
+        Ok(Tier { store, catalog, config, shared, reader, archive, commands, _tasks: tasks, _threads: None })
     }
 
     /// The current counters and backlog.
@@ -292,6 +295,39 @@ impl Tier {
     #[must_use]
     pub fn remote_range(&self, partition: PartitionId) -> Option<Range<Offset>> {
         self.catalog.read().of_id(partition).map(|kept| kept.meta.start..kept.end())
+    }
+
+    /// Whether the store is known to have a snapshot of a partition's derived state.
+    #[must_use]
+    pub fn has_state_snapshot(&self, partition: &Partition) -> bool {
+        self.archive.snapshot(partition.name()).is_some()
+    }
+
+    /// The store's latest snapshot of a partition's [derived state](thalweg::DerivedState), or a cached one
+    /// that reaches `wanted`. If it ends earlier, the partition can read what the store has after it.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub async fn state_snapshot(
+        &self,
+        partition: &Partition,
+        wanted: Offset,
+    ) -> Result<Option<StateSnapshot>, TierError> {
+        let (id, name) = (partition.id(), partition.name());
+        if self.shared.roles.is_some() && self.remote_range(id).is_none_or(|range| range.end < wanted) {
+            self.refresh().await?;
+        }
+        // A snapshot of this name would be that of a deleted partition.
+        if self.remote_range(id).is_none() {
+            return Ok(None);
+        }
+        if self.archive.end(name) < wanted {
+            self.archive.refresh().await?;
+        }
+        if self.shared.roles.is_some() && self.archive.end(name) < wanted {
+            self.attach(partition).await;
+        }
+        Ok(self.archive.snapshot(name))
     }
 
     /// A copy of the remote manifest's current state.

@@ -6,6 +6,7 @@
 //! | `manifest` | Records which offsets are in which object, and fences stale owners. |
 //! | `read` | Serves offsets that are no longer on disk. |
 //! | `maintenance` | Applies retention, merges and scrubs objects, and collects garbage. |
+//! | `state` | Stores snapshots of what a program derives from the records. |
 //! | `roles` | Shares one store among the nodes of a cluster. |
 //! | `recovery` | Verifies a store, and rebuilds a log from it. |
 //!
@@ -21,6 +22,7 @@ mod panics;
 mod read;
 mod recovery;
 mod roles;
+mod state;
 mod status;
 mod upload;
 mod worker;

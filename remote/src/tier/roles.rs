@@ -60,11 +60,10 @@ pub(super) async fn publish(
         (stored, told.clone(), partition.set_remote_range(told, Arc::new(reader.clone())))
     };
     let local_start = ticket.await;
-    if local_start.is_some_and(|local_start| local_start < told.start) {
-        // A later change of the range tries again.
-        let _ = partition.trim(told.start).await;
-    }
-    (stored, told)
+    let is_trimmed = local_start.is_none_or(|local_start| local_start >= told.start)
+        || partition.save_and_trim(told.start).await.is_ok();
+    // With another start than the store's, the range is published again.
+    (stored, if is_trimmed { told } else { Offset(0)..told.end })
 }
 
 impl Worker {

@@ -20,6 +20,7 @@ use super::manifest::shared::is_outdated;
 use super::panics::catch_panic;
 use super::read::check::Check;
 use super::read::reader::Reader;
+use super::state::{Archive, Staged};
 use super::status::Shared;
 use super::upload::backlog::measure;
 use super::upload::round::Round;
@@ -58,6 +59,8 @@ pub(crate) struct Worker {
     pub(crate) reader: Reader,
     pub(crate) config: TierConfig,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) archive: Arc<Archive>,
+    pub(crate) staged: Staged,
     commands: mpsc::Receiver<Command>,
     /// Objects named since the worker started.
     pub(crate) objects: u32,
@@ -103,6 +106,8 @@ impl Worker {
     ) -> Worker {
         let last_turns = vec![PartitionId(0); log.shards()];
         Worker {
+            archive: Arc::new(Archive::new(store.clone())),
+            staged: Staged::default(),
             log,
             store,
             manifest,
@@ -310,7 +315,15 @@ impl Worker {
     async fn flush(&mut self) -> Result<(), TierError> {
         // Fix the end offsets first: under constant ingest the backlog is never empty.
         let untiered = measure(&self.log, &self.shared).await.into_iter().flatten();
-        let mut ends: BTreeMap<_, _> = untiered.map(|each| (each.partition, each.to)).collect();
+        let ends = untiered.map(|each| (each.partition, each.to)).collect();
+        self.flush_to(ends).await
+    }
+
+    /// Uploads these partitions up to these offsets.
+    pub(crate) async fn flush_to(
+        &mut self,
+        mut ends: BTreeMap<PartitionId, Offset>,
+    ) -> Result<(), TierError> {
         let mut unread = None;
         loop {
             match self.upload(Some(&ends)).await? {
@@ -391,7 +404,10 @@ impl Worker {
     }
 
     async fn trim(&mut self, id: PartitionId, to: Offset) -> Result<(), TierError> {
-        self.change(id, |meta| meta.start = meta.start.max(to)).await
+        self.cover_with_state(id, to).await?;
+        self.change(id, |meta| meta.start = meta.start.max(to)).await?;
+        // The trim may have moved the remote end to that of the snapshot.
+        self.upload_states().await
     }
 
     /// Applies the log's partition deletions and setting changes to the manifest.

@@ -125,7 +125,9 @@ impl WalPartition {
         &self.attachment.wal
     }
 
-    pub(crate) fn tier(&self) -> &Arc<Tier> {
+    /// The tiered storage into which its records are merged.
+    #[must_use]
+    pub fn tier(&self) -> &Arc<Tier> {
         &self.wal().tier
     }
 
@@ -268,7 +270,15 @@ impl WalPartition {
         self.committed(end).await
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
+    /// Whether the buffer is full, so that an append would be refused.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.wal().buffer().bytes >= self.wal().limits.buffer_bytes_max
+    }
+
+    /// Whether the partition [has ended](Self::ended).
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
         self.state().ended().is_some()
     }
 

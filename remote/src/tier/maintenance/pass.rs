@@ -15,6 +15,7 @@ impl Worker {
         }
         self.take_ownership().await?;
         self.sync_partitions().await?;
+        self.maintain_states().await?;
         if let Some(roles) = self.shared.roles.clone() {
             if !roles.maintains() {
                 return self.compact_keys().await;

@@ -22,6 +22,7 @@ impl Worker {
                 kept.to_mut().meta.retention = retention;
             }
             let start = retained_start(&kept, 0, now_ms, |placed| catalog.newest_ms(placed));
+            let start = start.min(self.removable_to(&kept.meta));
             (start > kept.meta.start).then(|| TieredPartition { start, ..kept.meta.clone() })
         };
         catalog.partitions.values().filter_map(advanced).collect()
@@ -45,7 +46,7 @@ impl Worker {
             let partition = self.log.partition(&meta.name).ok().filter(|found| found.id() == meta.id);
             // The local log may already start later.
             if let Some(partition) = partition
-                && let Err(error) = partition.trim(meta.start).await
+                && let Err(error) = partition.save_and_trim(meta.start).await
             {
                 tracing::warn!(
                     partition = meta.name,

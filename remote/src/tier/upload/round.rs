@@ -56,6 +56,7 @@ impl Worker {
             if plans_left > 0
                 && (wanted.is_some() && !untiered.is_empty() || is_due(&untiered, waited_ms, &self.config))
             {
+                self.stage_states(&mut untiered).await;
                 starts.extend(untiered.iter().map(|each| (each.partition, each.clone())));
                 let last = self.last_turns[shard];
                 let planned = plan(untiered, last, self.config.object_bytes_max, plans_left);
@@ -71,6 +72,7 @@ impl Worker {
             return Ok(Round::Progressed); // plan again: the store may be ahead of the local copy
         }
         self.confirm_plan().await?;
+        self.retire_states(&starts).await?;
         let (mut progressed, mut failure) = (false, None);
         let mut pipeline = self.start_uploads(plans, SegmentKind::Shared, Some(START_WITHIN));
         // Retry the first part of partitions that failed last time, but do not start their later parts.
@@ -95,6 +97,9 @@ impl Worker {
         }
         self.unread.clone_from(pipeline.unread());
         turns[..pipeline.taken()].iter().for_each(|(shard, last)| self.last_turns[*shard] = *last);
+        if progressed {
+            failure = failure.or(self.upload_states().await.err());
+        }
         self.conclude(progressed, failure)
     }
 

@@ -1,0 +1,51 @@
+//! State that a program derives from a partition's batches, and that must outlive them.
+
+use std::ops::Range;
+use std::pin::Pin;
+
+use bytes::Bytes;
+
+use crate::ids::Offset;
+
+/// A [`DerivedState`] as of an offset, in the program's own encoding.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StateSnapshot {
+    /// It reflects exactly the batches that begin before this offset, all of which are committed.
+    pub end: Offset,
+    /// The encoded state.
+    pub bytes: Bytes,
+}
+
+impl StateSnapshot {
+    /// The state `bytes` as of `end`.
+    #[must_use]
+    pub fn new(end: Offset, bytes: Bytes) -> StateSnapshot {
+        StateSnapshot { end, bytes }
+    }
+}
+
+/// What a program derives from the batches of one partition, such as its producers' sequence numbers. The
+/// program stores the snapshots, and the engine removes no record before that.
+///
+/// The first four methods run on the shard's thread, and must not block.
+pub trait DerivedState: Send + Sync {
+    /// A batch is being written. `body` is empty for the engine's own records. Gaps are not reported.
+    fn appended(&self, offsets: Range<Offset>, body: &[u8]);
+
+    /// The batches from `end` on were removed.
+    fn truncated(&self, end: Offset);
+
+    /// The partition no longer exists.
+    fn deleted(&self);
+
+    /// Retention or compaction wants to remove records before `wanted`. Returns up to where it may. If that
+    /// is less, the program should store a snapshot soon.
+    fn removable_to(&self, wanted: Offset) -> Offset;
+
+    /// Stores a snapshot unless one reaches `end`. Resolves to whether the records before that may go.
+    fn save(&self, end: Offset) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;
+
+    /// The state as of the high watermark, for tiered storage. None while it is not known.
+    fn snapshot(&self) -> Option<StateSnapshot>;
+}

@@ -1,0 +1,175 @@
+//! The bundles in the store, and the latest snapshot of each partition among them.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use thalweg::{Offset, StateSnapshot};
+
+use super::bundle::{Bundle, Entry, decode, encode};
+use crate::store::{CONCURRENT_REQUESTS, Failure, ObjectStore, StoreError};
+
+const PREFIX: &str = "state/";
+/// More bundles than this are merged into one.
+const BUNDLES_MAX: usize = 8;
+/// Listings that a refresh tries while a merge deletes what they name.
+const LISTINGS_MAX: u32 = 4;
+
+#[derive(Default)]
+struct Known {
+    latest: Bundle,
+    /// The bundles that `latest` includes.
+    objects: BTreeSet<String>,
+    /// How many refreshes have started.
+    refreshes: u64,
+}
+
+pub(crate) struct Archive {
+    store: Arc<dyn ObjectStore>,
+    known: Mutex<Known>,
+    /// The number of the last refresh that has succeeded. One runs at a time.
+    refreshed: tokio::sync::Mutex<u64>,
+}
+
+impl Archive {
+    pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Archive {
+        Archive { store, known: Mutex::default(), refreshed: Default::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn entry(&self, name: &str) -> Entry {
+        self.lock().latest.get(name).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn snapshot(&self, name: &str) -> Option<StateSnapshot> {
+        Some(self.entry(name).snapshot).filter(|snapshot| snapshot.end > Offset(0))
+    }
+
+    /// The offset up to which a snapshot is known to cover a partition.
+    pub(crate) fn end(&self, name: &str) -> Offset {
+        self.entry(name).snapshot.end
+    }
+
+    fn include(&self, bundles: Vec<(String, Bundle)>) {
+        let mut known = self.lock();
+        known.objects.extend(bundles.iter().map(|(object, _)| object.clone()));
+        for (name, entry) in bundles.into_iter().flat_map(|(_, bundle)| bundle) {
+            if known.latest.get(&name).is_none_or(|latest| entry.replaces(latest)) {
+                known.latest.insert(name, entry);
+            }
+        }
+    }
+
+    /// Reads the bundles, unless this process has done so before.
+    pub(super) async fn load(&self) -> Result<(), StoreError> {
+        self.refresh_after(0).await
+    }
+
+    /// Reads the bundles that are new. Concurrent callers share the requests.
+    pub(crate) async fn refresh(&self) -> Result<(), StoreError> {
+        let started = self.lock().refreshes;
+        self.refresh_after(started).await
+    }
+
+    async fn refresh_after(&self, started: u64) -> Result<(), StoreError> {
+        let (mut refreshed, mut listings) = (self.refreshed.lock().await, 0);
+        while *refreshed <= started {
+            self.lock().refreshes += 1;
+            listings += 1;
+            match self.read_new().await {
+                Ok(()) => *refreshed = self.lock().refreshes,
+                Err(error) if error.failure == Failure::NotFound && listings < LISTINGS_MAX => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_new(&self) -> Result<(), StoreError> {
+        let listed = self.store.list(PREFIX, "", usize::MAX).await?;
+        let mut new = BTreeSet::from_iter(listed.into_iter().map(|info| info.name));
+        self.lock().objects.retain(|name| new.remove(name));
+        let reading = stream::iter(new).map(|name| self.read(name)).buffer_unordered(CONCURRENT_REQUESTS);
+        // All at once, or the snapshot of a deleted partition could seem to be the latest.
+        self.include(reading.try_collect().await?);
+        Ok(())
+    }
+
+    async fn read(&self, object: String) -> Result<(String, Bundle), StoreError> {
+        let bundle = match decode(&self.store.get(&object).await?) {
+            // The bytes may have been corrupted in transit.
+            Err(_) => decode(&self.store.get(&object).await?),
+            decoded => decoded,
+        };
+        if let Err(error) = &bundle {
+            tracing::error!(object, %error, "ignoring corrupt snapshots of derived state");
+        }
+        Ok((object, bundle.unwrap_or_default()))
+    }
+
+    pub(super) async fn write(&self, bundle: Bundle) -> Result<(), StoreError> {
+        if !bundle.is_empty() {
+            let object = format!("{PREFIX}{}", uuid::Uuid::new_v4().simple());
+            self.store.create(&object, encode(&bundle)).await?;
+            self.include(vec![(object, bundle)]);
+        }
+        Ok(())
+    }
+
+    /// Replaces the bundles by one, if they are many or have entries that are no longer needed.
+    pub(super) async fn merge(&self, is_needed: impl Fn(&str, &Entry) -> bool) -> Result<(), StoreError> {
+        let (mut merged, inputs) = {
+            let known = self.lock();
+            (known.latest.clone(), known.objects.clone())
+        };
+        let dropped = Vec::from_iter(merged.extract_if(.., |name, entry| !is_needed(name, entry)));
+        if inputs.len() <= BUNDLES_MAX && dropped.is_empty() {
+            return Ok(());
+        }
+        self.write(merged).await?;
+        let deleting =
+            stream::iter(inputs).map(Ok).try_for_each_concurrent(CONCURRENT_REQUESTS, |object| async move {
+                self.store.delete(&object).await.map(|()| _ = self.lock().objects.remove(&object))
+            });
+        deleting.await?;
+        self.forget(is_needed);
+        Ok(())
+    }
+
+    pub(super) fn forget(&self, is_needed: impl Fn(&str, &Entry) -> bool) {
+        self.lock().latest.retain(|name, entry| is_needed(name, entry));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Memory;
+
+    async fn write(archive: &Archive, name: &str, generation: u64, end: u64) {
+        let entry =
+            Entry { generation, version: 1, snapshot: StateSnapshot::new(Offset(end), "state".into()) };
+        archive.write([(name.into(), entry)].into()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_merge_keeps_the_latest_snapshots_of_all_writers() {
+        let store = Arc::new(Memory::default());
+        let [first, second, reader] = [(); 3].map(|()| Archive::new(store.clone()));
+        write(&first, "moved", 0, 20).await;
+        write(&second, "moved", 0, 10).await;
+        write(&first, "recreated", 0, 50).await;
+        write(&first, "recreated", 1, 5).await;
+        write(&first, "deleted", 0, 9).await;
+        second.refresh().await.unwrap();
+        write(&first, "unseen", 0, 7).await;
+        second.merge(|name, _| name != "deleted").await.unwrap();
+
+        assert_eq!(store.list(PREFIX, "", usize::MAX).await.unwrap().len(), 2);
+        reader.refresh().await.unwrap();
+        assert_eq!(["moved", "recreated", "deleted", "unseen"].map(|name| reader.end(name).0), [20, 5, 0, 7]);
+    }
+}
