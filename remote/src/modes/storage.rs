@@ -13,7 +13,7 @@ use super::{PartitionOptions, StorageMode};
 use crate::store::{Memory, ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats};
 use crate::threads::{Threads, spawn_blocking};
 use crate::tier::{self, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
-use crate::wal::{Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
+use crate::wal::{CLAIMS, Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
 
 /// Threads for the WALs' uploads. Unlike those of tiered storage they keep their priority, because producers
 /// wait for them.
@@ -166,6 +166,14 @@ impl Storage {
     /// [`WalError`]. A later call tries again.
     pub async fn start(&self, mode: StorageMode) -> Result<(), WalError> {
         if mode == StorageMode::Local { Ok(()) } else { self.started(mode).await.map(drop) }
+    }
+
+    /// Whether any process has claimed the object WAL of a mode. It writes nothing.
+    ///
+    /// # Errors
+    /// [`WalError`].
+    pub async fn has_writers(&self, mode: StorageMode) -> Result<bool, WalError> {
+        Ok(mode != StorageMode::Local && !self.inner.store(mode)?.1.list(CLAIMS, "", 1).await?.is_empty())
     }
 
     async fn started(&self, mode: StorageMode) -> Result<&Started, WalError> {
@@ -385,6 +393,11 @@ impl Inner {
     async fn start(&self, mode: StorageMode) -> Result<Started, WalError> {
         let (config, registry) = (&self.config, &self.modes[index(mode)].registry);
         let roles = config.roles.clone().unwrap_or_else(|| registry.clone());
+        let root = config.disk_tier.as_ref().map(|tier| tier.owner());
+        let roles = match root.clone() {
+            Some(root) => root.guard(roles),
+            None => roles,
+        };
         self.check_owner().await?;
         let log = if mode == StorageMode::Hybrid { self.disk()? } else { self.memory().await? }.clone();
         let (tier, tier_requests) = match config.disk_tier.clone().filter(|_| mode == StorageMode::Hybrid) {
@@ -396,8 +409,9 @@ impl Inner {
         };
         let ownership = if config.roles.is_some() { Ownership::Shared } else { Ownership::Exclusive };
         let (wal_requests, store) = self.store(mode)?;
-        let wal =
-            Arc::new(Wal::open(store, tier, roles, ownership, config.limits, self.check_owner()).await?);
+        let wal = Arc::new(
+            Wal::open(store, tier, roles, ownership, root, config.limits, self.check_owner()).await?,
+        );
         registry.wal.get_or_init(|| Arc::downgrade(&wal));
         Ok(Started { wal, log, wal_requests, tier_requests })
     }

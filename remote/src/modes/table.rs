@@ -69,8 +69,7 @@ async fn load(partition: &WalPartition, mut start: Offset) -> Result<State, WalE
     let (mut state, mut reader) = read_from(start);
     loop {
         let batch = reader.next_batch().await;
-        // The fenced owner may still complete the trim of its last checkpoint. The read then fails, or skips
-        // a deletion if the engine has not learned of the trim yet.
+        // The fenced owner may still complete the trim of its last checkpoint. The read then fails.
         if stored_start(partition) > start {
             start = stored_start(partition);
             (state, reader) = read_from(start);

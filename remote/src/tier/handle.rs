@@ -13,6 +13,7 @@ use super::config::{TierConfig, TierConfigError};
 use super::error::TierError;
 use super::manifest::lease::{LeaseTerms, UploadLease};
 use super::manifest::log::{ManifestLog, SharedCatalog};
+use super::owner::Owner;
 use super::read::limit::ReadLimit;
 use super::read::ranges;
 use super::read::reader::Reader;
@@ -64,6 +65,7 @@ pub enum Ownership {
 pub struct Tier {
     store: Arc<dyn ObjectStore>,
     catalog: SharedCatalog,
+    owner: u128,
     config: TierConfig,
     shared: Arc<Shared>,
     reader: Reader,
@@ -275,7 +277,35 @@ impl Tier {
         let mut tasks = JoinSet::new();
         tasks.spawn(keep_measuring(log.clone(), shared.clone()));
         tasks.spawn(worker.run());
-        Ok(Tier { store, catalog, config, shared, reader, archive, commands, _tasks: tasks, _threads: None })
+        Ok(Tier {
+            store,
+            catalog,
+            owner,
+            config,
+            shared,
+            reader,
+            archive,
+            commands,
+            _tasks: tasks,
+            _threads: None,
+        })
+    }
+
+    pub(crate) fn owner(&self) -> Owner {
+        Owner { store: self.store.clone(), catalog: self.catalog.clone(), identity: self.owner }
+    }
+
+    /// Resolves when another owner has taken over the store. While it is polled, it sends one small request
+    /// every [`OWNER_CHECK_INTERVAL`](super::OWNER_CHECK_INTERVAL).
+    pub async fn fenced(&self) -> TierError {
+        self.owner().replaced().await
+    }
+
+    /// Names the partition in which the caller records what its other partitions are. That one is then
+    /// uploaded before the first records of a new partition, and a deleted partition leaves the manifest with
+    /// its next upload. Only the first call counts, and none for a shared store.
+    pub fn set_metadata(&self, partition: PartitionId) {
+        self.shared.metadata.get_or_init(|| partition);
     }
 
     /// The current counters and backlog.

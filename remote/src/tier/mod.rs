@@ -8,6 +8,7 @@
 //! | `maintenance` | Applies retention, merges and scrubs objects, and collects garbage. |
 //! | `state` | Stores snapshots of what a program derives from the records. |
 //! | `roles` | Shares one store among the nodes of a cluster. |
+//! | `owner` | Finds out whether another owner has taken the store. |
 //! | `recovery` | Verifies a store, and rebuilds a log from it. |
 //!
 //! [`Tier`] is the handle. One task per log (`worker.rs`) runs uploads and maintenance. A record may leave
@@ -18,6 +19,7 @@ mod error;
 mod handle;
 mod maintenance;
 mod manifest;
+mod owner;
 mod panics;
 mod read;
 mod recovery;
@@ -33,6 +35,8 @@ pub use handle::{Ownership, StartError, Tier};
 pub use maintenance::offline_gc::{UnusedObject, delete_unused, find_unused};
 pub use manifest::lease::LeaseTerms;
 pub use manifest::{catalog, edit};
+pub use owner::OWNER_CHECK_INTERVAL;
+pub(crate) use owner::Owner;
 pub use recovery::inspect::{CorruptObject, Held, read_catalog, verify};
 pub use recovery::recover::{RecoverError, Recovered, recover};
 pub(crate) use roles::OBJECT_WAL_OWNER;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -97,6 +97,8 @@ pub(crate) struct Shared {
     pub roles: Option<Arc<dyn Roles>>,
     /// See [`Tier::refreshes`](super::Tier::refreshes).
     pub refreshes: AtomicU64,
+    /// See [`Tier::set_metadata`](super::Tier::set_metadata).
+    pub metadata: OnceLock<PartitionId>,
     publishing: Mutex<()>,
 }
 
@@ -106,6 +108,7 @@ impl Shared {
             counters: Mutex::default(),
             roles,
             refreshes: AtomicU64::new(0),
+            metadata: OnceLock::new(),
             publishing: Mutex::default(),
         }
     }

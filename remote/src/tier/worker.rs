@@ -75,6 +75,8 @@ pub(crate) struct Worker {
     pub(crate) first_shard: usize,
     /// For each shard, the partition that was planned last, for the same reason.
     pub(crate) last_turns: Vec<PartitionId>,
+    /// New partitions whose metadata has been uploaded.
+    pub(crate) announced: BTreeSet<PartitionId>,
     maintained_at: Instant,
     /// Merging was interrupted to let uploads run.
     pub(crate) merging: bool,
@@ -122,6 +124,7 @@ impl Worker {
             in_doubt: false,
             first_shard: 0,
             last_turns,
+            announced: BTreeSet::new(),
             maintained_at: Instant::now(),
             merging: false,
             unreferenced: BTreeMap::new(),
@@ -287,7 +290,7 @@ impl Worker {
         self.catch_up().await?;
         match job {
             Job::Trim(id, to) => self.trim(id, to).await,
-            Job::Flush => self.flush().await,
+            Job::Flush => self.flush(None).await,
             Job::Refresh if self.shared.roles.is_some() => Ok(()),
             Job::Refresh => {
                 self.take_ownership().await?;
@@ -312,9 +315,11 @@ impl Worker {
         Ok(more || self.merging)
     }
 
-    async fn flush(&mut self) -> Result<(), TierError> {
+    /// Uploads the flushed records of all partitions, or of `only` one.
+    pub(crate) async fn flush(&mut self, only: Option<PartitionId>) -> Result<(), TierError> {
         // Fix the end offsets first: under constant ingest the backlog is never empty.
         let untiered = measure(&self.log, &self.shared).await.into_iter().flatten();
+        let untiered = untiered.filter(|each| only.is_none_or(|only| only == each.partition));
         let ends = untiered.map(|each| (each.partition, each.to)).collect();
         self.flush_to(ends).await
     }
@@ -412,15 +417,17 @@ impl Worker {
 
     /// Applies the log's partition deletions and setting changes to the manifest.
     pub(crate) async fn sync_partitions(&mut self) -> Result<(), TierError> {
+        self.announced.clear();
+        let mut changes = Vec::new();
+        if self.shared.roles.is_none() && !self.deletions().is_empty() {
+            self.flush_metadata().await?;
+            changes = self.deletions();
+        }
         let known: Vec<_> =
             self.manifest.catalog().read().partitions.values().map(|kept| kept.meta.clone()).collect();
-        let mut changes = Vec::new();
         for meta in known.into_iter().filter(|meta| self.shared.uploads(&meta.name)) {
             let found = self.log.partition(&meta.name).ok().filter(|found| found.id() == meta.id);
-            let Some(partition) = found else {
-                changes.extend(self.shared.roles.is_none().then_some(Change::Dropped(meta.number)));
-                continue;
-            };
+            let Some(partition) = found else { continue };
             let Some(info) = partition.describe().await else { continue };
             let retention = self.shared.retention(meta.id).unwrap_or(meta.retention);
             if (info.config, retention) != (meta.config, meta.retention) {

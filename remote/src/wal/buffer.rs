@@ -59,6 +59,8 @@ impl Buffer {
 
     /// Frees the room of records that are committed.
     pub(super) fn release(&mut self, bytes: u64) {
+        let waiting = self.waiting.as_ref().map_or(0, |waiting| waiting.bytes);
+        assert!(waiting + bytes <= self.bytes, "more bytes are released than were in flight");
         (self.bytes, self.full_since) = (self.bytes - bytes, None);
     }
 

@@ -80,6 +80,10 @@ async fn delete_streams(wal: &Shared) -> Result<(), WalError> {
         wal.fenced_streams.retain(|id| *id == claims.own() || claims.other_streams().contains(id));
         (claims.own(), claims.describe_others())
     };
+    if wal.ownership == Ownership::Exclusive && !others.is_empty() {
+        // A successor that has become a cluster leaves no claim on all partitions.
+        wal.check_root().await?;
+    }
     let mut outcome = Ok(());
     for other in others {
         // One node is enough for a stream that no node has had to read.

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::format::{
@@ -166,6 +166,7 @@ impl FencedStreams {
         store: &dyn ObjectStore,
         streams: BTreeSet<StreamId>,
     ) -> Result<Vec<Arc<Contents>>, StoreError> {
-        try_join_all(streams.into_iter().map(|id| self.fence(store, id))).await
+        // A stream that cannot be read must not leave the others unfenced.
+        join_all(streams.into_iter().map(|id| self.fence(store, id))).await.into_iter().collect()
     }
 }

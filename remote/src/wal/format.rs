@@ -9,7 +9,7 @@ use thalweg::{BatchView, LeaderEpoch};
 
 use crate::stretches::{append, checksum};
 
-pub(super) const CLAIMS: &str = "wal/claim/";
+pub(crate) const CLAIMS: &str = "wal/claim/";
 const MAGIC: &[u8; 4] = b"TWOW";
 const VERSION: u16 = 1;
 /// A fence is a header alone, so a listing tells it from other objects by its length.

@@ -18,7 +18,7 @@ use super::writer::Writer;
 use super::{BufferStrategy, WalError, WalPartition, cleanup, takeover};
 use crate::store::ObjectStore;
 use crate::throttle::LogThrottle;
-use crate::tier::{Roles, Tier};
+use crate::tier::{Owner, Roles, Tier};
 
 /// The bounds of an object WAL's memory, and of the time to recover it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +74,8 @@ pub(super) struct Shared {
     pub roles: Arc<dyn Roles>,
     pub limits: WalLimits,
     pub ownership: Ownership,
+    /// The owner of the manifest that has the metadata of these partitions, if that is not in this WAL.
+    root: Option<Owner>,
     pub claims: tokio::sync::Mutex<Claims>,
     pub fenced_streams: FencedStreams,
     attached: Mutex<BTreeMap<u64, Arc<Attached>>>,
@@ -88,7 +90,7 @@ pub(super) struct Shared {
     pub wake_cleanup: Notify,
     /// The writer's stream, and the floor that it has recorded there.
     pub floor: watch::Sender<(StreamId, u64)>,
-    /// An exclusive owner has lost the store.
+    /// This process has lost the store.
     pub is_fenced: watch::Sender<bool>,
     warnings: LogThrottle,
 }
@@ -127,6 +129,17 @@ impl Shared {
         self.attached().values().for_each(|partition| partition.end(WalError::Fenced));
     }
 
+    /// Ends all partitions if the store has been recovered into another directory. A recovery takes the
+    /// manifest before it lists the claims, so it finds any claim that precedes a successful check.
+    pub(super) async fn check_root(&self) -> Result<(), WalError> {
+        let Some(root) = &self.root else { return Ok(()) };
+        let checked = root.check().await.map_err(WalError::from);
+        if matches!(checked, Err(WalError::Fenced)) {
+            self.set_fenced();
+        }
+        checked
+    }
+
     /// Reads the claims again, and checks that an exclusive owner has no successor.
     pub(super) async fn check_owner(&self) -> Result<(), WalError> {
         let mut claims = self.claims.lock().await;
@@ -155,6 +168,7 @@ impl Wal {
         tier: Arc<Tier>,
         roles: Arc<dyn Roles>,
         ownership: Ownership,
+        root: Option<Owner>,
         limits: WalLimits,
         may_own: impl Future<Output = Result<(), WalError>>,
     ) -> Result<Wal, WalError> {
@@ -172,6 +186,7 @@ impl Wal {
             roles,
             limits,
             ownership,
+            root,
             claims: claims.into(),
             fenced_streams,
             attached: Mutex::default(),

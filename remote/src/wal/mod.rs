@@ -36,6 +36,7 @@ mod unmerged;
 mod writer;
 
 pub use error::WalError;
+pub(crate) use format::CLAIMS;
 pub(crate) use handle::{Ownership, Wal};
 pub use handle::{WalLimits, WalStats};
 pub use partition::WalPartition;

@@ -58,6 +58,7 @@ impl Attached {
     }
 
     pub(super) fn set_sent(&self, end: Offset) {
+        assert!(end >= self.committed(), "{}: committed records from {end} on count as unsent", self.name());
         self.sent.store(end.0, Ordering::Release);
     }
 
@@ -68,6 +69,7 @@ impl Attached {
     pub(super) fn commit(&self, end: Offset) {
         // A later attachment may have replaced the records.
         if self.ended().is_none() {
+            assert!(end <= self.sent(), "{}: records before {end} are committed but not sent", self.name());
             // The engine first, so that a read after an acknowledgement finds the record.
             drop(self.replica.set_high_watermark(end));
             self.status.send_modify(|status| status.committed = status.committed.max(end));

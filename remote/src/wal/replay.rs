@@ -72,6 +72,11 @@ pub(super) async fn replay(
         append(partition, missing).await?;
     }
     let committed = replica.set_high_watermark(end).await.ok_or(WalError::Closed)?;
+    assert!(
+        (merged <= end && end <= committed) || partition.ended().is_some(),
+        "{}: merged to {merged} and stored to {end}, but committed to {committed}",
+        partition.name()
+    );
     // A replica is told of no more than its high watermark.
     wal.tier.attach(replica.partition()).await;
     partition.set_sent(committed);

@@ -55,6 +55,7 @@ async fn fence_predecessors(wal: &Shared, batch: &[Request]) -> Result<Vec<Arc<C
         }
     }
     drop(claims);
+    wal.check_root().await?;
     let contents = wal.fenced_streams.fence_all(&*wal.store, streams).await?;
     // After the streams: what has been deleted from them is in the manifest.
     wal.tier.refresh().await?;

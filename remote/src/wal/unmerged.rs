@@ -38,6 +38,14 @@ pub(super) struct Unmerged {
 
 impl Unmerged {
     pub(super) fn push(&mut self, object: Object) {
+        for Run { partition, end } in &object.runs {
+            let is_committed = *end <= partition.committed() || partition.ended().is_some();
+            assert!(
+                is_committed,
+                "{}: records before {end} await a merge before their commit",
+                partition.name()
+            );
+        }
         self.bytes += object.bytes;
         self.objects.push_back(object);
     }

@@ -113,6 +113,9 @@ impl Writer {
             }
             let Flight { object, floor, reserved } =
                 self.flights.pop_front().expect("an upload has a flight");
+            assert_eq!(object.sequence, Some(self.confirmed), "objects are committed in order");
+            let recorded = *self.wal.floor.borrow();
+            assert!(recorded <= (self.stream, floor), "the floor falls from {recorded:?} to {floor}");
             self.confirmed += 1;
             object.runs.iter().for_each(|run| run.partition.commit(run.end));
             self.unmerged.push(object);
@@ -167,6 +170,7 @@ impl Writer {
             return self.release(reserved);
         }
         let floor = self.unmerged.first_sequence().unwrap_or(self.confirmed);
+        assert!(floor <= self.confirmed, "object {floor} is merged before it is committed");
         let runs = Vec::from_iter(read.iter().map(|(partition, batches)| (partition.name(), &batches[..])));
         let bytes = encode_records(Progress { floor, confirmed: self.confirmed }, &runs);
         let (sequence, len) = (self.confirmed + self.flights.len() as u64, bytes.len());

@@ -12,6 +12,7 @@ mod outage;
 mod owning;
 mod races;
 mod reading;
+mod recreated;
 #[cfg(feature = "remote")]
 mod remote;
 mod sending;

@@ -153,24 +153,35 @@ impl Reader {
         if !fetch.is_wanted() {
             return;
         }
-        let placed = self.0.catalog.read().locate(fetch.partition(), fetch.from());
-        let Some(placed) = placed else {
-            return match fetch.from() {
-                RemoteFrom::Timestamp(_) => fetch.pass_on(),
-                RemoteFrom::Offset(_) => fetch.fail("the offset is not in the remote manifest"),
-            };
-        };
+        let Some((mut fetch, placed)) = self.locate(fetch) else { return };
         let mut read = self.read(&placed, &fetch).await;
-        // The object may have been merged into another and deleted meanwhile.
-        let now = self.0.catalog.read().locate(fetch.partition(), fetch.from());
-        if let Some(now) = now.filter(|now| read.is_err() && *now != placed) {
-            read = self.read(&now, &fetch).await;
+        if read.is_err() {
+            // The object may have been merged into another, or trimmed, and deleted meanwhile.
+            let Some((again, now)) = self.locate(fetch) else { return };
+            fetch = again;
+            if now != placed {
+                read = self.read(&now, &fetch).await;
+            }
         }
         match read {
             Ok((batches, next)) => fetch.answer(batches, next),
             Err(ReadError::Store(error)) => self.report(fetch, &error),
             Err(error) => fetch.fail(error),
         }
+    }
+
+    /// The run in which a fetch begins. If there is none, the fetch has been answered.
+    fn locate(&self, fetch: RemoteFetch) -> Option<(RemoteFetch, Placed)> {
+        let catalog = self.0.catalog.read();
+        // The log learns of a trim after the manifest. The first run that is left must not pass for the next.
+        let start = catalog.of_id(fetch.partition()).map_or(Offset(0), |entry| entry.meta.start);
+        let fetch = fetch.trimmed_to(start)?;
+        match (catalog.locate(fetch.partition(), fetch.from()), fetch.from()) {
+            (Some(placed), _) => return Some((fetch, placed)),
+            (None, RemoteFrom::Timestamp(_)) => fetch.pass_on(),
+            (None, RemoteFrom::Offset(_)) => fetch.fail("the offset is not in the remote manifest"),
+        }
+        None
     }
 
     /// Fails a fetch. Kafka clients get only an error code, so the log must name the object. The store logs

@@ -1,5 +1,6 @@
 //! Rebuilds a log from its object store after the disk is lost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use thalweg::{ControlError, Log};
@@ -75,8 +76,11 @@ pub async fn recover(
     // Fence first: the previous owner may still be running.
     manifest.take_ownership(|_| Vec::new()).await?;
     let all: Vec<_> = manifest.catalog().read().partitions.values().cloned().collect();
+    // A deleted partition's entry stays for a while, even if a later partition has its name.
+    let latest: BTreeMap<_, _> = all.iter().map(|it| (&it.meta.name, it.meta.number)).collect();
+    let (all, deleted): (Vec<_>, Vec<_>) = all.iter().partition(|it| latest[&it.meta.name] == it.meta.number);
     let mut recovered = Recovered::default();
-    let mut changes = Vec::with_capacity(all.len());
+    let mut changes = Vec::from_iter(deleted.iter().map(|it| Change::Dropped(it.meta.number)));
     for kept in &all {
         let name = kept.meta.name.as_str();
         let failed = |source| RecoverError::Create { name: name.to_owned(), source };

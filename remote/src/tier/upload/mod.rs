@@ -7,6 +7,7 @@
 //! 5. `round` drives these steps, commits the objects to the manifest and informs the shards.
 
 pub(crate) mod backlog;
+mod metadata;
 pub(crate) mod object;
 pub(crate) mod pipeline;
 pub(crate) mod plan;

@@ -71,6 +71,9 @@ impl Worker {
             self.take_ownership().await?;
             return Ok(Round::Progressed); // plan again: the store may be ahead of the local copy
         }
+        if self.announce(starts.keys().copied().collect()).await? {
+            return Ok(Round::Progressed);
+        }
         self.confirm_plan().await?;
         self.retire_states(&starts).await?;
         let (mut progressed, mut failure) = (false, None);
@@ -187,6 +190,7 @@ impl Worker {
                 changes.push(Change::Added { object: *object, runs: taken, replaces: Vec::new() });
             }
         }
+        changes.extend(self.deletions_with(uploaded));
         changes
     }
 

@@ -91,7 +91,7 @@ impl Node {
         let tier = Tier::start_shared_within(&self.log, store.clone(), config, Arc::new(AllRoles)).await;
         let tier = Arc::new(tier.map_err(|error| WalError::Invalid(error.to_string()))?);
         let limits = WalLimits { unmerged_objects_max: 64, ..WalLimits::default() };
-        Wal::open(store, tier, Arc::new(AllRoles), self.world.ownership, limits, async { Ok(()) }).await
+        Wal::open(store, tier, Arc::new(AllRoles), self.world.ownership, None, limits, async { Ok(()) }).await
     }
 
     pub(super) async fn attach(&self, name: &str, epoch: LeaderEpoch) -> Result<WalPartition, WalError> {
