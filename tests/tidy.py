@@ -179,21 +179,28 @@ def engine_bans(tree):
         if path in tree.known:
             yield path, 1, f"`{what}` is allowed and not used: take it off the list in {SELF}"
 
-def engine_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
-    """The engine's modules import downwards only, so that no two form a cycle."""
-    rank = {name: at for at, name in enumerate(ENGINE_LAYERS)}
-    for path, code in shipped(tree, "engine/src/"):
-        parts = path.removeprefix("engine/src/").removesuffix(".rs").removesuffix("/mod").split("/")
+def layers(tree: Tree, root: str, order: list[str]) -> Iterator[tuple[str, int, str]]:
+    rank = {name: at for at, name in enumerate(order)}
+    for path, code in shipped(tree, root):
+        parts = path.removeprefix(root).removesuffix(".rs").removesuffix("/mod").split("/")
         if parts == ["lib"]:
             continue
         if parts[0] not in rank:
-            yield path, 1, f"`{parts[0]}` is in no layer: add it to ENGINE_LAYERS in {SELF}"
+            yield path, 1, f"`{parts[0]}` is in no layer: add it to its crate's list in {SELF}"
             continue
         for _, line, _, match in find([(path, code)], rf"\b(?:crate::|(?:super::){{{len(parts)}}})(\w+|[{{*])"):
             if match.group(1) not in rank:
                 yield path, line, f"`{match.group()}` hides the layer: name the module that defines the item"
             elif rank[match.group(1)] > rank[parts[0]]:
                 yield path, line, f"{parts[0]} must not import {match.group(1)}: move the shared item down"
+
+def engine_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
+    """The engine's modules import downwards only, so that no two form a cycle."""
+    return layers(tree, "engine/src/", ENGINE_LAYERS)
+
+def broker_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
+    """So do the broker's."""
+    return layers(tree, "broker/src/", BROKER_LAYERS)
 
 def engine_impls(tree: Tree) -> Iterator[tuple[str, int, str]]:
     """A type's methods are in the module that defines it; other modules write functions that take it."""

@@ -71,8 +71,12 @@ pub fn of_control(error: &ControlError) -> ResponseError {
 
 /// What a client is told when metadata could not be changed.
 #[must_use]
-pub fn of_journal(_: &JournalError) -> ResponseError {
-    ResponseError::KafkaStorageError
+pub fn of_journal(error: &JournalError) -> ResponseError {
+    match error {
+        // The change was not confirmed, and may still take effect.
+        JournalError::Append(AppendError::Closed) => ResponseError::RequestTimedOut,
+        _ => ResponseError::KafkaStorageError,
+    }
 }
 
 #[cfg(test)]

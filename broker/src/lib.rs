@@ -20,7 +20,6 @@ mod fixture;
 pub mod groups;
 pub mod metadata;
 pub mod metrics;
-mod modes;
 mod node;
 mod partition;
 #[cfg(feature = "planted")]

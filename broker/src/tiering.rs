@@ -17,7 +17,6 @@ use thalweg_remote::tier::{Roles, StartError, Tier, TierError, TierStatus};
 
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::metadata::{JournalError, PARTITION};
-use crate::modes::Modes;
 
 /// The copy of the history's catalog, below the data directory.
 const COPY: &str = "history";
@@ -192,16 +191,11 @@ impl History {
     }
 
     /// Hybrid and diskless topics in the same store. `roles` are those of a cluster's node.
-    pub(crate) fn modes(
-        &self,
-        config: &BrokerConfig,
-        log: &Log,
-        roles: Option<Arc<dyn Roles>>,
-    ) -> Arc<Modes> {
+    pub(crate) fn storage(&self, config: &BrokerConfig, log: &Log, roles: Option<Arc<dyn Roles>>) -> Storage {
         let mut storage = storage_config(config, self.store.inner());
         (storage.disk, storage.disk_tier, storage.roles) =
             (Some(log.clone()), Some(self.tier.clone()), roles);
-        Modes::new(Storage::new(storage))
+        Storage::new(storage)
     }
 
     /// See [`Tier::flush`].

@@ -164,6 +164,13 @@ pub struct Image {
 }
 
 impl Image {
+    /// One live node, and no partitions.
+    #[must_use]
+    pub fn of_single_node(id: NodeId) -> Image {
+        let node = Node { registration: Registration::new(0, 0, None), is_fenced: false, is_draining: false };
+        Image { nodes: [(id, node)].into(), ..Image::default() }
+    }
+
     /// Applies the next change.
     pub fn apply(&mut self, change: &Change) {
         match change {

@@ -19,7 +19,7 @@ pub(super) struct ClusterFigures {
 impl ClusterFigures {
     /// None on a single broker.
     pub(super) async fn of(broker: &Broker, deadline: Instant) -> Option<ClusterFigures> {
-        let node = &broker.cluster.as_ref()?.node;
+        let node = broker.topology.node().ok()?;
         let (lag, mut status) =
             (timeout_at(deadline, node.lag()).await.unwrap_or_default(), node.local_status());
         status.nodes.iter_mut().for_each(|it| it.lag_records = lag.get(&it.id).copied().unwrap_or(0));

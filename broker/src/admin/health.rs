@@ -44,11 +44,7 @@ pub(super) fn serving(stage: &Stage) -> Result<Arc<Broker>, Unavailable> {
 fn check(stage: &Stage) -> Result<(), Unavailable> {
     let broker = serving(stage)?;
     broker.log.ended().map_or(Ok(()), |error| Err(Unavailable::Ended(error)))?;
-    if broker.cluster.as_ref().is_some_and(|it| it.node.is_isolated()) {
-        Err(Unavailable::Isolated)
-    } else {
-        Ok(())
-    }
+    if broker.topology.is_isolated() { Err(Unavailable::Isolated) } else { Ok(()) }
 }
 
 /// `/healthz`: 503 only if a new start would help.

@@ -135,7 +135,9 @@ impl Survey {
         }
         let asked = broker.clone();
         // There may be very many, and clients are not to wait for that.
-        let counting = tokio::task::spawn_blocking(move || (groups(&asked), TransactionFigures::of(&asked)));
+        let counting = tokio::task::spawn_blocking(move || {
+            (groups(&asked), TransactionFigures::of(&asked.transactions))
+        });
         let (groups, transactions) = counting.await.unwrap_or_default();
         let history = broker.history.as_ref().map(|history| history.status());
         let remote = broker.history.as_ref().map(|history| history.remote_stats());

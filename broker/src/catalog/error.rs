@@ -1,19 +1,16 @@
 //! Why a change of a topic has failed, and what clients are told.
 
 use kafka_protocol::ResponseError;
+use serde::{Deserialize, Serialize};
 use thalweg::ControlError;
 
 use crate::errors;
-use crate::metadata::JournalError;
+use crate::metadata::{CommitError, JournalError};
 use crate::refusal::Refusal;
 use crate::settings::SettingsError;
 
-/// [`TopicError`] can't gain a variant for this timeout.
-pub(super) const STORE_IS_SILENT: &str =
-    "the object store does not respond; the topic exists, and is available when it does";
-
 /// Why a topic was not made, changed or deleted.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum TopicError {
     /// There is one of this name.
     #[error("topic {0:?} already exists")]
@@ -42,9 +39,11 @@ pub enum TopicError {
     BadSetting(#[from] SettingsError),
     /// The engine refused.
     #[error(transparent)]
+    #[serde(skip)]
     Engine(#[from] ControlError),
     /// The change could not be made durable.
     #[error(transparent)]
+    #[serde(skip)]
     Journal(#[from] JournalError),
 }
 
@@ -57,7 +56,6 @@ impl TopicError {
             TopicError::Unknown(_) => ResponseError::UnknownTopicOrPartition,
             TopicError::BadName(_) => ResponseError::InvalidTopicException,
             TopicError::BadCount { .. } => ResponseError::InvalidPartitions,
-            TopicError::BadSetting(error) if error.rule == STORE_IS_SILENT => ResponseError::RequestTimedOut,
             TopicError::BadSetting(_) | TopicError::NoStore(_) => ResponseError::InvalidConfig,
             TopicError::Engine(error) => errors::of_control(error),
             TopicError::Journal(error) => errors::of_journal(error),
@@ -68,5 +66,55 @@ impl TopicError {
 impl From<TopicError> for Refusal {
     fn from(error: TopicError) -> Refusal {
         Refusal::new(error.code(), error.to_string())
+    }
+}
+
+/// Why a command on a topic did not succeed. [`TopicError`] is released, and cannot gain the other causes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Rejection {
+    Topic(TopicError),
+    Other(Refusal),
+}
+
+impl Rejection {
+    pub(super) fn into_error(self, topic: &str) -> TopicError {
+        match self {
+            Rejection::Topic(error) => error,
+            Rejection::Other(refusal) if refusal.error() == ResponseError::RequestTimedOut => {
+                TopicError::Journal(CommitError::Refused(refusal).into())
+            }
+            Rejection::Other(refusal) => SettingsError::new("topic", topic, refusal.to_string()).into(),
+        }
+    }
+}
+
+impl<E: Into<TopicError>> From<E> for Rejection {
+    fn from(error: E) -> Rejection {
+        Rejection::Topic(error.into())
+    }
+}
+
+impl From<Refusal> for Rejection {
+    fn from(refusal: Refusal) -> Rejection {
+        Rejection::Other(refusal)
+    }
+}
+
+impl From<CommitError> for Rejection {
+    fn from(error: CommitError) -> Rejection {
+        match error {
+            CommitError::Failed(JournalError::Create(error)) => error.into(),
+            CommitError::Failed(error) => error.into(),
+            error => Rejection::Other(error.into()),
+        }
+    }
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Refusal {
+        match rejection {
+            Rejection::Topic(error) => error.into(),
+            Rejection::Other(refusal) => refusal,
+        }
     }
 }

@@ -1,21 +1,30 @@
-//! Topics: names, settings and partitions, each partition one of the engine's.
+//! Topics: the commands that change them, and the registry that requests find their partitions in.
 
-mod configure;
-mod directory;
+mod changes;
+pub(crate) mod commands;
 mod error;
 #[cfg(test)]
 mod fixture;
+mod handle;
+mod local;
+pub(crate) mod modes;
 mod offsets_topic;
+mod placement;
+mod policy;
 mod producers;
-mod recovery;
+mod record;
 mod registry;
-mod replicated;
+#[cfg(test)]
+mod tests;
 mod topic;
 
-pub(crate) use configure::{Scope, stored_defaults};
+pub(crate) use error::Rejection;
 pub use error::TopicError;
-pub(crate) use offsets_topic::OFFSETS_TOPIC_ID;
-pub use registry::Catalog;
-pub(crate) use registry::{EPOCHS, KEYS, PRODUCERS, TopicRecord};
-pub(crate) use replicated::Followed;
+pub use handle::Catalog;
+pub(crate) use placement::NewPartitions;
+pub(crate) use policy::{NO_STORE, TopicPolicy};
+pub(crate) use producers::NoteProducers;
+pub(crate) use record::{EPOCHS, KEYS, PRODUCERS, Scope, TopicRecord, stored_defaults};
+pub(crate) use registry::{Followed, Prepared};
+pub(crate) use topic::key_of;
 pub use topic::{Rules, Topic};

@@ -13,10 +13,11 @@ use crate::metadata::PARTITION;
 use crate::partition::TopicPartition;
 use crate::refusal::Refusal;
 use crate::settings::Settings;
+use crate::topology::GROUPS;
 
-const NAME: &str = "__consumer_offsets";
+pub(super) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// That of a cluster's group partitions.
-pub(crate) const OFFSETS_TOPIC_ID: Uuid = Uuid::from_u128(2);
+const OFFSETS_TOPIC_ID: Uuid = Uuid::from_u128(GROUPS);
 
 impl Topic {
     /// Whether it is the view of the groups.
@@ -27,35 +28,36 @@ impl Topic {
 
 impl Catalog {
     /// Adds the view of a single broker: one partition, over its metadata log.
-    pub(crate) fn add_offsets_topic(&self, log: &Log, has_groups: bool) -> Result<(), TopicError> {
+    pub(crate) async fn add_offsets_topic(&self, log: &Log, has_groups: bool) -> Result<(), TopicError> {
         let closed = || ControlError::from(AppendError::Closed);
         let partition = log.partition(PARTITION).map_err(|_| closed())?;
-        let marks = partition.watermarks().wait().ok_or_else(closed)?;
+        let marks = partition.watermarks().await.ok_or_else(closed)?;
         self.set_offsets_topic(vec![TopicPartition::found(0, partition, marks, None).into_view()]);
-        self.write().lists_offsets_topic = has_groups;
-        if self.topic(NAME).is_some() {
-            tracing::warn!("a stored topic named {NAME} hides the committed offsets; delete it to read them");
+        self.registry.write().lists_offsets_topic = has_groups;
+        if self.topic(OFFSETS_TOPIC).is_some() {
+            tracing::warn!(
+                "a stored topic {OFFSETS_TOPIC} hides the committed offsets; delete it to read them"
+            );
         }
         Ok(())
     }
 
     /// Adds the view of a cluster. The node leads none of its partitions yet.
-    pub(crate) fn with_offsets_topic(self, partitions: usize) -> Catalog {
+    pub(crate) fn add_replicated_offsets_topic(&self, partitions: usize) {
         self.set_offsets_topic((0..partitions as i32).map(TopicPartition::elsewhere).collect());
         self.list_offsets_topic();
-        self
     }
 
     fn set_offsets_topic(&self, partitions: Vec<TopicPartition>) {
         let settings = Settings::new([("cleanup.policy".to_owned(), "compact".to_owned())]);
         let (settings, partitions) = (settings.unwrap_or_default(), partitions.into_iter().map(Arc::new));
-        let topic = Topic::new(NAME.into(), OFFSETS_TOPIC_ID, settings, partitions.collect());
-        self.write().offsets_topic = Some(Arc::new(topic));
+        let topic = Topic::new(OFFSETS_TOPIC.into(), OFFSETS_TOPIC_ID, settings, partitions.collect());
+        self.registry.write().offsets_topic = Some(Arc::new(topic));
     }
 
     /// Replaces a partition of the view, whose leadership has come or gone.
     pub(crate) fn replace_offsets_partition(&self, partition: TopicPartition) {
-        let Some(topic) = &mut self.write().offsets_topic else { return };
+        let Some(topic) = &mut self.registry.write().offsets_topic else { return };
         let mut changed = topic.with_settings(topic.settings.clone());
         if let Some(place) = changed.partitions.get_mut(partition.index as usize) {
             *place = Arc::new(partition.into_view());
@@ -65,20 +67,20 @@ impl Catalog {
 
     /// Makes the view appear among all topics. Kafka creates the topic when a group is first used.
     pub(crate) fn list_offsets_topic(&self) {
-        if !self.read().lists_offsets_topic {
-            self.write().lists_offsets_topic = true;
+        if !self.registry.read().lists_offsets_topic {
+            self.registry.write().lists_offsets_topic = true;
         }
     }
 
     /// An earlier version may have stored an ordinary topic of the same name. Its records stay readable.
     fn offsets_topic(&self) -> Option<Arc<Topic>> {
-        let known = self.read();
-        known.offsets_topic.clone().filter(|_| !known.by_name.contains_key(NAME))
+        let known = self.registry.read();
+        known.offsets_topic.clone().filter(|_| !known.by_name.contains_key(OFFSETS_TOPIC))
     }
 
     /// A topic or the view, by name.
     pub(crate) fn readable(&self, name: &str) -> Option<Arc<Topic>> {
-        self.topic(name).or_else(|| self.offsets_topic().filter(|_| name == NAME))
+        self.topic(name).or_else(|| self.offsets_topic().filter(|_| name == OFFSETS_TOPIC))
     }
 
     pub(crate) fn readable_by_id(&self, id: Uuid) -> Option<Arc<Topic>> {
@@ -87,7 +89,7 @@ impl Catalog {
 
     /// What a client sees when it asks for all topics.
     pub(crate) fn listed(&self) -> Vec<Arc<Topic>> {
-        let (mut all, is_listed) = (self.topics(), self.read().lists_offsets_topic);
+        let (mut all, is_listed) = (self.topics(), self.registry.read().lists_offsets_topic);
         all.extend(self.offsets_topic().filter(|_| is_listed));
         all
     }
@@ -108,9 +110,12 @@ impl Catalog {
     }
 
     pub(crate) fn check_not_internal(&self, name: &str) -> Result<(), Refusal> {
-        if name != NAME || self.offsets_topic().is_none() {
+        if name != OFFSETS_TOPIC || self.offsets_topic().is_none() {
             return Ok(());
         }
-        Err(Refusal::new(ResponseError::InvalidTopicException, format!("{NAME} is internal and read-only")))
+        Err(Refusal::new(
+            ResponseError::InvalidTopicException,
+            format!("{OFFSETS_TOPIC} is internal and read-only"),
+        ))
     }
 }

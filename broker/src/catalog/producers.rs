@@ -1,9 +1,57 @@
 //! The idempotent producers of all partitions together.
 
-use crate::catalog::Catalog;
-use crate::producers::Silent;
+use serde::{Deserialize, Serialize};
+use thalweg_cluster::image::PartitionKey;
+
+use crate::catalog::{Catalog, PRODUCERS, commands, key_of};
+use crate::metadata::{Change, Command, Draft, JournalError, partition_record_key};
+use crate::producers::{ProducersSnapshot, Silent};
+
+/// Snapshots in one command, bytes.
+const NOTES_BYTES: usize = 512 << 10;
+
+/// Stores snapshots, each with its topic's name.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NoteProducers(Vec<(String, PartitionKey, ProducersSnapshot)>);
+
+impl Command for NoteProducers {
+    const NAME: &'static str = "note-producers";
+    type Output = ();
+
+    fn validate(&self, draft: &mut Draft<'_>) {
+        for (name, key, snapshot) in &self.0 {
+            if commands::topic(draft, name).is_ok_and(|topic| topic.id.as_u128() == key.topic) {
+                draft.write(Change::put(partition_record_key(PRODUCERS, *key), snapshot));
+            }
+        }
+    }
+}
 
 impl Catalog {
+    /// Snapshots the state of idempotent producers where that is due, or `everywhere`.
+    ///
+    /// # Errors
+    /// [`JournalError`]: then a start takes longer, and nothing is lost.
+    pub async fn note_producers(&self, everywhere: bool) -> Result<(), JournalError> {
+        let (mut notes, mut bytes) = (Vec::new(), 0);
+        for topic in self.topics() {
+            for partition in &topic.partitions {
+                let Some(snapshot) = partition.take_note(everywhere) else { continue };
+                let note = (topic.name.to_string(), key_of(&topic, partition.index), snapshot);
+                bytes += serde_json::to_vec(&note).map_or(0, |json| json.len());
+                notes.push(note);
+                if bytes >= NOTES_BYTES {
+                    self.journal.execute(NoteProducers(std::mem::take(&mut notes))).await?;
+                    bytes = 0;
+                }
+            }
+        }
+        if !notes.is_empty() {
+            self.journal.execute(NoteProducers(notes)).await?;
+        }
+        Ok(())
+    }
+
     /// Forgets the producers that were silent longest, if partitions remember more than `most` in all. To be
     /// called again and again: what comes in between is on top.
     pub async fn bound_producers(&self, most: usize) {

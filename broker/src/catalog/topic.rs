@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
+use thalweg_cluster::image::PartitionKey;
 use uuid::Uuid;
 
 use crate::batch::{BatchLimits, Policy};
@@ -82,4 +83,9 @@ impl Topic {
     pub fn partition(&self, index: i32) -> Option<&Arc<TopicPartition>> {
         self.partitions.get(usize::try_from(index).ok()?)
     }
+}
+
+/// A partition of a topic, as the cluster knows it.
+pub(crate) fn key_of(topic: &Topic, index: i32) -> PartitionKey {
+    PartitionKey::new(topic.id.as_u128(), index.cast_unsigned())
 }

@@ -7,14 +7,7 @@ use kafka_protocol::ResponseError;
 use super::store::load;
 use super::table::{Groups, Shared};
 use crate::metadata::{Found, Journal, JournalError};
-
-/// The partitions in which a cluster stores its groups and their offsets.
-pub(crate) const GROUP_PARTITIONS: usize = 16;
-
-/// The partition of a cluster that stores a group.
-pub(crate) fn partition_of(group: &str) -> usize {
-    crc32c::crc32c(group.as_bytes()) as usize % GROUP_PARTITIONS
-}
+use crate::topology::partition_of;
 
 #[derive(Clone)]
 pub(super) enum Partition {

@@ -21,7 +21,6 @@ mod table;
 
 pub use consumer::ConsumerGroupsConfig;
 pub(crate) use consumer::Topics;
-pub(crate) use coordinator::{GROUP_PARTITIONS, partition_of};
 pub use group::State;
 pub(crate) use requests::find_coordinator_among;
 pub use requests::{PartitionExists, find_coordinator, sync_again};

@@ -26,11 +26,11 @@ const ID_BYTES_MAX: usize = 1024;
 /// Regular expressions that are matched against the topics at the same time.
 const RESOLVERS: usize = 2;
 
-/// All consumer groups. Dropping it ends the tasks that watch the time; what waits for members is dropped.
-#[derive(Debug)]
+/// All consumer groups. Dropping its last clone ends its timers, and drops what waits for members.
+#[derive(Clone, Debug)]
 pub struct Groups {
     pub(super) shared: Arc<Shared>,
-    _tasks: JoinSet<()>,
+    _tasks: Arc<JoinSet<()>>,
 }
 
 /// What the tasks of groups need too.
@@ -83,7 +83,7 @@ impl Groups {
         let mut tasks = JoinSet::new();
         tasks.spawn(ring(shared.clone()));
         tasks.spawn(sweep(shared.clone()));
-        Groups { shared, _tasks: tasks }
+        Groups { shared, _tasks: Arc::new(tasks) }
     }
 
     /// Gives the groups the topics that they assign. Only the first call counts.

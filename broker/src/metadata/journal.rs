@@ -1,19 +1,23 @@
-//! The metadata log: the single source of what the broker knows. Changes are durable before anybody
-//! hears of them, and those that belong together are there together or not at all.
+//! A log of keyed records, on the local disk, replicated or in an object store. Changes that are written
+//! together take effect together or not at all.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thalweg::{
-    AppendError, AppendResult, ControlError, FetchError, Log, Offset, Partition, PartitionConfig, ReadFrom,
-    Record, Replica, Ticket,
+    AppendError, AppendResult, Log, Offset, Partition, PartitionConfig, ReadFrom, Record, Replica, Ticket,
+    block_on,
 };
-use thalweg_cluster::node::{self, ChangeError, Node, Proposal};
+use thalweg_cluster::node::Node;
 use thalweg_cluster::replication::Leadership;
 use thalweg_remote::modes::{Table, WalError};
+
+use crate::metadata::view::Applied;
+use crate::metadata::{Change, Found, JournalError};
 
 /// Name of the engine's partition that holds it.
 pub const PARTITION: &str = "broker/metadata";
@@ -24,67 +28,19 @@ const BYTES_AT_ONCE: usize = 1 << 20;
 /// How long a write waits for other nodes.
 pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// One change: a key gets a value, or goes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
-    /// What it is about: a kind and a name, as `topic/orders`. `docs/format.md`, "Broker metadata".
-    pub key: String,
-    /// The new value, JSON; none deletes the key.
-    pub value: Option<Bytes>,
-}
-
-impl Change {
-    /// The key gets this value.
-    pub fn put(key: impl Into<String>, value: &impl Serialize) -> Change {
-        // Values are our own types, with keys that are strings.
-        let value = serde_json::to_vec(value).expect("metadata values serialize to JSON");
-        Change { key: key.into(), value: Some(value.into()) }
-    }
-
-    /// The key goes.
-    pub fn delete(key: impl Into<String>) -> Change {
-        Change { key: key.into(), value: None }
-    }
-}
-
-impl From<Change> for node::Record {
-    fn from(change: Change) -> node::Record {
-        node::Record::new(change.key, change.value)
-    }
-}
-
-/// Why metadata could not be read or changed.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum JournalError {
-    /// A change did not become durable.
-    #[error("cannot write to the metadata log: {0}")]
-    Append(#[from] AppendError),
-    /// The partition could not be made.
-    #[error("cannot create the metadata log: {0}")]
-    Create(#[from] ControlError),
-    /// It could not be read.
-    #[error("cannot read the metadata log: {0}")]
-    Read(#[from] FetchError),
-    /// A record that this version does not understand.
-    #[error("cannot load key {key:?} of the metadata log: {reason}; was it written by a newer version?")]
-    Malformed {
-        /// The key.
-        key: String,
-        /// What is wrong.
-        reason: String,
-    },
-}
-
 /// The metadata log of an open engine.
 #[derive(Clone)]
-pub struct Journal(Target);
+pub struct Journal {
+    pub(super) target: Target,
+    pub(super) applied: Arc<Applied>,
+}
 
 #[derive(Clone)]
-enum Target {
+pub(super) enum Target {
     Local(Partition),
     /// A replicated partition, for as long as this node leads it.
     Led(Leadership, Node),
-    /// The metadata log of a cluster. Every node applies the changes from there, this one too.
+    /// The metadata log of a cluster. Only commands change it.
     Cluster(Node),
     /// That of a stateless broker, in the object store.
     Table(Table),
@@ -92,84 +48,87 @@ enum Target {
     Closed,
 }
 
-/// What the log held when it was opened: the last value of each key, in the order of keys.
-#[derive(Debug, Default)]
-pub struct Found(BTreeMap<String, Bytes>);
-
 impl Journal {
+    fn new(target: Target) -> Journal {
+        Journal { target, applied: Arc::default() }
+    }
+
     /// Opens the metadata log, making it if there is none, and reads all of it.
     ///
     /// # Errors
     /// [`JournalError`].
     pub fn open(log: &Log) -> Result<(Journal, Found), JournalError> {
+        block_on(Journal::load(log))
+    }
+
+    /// As [`open`](Self::open), without blocking.
+    pub(crate) async fn load(log: &Log) -> Result<(Journal, Found), JournalError> {
         let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
         let partition = match log.partition(PARTITION) {
             Ok(partition) => partition,
-            Err(_) => log.create(PARTITION, config)?,
+            Err(_) => log.start_create(PARTITION, config).await?,
         };
         if let Some(replica) = partition.as_replica() {
-            commit_all(&replica);
+            commit_all(&replica).await;
         }
-        Journal::open_partition(partition)
+        Journal::open_partition(partition).await
     }
 
     /// Reads all that a compacted partition has committed, and writes there from then on.
-    pub(crate) fn open_partition(partition: Partition) -> Result<(Journal, Found), JournalError> {
-        let mut found = BTreeMap::new();
-        for record in partition.read(ReadFrom::Earliest).to_end().records() {
-            let (offset, record) = record?;
-            let key = record.key.and_then(|key| String::from_utf8(key.into()).ok());
-            let key = key.ok_or_else(|| JournalError::Malformed {
-                key: format!("at offset {offset}"),
-                reason: "the key is missing or is not UTF-8".into(),
-            })?;
-            match record.value {
-                Some(value) => drop(found.insert(key, value)),
-                None => drop(found.remove(&key)),
+    pub(crate) async fn open_partition(partition: Partition) -> Result<(Journal, Found), JournalError> {
+        let (mut found, mut reader) = (BTreeMap::new(), partition.read(ReadFrom::Earliest).to_end());
+        while let Some(batch) = reader.next_batch().await.transpose()? {
+            let malformed = |reason: String| JournalError::Malformed {
+                key: format!("in the batch at offset {}", batch.base_offset()),
+                reason,
+            };
+            for record in batch.records() {
+                let record = record.map_err(|error| malformed(error.to_string()))?;
+                let key = record.key().and_then(|key| str::from_utf8(key).ok());
+                let key = key.ok_or_else(|| malformed("the key is missing or is not UTF-8".into()))?;
+                match record.value() {
+                    Some(value) => found.insert(key.to_owned(), Bytes::copy_from_slice(value)),
+                    None => found.remove(key),
+                };
             }
         }
-        Ok((Journal(Target::Local(partition)), Found(found)))
+        Ok((Journal::new(Target::Local(partition)), Found(found)))
     }
 
     pub(crate) fn on(partition: Partition) -> Journal {
-        Journal(Target::Local(partition))
+        Journal::new(Target::Local(partition))
     }
 
     pub(crate) fn led(leadership: Leadership, node: Node) -> Journal {
-        Journal(Target::Led(leadership, node))
+        Journal::new(Target::Led(leadership, node))
     }
 
     pub(crate) fn of_cluster(node: Node) -> Journal {
-        Journal(Target::Cluster(node))
+        Journal::new(Target::Cluster(node))
     }
 
     pub(crate) fn of_table(table: Table) -> (Journal, Found) {
         let found = Found(table.values());
-        (Journal(Target::Table(table)), found)
+        (Journal::new(Target::Table(table)), found)
     }
 
     pub(crate) fn closed() -> Journal {
-        Journal(Target::Closed)
-    }
-
-    /// The node, if this is the metadata log of a cluster.
-    pub(crate) fn cluster(&self) -> Option<&Node> {
-        if let Target::Cluster(node) = &self.0 { Some(node) } else { None }
+        Journal::new(Target::Closed)
     }
 
     /// The epoch in which this node leads the partition. It is 0 on a single broker.
     pub(crate) fn epoch(&self) -> u32 {
-        if let Target::Led(leadership, _) = &self.0 { leadership.epoch().0 } else { 0 }
+        if let Target::Led(leadership, _) = &self.target { leadership.epoch().0 } else { 0 }
     }
 
     /// Whether this node has stopped leading the partition.
     pub(crate) fn has_ended(&self) -> bool {
-        matches!(&self.0, Target::Led(leadership, _) if leadership.has_ended())
+        matches!(&self.target, Target::Led(leadership, _) if leadership.has_ended())
     }
 
     /// Whether another node has probably taken over the partition.
     pub(crate) fn is_deposed(&self) -> bool {
-        matches!(&self.0, Target::Led(leadership, node) if leadership.has_ended() || node.is_isolated())
+        matches!(&self.target, Target::Led(leadership, node) if leadership.has_ended() || node.is_isolated())
     }
 
     /// Makes changes: when this returns without an error all of them are durable, else none is, or the
@@ -181,19 +140,14 @@ impl Journal {
         if changes.is_empty() {
             return Ok(());
         }
-        let partition = match &self.0 {
+        let partition = match &self.target {
             Target::Local(partition) => partition,
             Target::Led(leadership, node) => return replicate(leadership, node, changes).await,
-            Target::Cluster(node) => {
-                let proposal = Proposal::of_records(changes.into_iter().map(Into::into).collect());
-                let changed = node.change(REPLICATION_TIMEOUT, || Ok((proposal.clone(), ()))).await;
-                return changed.map(drop).map_err(unconfirmed);
-            }
             Target::Table(table) => {
                 let writing = tokio::time::timeout(REPLICATION_TIMEOUT, write_table(table, changes));
                 return writing.await.unwrap_or_else(|_| Err(not_stored(WalError::Timeout)));
             }
-            Target::Closed => return Err(AppendError::Closed.into()),
+            Target::Cluster(_) | Target::Closed => return Err(AppendError::Closed.into()),
         };
         match append(partition, changes.clone()).await {
             // A cancelled write was refused. No client was promised it, and this one is independent.
@@ -203,10 +157,9 @@ impl Journal {
         Ok(())
     }
 
-    /// As [`write`](Self::write), but a stateless broker waits out an outage of its store. It is for a change
-    /// that must not take effect after it has failed.
-    pub(crate) async fn write_without_timeout(&self, changes: Vec<Change>) -> Result<(), JournalError> {
-        match &self.0 {
+    /// As [`write`](Self::write), but a stateless broker waits out an outage of its store.
+    pub(super) async fn write_without_timeout(&self, changes: Vec<Change>) -> Result<(), JournalError> {
+        match &self.target {
             Target::Table(table) => write_table(table, changes).await,
             _ => self.write(changes).await,
         }
@@ -217,7 +170,7 @@ impl Journal {
     /// # Errors
     /// [`JournalError::Append`].
     pub fn write_now(&self, changes: Vec<Change>) -> Result<(), JournalError> {
-        let Target::Local(partition) = &self.0 else { return Err(AppendError::Closed.into()) };
+        let Target::Local(partition) = &self.target else { return Err(AppendError::Closed.into()) };
         append(partition, changes).wait()?;
         Ok(())
     }
@@ -243,8 +196,8 @@ impl Journal {
 }
 
 /// Lets the high watermark follow the flushed end: a single broker has no other replica to wait for.
-pub(crate) fn commit_all(replica: &Replica) {
-    replica.set_high_watermark(Offset(u64::MAX)).wait();
+pub(crate) async fn commit_all(replica: &Replica) {
+    replica.set_high_watermark(Offset(u64::MAX)).await;
 }
 
 fn records(changes: Vec<Change>) -> Vec<Record> {
@@ -254,12 +207,6 @@ fn records(changes: Vec<Change>) -> Vec<Record> {
 
 fn append(partition: &Partition, changes: Vec<Change>) -> Ticket<AppendResult> {
     partition.append(records(changes))
-}
-
-/// [`JournalError`] can't gain a variant, so the cause goes to the log.
-pub(super) fn unconfirmed(error: ChangeError) -> JournalError {
-    tracing::warn!(%error, "could not change the cluster's metadata");
-    AppendError::Closed.into()
 }
 
 async fn write_table(table: &Table, changes: Vec<Change>) -> Result<(), JournalError> {
@@ -290,51 +237,6 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
         () = node.isolated() => false,
     };
     if is_committed { Ok(()) } else { Err(AppendError::Closed.into()) }
-}
-
-impl FromIterator<Change> for Found {
-    fn from_iter<I: IntoIterator<Item = Change>>(changes: I) -> Found {
-        Found(changes.into_iter().filter_map(|change| Some((change.key, change.value?))).collect())
-    }
-}
-
-impl Found {
-    /// Takes out all keys of a kind: what is behind `prefix` in each, and its value.
-    ///
-    /// # Errors
-    /// [`JournalError::Malformed`] if a value is not of that type.
-    pub fn take<T: DeserializeOwned>(&mut self, prefix: &str) -> Result<Vec<(String, T)>, JournalError> {
-        let keys = self.0.range(prefix.to_owned()..).map(|(key, _)| key);
-        let keys: Vec<_> = keys.take_while(|key| key.starts_with(prefix)).cloned().collect();
-        let taken = keys.into_iter().map(|key| {
-            let value = self.0.remove(&key).unwrap_or_default();
-            let value = serde_json::from_slice(&value)
-                .map_err(|error| JournalError::Malformed { key: key.clone(), reason: error.to_string() })?;
-            Ok((key[prefix.len()..].to_owned(), value))
-        });
-        taken.collect()
-    }
-
-    /// Takes out all keys that `is_wanted` accepts, with their values as they are.
-    pub(crate) fn take_where(&mut self, is_wanted: impl Fn(&str) -> bool) -> Vec<Change> {
-        let taken = self.0.extract_if(.., |key, _| is_wanted(key));
-        taken.map(|(key, value)| Change { key, value: Some(value) }).collect()
-    }
-
-    pub(crate) fn has_key(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
-        self.0.keys().any(|key| is_wanted(key))
-    }
-
-    /// Adds a value, as if it had been found.
-    pub(crate) fn put(&mut self, change: Change) {
-        self.0.extend(change.value.map(|value| (change.key, value)));
-    }
-
-    /// The first key that nobody took: what it is for is not known to this version.
-    #[must_use]
-    pub fn left(&self) -> Option<&str> {
-        self.0.keys().next().map(String::as_str)
-    }
 }
 
 #[cfg(test)]

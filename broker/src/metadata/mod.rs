@@ -1,9 +1,27 @@
-//! What the broker knows beside the records: topics, committed offsets, users, access lists, producer ids.
-//! All of it are records with keys in one compacted partition of its own engine.
+//! The metadata log: topics, users, ACLs, quotas and producer ids, as keyed records.
+//!
+//! Every change is a command (`command.rs`). The controller validates it against its current state and commits
+//! the result (`execute.rs`), and every broker applies that to its views (`view.rs`). A single broker is its own
+//! controller. Coordinators are the only writers of their keys, and write to a [`Journal`] directly.
 
+mod change;
+mod command;
+mod execute;
 mod journal;
+mod log_starts;
 mod producer_ids;
+mod view;
 
-pub use journal::{Change, Found, Journal, JournalError, PARTITION};
+pub use change::{Change, Found, JournalError};
+pub(crate) use command::{Command, Draft, Initialize, Refusals, refusals, validate_encoded};
+pub(crate) use execute::CommitError;
+pub use journal::{Journal, PARTITION};
 pub(crate) use journal::{REPLICATION_TIMEOUT, commit_all};
+pub(crate) use log_starts::{LOG_STARTS, SetLogStart, partition_record_key, set_log_start};
 pub use producer_ids::ProducerIds;
+pub(crate) use producer_ids::TakeProducerIds;
+pub(crate) use view::View;
+
+/// The key in the metadata log that precedes the first transaction. Without it a consumer need not wait for
+/// a partition's producers to be replayed. Older builds refuse it, and would show aborted records otherwise.
+pub(crate) const IN_USE: &str = "transactions-in-use";

@@ -1,12 +1,13 @@
 //! Numbers for idempotent producers. They are taken from the metadata log by the thousand, so that most
 //! cost no write; what is left of a thousand when the broker ends is never used.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
-use thalweg_cluster::node::{Node, Proposal};
 use tokio::sync::Mutex;
 
-use crate::metadata::journal::unconfirmed;
-use crate::metadata::{Change, Found, Journal, JournalError, REPLICATION_TIMEOUT};
+use crate::metadata::{Change, Command, Draft, Found, Journal, JournalError};
 
 const KEY: &str = "producer-ids";
 const AT_ONCE: i64 = 1000;
@@ -21,10 +22,11 @@ struct Taken {
 }
 
 /// Gives out producer ids.
+#[derive(Clone)]
 pub struct ProducerIds {
     journal: Journal,
-    /// The next one, and the end of those that were taken.
-    next: Mutex<(i64, i64)>,
+    /// The ids that this broker has taken and not given out.
+    block: Arc<Mutex<Range<i64>>>,
 }
 
 impl ProducerIds {
@@ -33,9 +35,10 @@ impl ProducerIds {
     /// # Errors
     /// [`JournalError`].
     pub fn open(journal: Journal, found: &mut Found) -> Result<ProducerIds, JournalError> {
-        let taken: Vec<(String, Taken)> = found.take(KEY)?;
-        let end = taken.first().map_or(0, |(_, taken)| taken.end);
-        Ok(ProducerIds { journal, next: Mutex::new((end, end)) })
+        for change in journal.adopt(found, &[KEY]) {
+            change.parse::<Taken>()?;
+        }
+        Ok(ProducerIds { journal, block: Arc::default() })
     }
 
     /// Numbers go on far behind those that `found` knows of: some may have been given out that were noted on
@@ -64,31 +67,30 @@ impl ProducerIds {
     /// # Errors
     /// [`JournalError`].
     pub async fn next(&self) -> Result<i64, JournalError> {
-        let mut next = self.next.lock().await;
-        if let Some(node) = self.journal.cluster().filter(|_| next.0 == next.1) {
-            let start = take_block(node).await?;
-            *next = (start, start + AT_ONCE);
-        } else if next.0 == next.1 {
-            let end = next.1 + AT_ONCE;
-            self.journal.write(vec![ProducerIds::taken_below(end)]).await?;
-            next.1 = end;
+        let mut block = self.block.lock().await;
+        loop {
+            match block.next() {
+                Some(id) => return Ok(id),
+                None => *block = self.journal.execute(TakeProducerIds).await?,
+            }
         }
-        next.0 += 1;
-        Ok(next.0 - 1)
     }
 }
 
-/// Takes the next block of a cluster's ids for this node, and returns its start.
-async fn take_block(node: &Node) -> Result<i64, JournalError> {
-    let build = || {
-        let metadata = node.metadata();
-        let start = metadata.get::<Taken>(KEY).map_or(0, |taken| taken.end);
-        let mut proposal = Proposal::of_records(vec![ProducerIds::taken_below(start + AT_ONCE).into()]);
-        (proposal.expected, proposal.is_exclusive) =
-            (vec![(KEY.into(), metadata.values.get(KEY).cloned())], true);
-        Ok((proposal, start))
-    };
-    node.change(REPLICATION_TIMEOUT, build).await.map(|(_, start)| start).map_err(unconfirmed)
+/// Takes the next block of ids.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TakeProducerIds;
+
+impl Command for TakeProducerIds {
+    const NAME: &'static str = "take-producer-ids";
+    type Output = Range<i64>;
+
+    fn validate(&self, draft: &mut Draft<'_>) -> Range<i64> {
+        let start = draft.get::<Taken>(KEY).map_or(0, |taken| taken.end);
+        draft.write(ProducerIds::taken_below(start + AT_ONCE));
+        draft.set_exclusive();
+        start..start + AT_ONCE
+    }
 }
 
 #[cfg(test)]

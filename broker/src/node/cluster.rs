@@ -2,24 +2,21 @@
 
 use std::sync::Arc;
 
-use thalweg::Engine;
+use thalweg::Log;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::{Node, NodeError, RunningNode};
 
-use crate::catalog::{Catalog, TopicError};
+use crate::catalog::TopicPolicy;
+use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError};
-use crate::groups::{GROUP_PARTITIONS, Groups};
-use crate::metadata::{Found, Journal, ProducerIds};
+use crate::metadata::{Found, Journal};
 use crate::node::host::BrokerHost;
 use crate::node::roles::Led;
-use crate::node::{BrokerError, Ports, Running, blocking};
-use crate::quotas::Quotas;
-use crate::security::Security;
-use crate::services::{Broker, Parts, open_engine};
+use crate::node::{BrokerError, Parts, Ports, Running, blocking, open_engine};
 use crate::settings::Settings;
 use crate::tiering::History;
-use crate::topology::Cluster;
-use crate::transactions::{Transactions, serve_peers};
+use crate::topology::GROUP_PARTITIONS;
+use crate::transactions::respond_to_peer;
 
 /// Why a node did not start, or a command on its directory failed.
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +43,6 @@ impl Running {
     /// be empty. This waits until the node has joined: for an empty directory, until it is added to a
     /// cluster.
     ///
-    /// Change its topics with Kafka's requests: the methods of [`Catalog`] that change them fail.
-    ///
     /// # Errors
     /// [`ClusterError`].
     pub async fn start_in_cluster(
@@ -65,49 +60,49 @@ impl Running {
         let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
         let mut node =
             RunningNode::open(config.node_id, cluster, &engine, &config.engine.data_dir, advertised).await?;
-        let handle = node.node().clone();
-        let (broker, engine) =
-            blocking(move || Ok((open(config, defaults, &engine, handle)?, engine))).await?;
-        node.join(Arc::new(BrokerHost(broker.clone()))).await?;
-        let tiered = broker.topics.topics().into_iter().find(|topic| topic.settings.is_tiered());
-        if let Some(topic) = tiered.filter(|_| broker.history.is_none()) {
-            return Err(BrokerError::from(TopicError::NoStore(topic.name.to_string())).into());
-        }
-        broker.security.create_first_user().await.map_err(BrokerError::from)?;
+        let host = open(config, defaults, &engine, node.node()).await?;
+        let broker = host.broker.clone();
+        node.join(Arc::new(host)).await?;
+        broker.topics.check_store().map_err(BrokerError::from)?;
+        broker.security.initialize().await.map_err(BrokerError::from)?;
         Ok(Running::new(broker, engine, ports, Some(node)))
     }
 }
 
-fn open(
+/// A broker without metadata, which it gets from its node.
+async fn open(
     config: BrokerConfig,
     defaults: Settings,
-    engine: &Engine,
-    node: Node,
-) -> Result<Arc<Broker>, BrokerError> {
-    let (led, journal) = (Arc::new(Led::default()), Journal::of_cluster(node.clone()));
-    let history = History::start_shared(engine, &config, node.founder(), led.clone())?;
-    let modes = history.as_ref().map(|history| history.modes(&config, engine, Some(led.clone())));
+    log: &Log,
+    node: &Node,
+) -> Result<BrokerHost, BrokerError> {
+    let led = Arc::new(Led::default());
+    let history = {
+        let (log, config, owner, led) = (log.clone(), config.clone(), node.founder(), led.clone());
+        blocking(move || Ok(History::start_shared(&log, &config, owner, led)?)).await?
+    };
+    let modes = history.as_ref().map(|history| Modes::new(history.storage(&config, log, Some(led.clone()))));
+    let policy = TopicPolicy {
+        replication_factor: node.config().replication_factor.into(),
+        names_by_id: true,
+        ..TopicPolicy::of(&config, with_cluster_defaults(defaults))
+    };
     let parts = Parts {
-        cluster_id: node.cluster_id().to_owned(),
-        topics: Catalog::of_cluster(engine, config.topics.partitions_max, with_cluster_defaults(defaults))
-            .with_offsets_topic(GROUP_PARTITIONS),
+        config,
+        policy,
+        log: log.clone(),
+        metadata: Journal::of_cluster(node.clone()),
         history,
         modes,
-        groups: Groups::with_partitions(config.groups, GROUP_PARTITIONS),
-        security: Security::of_cluster(&config.security, journal.clone())?,
-        transactions: Transactions::new(journal.clone(), GROUP_PARTITIONS),
-        quotas: Quotas::open(journal.clone(), &mut Found::default())?,
-        producer_ids: ProducerIds::open(journal, &mut Found::default())?,
-        cluster: Some(Cluster {
-            node: node.clone(),
-            replicas: Default::default(),
-            led: led.clone(),
-            is_registered: false.into(),
-        }),
     };
-    let broker = Arc::new(Broker::new(config, engine, parts));
-    serve_peers(&broker, &node);
+    let (id, topology) = (node.cluster_id().to_owned(), Arc::new(node.clone()));
+    let broker = parts.assemble(id, topology, GROUP_PARTITIONS, &mut Found::default())?;
+    broker.topics.add_replicated_offsets_topic(GROUP_PARTITIONS);
     led.broker.get_or_init(|| Arc::downgrade(&broker));
-    broker.modes.iter().for_each(|modes| modes.serve(&broker));
-    Ok(broker)
+    let transactions = Arc::downgrade(&broker.transactions);
+    node.serve(move |request| {
+        let transactions = transactions.upgrade();
+        Box::pin(async move { respond_to_peer(&transactions?, &request).await })
+    });
+    Ok(BrokerHost::new(broker, node.clone(), led))
 }

@@ -9,16 +9,15 @@ use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
 
 use crate::catalog::{EPOCHS, KEYS, TopicRecord, stored_defaults};
 use crate::config::BrokerConfig;
-use crate::groups::{GROUP_PARTITIONS, group_of_key, partition_of};
+use crate::groups::group_of_key;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::node::cluster::with_cluster_defaults;
-use crate::node::{BrokerError, ClusterError};
+use crate::node::{BrokerError, ClusterError, cluster_id, open_engine};
 use crate::partition::LeaderEpochs;
 use crate::recovery::heal_metadata;
 use crate::security::secret_if_missing;
-use crate::services::{cluster_id, open_engine};
 use crate::settings::Settings;
-use crate::topology::{GROUPS, GROUPS_PREFIX};
+use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX, partition_of, shown};
 use crate::transactions::transactional_id_of_key;
 
 /// Changes in one append.
@@ -141,13 +140,4 @@ pub fn is_recovered_cluster(log: &Log) -> Result<bool, ClusterError> {
 /// [`ClusterError`].
 pub fn read_metadata(log: &Log) -> Result<Vec<(String, String)>, ClusterError> {
     Ok(shown(&Metadata::read(log)?))
-}
-
-pub(crate) fn shown(metadata: &Metadata) -> Vec<(String, String)> {
-    let show = |Record { key, value, .. }: Record| {
-        let is_secret = key.starts_with("user/") || key.starts_with("login/");
-        let value = value.filter(|_| !is_secret).map(|value| String::from_utf8_lossy(&value).into_owned());
-        (key, value.unwrap_or_else(|| "(hidden)".to_owned()))
-    };
-    metadata.records().map(show).collect()
 }

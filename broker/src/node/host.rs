@@ -1,64 +1,86 @@
 //! Connects the broker to its node: it applies the metadata, and takes over and gives up partitions.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use thalweg::{CompactionTrigger, Offset, PartitionConfig, Replica};
-use thalweg_cluster::image::PartitionKey;
-use thalweg_cluster::node::{Host, METADATA, NodeError, Record};
+use thalweg::{CompactionTrigger, Offset, PartitionConfig, Replica, Watermarks};
+use thalweg_cluster::image::{Image, PartitionKey};
+use thalweg_cluster::node::{Host, METADATA, Node, NodeError, Proposal, Record};
 use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};
 use uuid::Uuid;
 
-use crate::catalog::{Followed, Topic};
-use crate::metadata::{Journal, JournalError};
-use crate::modes::Role;
-use crate::partition::{Commit, TopicPartition};
+use crate::catalog::modes::Role;
+use crate::catalog::{Followed, PRODUCERS, Prepared, Topic, key_of};
+use crate::metadata::{Change, Journal, JournalError, LOG_STARTS, partition_record_key};
+use crate::node::commands;
+use crate::node::replicas::{Open, OpenReplicas, Wanted};
+use crate::node::roles::Led;
+use crate::partition::{Commit, Leader, TopicPartition};
 use crate::services::Broker;
 use crate::settings::of_replica;
-use crate::topology::replicas::{Open, Wanted};
-use crate::topology::{Cluster, GROUPS, GROUPS_PREFIX, LOG_STARTS, key_of, partition_record_key};
-use crate::transactions::IN_USE;
+use crate::topology::{GROUPS, GROUPS_PREFIX};
 
 #[derive(Clone)]
-pub(super) struct BrokerHost(pub Arc<Broker>);
+pub(super) struct BrokerHost {
+    pub broker: Arc<Broker>,
+    node: Node,
+    replicas: Arc<OpenReplicas>,
+    led: Arc<Led>,
+    /// Whether the node's metadata is no older than its start.
+    is_registered: Arc<AtomicBool>,
+}
+
+/// A partition that this node has started to lead, with the last snapshot of its producers.
+fn leading(leader: Leader, commit: Commit, marks: Watermarks) -> TopicPartition {
+    let noted = leader.node.metadata().get(&partition_record_key(PRODUCERS, leader.key));
+    TopicPartition::leading(leader.key.index.cast_signed(), commit, marks, noted.as_ref()).in_cluster(leader)
+}
 
 impl BrokerHost {
-    fn cluster(&self) -> &Cluster {
-        self.0.cluster.as_ref().expect("only a node has a host")
+    pub(super) fn new(broker: Arc<Broker>, node: Node, led: Arc<Led>) -> BrokerHost {
+        if let Some(modes) = &broker.modes {
+            let (node, led) = (node.clone(), led.clone());
+            modes.serve(&broker.topics.registry, move |key, open| {
+                led.set(key, open.map(|wal| wal.partition().name().into()));
+                let leader = Leader { key, node: node.clone(), refreshes_min: None };
+                open.map(|wal| leading(leader, Commit::Store(wal.clone()), wal.watermarks().clone()))
+            });
+        }
+        BrokerHost { broker, node, replicas: Arc::default(), led, is_registered: Arc::default() }
     }
 
     fn configure(&self, key: PartitionKey) {
-        self.cluster().replicas.configure(&self.0, &self.cluster().node, key);
+        self.replicas.configure(&self.broker, &self.node, key);
     }
 
-    fn follow(&self, record: &Record, followed: &mut Followed) -> serde_json::Result<()> {
-        let (key, value) = (&record.key[..], record.value.as_deref());
-        self.0.topics.follow(key, value, followed)?;
-        self.0.security.follow(key, value)?;
-        self.0.quotas.follow(key, value)?;
-        if key == IN_USE {
-            self.0.transactions.set_in_use();
+    fn follow(&self, records: &[Record]) -> Result<Followed, JournalError> {
+        let changes = Vec::from_iter(records.iter().cloned().map(Change::from));
+        self.broker.metadata.apply(&changes)?;
+        for change in &changes {
+            let partition = change.key.strip_prefix(LOG_STARTS).and_then(|rest| {
+                let (topic, index) = rest.split_once('/')?;
+                Some(PartitionKey::new(topic.parse::<Uuid>().ok()?.as_u128(), index.parse().ok()?))
+            });
+            if let Some(partition) = partition
+                && let Some(start) = change.parse()?
+            {
+                self.replicas.trim(partition, start);
+            }
         }
-        let partition = key.strip_prefix(LOG_STARTS).and_then(|rest| {
-            let (topic, index) = rest.split_once('/')?;
-            Some(PartitionKey::new(topic.parse::<Uuid>().ok()?.as_u128(), index.parse().ok()?))
-        });
-        if let Some((partition, start)) = partition.zip(value) {
-            self.cluster().replicas.trim(partition, serde_json::from_slice(start)?);
-        }
-        Ok(())
+        self.broker.topics.registry.follow(&changes, Prepared::new())
     }
 
     /// Up to where DeleteRecords has trimmed a partition.
     fn log_start(&self, key: PartitionKey) -> Option<u64> {
-        self.cluster().node.metadata().get(&partition_record_key(LOG_STARTS, key))
+        self.node.metadata().get(&partition_record_key(LOG_STARTS, key))
     }
 
     fn lead_topic(&self, key: PartitionKey, leadership: Leadership) -> Option<TopicPartition> {
-        let replicas = &self.cluster().replicas;
+        let replicas = &self.replicas;
         let (marks, is_tiered) = replicas.lock().get(&key).map(|it| (it.marks.clone(), it.config.tiered))?;
         // As a follower it may have been behind when the records were deleted.
         if let Some(start) = self.log_start(key).filter(|start| *start > marks.local_start().0) {
@@ -66,20 +88,24 @@ impl BrokerHost {
             tokio::spawn(async move {
                 if leadership.committed(leadership.epoch_start()).await.is_ok() {
                     let _ = leadership.replica().describe().await;
-                    host.cluster().replicas.trim(key, start);
+                    host.replicas.trim(key, start);
                 }
             });
         }
         // The refresh in progress may have begun before this replica was reset to its leader's start.
-        let history = self.0.history.as_ref().filter(|_| is_tiered);
+        let history = self.broker.history.as_ref().filter(|_| is_tiered);
         let refreshes_min = history.map(|it| (Arc::downgrade(it), it.refreshes() + 2));
-        Some(self.cluster().leading(key, Commit::Replicas(leadership), marks, refreshes_min))
+        Some(leading(
+            Leader { key, node: self.node.clone(), refreshes_min },
+            Commit::Replicas(leadership),
+            marks,
+        ))
     }
 
     /// Tells a hybrid or diskless partition this node's role and its settings. Replication ignores those.
     fn follow_external(&self, key: PartitionKey) {
-        let Cluster { node, is_registered, .. } = self.cluster();
-        let Some(modes) = self.0.modes.as_ref().filter(|_| is_registered.load(Ordering::Relaxed)) else {
+        let BrokerHost { node, is_registered, .. } = self;
+        let Some(modes) = self.broker.modes.as_ref().filter(|_| is_registered.load(Ordering::Relaxed)) else {
             return;
         };
         let Some(assignment) = node.assignment(key) else { return modes.delete(key) };
@@ -89,7 +115,7 @@ impl BrokerHost {
             None if assignment.replicas.contains(&node.id()) => Role::Waiting,
             _ => Role::Standby,
         };
-        if let Some(topic) = self.0.topics.topic_by_id(Uuid::from_u128(key.topic)) {
+        if let Some(topic) = self.broker.topics.topic_by_id(Uuid::from_u128(key.topic)) {
             modes.set_role(&topic, key.index.cast_signed(), role);
         }
     }
@@ -97,10 +123,11 @@ impl BrokerHost {
     /// The controller uploads the record of a hybrid or diskless topic at once. A cluster that is recovered
     /// from the store would otherwise not know the topic, and delete its records.
     fn upload_new_topics(&self, followed: &Followed) {
-        let (node, mut topics) = (&self.cluster().node, followed.configured.iter());
-        if let Some(history) = self.0.history.clone().filter(|_| node.controller() == Some(node.id()))
-            && topics
-                .any(|id| self.0.topics.topic_by_id(*id).is_some_and(|it| it.settings.commits_to_store()))
+        let (node, mut topics) = (&self.node, followed.configured.iter());
+        if let Some(history) = self.broker.history.clone().filter(|_| node.controller() == Some(node.id()))
+            && topics.any(|id| {
+                self.broker.topics.topic_by_id(*id).is_some_and(|it| it.settings.commits_to_store())
+            })
         {
             tokio::spawn(async move { history.flush().await });
         }
@@ -118,7 +145,7 @@ impl BrokerHost {
             let Err(error) = self.load_groups(key, &leadership).await else { return };
             tracing::error!(partition = key.index, %error, "cannot load consumer groups; retrying");
             if matches!(&error, JournalError::Read(error) if is_corrupt(error)) {
-                self.cluster().node.report_corrupt(key);
+                self.node.report_corrupt(key);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -126,13 +153,11 @@ impl BrokerHost {
 
     async fn load_groups(&self, key: PartitionKey, leadership: &Leadership) -> Result<(), JournalError> {
         leadership.replica().set_high_watermark(leadership.epoch_start()).await;
-        let partition = leadership.partition().clone();
-        let reading = tokio::task::spawn_blocking(move || Journal::open_partition(partition));
-        let (_, mut found) = reading.await.map_err(|_| thalweg::AppendError::Closed)??;
-        let journal = Journal::led(leadership.clone(), self.cluster().node.clone());
-        self.0.transactions.load(key.index as usize, journal.clone(), &mut found)?;
-        self.0.groups.load(key.index as usize, journal, &mut found)?;
-        self.0.groups.forget_gone(|topic| self.0.topics.readable(topic).is_some()).await;
+        let (_, mut found) = Journal::open_partition(leadership.partition().clone()).await?;
+        let journal = Journal::led(leadership.clone(), self.node.clone());
+        self.broker.transactions.load(key.index as usize, journal.clone(), &mut found)?;
+        self.broker.groups.load(key.index as usize, journal, &mut found)?;
+        self.broker.groups.forget_gone(|topic| self.broker.topics.readable(topic).is_some()).await;
         Ok(())
     }
 }
@@ -140,13 +165,13 @@ impl BrokerHost {
 impl Replicas for BrokerHost {
     fn locate(&self, key: PartitionKey) -> (String, PartitionConfig) {
         // The engine refuses an empty name, and the replicator retries when the topic's record has come.
-        Wanted::of(&self.0, &self.cluster().node, key).map(|it| (it.name, it.config)).unwrap_or_default()
+        Wanted::of(&self.broker, &self.node, key).map(|it| (it.name, it.config)).unwrap_or_default()
     }
 
     fn opened(&self, key: PartitionKey, replica: &Replica) -> BoxFuture<'static, Offset> {
         let (host, partition) = (self.clone(), replica.partition().clone());
         Box::pin(async move {
-            let replicas = &host.cluster().replicas;
+            let replicas = &host.replicas;
             if replicas.partition(key).is_none_or(|known| known.id() != partition.id()) {
                 let (describing, marks) = (partition.describe(), partition.watermarks());
                 let Some((info, marks)) = describing.await.zip(marks.await) else { return Offset(0) };
@@ -155,23 +180,28 @@ impl Replicas for BrokerHost {
                 host.configure(key);
             }
             let deleted_to = Offset(host.log_start(key).unwrap_or(0));
-            let Some(history) = &host.0.history else { return deleted_to };
+            let Some(history) = &host.broker.history else { return deleted_to };
             history.attach(&partition).await.max(deleted_to)
         })
     }
 }
 
 impl Host for BrokerHost {
+    fn validate(
+        &self,
+        command: &str,
+        values: &BTreeMap<String, Bytes>,
+        image: &Image,
+    ) -> Option<(Proposal, String)> {
+        commands::validate(command, values, image)
+    }
+
     fn apply(&self, records: &[Record], partitions: &[PartitionKey]) {
-        let (Cluster { node, replicas, .. }, mut followed) = (self.cluster(), Followed::default());
-        for record in records {
-            if let Err(error) = self.follow(record, &mut followed) {
-                let key = &record.key;
-                node.fail(NodeError::Metadata(format!(
-                    "key {key:?}: {error}; was it written by a newer version?"
-                )));
-            }
-        }
+        let BrokerHost { node, replicas, .. } = self;
+        let followed = match self.follow(records) {
+            Ok(followed) => followed,
+            Err(error) => return node.fail(NodeError::Metadata(error.to_string())),
+        };
         for key in partitions {
             self.follow_external(*key);
             match *key == METADATA || node.assignment(*key).is_some_and(|it| it.replicas.contains(&node.id()))
@@ -185,23 +215,23 @@ impl Host for BrokerHost {
             .iter()
             .flat_map(|id| replicas.of_topic(id.as_u128()))
             .for_each(|key| self.configure(key));
-        let configured = followed.configured.iter().filter_map(|id| self.0.topics.topic_by_id(*id));
+        let configured = followed.configured.iter().filter_map(|id| self.broker.topics.topic_by_id(*id));
         configured.for_each(|topic| self.follow_external_topic(&topic));
         self.upload_new_topics(&followed);
-        for name in followed.deleted {
+        for topic in followed.deleted {
             // Queued now, so that it precedes any commit to a new topic of the same name.
-            tokio::spawn(self.0.groups.start_forgetting(&name));
+            tokio::spawn(self.broker.groups.start_forgetting(&topic.name));
         }
     }
 
     /// Deletes the replicas that were moved or deleted while this node was down.
     fn registered(&self) {
-        let (broker, node) = (&self.0, &self.cluster().node);
+        let (broker, node) = (&self.broker, &self.node);
         for partition in broker.log.partitions() {
             let name = partition.name();
             let key = match name.strip_prefix(GROUPS_PREFIX).and_then(|index| index.parse().ok()) {
                 Some(index) => Some(PartitionKey::new(GROUPS, index)),
-                None if of_replica(name).is_some() => broker.topics.key_of(name),
+                None if of_replica(name).is_some() => broker.topics.registry.key_of(name),
                 None => continue,
             };
             if !key.and_then(|key| node.assignment(key)).is_some_and(|it| it.replicas.contains(&node.id())) {
@@ -209,31 +239,31 @@ impl Host for BrokerHost {
                 broker.log.start_delete(name).into_iter().for_each(|deleting| drop(tokio::spawn(deleting)));
             }
         }
-        self.cluster().is_registered.store(true, Ordering::Relaxed);
+        self.is_registered.store(true, Ordering::Relaxed);
         broker.topics.topics().iter().for_each(|topic| self.follow_external_topic(topic));
     }
 
     fn leads_external(&self, key: PartitionKey) -> bool {
-        self.0.modes.as_ref().is_none_or(|modes| modes.is_settled(key))
+        self.broker.modes.as_ref().is_none_or(|modes| modes.is_settled(key))
     }
 
     fn lead(&self, changes: Vec<(PartitionKey, Option<Leadership>)>) {
         let mut by_topic: HashMap<Uuid, Vec<TopicPartition>> = HashMap::new();
         for (key, leadership) in changes {
-            self.cluster().led.set(key, leadership.as_ref().map(|it| it.partition().name().into()));
+            self.led.set(key, leadership.as_ref().map(|it| it.partition().name().into()));
             let partition = |leadership: Option<Leadership>| {
                 let led = leadership.and_then(|leadership| self.lead_topic(key, leadership));
                 led.unwrap_or_else(|| TopicPartition::elsewhere(key.index.cast_signed()))
             };
             if key.topic == GROUPS {
-                self.0.topics.replace_offsets_partition(partition(leadership.clone()));
-                self.0.groups.unload(key.index as usize, leadership.is_some());
-                self.0.transactions.unload(key.index as usize, leadership.is_some());
+                self.broker.topics.replace_offsets_partition(partition(leadership.clone()));
+                self.broker.groups.unload(key.index as usize, leadership.is_some());
+                self.broker.transactions.unload(key.index as usize, leadership.is_some());
                 leadership.into_iter().for_each(|it| drop(tokio::spawn(self.clone().coordinate(key, it))));
             } else if key != METADATA {
                 by_topic.entry(Uuid::from_u128(key.topic)).or_default().push(partition(leadership));
             }
         }
-        self.0.topics.replace_partitions(by_topic);
+        self.broker.topics.registry.replace_partitions(by_topic);
     }
 }

@@ -1,16 +1,20 @@
 //! Starts and stops a broker. Only this module knows whether it is single, stateless or in a cluster.
 
 mod cluster;
+mod commands;
 mod error;
 mod founding;
 mod host;
-pub(crate) mod roles;
+mod parts;
+mod replicas;
+mod roles;
 mod running;
+mod single;
 mod stateless;
 
 pub use cluster::ClusterError;
 pub use error::BrokerError;
-pub(crate) use founding::shown;
 pub use founding::{init, is_recovered_cluster, read_metadata, recover_quorum};
+use parts::{Parts, cluster_id, open_engine};
 pub use running::Running;
 use running::{Ports, blocking};

@@ -9,7 +9,6 @@ use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::METADATA_NAME;
 use thalweg_remote::tier::Roles;
 
-use crate::metadata::REPLICATION_TIMEOUT;
 use crate::services::Broker;
 use crate::settings::of_replica;
 
@@ -17,7 +16,7 @@ use crate::settings::of_replica;
 type Names = (HashMap<PartitionKey, Arc<str>>, HashSet<Arc<str>>);
 
 #[derive(Default)]
-pub(crate) struct Led {
+pub(super) struct Led {
     names: Mutex<Names>,
     /// Tiered storage starts before the broker exists.
     pub broker: OnceLock<Weak<Broker>>,
@@ -31,12 +30,12 @@ impl Led {
     /// The broker, once it has applied all metadata that is committed now.
     async fn synced(&self) -> Option<Arc<Broker>> {
         let broker = self.broker.get()?.upgrade()?;
-        broker.cluster.as_ref()?.node.sync(REPLICATION_TIMEOUT).await.ok()?;
+        broker.metadata.sync().await.ok()?;
         Some(broker)
     }
 
     /// Records the name of a replica that this node leads now, or that it does not lead it.
-    pub(crate) fn set(&self, key: PartitionKey, name: Option<Arc<str>>) {
+    pub(super) fn set(&self, key: PartitionKey, name: Option<Arc<str>>) {
         let (by_key, names) = &mut *self.lock();
         by_key.remove(&key).into_iter().for_each(|before| _ = names.remove(&before));
         names.extend(name.clone());
@@ -57,7 +56,7 @@ impl Roles for Led {
         Box::pin(async move {
             let Some(broker) = self.synced().await else { return BTreeMap::new() };
             let retention = |name: String| {
-                let (topic, _) = broker.topics.locate(broker.topics.key_of(&name)?)?;
+                let (topic, _) = broker.topics.registry.locate(broker.topics.registry.key_of(&name)?)?;
                 Some((name, topic.settings.retention()))
             };
             partitions.into_iter().filter_map(retention).collect()
@@ -68,7 +67,7 @@ impl Roles for Led {
         Box::pin(async move {
             let Some(broker) = self.broker.get().and_then(Weak::upgrade) else { return Vec::new() };
             let is_unknown =
-                |name: &String| of_replica(name).is_some() && broker.topics.key_of(name).is_none();
+                |name: &String| of_replica(name).is_some() && broker.topics.registry.key_of(name).is_none();
             partitions.retain(is_unknown);
             // This node's metadata may be older than the manifest, and lack a topic that is new.
             let is_current = !partitions.is_empty() && self.synced().await.is_some();

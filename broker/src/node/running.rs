@@ -1,4 +1,4 @@
-//! Starts a broker, serves its clients, and shuts it down.
+//! Serves a broker's clients, and shuts it down.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,23 +7,20 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join;
 use thalweg::Engine;
-use thalweg_cluster::node::{Node, RunningNode, is_node};
+use thalweg_cluster::node::{Node, RunningNode};
 use thalweg_remote::store::ObjectStore;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admin::Admin;
-use crate::catalog::TopicError;
+use crate::catalog::{NO_STORE, TopicError, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::ConsumerGroupsConfig;
-use crate::metadata::Journal;
-use crate::node::BrokerError;
+use crate::node::{BrokerError, stateless};
 use crate::producers::PRODUCERS_IN_ALL_MAX;
-use crate::recovery::heal_metadata;
 use crate::server::{Bound, Stop};
-use crate::services::{Broker, NO_STORE, check_message_size, open_engine};
+use crate::services::Broker;
 use crate::settings::Settings;
-use crate::tiering::History;
 use crate::transactions::{self, TransactionsConfig};
 
 /// How often it is looked whether there is something to note of idempotent producers.
@@ -32,14 +29,14 @@ const NOTE_EVERY: Duration = Duration::from_secs(1);
 const GOODBYE_MAX: Duration = Duration::from_secs(10);
 
 /// Runs a step of the start that blocks.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     step: impl FnOnce() -> Result<T, BrokerError> + Send + 'static,
 ) -> Result<T, BrokerError> {
     tokio::task::spawn_blocking(step).await.unwrap_or_else(|ended| Err(gave_up(ended)))
 }
 
 /// The listeners for clients and the admin port.
-pub(crate) struct Ports {
+pub(super) struct Ports {
     pub listeners: Vec<Bound>,
     admin: Option<Admin>,
 }
@@ -47,10 +44,12 @@ pub(crate) struct Ports {
 impl Ports {
     /// Checks the settings and binds the ports. That comes first: opening the log may take a while, and a
     /// port that is taken is the commoner mistake.
-    pub(crate) async fn bind(config: &mut BrokerConfig, defaults: &Settings) -> Result<Ports, BrokerError> {
+    pub(super) async fn bind(config: &mut BrokerConfig, defaults: &Settings) -> Result<Ports, BrokerError> {
         config.validate()?;
         config.engine = fit_batch_limit(config.engine.clone());
-        check_message_size(config, defaults).map_err(TopicError::from)?;
+        TopicPolicy::of(config, Settings::default())
+            .check_message_size(defaults)
+            .map_err(TopicError::from)?;
         defaults.check_together().map_err(TopicError::from)?;
         if defaults.commits_to_store() && config.store.url.is_none() {
             return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), NO_STORE).into());
@@ -77,68 +76,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Opens the engine, reads what the broker knows, and binds every listener. Blocks while it recovers.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn start(config: BrokerConfig) -> Result<Running, BrokerError> {
-        Running::start_with(config, Settings::default()).await
-    }
-
-    /// As [`start`](Self::start), with defaults for the settings that topics do not set.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn start_with(config: BrokerConfig, defaults: Settings) -> Result<Running, BrokerError> {
-        Running::start_single(config, defaults, None).await
-    }
-
-    /// As [`start_with`](Self::start_with), with an object store of the caller's in place of `store.url`.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn start_on(
-        mut config: BrokerConfig,
-        defaults: Settings,
-        store: Arc<dyn ObjectStore>,
-    ) -> Result<Running, BrokerError> {
-        config.store.url = Some(store.url().to_owned());
-        Running::start_single(config, defaults, Some(store)).await
-    }
-
-    async fn start_single(
-        mut config: BrokerConfig,
-        defaults: Settings,
-        store: Option<Arc<dyn ObjectStore>>,
-    ) -> Result<Running, BrokerError> {
-        if is_node(&config.engine.data_dir) {
-            let rule = "belongs to a cluster, and cannot be served by a single broker";
-            return Err(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule).into());
-        }
-        let ports = Ports::bind(&mut config, &defaults).await?;
-        let opening = blocking(move || {
-            let engine = open_engine(&config)?;
-            heal_metadata(&engine, &config.engine.data_dir)?;
-            let history = match store {
-                Some(store) => History::start_on(engine.log(), &config, Some(store))?,
-                None => History::start(engine.log(), &config)?,
-            };
-            let modes = history.as_ref().map(|history| history.modes(&config, &engine, None));
-            Ok((Broker::open(config, defaults, &engine, Journal::open(&engine)?, history, modes)?, engine))
-        });
-        let (broker, engine) = opening.await?;
-        Ok(Running::single(broker, engine, ports).await)
-    }
-
-    pub(crate) async fn single(broker: Broker, engine: Engine, ports: Ports) -> Running {
-        let broker = Arc::new(broker);
-        if let Some(modes) = &broker.modes {
-            modes.start_single(&broker).await;
-        }
-        Running::new(broker, engine, ports, None)
-    }
-
-    pub(crate) fn new(
+    pub(super) fn new(
         broker: Arc<Broker>,
         engine: Engine,
         ports: Ports,
@@ -211,7 +149,8 @@ impl Running {
         let has_failed = match &node {
             Some(node) => tokio::select! { () = stop => false, _ = node.node().failed() => true },
             None => {
-                fenced = tokio::select! { () = stop => None, error = broker.fenced() => Some(error) };
+                let taken_over = stateless::fenced(&broker);
+                fenced = tokio::select! { () = stop => None, error = taken_over => Some(error) };
                 fenced.is_some()
             }
         };
@@ -220,7 +159,7 @@ impl Running {
         }
         if let Some(node) = node.as_ref().filter(|_| !has_failed) {
             // The next leaders then have less to read.
-            let _ = tokio::time::timeout(NOTE_EVERY, broker.note_producers(true)).await;
+            let _ = tokio::time::timeout(NOTE_EVERY, broker.topics.note_producers(true)).await;
             node.hand_over().await;
         }
         let _ = stopping.send(true);
@@ -236,7 +175,7 @@ impl Running {
         let is_last_owner = node.is_none() && !has_failed;
         if let Some(node) = node {
             node.stop().await;
-        } else if is_last_owner && let Err(error) = broker.note_producers(true).await {
+        } else if is_last_owner && let Err(error) = broker.topics.note_producers(true).await {
             tracing::warn!(%error, "could not snapshot the producer state; the next startup will rebuild it");
         }
         if let Some(modes) = &broker.modes {
@@ -262,7 +201,7 @@ fn spawn_tasks(broker: &Arc<Broker>, listeners: Vec<Bound>, stop: &Stop) -> (Joi
     for listener in listeners {
         tasks.spawn(listener.serve(broker.clone(), places.clone(), Stop(stop.0.clone())));
     }
-    let background = join(note_producers(broker.clone()), transactions::sweep(broker.clone()));
+    let background = join(note_producers(broker.clone()), transactions::sweep(broker.transactions.clone()));
     (tasks, tokio::spawn(background.map(drop)))
 }
 
@@ -280,7 +219,7 @@ async fn note_producers(broker: Arc<Broker>) {
         if let Some(history) = &broker.history {
             history.watch();
         }
-        if let Err(error) = broker.note_producers(false).await {
+        if let Err(error) = broker.topics.note_producers(false).await {
             tracing::warn!(%error, "could not snapshot the producer state; will retry");
         }
         broker.topics.bound_producers(PRODUCERS_IN_ALL_MAX).await;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use thalweg_remote::modes::{Storage, StorageMode, Table, WalError};
 use thalweg_remote::store::{ObjectStore, RetryingStore};
 
-use crate::catalog::TopicError;
+use crate::catalog::modes::Modes;
+use crate::catalog::{TopicError, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::metadata::{Journal, PARTITION};
-use crate::modes::Modes;
-use crate::node::{BrokerError, Ports, Running, blocking};
+use crate::node::{BrokerError, Parts, Ports, Running, blocking, single};
 use crate::services::Broker;
 use crate::settings::{MODE, Settings};
 use crate::tiering::{open_raw_store, storage_config};
@@ -62,28 +62,18 @@ impl Running {
         let modes = Modes::new(Storage::new(storage));
         let table = Table::open(&modes.storage, PARTITION).await;
         let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
-        let opening = blocking(move || {
-            let metadata = Journal::of_table(table);
-            Ok((Broker::open(config, defaults, &engine, metadata, None, Some(modes))?, engine))
-        });
-        let (broker, engine) = opening.await?;
-        Ok(Running::single(broker, engine, ports).await)
+        let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, defaults) };
+        let (log, (metadata, found)) = (engine.log().clone(), Journal::of_table(table));
+        let parts = Parts { config, policy, log, metadata, history: None, modes: Some(modes) };
+        Ok(Running::new(single::open(parts, found).await?, engine, ports, None))
     }
 }
 
-impl Broker {
-    /// Whether it was started [without a disk](Running::start_stateless).
-    #[must_use]
-    pub fn is_stateless(&self) -> bool {
-        self.modes.is_some() && self.history.is_none()
-    }
-
-    /// Resolves when another stateless broker has taken over from this one.
-    pub(crate) async fn fenced(&self) -> BrokerError {
-        let Some(modes) = self.modes.as_ref().filter(|_| self.is_stateless()) else {
-            return std::future::pending().await;
-        };
-        modes.storage.fenced(StorageMode::Diskless).await;
-        refused(&self.config, format!("{}; this broker has stopped", WalError::Fenced))
-    }
+/// Resolves when another stateless broker has taken over from this one.
+pub(super) async fn fenced(broker: &Broker) -> BrokerError {
+    let Some(modes) = broker.modes.as_ref().filter(|_| broker.is_stateless()) else {
+        return std::future::pending().await;
+    };
+    modes.storage.fenced(StorageMode::Diskless).await;
+    refused(&broker.config, format!("{}; this broker has stopped", WalError::Fenced))
 }

@@ -12,10 +12,10 @@ use thalweg_cluster::replication::is_corrupt;
 use thalweg_remote::modes::WalPartition;
 
 use crate::errors;
+use crate::metadata::IN_USE;
 use crate::partition::{Commit, TopicPartition};
 use crate::producers::ProducersSnapshot;
 use crate::tiering::History;
-use crate::transactions::IN_USE;
 
 /// How long an offset query waits for a new leader to learn the high watermark.
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 pub(super) const KEYS: &str = "quota/";
 pub(super) const USER: &str = "user";
 pub(super) const CLIENT_ID: &str = "client-id";
@@ -10,7 +12,7 @@ pub(super) const IP: &str = "ip";
 const NAME_BYTES_MAX: usize = 1024;
 
 /// What a quota limits, in bytes per second.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Rate {
     Producer,
     Consumer,
@@ -33,7 +35,7 @@ impl Rate {
 }
 
 /// What an entity says about the user, or about the client id.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) enum Part {
     /// Nothing: all of them share the quota.
     Absent,
@@ -43,7 +45,7 @@ pub(super) enum Part {
 }
 
 /// A user, a client id, or a pair of them.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct Entity {
     pub user: Part,
     pub client_id: Part,

@@ -1,6 +1,5 @@
 //! DescribeClientQuotas and AlterClientQuotas (KIP-546).
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -13,12 +12,11 @@ use kafka_protocol::messages::{
     describe_client_quotas_response as described,
 };
 
+use super::command::{AlterQuotas, Edit};
 use super::entity::{CLIENT_ID, Entity, IP, Rate, USER};
-use super::table::{Edit, Quotas, Rates};
+use super::table::{Quotas, Rates};
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::security::{Access, Operation, Resource};
-
-pub(super) const ENTITIES_MAX: usize = 10_000;
 
 /// How a component of a filter matches.
 const EXACT: i8 = 0;
@@ -104,18 +102,18 @@ pub(crate) async fn alter_client_quotas(
     access: &Access,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {
-    let count = request.entries.len();
-    let results = match authorize(access, Operation::AlterConfigs) {
-        Ok(()) => {
-            let (quotas, edits) = (quotas.clone(), request.entries.iter().map(edit).collect());
-            let only_check = request.validate_only;
-            // In a task of its own: what is stored must become visible even if this request is dropped.
-            let altering = tokio::spawn(async move { alter(&quotas, edits, only_check).await });
-            let stopping = Refusal::new(ResponseError::KafkaStorageError, "the broker is shutting down");
-            altering.await.unwrap_or_else(|_| vec![Err(stopping); count])
+    let allowed = access.refresh(&quotas.journal).await.and(authorize(access, Operation::AlterConfigs));
+    let edits =
+        Vec::from_iter(request.entries.iter().map(|entry| allowed.clone().and_then(|()| edit(entry))));
+    let repeated = duplicates(edits.iter().flatten().map(|(entity, _)| entity));
+    let edits = Vec::from_iter(edits.iter().map(|edit| match edit {
+        Ok((entity, _)) if repeated.contains(entity) => {
+            Err(invalid("the entity appears more than once in the request"))
         }
-        Err(refusal) => vec![Err(refusal); count],
-    };
+        edit => edit.clone(),
+    }));
+    let only_check = request.validate_only;
+    let results = quotas.journal.execute_each(edits, |edits| AlterQuotas { edits, only_check }).await;
     let entries = request.entries.into_iter().zip(results).map(|(entry, result)| {
         let parts = entry.entity.into_iter().map(|part| {
             altered::EntityData::default()
@@ -161,44 +159,4 @@ fn bytes_per_second(op: &OpData) -> Result<NonZeroU64, Refusal> {
     NonZeroU64::new(op.value as u64).filter(|_| is_valid).ok_or_else(|| {
         invalid(format!("{} must be a whole number from 1 to {}, not {:?}", &*op.key, i64::MAX, op.value))
     })
-}
-
-async fn alter(
-    quotas: &Quotas,
-    edits: Vec<Result<Edit, Refusal>>,
-    only_check: bool,
-) -> Vec<Result<(), Refusal>> {
-    let _changing = quotas.changing.lock().await;
-    let (accepted, results) = decide(quotas, edits);
-    if !only_check && let Err(error) = quotas.store(&accepted).await {
-        let refusal = Refusal::new(ResponseError::KafkaStorageError, error.to_string());
-        return results.into_iter().map(|result| result.and(Err(refusal.clone()))).collect();
-    }
-    results
-}
-
-/// The edits to store, and the result of each of `edits`.
-fn decide(quotas: &Quotas, edits: Vec<Result<Edit, Refusal>>) -> (Vec<Edit>, Vec<Result<(), Refusal>>) {
-    let mut mentions: BTreeMap<Entity, usize> = BTreeMap::new();
-    edits.iter().flatten().for_each(|(entity, _)| *mentions.entry(entity.clone()).or_default() += 1);
-    let entities = quotas.entities();
-    let (mut accepted, mut count) = (Vec::new(), entities.len());
-    let results = edits.into_iter().map(|edit| {
-        let (entity, values) = edit?;
-        if mentions[&entity] > 1 {
-            return Err(invalid("the entity appears more than once in the request"));
-        }
-        if !entities.contains_key(&entity) && values.iter().any(|(_, value)| value.is_some()) {
-            if count >= ENTITIES_MAX {
-                let why =
-                    format!("the limit of {ENTITIES_MAX} entities with quotas is reached: use defaults");
-                return Err(Refusal::new(ResponseError::PolicyViolation, why));
-            }
-            count += 1;
-        }
-        accepted.push((entity, values));
-        Ok(())
-    });
-    let results = results.collect();
-    (accepted, results)
 }

@@ -6,8 +6,8 @@ use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryDat
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 
 use super::bucket::{Buckets, PAUSE_MAX, UNUSED_MAX};
+use super::command::ENTITIES_MAX;
 use super::entity::{Entity, KEYS, Part};
-use super::requests::ENTITIES_MAX;
 use super::{Meter, Quotas, Rate, alter_client_quotas, describe_client_quotas};
 use crate::metadata::{Change, Found, Journal};
 use crate::security::Access;
@@ -89,16 +89,16 @@ fn the_most_specific_quota_applies() {
     ];
     let quotas = quotas();
     for (bytes, (user, client_id)) in (1..).zip(order) {
-        quotas.apply(entity(user, client_id), Rate::Consumer, Some(rate(bytes)));
+        quotas.set(entity(user, client_id), Rate::Consumer, Some(rate(bytes)));
     }
-    quotas.apply(entity("alice", "app"), Rate::Producer, Some(rate(99)));
+    quotas.set(entity("alice", "app"), Rate::Producer, Some(rate(99)));
     let meter = meter(&quotas, "alice");
     for (bytes, (user, client_id)) in (1..).zip(order) {
         assert_eq!(meter.allowance().unwrap().bytes_max(), 10 * bytes, "{user} {client_id}");
-        quotas.apply(entity(user, client_id), Rate::Consumer, None);
+        quotas.set(entity(user, client_id), Rate::Consumer, None);
     }
     assert!(meter.allowance().is_none());
-    quotas.apply(entity("alice", "app"), Rate::Producer, None);
+    quotas.set(entity("alice", "app"), Rate::Producer, None);
     assert_eq!((quotas.version(), quotas.entity_count()), (0, 0));
 }
 
@@ -108,7 +108,7 @@ fn clients_share_a_bucket_across_what_the_entity_leaves_out() {
         [("*", "*", false, false), ("*", "-", false, true), ("-", "*", true, false)]
     {
         let quotas = quotas();
-        quotas.apply(entity(user, client_id), Rate::Producer, Some(rate(1)));
+        quotas.set(entity(user, client_id), Rate::Producer, Some(rate(1)));
         let bucket = |user, client_id| quotas.bucket(Rate::Producer, user, client_id).unwrap();
         let shares = |user, client_id| Arc::ptr_eq(&bucket("alice", "app"), &bucket(user, client_id));
         assert_eq!((shares("bob", "app"), shares("alice", "")), (across_users, across_ids));
@@ -118,7 +118,7 @@ fn clients_share_a_bucket_across_what_the_entity_leaves_out() {
 #[test]
 fn a_new_connection_pauses_before_it_reads_and_then_gets_its_turn() {
     let quotas = quotas();
-    quotas.apply(entity("alice", "-"), Rate::Consumer, Some(rate(1)));
+    quotas.set(entity("alice", "-"), Rate::Consumer, Some(rate(1)));
     let (first, second) = (meter(&quotas, "alice"), meter(&quotas, "alice"));
     assert_eq!(first.allowance().unwrap().pause_first(), None);
     assert!(first.allowance().unwrap().fetched(200).is_some());
@@ -136,17 +136,16 @@ fn keys_lead_back_to_entities_and_unknown_ones_are_refused() {
     for (key, value) in unknown.map(|key| (key, 1)).into_iter().chain([(&*key, 0)]) {
         let mut found = Found::from_iter([Change::put(key, &value)]);
         assert!(Quotas::open(Journal::closed(), &mut found).is_err(), "{key}");
-        assert!(quotas().follow(key, Some(value.to_string().as_bytes())).is_err(), "{key}");
     }
 }
 
 #[tokio::test]
-async fn entities_are_bounded_and_a_failed_write_changes_nothing() {
-    let (quotas, access) = (quotas(), Access::everything(Principal::anonymous()));
-    for number in 1..ENTITIES_MAX {
-        quotas.apply(entity(&number.to_string(), "-"), Rate::Consumer, Some(rate(1)));
-    }
-    for (only_check, codes) in [(true, [0, 44, 0]), (false, [56, 44, 56])] {
+async fn entities_are_bounded_and_an_unconfirmed_write_is_not_applied() {
+    let stored =
+        (1..ENTITIES_MAX).map(|number| Change::put(entity(&number.to_string(), "-").key(Rate::Consumer), &1));
+    let quotas = Quotas::open(Journal::closed(), &mut stored.collect()).unwrap();
+    let access = Access::everything(Principal::anonymous());
+    for (only_check, codes) in [(true, [0, 44, 0]), (false, [7, 7, 7])] {
         let request = setting(&["last", "beyond", "1"]).with_validate_only(only_check);
         let response = alter_client_quotas(&quotas, &access, request).await;
         assert_eq!(Vec::from_iter(response.entries.iter().map(|entry| entry.error_code)), codes);

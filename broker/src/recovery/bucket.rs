@@ -30,11 +30,7 @@ pub async fn bring_metadata_home(
         log.partitions().into_iter().filter(|it| it.name().starts_with(crate::topology::GROUPS_PREFIX));
     for partition in [partition].into_iter().chain(groups) {
         let end = partition.describe().await.map_or(Offset(0), |info| info.log_end);
-        let (journal, mut found) = {
-            let partition = partition.clone();
-            let opening = tokio::task::spawn_blocking(move || Journal::open_partition(partition));
-            opening.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()))?
-        };
+        let (journal, mut found) = Journal::open_partition(partition.clone()).await?;
         if partition.name() == PARTITION {
             let leap = ProducerIds::leap(&mut found)?;
             found.put(leap);

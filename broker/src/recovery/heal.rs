@@ -25,7 +25,7 @@ pub fn heal_metadata(log: &Log, data_dir: &Path) -> Result<(), JournalError> {
         return Ok(());
     }
     let Some(replica) = log.partition(PARTITION).ok().and_then(|it| it.as_replica()) else { return Ok(()) };
-    commit_all(&replica);
+    thalweg::block_on(commit_all(&replica));
     let (mut first, mut last_of_topics, mut id_ends) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for record in replica.partition().read(ReadFrom::Earliest).to_end().records() {
         let (_, thalweg::Record { key, value, .. }) = record?;

@@ -2,37 +2,37 @@
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use thalweg_cluster::node::Node;
 
-use crate::node::shown;
 use crate::refusal::Refusal;
-use crate::requests::Call;
+use crate::requests::{Call, cluster_changes};
 use crate::security::{Operation, Resource};
-use crate::topology::Cluster;
+use crate::topology::shown;
 
-fn authorized(call: &Call, operation: Operation) -> Result<&Cluster, Refusal> {
+fn authorized(call: &Call, operation: Operation) -> Result<&Node, Refusal> {
     if !call.access.allows(operation, Resource::Cluster) {
         return Err(Refusal::of(ResponseError::ClusterAuthorizationFailed));
     }
-    let why = "this broker is not in a cluster: stop it, and run `thalweg cluster init`";
-    call.broker.cluster.as_ref().ok_or_else(|| Refusal::new(ResponseError::InvalidRequest, why))
+    call.broker.topology.node()
 }
 
 pub(super) async fn operate(call: &Call, operation: &str) -> Result<(), Refusal> {
-    let cluster = authorized(call, Operation::Alter)?;
+    call.broker.metadata.sync().await?;
+    let node = authorized(call, Operation::Alter)?;
     let operation = serde_json::from_str(operation).map_err(|error| {
         Refusal::new(ResponseError::InvalidRequest, format!("the operation is invalid: {error}"))
     })?;
-    cluster.operate(&call.broker.topics, operation).await
+    cluster_changes::operate(node, &call.broker.topics, operation).await
 }
 
 pub(super) async fn describe(call: &Call, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
     let entries = match name {
         "status" => {
-            let status = authorized(call, Operation::Describe)?.node.status().await;
+            let status = authorized(call, Operation::Describe)?.status().await;
             vec![(name.to_owned(), serde_json::to_string(&status).expect("the status serializes to JSON"))]
         }
         // It names every topic, user and ACL.
-        "metadata" => shown(&authorized(call, Operation::Alter)?.node.metadata()),
+        "metadata" => shown(&authorized(call, Operation::Alter)?.metadata()),
         _ => {
             return Err(Refusal::new(
                 ResponseError::InvalidRequest,

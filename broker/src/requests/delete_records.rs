@@ -8,10 +8,11 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use thalweg::Offset;
 
+use crate::catalog::key_of;
 use crate::errors;
+use crate::metadata::set_log_start;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
-use crate::topology::key_of;
 
 /// As an offset to delete before: all there is.
 const ALL: i64 = -1;
@@ -56,9 +57,9 @@ async fn delete(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Res
             errors::of_wal(&error)
         })?;
     } else if to > partition.log_start() {
-        if let Some(cluster) = &call.broker.cluster {
+        if let Ok(node) = call.broker.topology.node() {
             let key = key_of(&known, asked.partition_index);
-            cluster.set_log_start(topic, key, to as u64).await.map_err(|refusal| refusal.error())?;
+            set_log_start(node, key, to as u64).await.map_err(|refusal| refusal.error())?;
         }
         if let Some(history) = &call.broker.history {
             let trimmed = history.trim(partition.log(), Offset(to as u64)).await;

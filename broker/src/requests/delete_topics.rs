@@ -8,7 +8,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
-use crate::catalog::Topic;
+use crate::catalog::{Rejection, Topic, TopicError};
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
@@ -18,31 +18,39 @@ pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteT
         request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name)));
     let requested: Vec<_> = request.topics.into_iter().chain(by_name).collect();
     let repeated = duplicates(requested.iter().map(|topic| (&topic.name, topic.topic_id)));
-    let (mut results, mut reported) = (Vec::new(), HashSet::new());
+    // Names and ids are resolved here, because the permission depends on the name.
+    let synced = call.broker.metadata.sync().await.map_err(Refusal::from);
+    let (mut deletions, mut reported) = (Vec::new(), HashSet::new());
     for asked in requested.iter().filter(|topic| reported.insert((&topic.name, topic.topic_id))) {
-        let mut result =
-            DeletableTopicResult::default().with_name(asked.name.clone()).with_topic_id(asked.topic_id);
+        let why = "the topic appears more than once in the request";
         let found = match repeated.contains(&(&asked.name, asked.topic_id)) {
-            true => Err(Refusal::new(
-                ResponseError::InvalidRequest,
-                "the topic appears more than once in the request",
-            )),
-            false => find(call, asked),
+            true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
+            false => synced.clone().and_then(|()| find(call, asked)),
         };
-        let done = match found {
-            Ok(topic) => {
-                (result.name, result.topic_id) = (Some(TopicName(topic.name.to_string().into())), topic.id);
-                match &call.broker.cluster {
-                    Some(cluster) => cluster.delete_topic(&topic.name).await,
-                    None => call.broker.delete_topic(&topic.name).await.map_err(Refusal::from),
-                }
-            }
-            Err(refusal) => Err(refusal),
-        };
-        let (code, message) = outcome(done);
-        results.push(result.with_error_code(code).with_error_message(message));
+        deletions.push(delete(call, asked, found));
     }
-    DeleteTopicsResponse::default().with_responses(results)
+    DeleteTopicsResponse::default().with_responses(call.run_all(deletions).await)
+}
+
+async fn delete(
+    call: &Call,
+    asked: &DeleteTopicState,
+    found: Result<Arc<Topic>, Refusal>,
+) -> DeletableTopicResult {
+    let mut result =
+        DeletableTopicResult::default().with_name(asked.name.clone()).with_topic_id(asked.topic_id);
+    let deleting = async {
+        let topic = found?;
+        (result.name, result.topic_id) = (Some(TopicName(topic.name.to_string().into())), topic.id);
+        match call.broker.topics.delete_topic(&topic).await {
+            Err(Rejection::Topic(TopicError::Unknown(_))) if asked.name.is_none() => {
+                Err(Refusal::of(ResponseError::UnknownTopicId))
+            }
+            deleted => Ok(deleted?),
+        }
+    };
+    let (code, message) = outcome(deleting.await);
+    result.with_error_code(code).with_error_message(message)
 }
 
 fn find(call: &Call, asked: &DeleteTopicState) -> Result<Arc<Topic>, Refusal> {

@@ -109,7 +109,7 @@ fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult>
     let (config, (host, port)) = (&call.broker.config, &*call.session.advertised);
     let (text, int) = (Kind::Text.code(), Kind::Int.code());
     let (groups, consumers) = (&config.groups, call.broker.groups.consumer_config());
-    let replication_factor = call.broker.cluster.as_ref().map_or(1, |it| it.default_replication_factor());
+    let replication_factor = call.broker.topology.default_replication_factor();
     let settings = [
         ("advertised.listeners", text, format!("{host}:{port}")),
         ("auto.create.topics.enable", BOOLEAN, config.topics.auto_create.to_string()),

@@ -8,9 +8,9 @@ use kafka_protocol::messages::describe_log_dirs_response::{
 };
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
 
+use crate::catalog::key_of;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
-use crate::topology::key_of;
 
 pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     if !call.access.allows(Operation::Describe, Resource::Cluster) {
@@ -38,12 +38,10 @@ pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> Desc
             if wanted.is_some_and(|wanted| !wanted.contains(&partition.index)) {
                 continue;
             }
-            let replica = match &call.broker.cluster {
-                Some(cluster) if !partition.is_led() => {
-                    cluster.replicas.partition(key_of(&topic, partition.index))
-                }
-                _ => partition.is_led().then(|| partition.log().clone()),
-            };
+            let replica = partition.is_led().then(|| partition.log().clone()).or_else(|| {
+                let (_, name) = call.broker.topics.registry.locate(key_of(&topic, partition.index))?;
+                call.broker.log.partition(&name).ok()
+            });
             let Some(replica) = replica else { continue };
             let Some(info) = replica.describe().await else { continue };
             let bytes = if partition.is_in_memory() { 0 } else { info.bytes };

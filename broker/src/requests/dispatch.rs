@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 
-use crate::groups::{find_coordinator, find_coordinator_among};
+use crate::groups::find_coordinator_among;
 use crate::protocol;
 use crate::quotas::{alter_client_quotas, describe_client_quotas};
 use crate::requests::{
@@ -24,7 +24,7 @@ pub(super) fn needs_another_node(call: &Call, request: &RequestKind) -> bool {
         RequestKind::Metadata(request) => request.topics.as_ref().is_none_or(|topics| !topics.is_empty()),
         request => matches!(request, RequestKind::FindCoordinator(_)),
     };
-    asks_for_leaders && call.broker.cluster.as_ref().is_some_and(|it| it.node.is_isolated())
+    asks_for_leaders && call.broker.topology.is_isolated()
 }
 
 /// The response to any request but those that a connection treats in a way of their own: produce, fetch, and
@@ -96,17 +96,15 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
         call.broker.topics.list_offsets_topic();
     }
     Some(match request {
-        RequestKind::FindCoordinator(request) => match &call.broker.cluster {
-            Some(cluster) => {
-                let locate = |key: &str| {
-                    cluster.coordinator(key, &call.session.advertised).map(|it| (it.id, it.host, it.port))
-                };
-                find_coordinator_among(locate, access, version, request).into()
-            }
-            None => {
-                find_coordinator(call.broker.config.node_id, &call.session, access, version, request).into()
-            }
-        },
+        RequestKind::FindCoordinator(request) => {
+            let topology = &call.broker.topology;
+            let brokers = topology.brokers(&call.session.advertised);
+            let locate = |key: &str| {
+                let coordinator = topology.coordinator(key)?;
+                brokers.iter().find(|it| it.id == coordinator).map(|it| (it.id, it.host.clone(), it.port))
+            };
+            find_coordinator_among(locate, access, version, request).into()
+        }
         RequestKind::JoinGroup(request) => {
             groups.join_group(&call.session, access, version, request).await.into()
         }

@@ -15,10 +15,12 @@ const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
 pub(super) async fn answer(call: &Call, request: &ElectLeadersRequest) -> ElectLeadersResponse {
+    let synced = call.broker.metadata.sync().await;
     let (is_preferred, is_allowed) =
         (request.election_type == PREFERRED, call.access.allows(Operation::Alter, Resource::Cluster));
     let error = match request.election_type {
         _ if !is_allowed => Some(ResponseError::ClusterAuthorizationFailed),
+        _ if synced.is_err() => Some(ResponseError::RequestTimedOut),
         PREFERRED | UNCLEAN => None,
         _ => Some(ResponseError::InvalidRequest),
     };
@@ -39,16 +41,11 @@ pub(super) async fn answer(call: &Call, request: &ElectLeadersRequest) -> ElectL
         requests.extend(indexes.iter().map(|index| check(name, *index).map(elect)));
     }
     // The broker's own partitions cannot be named here, so they are part of "all".
-    if let Some(cluster) =
-        call.broker.cluster.as_ref().filter(|_| request.topic_partitions.is_none() && error.is_none())
-    {
-        let metadata = cluster.node.metadata();
-        let internal =
-            metadata.image.partitions.keys().take_while(|key| key.topic < PartitionKey::INTERNAL_TOPICS);
-        requests.extend(internal.map(|key| Ok(elect(*key))));
+    if request.topic_partitions.is_none() && error.is_none() {
+        let internal = call.broker.topology.assignments(|key, _| key.topic < PartitionKey::INTERNAL_TOPICS);
+        requests.extend(internal.into_iter().map(|(key, _)| Ok(elect(key))));
     }
-    let alone = |_| Err(Refusal::of(ResponseError::ElectionNotNeeded));
-    let mut outcomes = decide(call, requests, alone).await.into_iter().map(|result| match result {
+    let mut outcomes = decide(call, requests).await.into_iter().map(|result| match result {
         Err(refusal) if is_preferred && refusal.error() == ResponseError::EligibleLeadersNotAvailable => {
             outcome::<()>(Err(Refusal::of(ResponseError::PreferredLeaderNotAvailable)))
         }

@@ -37,9 +37,9 @@ async fn give(call: &Call, request: &InitProducerIdRequest) -> Result<ProducerEp
     }
     // A producer that lost its place asks with its old id (KIP-360): a new one serves it as well.
     let next = call.broker.producer_ids.next().await.map(|id| ProducerEpoch { id, epoch: 0 });
-    next.map_err(|error| match call.broker.cluster {
+    next.map_err(|error| match errors::of_journal(&error) {
         // As in Kafka, when the controller gives no block of ids: clients retry it.
-        Some(_) => ResponseError::CoordinatorLoadInProgress,
-        None => errors::of_journal(&error),
+        ResponseError::RequestTimedOut => ResponseError::CoordinatorLoadInProgress,
+        code => code,
     })
 }

@@ -9,14 +9,13 @@ use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
-use thalweg_cluster::image::Image;
 
-use crate::catalog::Topic;
+use crate::catalog::{NewPartitions, Topic, key_of};
+use crate::refusal::Refusal;
 use crate::requests::authorized::operations;
 use crate::requests::{Call, create_topics};
 use crate::security::{Operation, Resource};
 use crate::settings::{Settings, check_name};
-use crate::topology::{NewPartitions, key_of};
 
 pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataResponse {
     // Version 0 says "all" with an empty list, later ones with none (KIP-4).
@@ -105,56 +104,38 @@ async fn make(call: &Call, name: &str, may_create: bool) -> Result<Arc<Topic>, R
     if !may_create || !defaults.auto_create {
         return Err(ResponseError::UnknownTopicOrPartition);
     }
-    let create = |resource| call.access.allows(Operation::Create, resource);
-    if !create(Resource::Cluster) && !create(Resource::Topic(name)) {
-        return Err(ResponseError::TopicAuthorizationFailed);
-    }
-    let new =
-        NewPartitions { replicas: vec![Vec::new(); defaults.partitions as usize], replication_factor: None };
-    let settings = call.broker.settings_of_new_topic(Settings::default());
-    match async { create_topics::make(call, name, settings?, &new, false).await }.await {
+    let authorize = || create_topics::authorize(call, name).map_err(|refusal| refusal.error());
+    authorize()?;
+    call.refresh_access().await.map_err(|_| ResponseError::LeaderNotAvailable)?;
+    authorize()?;
+    let wanted = (Settings::default(), NewPartitions::up_to(defaults.partitions as i32));
+    match call.broker.topics.create_topic(name, Ok(wanted), false).await.map_err(Refusal::from) {
         // If it exists, another client was faster.
         Err(refusal) if refusal.error() != ResponseError::TopicAlreadyExists => {
             tracing::warn!(topic = name, error = %refusal, "could not auto-create a topic");
-            // In a cluster the cause passes, and clients retry only this code.
-            Err(if call.broker.cluster.is_some() {
-                ResponseError::LeaderNotAvailable
-            } else {
-                refusal.error()
+            Err(match refusal.error() {
+                // These pass when nodes or the store are back, and clients retry only this code.
+                ResponseError::RequestTimedOut | ResponseError::InvalidReplicationFactor => {
+                    ResponseError::LeaderNotAvailable
+                }
+                error => error,
             })
         }
         _ => call.broker.topics.topic(name).ok_or(ResponseError::LeaderNotAvailable),
     }
 }
 
-fn replicated(image: &Image, topic: &Topic, index: i32) -> MetadataResponsePartition {
-    let partition = MetadataResponsePartition::default().with_partition_index(index);
-    let Some(assignment) = image.partitions.get(&key_of(topic, index)) else {
-        return partition.with_leader_id(BrokerId(-1));
-    };
-    let ids = |nodes: &[i32]| nodes.iter().copied().map(BrokerId).collect::<Vec<_>>();
-    let offline: Vec<_> = assignment.replicas.iter().copied().filter(|node| !image.is_alive(*node)).collect();
-    partition
-        .with_leader_id(BrokerId(assignment.leader.unwrap_or(-1)))
-        .with_leader_epoch(assignment.epoch.0.cast_signed())
-        .with_replica_nodes(ids(&assignment.replicas))
-        .with_isr_nodes(ids(&assignment.isr))
-        .with_offline_replicas(ids(&offline))
-}
-
 fn known(call: &Call, topic: &Topic, with_operations: bool) -> MetadataResponseTopic {
-    let node = BrokerId(call.broker.config.node_id);
-    let metadata = call.broker.cluster.as_ref().map(|cluster| cluster.node.metadata());
+    let ids = |nodes: Vec<i32>| nodes.into_iter().map(BrokerId).collect();
     let partitions = topic.partitions.iter().map(|partition| {
-        if let Some(metadata) = &metadata {
-            return replicated(&metadata.image, topic, partition.index);
-        }
+        let replicas = call.broker.topology.replicas(key_of(topic, partition.index));
         MetadataResponsePartition::default()
             .with_partition_index(partition.index)
-            .with_leader_id(node)
-            .with_leader_epoch(partition.epochs.current())
-            .with_replica_nodes(vec![node])
-            .with_isr_nodes(vec![node])
+            .with_leader_id(BrokerId(replicas.leader.unwrap_or(-1)))
+            .with_leader_epoch(replicas.epoch.map_or_else(|| partition.epochs.current(), u32::cast_signed))
+            .with_replica_nodes(ids(replicas.all))
+            .with_isr_nodes(ids(replicas.in_sync))
+            .with_offline_replicas(ids(replicas.offline))
     });
     let response = MetadataResponseTopic::default()
         .with_name(Some(TopicName(topic.name.to_string().into())))

@@ -4,6 +4,7 @@
 mod alter_configs;
 mod authorized;
 mod client;
+mod cluster_changes;
 mod cluster_operations;
 mod config_resource;
 mod create_partitions;
@@ -37,6 +38,7 @@ pub(crate) use client::{Client, Prepared};
 
 use crate::partition::TopicPartition;
 use crate::quotas::Meter;
+use crate::refusal::Refusal;
 use crate::requests::refused_batches::RefusedBatches;
 use crate::security::Access;
 use crate::services::Broker;
@@ -108,25 +110,24 @@ impl Call {
         knowing.await.unwrap_or(Err(ResponseError::NotLeaderOrFollower))
     }
 
-    /// Runs the parts of an admin request, and returns their outcomes in order. In a cluster many run at
-    /// once, so that they share their commits.
+    /// Call this before authorizing a change of the metadata: see [`Access::refresh`].
+    async fn refresh_access(&self) -> Result<(), Refusal> {
+        self.access.refresh(&self.broker.metadata).await
+    }
+
+    /// Runs the parts of an admin request, and returns their outcomes in order. Many run at once, so that
+    /// they can share their commits.
     async fn run_all<F: Future>(&self, parts: Vec<F>) -> Vec<F::Output> {
         const AT_ONCE: usize = 256;
-        let at_once = if self.broker.cluster.is_some() { AT_ONCE } else { 1 };
-        futures_util::stream::iter(parts).buffered(at_once).collect().await
+        futures_util::stream::iter(parts).buffered(AT_ONCE).collect().await
     }
 
     /// The live brokers as this client reaches them, and the id of the one that it should take for the
     /// controller. Any broker takes admin requests.
     fn brokers(&self) -> (Vec<Endpoint>, i32) {
-        let (id, advertised) = (self.broker.config.node_id, &*self.session.advertised);
-        let cluster = self.broker.cluster.as_ref();
-        let mut all =
-            cluster.map(|it| it.endpoints(&it.node.metadata().image, advertised)).unwrap_or_default();
-        if all.is_empty() {
-            all.push(Endpoint { id, host: advertised.0.clone(), port: advertised.1, rack: None });
-        }
-        let wanted = cluster.and_then(|it| it.node.controller()).into_iter().chain([id]);
+        let topology = &self.broker.topology;
+        let all = topology.brokers(&self.session.advertised);
+        let wanted = topology.controller().into_iter().chain([topology.id()]);
         let controller = wanted.into_iter().find(|id| all.iter().any(|it| it.id == *id)).unwrap_or(all[0].id);
         (all, controller)
     }

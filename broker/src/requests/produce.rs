@@ -349,7 +349,8 @@ impl Producing {
             .map(|(place, (it, _))| Participant::Partition(self.topic_ids[place.0], it.index))
             .collect();
         let may_add = call.version >= ADDS_PARTITIONS_SINCE;
-        let verified = transactions::verify(&call.broker, id, producer, participants, may_add).await;
+        let verified =
+            transactions::verify(&call.broker.transactions, id, producer, participants, may_add).await;
         for one in &mut self.pending {
             let Some((partition, Validated { header, bytes })) = one.state.blocked_in_transaction() else {
                 continue;

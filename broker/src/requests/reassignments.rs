@@ -15,11 +15,12 @@ use kafka_protocol::messages::{
 };
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::PartitionKey;
+use uuid::Uuid;
 
+use crate::catalog::key_of;
 use crate::refusal::{Refusal, outcome};
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
-use crate::topology::{key_of, refusal_of};
 
 /// A partition that exists.
 pub(super) fn find(call: &Call, topic: &str, index: i32) -> Result<PartitionKey, Refusal> {
@@ -28,20 +29,13 @@ pub(super) fn find(call: &Call, topic: &str, index: i32) -> Result<PartitionKey,
     topic.map(|topic| key_of(&topic, index)).ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))
 }
 
-/// Has the controller decide the requests, and returns the outcome of each. On a single broker, `alone` does.
-pub(super) async fn decide(
-    call: &Call,
-    requests: Vec<Result<Request, Refusal>>,
-    alone: impl Fn(Request) -> Result<(), Refusal>,
-) -> Vec<Result<(), Refusal>> {
-    let Some(cluster) = &call.broker.cluster else {
-        return requests.into_iter().map(|it| alone(it?)).collect();
-    };
-    let decided = cluster.decide(&Vec::from_iter(requests.iter().flatten().cloned())).await;
+/// Has the controller decide the requests, and returns the outcome of each.
+pub(super) async fn decide(call: &Call, requests: Vec<Result<Request, Refusal>>) -> Vec<Result<(), Refusal>> {
+    let decided = call.broker.topology.decide(&Vec::from_iter(requests.iter().flatten().cloned())).await;
     let mut indexes = 0..;
     let outcome = |request: Result<Request, Refusal>| {
         let index = request.map(|_| indexes.next().unwrap_or_default())?;
-        decided.as_ref().map_err(Clone::clone)?.get(&index).map_or(Ok(()), |refusal| Err(refusal_of(refusal)))
+        decided.as_ref().map_err(Clone::clone)?.get(&index).map_or(Ok(()), |refusal| Err(refusal.clone()))
     };
     requests.into_iter().map(outcome).collect()
 }
@@ -51,6 +45,9 @@ pub(super) async fn alter(
     request: &AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let response = AlterPartitionReassignmentsResponse::default().with_error_message(None);
+    if let Err(refusal) = call.broker.metadata.sync().await.map_err(Refusal::from) {
+        return response.with_error_code(refusal.code()).with_error_message(refusal.message());
+    }
     if !call.access.allows(Operation::Alter, Resource::Cluster) {
         return response.with_error_code(ResponseError::ClusterAuthorizationFailed.code());
     }
@@ -62,15 +59,7 @@ pub(super) async fn alter(
             Ok(target.map_or(Request::CancelReassignment(key), |target| Request::Reassign(key, target)))
         }));
     }
-    let node = call.broker.config.node_id;
-    let alone = |request| match request {
-        Request::Reassign(_, target) if target == [node] => Ok(()),
-        Request::Reassign(..) => {
-            Err(Refusal::new(ResponseError::InvalidReplicaAssignment, format!("the only broker is {node}")))
-        }
-        _ => Err(Refusal::of(ResponseError::NoReassignmentInProgress)),
-    };
-    let mut outcomes = decide(call, requests, alone).await.into_iter().map(outcome);
+    let mut outcomes = decide(call, requests).await.into_iter().map(outcome);
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut outcomes).map(|(asked, (code, message))| {
             let result = ReassignablePartitionResponse::default().with_partition_index(asked.partition_index);
@@ -91,16 +80,16 @@ pub(super) fn list(
     if !call.access.allows(Operation::Describe, Resource::Cluster) {
         return response.with_error_code(ResponseError::ClusterAuthorizationFailed.code());
     }
-    let Some(cluster) = &call.broker.cluster else { return response };
     let asked: Option<HashSet<_>> = request.topics.as_ref().map(|topics| {
         topics
             .iter()
             .flat_map(|topic| topic.partition_indexes.iter().map(|index| (topic.name.as_str(), *index)))
             .collect()
     });
-    let (all, metadata) = (call.broker.topics.topics(), cluster.node.metadata());
-    let topics = all.iter().map(|topic| {
-        let moving = metadata.image.topic(topic.id.as_u128()).filter_map(|(key, assignment)| {
+    let moving = call.broker.topology.assignments(|_, assignment| assignment.target.is_some());
+    let topics = moving.chunk_by(|a, b| a.0.topic == b.0.topic).filter_map(|moving| {
+        let topic = call.broker.topics.topic_by_id(Uuid::from_u128(moving[0].0.topic))?;
+        let moving = moving.iter().filter_map(|(key, assignment)| {
             let (index, target) = (key.index.cast_signed(), assignment.target.as_ref()?);
             let removing = assignment.replicas.iter().filter(|node| !target.contains(node));
             asked.as_ref().is_none_or(|asked| asked.contains(&(&*topic.name, index))).then(|| {
@@ -111,9 +100,11 @@ pub(super) fn list(
                     .with_removing_replicas(removing.copied().map(BrokerId).collect())
             })
         });
-        OngoingTopicReassignment::default()
-            .with_name(TopicName(topic.name.to_string().into()))
-            .with_partitions(moving.collect())
+        Some(
+            OngoingTopicReassignment::default()
+                .with_name(TopicName(topic.name.to_string().into()))
+                .with_partitions(moving.collect()),
+        )
     });
     response.with_topics(topics.filter(|topic| !topic.partitions.is_empty()).collect())
 }

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::acl::{Action, Lists, ResourceKind, UnusedOperation};
+use crate::metadata::Journal;
+use crate::refusal::Refusal;
 use crate::session::Principal;
 
 /// What somebody wants to do, as Kafka's access lists name it.
@@ -84,6 +86,15 @@ impl Access {
     pub(super) fn listed(principal: Principal, host: IpAddr, lists: Arc<Lists>) -> Access {
         // A client with IPv4 on a socket that takes both is in the lists by his IPv4 address.
         Access { principal, host: host.to_canonical(), lists: Some(lists) }
+    }
+
+    /// Brings the ACLs up to date, if any apply to the client. A change of the metadata is authorized after
+    /// this, because a node that lags may not know yet that a permission was revoked.
+    pub(crate) async fn refresh(&self, metadata: &Journal) -> Result<(), Refusal> {
+        if self.lists.is_some() {
+            metadata.sync().await?;
+        }
+        Ok(())
     }
 
     /// Who it is.

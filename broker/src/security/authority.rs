@@ -9,23 +9,23 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Semaphore;
 
 use super::access::Access;
-use super::acl::{Acls, Entry, Lists};
+use super::acl::Lists;
+use super::commands::{ACLS, USERS};
 use super::credential::{Credential, ITERATIONS_DEFAULT};
 use super::exchange::{Exchange, Step};
 use super::hash::Hash;
 use super::users::{User, Users};
 use crate::config::{FirstUser, SecurityConfig};
-use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::metadata::{Change, Found, Initialize, Journal, JournalError, View};
 use crate::session::Principal;
 
 /// Passwords that are hashed at once. The others wait: guessing must not take the cores from those who
 /// are in already.
 const PASSWORD_CHECKS_MAX: usize = 2;
-/// Changes in one write to the metadata log: whatever their texts, they fit one of its batches.
-const CHANGES_MAX: usize = 128;
+const SECRET: &str = "login/secret";
 
 /// Why users and access lists can't be had.
 #[derive(Debug, thiserror::Error)]
@@ -52,23 +52,10 @@ pub enum SecurityError {
 /// Who may connect to a broker, and who may do what.
 pub struct Security {
     pub(super) config: SecurityConfig,
-    journal: Journal,
+    pub(super) journal: Journal,
     users: RwLock<Users>,
     lists: Arc<Lists>,
-    /// Held from the decision on a change until everybody sees it.
-    changing: Mutex<()>,
     password_checks: Arc<Semaphore>,
-}
-
-/// A change of a user or of an access list.
-#[derive(Clone, Debug)]
-pub(super) enum Edit {
-    /// The user has these credentials now; if there are none, he is gone.
-    User(String, User),
-    /// The line is added.
-    Add(Entry),
-    /// The line goes.
-    Remove(Entry),
 }
 
 impl Security {
@@ -82,69 +69,42 @@ impl Security {
         journal: Journal,
         found: &mut Found,
     ) -> Result<Arc<Security>, SecurityError> {
-        let names: BTreeMap<String, User> = found.take("user/")?.into_iter().collect();
-        let mut acls = Acls::default();
-        for (text, IgnoredAny) in found.take("acl/")? {
-            acls.insert(serde_json::from_str(&text).map_err(|error| JournalError::Malformed {
-                key: format!("acl/{text}"),
-                reason: error.to_string(),
-            })?);
-        }
-        let secret = match found.take("login/secret")?.pop() {
-            Some((_, secret)) => secret,
-            None => {
-                let secret = random()?;
-                journal.write(vec![Change::put("login/secret", &secret)]).await?;
-                secret
-            }
-        };
-        let security = Security::new(config, journal, Users::new(names, secret), acls);
-        security.create_first_user().await?;
+        let security = Security::load(config, journal, found)?;
+        security.initialize().await?;
         Ok(security)
     }
 
-    /// The users and ACLs of a cluster, which are empty until [`follow`](Self::follow) fills them.
-    pub(crate) fn of_cluster(
+    /// Starts to follow the metadata log, and writes nothing.
+    pub(crate) fn load(
         config: &SecurityConfig,
         journal: Journal,
+        found: &mut Found,
     ) -> Result<Arc<Security>, SecurityError> {
-        Ok(Security::new(config, journal, Users::new(BTreeMap::new(), random()?), Acls::default()))
-    }
-
-    fn new(config: &SecurityConfig, journal: Journal, users: Users, acls: Acls) -> Arc<Security> {
-        Arc::new(Security {
+        let security = Arc::new(Security {
             config: config.clone(),
-            journal,
-            users: RwLock::new(users),
-            lists: Arc::new(Lists::new(acls)),
-            changing: Mutex::new(()),
+            journal: journal.clone(),
+            users: RwLock::new(Users::new(BTreeMap::new(), random()?)),
+            lists: Arc::default(),
             password_checks: Arc::new(Semaphore::new(PASSWORD_CHECKS_MAX)),
-        })
+        });
+        security.apply(&journal.adopt(found, &[USERS, ACLS, SECRET]))?;
+        journal.subscribe(&security);
+        Ok(security)
     }
 
-    /// Creates the configured first user, if there is no user.
-    pub(crate) async fn create_first_user(self: &Arc<Self>) -> Result<(), SecurityError> {
-        if let Some(first) = self.config.first_user.as_ref().filter(|_| self.users().names.is_empty()) {
-            let user = first_user(first)?;
-            let name = first.name.clone();
-            self.change(move |_| (vec![Edit::User(name, user)], ())).await?;
-            tracing::info!(name = first.name, "created the first user");
+    /// Creates the secret for logins and the configured first user, if there are none.
+    pub(crate) async fn initialize(&self) -> Result<(), SecurityError> {
+        if self.journal.get::<IgnoredAny>(SECRET).is_none() {
+            self.journal
+                .execute(Initialize::new(SECRET, "", &random()?))
+                .await
+                .map_err(JournalError::from)?;
         }
-        Ok(())
-    }
-
-    /// Applies a record of a cluster's metadata log, if it is about users or ACLs.
-    pub(crate) fn follow(&self, key: &str, value: Option<&[u8]>) -> Result<(), serde_json::Error> {
-        if let Some(name) = key.strip_prefix("user/") {
-            self.apply(Edit::User(
-                name.to_owned(),
-                value.map(serde_json::from_slice).transpose()?.unwrap_or_default(),
-            ));
-        } else if let Some(entry) = key.strip_prefix("acl/").map(serde_json::from_str).transpose()? {
-            self.apply(if value.is_some() { Edit::Add(entry) } else { Edit::Remove(entry) });
-        } else if let Some(secret) = value.filter(|_| key == "login/secret") {
-            self.users.write().unwrap_or_else(PoisonError::into_inner).secret =
-                serde_json::from_slice(secret)?;
+        if let Some(first) = self.config.first_user.as_ref().filter(|_| self.users().names.is_empty()) {
+            let command = Initialize::new(USERS, &first.name, &first_user(first)?);
+            if self.journal.execute(command).await.map_err(JournalError::from)? {
+                tracing::info!(name = first.name, "created the first user");
+            }
         }
         Ok(())
     }
@@ -184,38 +144,6 @@ impl Security {
         work.await.unwrap_or((None, Step::Refused("the broker is shutting down")))
     }
 
-    /// Makes changes durable, then visible. `decide` sees everything that was changed before, and
-    /// says what to change and what to answer. Once begun it goes on though the client hangs up: what is
-    /// stored has to be seen.
-    pub(super) async fn change<T: Send + 'static>(
-        self: &Arc<Self>,
-        decide: impl FnOnce(&Security) -> (Vec<Edit>, T) + Send + 'static,
-    ) -> Result<T, SecurityError> {
-        let security = self.clone();
-        let change = tokio::spawn(async move {
-            let _changing = security.changing.lock().await;
-            let (edits, answer) = decide(&security);
-            for edits in edits.chunks(CHANGES_MAX) {
-                security.journal.write(edits.iter().map(Edit::stored).collect()).await?;
-                if security.journal.cluster().is_none() {
-                    edits.iter().cloned().for_each(|edit| security.apply(edit));
-                }
-            }
-            Ok::<T, SecurityError>(answer)
-        });
-        change.await.unwrap_or(Err(SecurityError::Stopping))
-    }
-
-    fn apply(&self, edit: Edit) {
-        match edit {
-            Edit::User(name, user) => {
-                self.users.write().unwrap_or_else(PoisonError::into_inner).set(name, user);
-            }
-            Edit::Add(entry) => self.lists.write().insert(entry),
-            Edit::Remove(entry) => self.lists.write().remove(&entry),
-        }
-    }
-
     pub(super) fn users(&self) -> RwLockReadGuard<'_, Users> {
         self.users.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -225,26 +153,32 @@ impl Security {
     }
 }
 
-impl Edit {
-    /// As the metadata log holds it. A line of the access lists is its own key: there is nothing else to it.
-    fn stored(&self) -> Change {
-        let key = |entry| {
-            let text = serde_json::to_string(entry).expect("an ACL entry serializes to JSON");
-            format!("acl/{text}")
-        };
-        match self {
-            Edit::User(name, user) if user.is_empty() => Change::delete(format!("user/{name}")),
-            Edit::User(name, user) => Change::put(format!("user/{name}"), user),
-            Edit::Add(entry) => Change::put(key(entry), &true),
-            Edit::Remove(entry) => Change::delete(key(entry)),
+impl View for Security {
+    fn apply(&self, changes: &[Change]) -> Result<(), JournalError> {
+        let users = || self.users.write().unwrap_or_else(PoisonError::into_inner);
+        for change in changes {
+            if let Some(name) = change.key.strip_prefix(USERS) {
+                users().set(name.to_owned(), change.parse()?.unwrap_or_default());
+            } else if let Some(entry) = change.key.strip_prefix(ACLS) {
+                let entry = serde_json::from_str(entry).map_err(|error| change.malformed(error))?;
+                match change.value {
+                    Some(_) => self.lists.write().insert(entry),
+                    None => self.lists.write().remove(&entry),
+                }
+            } else if change.key == SECRET
+                && let Some(secret) = change.parse()?
+            {
+                users().secret = secret;
+            }
         }
+        Ok(())
     }
 }
 
 /// The change that stores a secret for logins, if the metadata has none.
 pub(crate) fn secret_if_missing(found: &mut Found) -> Result<Option<Change>, SecurityError> {
-    let is_missing = found.take::<IgnoredAny>("login/secret")?.is_empty();
-    Ok(Some(Change::put("login/secret", &random()?)).filter(|_| is_missing))
+    let is_missing = found.take::<IgnoredAny>(SECRET)?.is_empty();
+    Ok(Some(Change::put(SECRET, &random()?)).filter(|_| is_missing))
 }
 
 /// Bytes that nobody can guess.

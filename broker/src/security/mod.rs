@@ -3,6 +3,7 @@
 mod access;
 mod acl;
 mod authority;
+pub(crate) mod commands;
 mod credential;
 mod exchange;
 mod hash;

@@ -22,7 +22,7 @@ pub enum TimestampType {
 }
 
 /// A setting that was refused, and why.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{key}={value}: {rule}")]
 pub struct SettingsError {
     /// The setting.

@@ -11,11 +11,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::clock::now_ms;
 use crate::metadata::JournalError;
 use crate::producers::{ProducerEpoch, Stamp};
-use crate::services::Broker;
 use crate::transactions::record::{Record, State, Step};
 use crate::transactions::table::{Current, Entry, Partition};
 use crate::transactions::usage::Weight;
-use crate::transactions::{Participant, Participants, markers};
+use crate::transactions::{Participant, Participants, Transactions, markers};
 
 /// How long a request waits for the markers of the previous transaction. The client then retries.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,7 +33,7 @@ pub(super) enum Outcome {
 
 /// The exclusive right to change a transactional id.
 pub(super) struct Turn {
-    pub broker: Arc<Broker>,
+    pub transactions: Arc<Transactions>,
     pub partition: Arc<Partition>,
     pub entry: Arc<Entry>,
     _guard: OwnedMutexGuard<()>,
@@ -42,15 +41,15 @@ pub(super) struct Turn {
 
 impl Turn {
     /// Waits until no markers are due for the id. Only InitProducerId `may_add` one.
-    async fn take(broker: &Arc<Broker>, id: &str, may_add: bool) -> Result<Turn, ResponseError> {
+    async fn take(transactions: &Arc<Transactions>, id: &str, may_add: bool) -> Result<Turn, ResponseError> {
         let deadline = Instant::now() + TURN_TIMEOUT;
         loop {
-            let partition = broker.transactions.partition(id)?;
+            let partition = transactions.partition(id)?;
             let entry = if may_add { Some(partition.find_or_add(id)) } else { partition.find(id) };
             let entry = entry.ok_or(ResponseError::InvalidProducerIdMapping)?;
             let locking = timeout_at(deadline, entry.turn.clone().lock_owned());
             let guard = locking.await.map_err(|_| ResponseError::ConcurrentTransactions)?;
-            let turn = Turn { broker: broker.clone(), partition, entry, _guard: guard };
+            let turn = Turn { transactions: transactions.clone(), partition, entry, _guard: guard };
             let is_gone = turn.entry.lock().is_removed || turn.partition.is_unloaded();
             match turn.state() {
                 _ if is_gone => {}
@@ -69,7 +68,7 @@ impl Turn {
     }
 
     fn check_bounds(&self, next: &Record) -> Result<(), ResponseError> {
-        let (transactions, id) = (&self.broker.transactions, &self.entry.id);
+        let (transactions, id) = (&self.transactions, &self.entry.id);
         transactions.usage.check(
             &transactions.config(),
             id,
@@ -97,14 +96,14 @@ impl Turn {
         if let Some(bumped) = record.and_then(Record::bumped) {
             return Ok(bumped);
         }
-        let id = self.broker.producer_ids.next().await.map_err(|error| self.failed(&error))?;
+        let id = self.transactions.services.producer_ids.next().await.map_err(|error| self.failed(&error))?;
         Ok(ProducerEpoch { id, epoch: 0 })
     }
 
     /// Stores a decision, and hands the turn to a task that writes its markers.
     async fn decide(self, ending: Record, outcome: Outcome) -> Result<(), ResponseError> {
         self.store(ending).await?;
-        self.broker.transactions.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        self.transactions.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
         tokio::spawn(markers::write_all(self));
         Ok(())
     }
@@ -112,13 +111,13 @@ impl Turn {
 
 /// Gives a transactional id's producer its next epoch, after aborting what the former one has left open.
 pub(crate) async fn init(
-    broker: &Arc<Broker>,
+    transactions: &Arc<Transactions>,
     id: &str,
     timeout_ms: u32,
     former: Option<ProducerEpoch>,
 ) -> Result<ProducerEpoch, ResponseError> {
     loop {
-        let turn = Turn::take(broker, id, true).await?;
+        let turn = Turn::take(transactions, id, true).await?;
         let record = turn.record().ok();
         if let Some(record) = &record
             && record.init(former)? == Step::Retry
@@ -134,19 +133,19 @@ pub(crate) async fn init(
         }
         let next = Record::new(producer, former, timeout_ms);
         turn.check_bounds(&next)?;
-        broker.transactions.start_using().await.map_err(|error| turn.failed(&error))?;
+        transactions.start_using().await.map_err(|error| turn.failed(&error))?;
         return turn.store(next).await.map(|()| producer);
     }
 }
 
 /// The stamp for a write to `participants`, if the producer's open transaction has them.
 pub(super) fn verify(
-    broker: &Broker,
+    transactions: &Transactions,
     id: &str,
     producer: ProducerEpoch,
     participants: &Participants,
 ) -> Result<Stamp, ResponseError> {
-    let partition = broker.transactions.partition(id)?;
+    let partition = transactions.partition(id)?;
     let entry = partition.find(id).ok_or(ResponseError::InvalidProducerIdMapping)?;
     let current = entry.lock();
     let record = current.record.as_ref().ok_or(ResponseError::InvalidProducerIdMapping)?;
@@ -156,17 +155,17 @@ pub(super) fn verify(
 
 /// Adds participants to the producer's transaction, which begins if none is open.
 pub(crate) async fn add(
-    broker: &Arc<Broker>,
+    transactions: &Arc<Transactions>,
     id: &str,
     producer: ProducerEpoch,
     participants: &Participants,
 ) -> Result<Stamp, ResponseError> {
-    let turn = Turn::take(broker, id, false).await?;
+    let turn = Turn::take(transactions, id, false).await?;
     let record = turn.record()?;
     record.check(producer)?;
     if !record.has(participants) {
         // A topic that this node does not know yet would be taken for a deleted one, and get no marker.
-        if !participants.iter().all(|it: Participant| markers::exists(broker, &it)) {
+        if !participants.iter().all(|it: Participant| markers::exists(transactions, &it)) {
             return Err(ResponseError::UnknownTopicOrPartition);
         }
         let next = record.with(participants, now_ms());
@@ -178,13 +177,13 @@ pub(crate) async fn add(
 
 /// Commits or aborts. Returns who the producer is from now on, as soon as the decision is stored.
 pub(crate) async fn end(
-    broker: &Arc<Broker>,
+    transactions: &Arc<Transactions>,
     id: &str,
     producer: ProducerEpoch,
     is_commit: bool,
     bumps: bool,
 ) -> Result<ProducerEpoch, ResponseError> {
-    let turn = Turn::take(broker, id, false).await?;
+    let turn = Turn::take(transactions, id, false).await?;
     let record = turn.record()?;
     if record.end(producer, is_commit, bumps)? == Step::Retry {
         return Ok(record.producer);
@@ -237,18 +236,19 @@ impl Duty {
 }
 
 /// Times out transactions, finishes those of a former coordinator, and forgets unused ids. It never returns.
-pub(crate) async fn sweep(broker: Arc<Broker>) {
+pub(crate) async fn sweep(transactions: Arc<Transactions>) {
     loop {
-        let retention_ms = broker.transactions.config().id_retention_ms;
-        for partition in broker.transactions.partitions().into_iter().flatten() {
+        let retention_ms = transactions.config().id_retention_ms;
+        for partition in transactions.partitions().into_iter().flatten() {
             for some in partition.entries().chunks(1000) {
                 let now = now_ms();
                 for entry in some {
                     let Ok(guard) = entry.turn.clone().try_lock_owned() else { continue };
                     let Some(duty) = Duty::of(&entry.lock(), now, retention_ms) else { continue };
-                    let (broker, partition, entry) = (broker.clone(), partition.clone(), entry.clone());
+                    let (transactions, partition, entry) =
+                        (transactions.clone(), partition.clone(), entry.clone());
                     // The next sweep retries after a failure.
-                    tokio::spawn(duty.run(Turn { broker, partition, entry, _guard: guard }));
+                    tokio::spawn(duty.run(Turn { transactions, partition, entry, _guard: guard }));
                 }
                 tokio::task::yield_now().await;
             }

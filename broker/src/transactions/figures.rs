@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::clock::now_ms;
-use crate::services::Broker;
+use crate::transactions::Transactions;
 
 #[derive(Debug, Default)]
 pub(crate) struct TransactionFigures {
@@ -20,8 +20,7 @@ pub(crate) struct TransactionFigures {
 
 impl TransactionFigures {
     /// It visits every id and partition, so it belongs on a thread that may block.
-    pub(crate) fn of(broker: &Broker) -> TransactionFigures {
-        let transactions = &broker.transactions;
+    pub(crate) fn of(transactions: &Transactions) -> TransactionFigures {
         if !transactions.is_in_use() {
             return TransactionFigures::default();
         }
@@ -29,7 +28,7 @@ impl TransactionFigures {
         let started = entries.filter_map(|entry| {
             entry.lock().record.as_ref().filter(|it| it.state.is_open()).map(|it| it.started_ms)
         });
-        let topics = broker.topics.topics();
+        let topics = transactions.services.topics.topics();
         let led = topics.iter().flat_map(|topic| topic.partitions.iter()).filter(|it| it.is_led());
         let age =
             |since: Option<i64>| since.map_or(0, |ms| now_ms().saturating_sub(ms).max(0).cast_unsigned());

@@ -21,5 +21,5 @@ pub use config::TransactionsConfig;
 pub(crate) use coordinator::sweep;
 pub(crate) use figures::TransactionFigures;
 pub(crate) use participants::{Participant, Participants};
-pub(crate) use peers::{serve_peers, verify};
-pub(crate) use table::{IN_USE, Transactions, transactional_id_of_key};
+pub(crate) use peers::{respond_to_peer, verify};
+pub(crate) use table::{Services, Transactions, transactional_id_of_key};

@@ -7,18 +7,16 @@ use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thalweg_cluster::image::{NodeId, PartitionKey};
-use thalweg_cluster::node::Node;
-use tokio::time::sleep;
+use thalweg_cluster::image::NodeId;
+use tokio::time::timeout;
 
 use crate::producers::{Marker, ProducerEpoch, Stamp};
-use crate::services::Broker;
-use crate::topology::coordinator_key;
+use crate::topology::Topology;
+use crate::transactions::Transactions;
 use crate::transactions::markers::{self, MARKER_TIMEOUT, Target};
 use crate::transactions::{Participant, Participants, coordinator};
 
 const REQUEST_TIMEOUT: Duration = MARKER_TIMEOUT.saturating_add(Duration::from_secs(1));
-const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Serialize, Deserialize)]
 enum Request {
@@ -33,49 +31,34 @@ fn encode(message: &impl Serialize) -> Bytes {
 }
 
 /// None after a timeout, or as soon as the peer is fenced.
-async fn request<T: DeserializeOwned>(node: &Node, peer: NodeId, request: &Request) -> Option<T> {
-    let fenced = async {
-        while node.metadata().image.is_alive(peer) {
-            sleep(CHECK_EVERY).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        response = node.request(peer, encode(request)) => serde_json::from_slice(&response?).ok(),
-        () = fenced => None,
-        () = sleep(REQUEST_TIMEOUT) => None,
-    }
+async fn request<T: DeserializeOwned>(topology: &dyn Topology, peer: NodeId, request: &Request) -> Option<T> {
+    let response = timeout(REQUEST_TIMEOUT, topology.request(peer, encode(request))).await.ok()??;
+    serde_json::from_slice(&response).ok()
 }
 
-/// Makes a node respond to the requests of the others.
-pub(crate) fn serve_peers(broker: &Arc<Broker>, node: &Node) {
-    let broker = Arc::downgrade(broker);
-    node.serve(move |request| {
-        let broker = broker.upgrade();
-        Box::pin(async move {
-            Some(match serde_json::from_slice(&request).ok()? {
-                Request::Verify { id, producer, participants, may_add } => {
-                    let verified = verify_here(&broker?, &id, producer, &participants, may_add).await;
-                    encode(&verified.map_err(|error| error.code()))
-                }
-                Request::Markers(marker, targets) => {
-                    encode(&markers::write_here(&*broker?, marker, targets).await)
-                }
-            })
-        })
-    });
+/// None if the request is not one about transactions.
+pub(crate) async fn respond_to_peer(transactions: &Arc<Transactions>, request: &[u8]) -> Option<Bytes> {
+    Some(match serde_json::from_slice(request).ok()? {
+        Request::Verify { id, producer, participants, may_add } => {
+            let verified = verify_here(transactions, &id, producer, &participants, may_add).await;
+            encode(&verified.map_err(|error| error.code()))
+        }
+        Request::Markers(marker, targets) => {
+            encode(&markers::write_here(transactions, marker, targets).await)
+        }
+    })
 }
 
 async fn verify_here(
-    broker: &Arc<Broker>,
+    transactions: &Arc<Transactions>,
     id: &str,
     producer: ProducerEpoch,
     participants: &Participants,
     may_add: bool,
 ) -> Result<Stamp, ResponseError> {
-    match coordinator::verify(broker, id, producer, participants) {
+    match coordinator::verify(transactions, id, producer, participants) {
         Err(ResponseError::InvalidTxnState) if may_add => {
-            coordinator::add(broker, id, producer, participants).await
+            coordinator::add(transactions, id, producer, participants).await
         }
         verified => verified,
     }
@@ -84,21 +67,20 @@ async fn verify_here(
 /// Asks a transaction's coordinator whether its producer may write to `participants` (KIP-890). Newer clients
 /// leave it to this request to add them. Every failure that a retry may cure is `ConcurrentTransactions`.
 pub(crate) async fn verify(
-    broker: &Arc<Broker>,
+    transactions: &Arc<Transactions>,
     id: &str,
     producer: ProducerEpoch,
     participants: Participants,
     may_add: bool,
 ) -> Result<Stamp, ResponseError> {
     use ResponseError::*;
-    let leader = |node: &Node, key: PartitionKey| node.assignment(key)?.leader.filter(|it| *it != node.id());
-    let node = broker.cluster.as_ref().map(|cluster| &cluster.node);
-    let verified = match node.and_then(|node| Some((node, leader(node, coordinator_key(id))?))) {
-        None => verify_here(broker, id, producer, &participants, may_add).await,
-        Some((node, peer)) => {
+    let topology = &*transactions.services.topology;
+    let verified = match topology.coordinator(id).filter(|node| *node != topology.id()) {
+        None => verify_here(transactions, id, producer, &participants, may_add).await,
+        Some(peer) => {
             let asked = Request::Verify { id: id.to_owned(), producer, participants, may_add };
             let response: Result<Stamp, i16> =
-                request(node, peer, &asked).await.ok_or(ConcurrentTransactions)?;
+                request(topology, peer, &asked).await.ok_or(ConcurrentTransactions)?;
             response.map_err(|code| ResponseError::try_from_code(code).unwrap_or(UnknownServerError))
         }
     };
@@ -111,15 +93,16 @@ pub(crate) async fn verify(
 
 /// Has a leader write markers. Returns the participants whose markers may not be committed.
 pub(super) async fn send_markers(
-    broker: &Broker,
+    transactions: &Transactions,
     leader: NodeId,
     marker: Marker,
     targets: Vec<Target>,
 ) -> Vec<Participant> {
-    let Some(cluster) = broker.cluster.as_ref().filter(|it| it.node.id() != leader) else {
-        return markers::write_here(broker, marker, targets).await;
-    };
-    let failed = request(&cluster.node, leader, &Request::Markers(marker, targets.clone())).await;
+    let topology = &*transactions.services.topology;
+    if leader == topology.id() {
+        return markers::write_here(transactions, marker, targets).await;
+    }
+    let failed = request(topology, leader, &Request::Markers(marker, targets.clone())).await;
     failed.unwrap_or_else(|| targets.into_iter().map(|(participant, _)| participant).collect())
 }
 

@@ -6,19 +6,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kafka_protocol::ResponseError;
 
-use crate::groups::partition_of;
-use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::catalog::Catalog;
+use crate::groups::Groups;
+use crate::metadata::{Change, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View};
 use crate::producers::Stamp;
+use crate::topology::{Topology, partition_of};
 use crate::transactions::TransactionsConfig;
 use crate::transactions::record::Record;
 use crate::transactions::usage::{Usage, Weight};
 
 /// What the keys of transactional ids start with.
 const KEYS: &str = "txn/";
-/// The key in the metadata log that precedes the first transaction. Without it a consumer need not wait for
-/// a partition's producers to be replayed. Older builds refuse it, and would show aborted records otherwise.
-pub(crate) const IN_USE: &str = "transactions-in-use";
-
 pub(crate) fn transactional_id_of_key(key: &str) -> Option<&str> {
     key.strip_prefix(KEYS)
 }
@@ -27,13 +25,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The parts of the broker that the coordinator uses.
+pub(crate) struct Services {
+    pub metadata: Journal,
+    pub topology: Arc<dyn Topology>,
+    pub topics: Catalog,
+    pub groups: Groups,
+    pub producer_ids: ProducerIds,
+}
+
 /// The transaction coordinator of a broker.
 pub(crate) struct Transactions {
     config: Mutex<TransactionsConfig>,
     /// One on a single broker.
     partitions: Mutex<Vec<Result<Arc<Partition>, ResponseError>>>,
-    /// The broker's metadata log.
-    metadata: Journal,
+    pub(super) services: Services,
     is_in_use: AtomicBool,
     pub(super) usage: Arc<Usage>,
     /// Transactions that were committed, aborted on request, and aborted by their timeout.
@@ -76,24 +82,18 @@ pub(super) fn next_number() -> u64 {
 
 impl Transactions {
     /// A coordinator with so many partitions, none of which is loaded.
-    pub(crate) fn new(metadata: Journal, partitions: usize) -> Transactions {
-        Transactions {
+    pub(crate) fn new(services: Services, partitions: usize, found: &mut Found) -> Arc<Transactions> {
+        let is_in_use = !services.metadata.adopt(found, &[IN_USE]).is_empty();
+        let transactions = Arc::new(Transactions {
             config: Mutex::default(),
             partitions: Mutex::new(vec![Err(ResponseError::NotCoordinator); partitions]),
-            metadata,
-            is_in_use: false.into(),
+            services,
+            is_in_use: is_in_use.into(),
             usage: Arc::default(),
             outcomes: Default::default(),
-        }
-    }
-
-    /// The coordinator of a single broker.
-    pub(crate) fn open(journal: Journal, found: &mut Found) -> Result<Transactions, JournalError> {
-        let transactions = Transactions::new(journal.clone(), 1);
-        if !found.take::<bool>(IN_USE)?.is_empty() {
-            transactions.set_in_use();
-        }
-        transactions.load(0, journal, found).map(|()| transactions)
+        });
+        transactions.services.metadata.subscribe(&transactions);
+        transactions
     }
 
     pub(crate) fn configure(&self, config: TransactionsConfig) {
@@ -109,14 +109,9 @@ impl Transactions {
         self.is_in_use.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_in_use(&self) {
-        self.is_in_use.store(true, Ordering::Release);
-    }
-
     pub(super) async fn start_using(&self) -> Result<(), JournalError> {
         if !self.is_in_use() {
-            self.metadata.write(vec![Change::put(IN_USE, &true)]).await?;
-            self.set_in_use();
+            self.services.metadata.execute(Initialize::new(IN_USE, "", &true)).await?;
         }
         Ok(())
     }
@@ -157,6 +152,15 @@ impl Transactions {
         let partitions = lock(&self.partitions);
         let partition = partitions[partition_of(id) % partitions.len()].clone()?;
         if partition.journal.is_deposed() { Err(ResponseError::NotCoordinator) } else { Ok(partition) }
+    }
+}
+
+impl View for Transactions {
+    fn apply(&self, changes: &[Change]) -> Result<(), JournalError> {
+        if changes.iter().any(|change| change.key == IN_USE) {
+            self.is_in_use.store(true, Ordering::Release);
+        }
+        Ok(())
     }
 }
 

@@ -10,6 +10,8 @@ use thalweg::{Offset, Ticket, WriteResult};
 
 use crate::controller::{Controller, Request};
 use crate::image::{Change, Image};
+use crate::node::Host;
+use crate::node::commands::{Executed, Seen, Submission};
 use crate::node::messages::{Outcome, Proposal, Reply};
 use crate::node::records::{self, Metadata, Record};
 use crate::replication::Leadership;
@@ -47,6 +49,52 @@ impl Deciding {
         let is_conflict = proposal.expected.iter().any(|(key, value)| self.values.get(key) != value.as_ref());
         let mut outcome = Outcome { is_conflict, ..Outcome::default() };
         let records = if is_conflict { Vec::new() } else { self.records_of(proposal, &mut outcome) };
+        self.commit(records, outcome, Reply::Decided)
+    }
+
+    /// As [`decide`](Self::decide), for a command. Even one that changes nothing commits its receipt, which proves
+    /// that this controller had not been replaced when it validated the command.
+    pub(super) fn execute(&mut self, submission: &Submission, host: &dyn Host) -> BoxFuture<'static, Reply> {
+        // The receipts of an earlier run may have been overwritten.
+        if self.image().incarnation(submission.node) != Some(submission.incarnation) {
+            return async { Reply::Unavailable }.boxed();
+        }
+        let (records, (refusals, response)) = match submission.seen(&self.values) {
+            Seen::Forgotten => return async { Reply::Done }.boxed(),
+            Seen::Executed(result) => (Vec::new(), result),
+            Seen::Never => match self.validate(submission, host) {
+                Ok(validated) => validated,
+                Err(reason) => return async { Reply::Refused(reason) }.boxed(),
+            },
+        };
+        self.commit(records, Outcome { refusals, ..Outcome::default() }, |outcome| {
+            Reply::Executed(outcome, response)
+        })
+    }
+
+    fn validate(
+        &mut self,
+        submission: &Submission,
+        host: &dyn Host,
+    ) -> Result<(Vec<Record>, Executed), String> {
+        let validated = host.validate(&submission.command, &self.values, self.image());
+        let (proposal, response) = validated.ok_or("the controller does not understand the command")?;
+        self.check_size(&proposal)?;
+        let mut outcome = Outcome::default();
+        let mut records = self.records_of(proposal, &mut outcome);
+        let result = (outcome.refusals, response);
+        let receipt = submission.receipt(&result);
+        records::set(&mut self.values, &receipt);
+        records.push(receipt);
+        Ok((records, result))
+    }
+
+    fn commit(
+        &mut self,
+        records: Vec<Record>,
+        mut outcome: Outcome,
+        reply: impl FnOnce(Outcome) -> Reply + Send + 'static,
+    ) -> BoxFuture<'static, Reply> {
         let (tickets, leadership) = (self.append(records), self.leadership.clone());
         outcome.end = self.next;
         Box::pin(async move {
@@ -56,7 +104,7 @@ impl Deciding {
                     return Reply::Unknown;
                 }
             }
-            leadership.committed(outcome.end).await.map_or(Reply::Unknown, |()| Reply::Decided(outcome))
+            leadership.committed(outcome.end).await.map_or(Reply::Unknown, |()| reply(outcome))
         })
     }
 

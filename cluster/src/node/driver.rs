@@ -16,6 +16,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::controller::Request;
 use crate::image::{Change, NodeId, PartitionKey};
+use crate::node::commands::Submission;
 use crate::node::deciding::Deciding;
 use crate::node::messages::{Lane, Proposal, Reply};
 use crate::node::records::{self, BARRIER_KEY, Record, THROTTLE_KEY};
@@ -36,6 +37,7 @@ pub(super) enum Event {
     /// The committed records of the metadata log up to this offset.
     Records(Vec<Record>, Offset),
     Propose(Proposal, oneshot::Sender<Reply>),
+    Execute(Submission, oneshot::Sender<Reply>),
     /// The controller's barrier ends at this offset; none if a write has failed.
     Barrier(Option<Offset>),
     Corrupt(PartitionKey),
@@ -146,7 +148,10 @@ impl Driver {
             }
             Event::QuorumChanged => self.follow_quorum()?,
             Event::Records(records, end) => self.apply(&records, end)?,
-            Event::Propose(proposal, reply) => self.decide(proposal, Some(reply)),
+            Event::Propose(proposal, reply) => self.decide(|it, _| it.decide(proposal), Some(reply)),
+            Event::Execute(submission, reply) => {
+                self.decide(|it, host| it.execute(&submission, host), Some(reply))
+            }
             Event::Barrier(None) => self.role = Role::Failed,
             Event::Barrier(end) => {
                 if let Role::Elected(_, barrier) = &mut self.role {
@@ -161,7 +166,7 @@ impl Driver {
                 Role::Controller(deciding) => {
                     duties::of_controller(&self.node, deciding, count)
                         .into_iter()
-                        .for_each(|it| self.decide(it, None));
+                        .for_each(|proposal| self.decide(|it, _| it.decide(proposal), None));
                 }
                 _ => {}
             },
@@ -274,11 +279,15 @@ impl Driver {
         }
     }
 
-    fn decide(&mut self, proposal: Proposal, reply: Option<oneshot::Sender<Reply>>) {
+    fn decide(
+        &mut self,
+        decide: impl FnOnce(&mut Deciding, &dyn Host) -> BoxFuture<'static, Reply>,
+        reply: Option<oneshot::Sender<Reply>>,
+    ) {
         let Role::Controller(deciding) = &mut self.role else {
             return reply.into_iter().for_each(|reply| drop(reply.send(Reply::Unavailable)));
         };
-        let committing = deciding.decide(proposal).map(|outcome| {
+        let committing = decide(deciding, &*self.host).map(|outcome| {
             let failure = matches!(outcome, Reply::Unknown).then_some(Event::Barrier(None));
             let _ = reply.map(|reply| reply.send(outcome));
             failure

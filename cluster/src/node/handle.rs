@@ -13,7 +13,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::ClusterConfig;
-use crate::image::{Assignment, NodeId, PartitionKey, Registration};
+use crate::image::{Assignment, Image, NodeId, PartitionKey, Registration};
+use crate::node::commands::Sessions;
 use crate::node::driver::Event;
 use crate::node::health::{Health, Peers};
 use crate::node::messages::{Call, Heartbeat, Outcome, Proposal, Reply};
@@ -34,6 +35,17 @@ pub trait Host: Replicas {
     /// The node has applied these records of the metadata log, and changed the assignments of these
     /// partitions.
     fn apply(&self, records: &[Record], partitions: &[PartitionKey]);
+
+    /// On the controller, validates a [command](Node::execute) against the result of all earlier ones, committed
+    /// or not. Returns its changes and a response for its sender, or none if it is not understood.
+    fn validate(
+        &self,
+        _command: &str,
+        _values: &BTreeMap<String, Bytes>,
+        _image: &Image,
+    ) -> Option<(Proposal, String)> {
+        None
+    }
 
     /// The node has applied its own registration, so its metadata is no older than its start.
     fn registered(&self);
@@ -74,6 +86,7 @@ pub(super) struct Shared {
     pub is_stopping: AtomicBool,
     pub feature_level: AtomicU32,
     pub failure: watch::Sender<Option<NodeError>>,
+    pub sessions: Sessions,
     pub service: OnceLock<Service>,
 }
 
@@ -255,7 +268,7 @@ impl Node {
     }
 
     /// Sends a request to the node that has a role, and again whenever that changes or fails.
-    async fn call_role(
+    pub(super) async fn call_role(
         &self,
         holder: impl Fn() -> Option<NodeId>,
         call: &Call,
@@ -315,7 +328,7 @@ impl Node {
     }
 
     /// A client that has changed something through one node expects to find it on all.
-    async fn settle(&self, end: Offset) {
+    pub(super) async fn settle(&self, end: Offset) {
         let mut nodes = Vec::from_iter(self.metadata().image.nodes.keys().copied());
         nodes.retain(|node| {
             self.metadata().image.is_alive(*node) && !matches!(self.health(*node), Health::Dead)

@@ -9,6 +9,7 @@ use thalweg::Offset;
 use crate::controller::{Refusal, Request};
 use crate::image::NodeId;
 use crate::node::Record;
+use crate::node::commands::Submission;
 use crate::quorum::state::Command;
 
 /// The largest request or response.
@@ -76,6 +77,8 @@ pub(crate) enum Call {
     Report,
     /// To the program on the node.
     Host(Bytes),
+    /// To the controller.
+    Execute(Submission),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,6 +93,7 @@ pub(crate) enum Reply {
     /// The request may or may not have taken effect.
     Unknown,
     Host(Bytes),
+    Executed(Outcome, String),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

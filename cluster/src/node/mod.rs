@@ -7,11 +7,13 @@
 //! | `running` | Starts and stops the node. |
 //! | `handle` | What the broker calls. |
 //! | `driver` | The task that owns the replicators and applies the metadata log. |
+//! | `commands` | Sends the broker's commands to the controller, to be executed at most once. |
 //! | `deciding` | The controller's side of a change of the metadata. |
 //! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
 //! | `feature_level` | Which records and frames all members understand. |
 //! | `server` | Responds to other nodes. |
 
+pub(crate) mod commands;
 mod deciding;
 mod driver;
 mod duties;

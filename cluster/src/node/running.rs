@@ -101,6 +101,7 @@ impl RunningNode {
             is_stopping: false.into(),
             feature_level: 1.into(),
             failure: watch::Sender::new(None),
+            sessions: Default::default(),
             service: Default::default(),
         }));
         let mut running = RunningNode { node: node.clone(), events: Some(queued), tasks: JoinSet::new() };

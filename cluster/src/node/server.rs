@@ -175,6 +175,9 @@ impl Node {
             Call::Propose(proposal) => {
                 self.ask(|reply| Event::Propose(proposal, reply)).await.unwrap_or(Reply::Unknown)
             }
+            Call::Execute(submission) => {
+                self.ask(|reply| Event::Execute(submission, reply)).await.unwrap_or(Reply::Unknown)
+            }
             Call::Quorum(command) => match self.0.quorum.write(&command).await {
                 Ok(outcome) => outcome.map_or_else(Reply::Refused, |()| Reply::Done),
                 Err(_) => Reply::Unknown,

@@ -47,7 +47,7 @@ pub(crate) async fn init(
     let allowed = 1..=call.broker.transactions.config().timeout_max_ms;
     let timeout_ms = u32::try_from(timeout_ms).ok().filter(|it| allowed.contains(it));
     let timeout_ms = timeout_ms.ok_or(ResponseError::InvalidTransactionTimeout)?;
-    coordinator::init(&call.broker, id, timeout_ms, former)
+    coordinator::init(&call.broker.transactions, id, timeout_ms, former)
         .await
         .map_err(|it| for_version(it, call.version >= 4))
 }
@@ -72,7 +72,7 @@ pub(super) async fn add_partitions(
     let all = topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| find(&topic.name, *index)));
     let added = match all.collect::<Result<Participants, _>>() {
         Ok(all) if all.partitions.is_empty() => Ok(()),
-        Ok(all) => coordinator::add(&call.broker, id, producer, &all).await.map(drop),
+        Ok(all) => coordinator::add(&call.broker.transactions, id, producer, &all).await.map(drop),
         Err(_) => Err(ResponseError::OperationNotAttempted),
     };
     let results = topics.iter().map(|topic| {
@@ -100,7 +100,13 @@ pub(super) async fn add_offsets(call: &Call, request: &AddOffsetsToTxnRequest) -
         if !call.access.allows(Operation::Read, Resource::Group(&request.group_id)) {
             return Err(ResponseError::GroupAuthorizationFailed);
         }
-        coordinator::add(&call.broker, &request.transactional_id, producer, &group(&request.group_id)?).await
+        coordinator::add(
+            &call.broker.transactions,
+            &request.transactional_id,
+            producer,
+            &group(&request.group_id)?,
+        )
+        .await
     };
     AddOffsetsToTxnResponse::default().with_error_code(code(call, adding.await))
 }
@@ -109,7 +115,8 @@ pub(super) async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest
     let (broker, id) = (&call.broker, &request.transactional_id);
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let verification = async {
-        let verified = verify(broker, id, producer, group(&request.group_id)?, call.version >= 5).await;
+        let verified =
+            verify(&broker.transactions, id, producer, group(&request.group_id)?, call.version >= 5).await;
         verified.map_err(|error| match error {
             ResponseError::ConcurrentTransactions => ResponseError::CoordinatorLoadInProgress,
             ResponseError::InvalidTxnState if call.version >= 4 => ResponseError::TransactionAbortable,
@@ -125,7 +132,7 @@ pub(super) async fn end(call: &Call, request: &EndTxnRequest) -> EndTxnResponse 
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let ending = async {
         authorize(call, id)?;
-        coordinator::end(&call.broker, id, producer, request.committed, bumps).await
+        coordinator::end(&call.broker.transactions, id, producer, request.committed, bumps).await
     };
     let ended = ending.await;
     let response = EndTxnResponse::default().with_error_code(code(call, ended));

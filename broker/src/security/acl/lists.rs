@@ -19,12 +19,6 @@ const ALL_NAMES: &str = "*";
 pub(crate) struct Lists(RwLock<Acls>);
 
 impl Lists {
-    /// Lists that hold these lines.
-    #[must_use]
-    pub(crate) fn new(acls: Acls) -> Lists {
-        Lists(RwLock::new(acls))
-    }
-
     // A change is one insert or one remove: none leaves the lists half changed for the next one.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Acls> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
@@ -64,11 +58,6 @@ impl Acls {
         self.entries.iter()
     }
 
-    /// Whether this line is there.
-    #[must_use]
-    pub(crate) fn contains(&self, entry: &Entry) -> bool {
-        self.entries.contains(entry)
-    }
 
     /// Adds a line.
     pub(crate) fn insert(&mut self, entry: Entry) {

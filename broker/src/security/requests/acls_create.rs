@@ -1,6 +1,5 @@
 //! CreateAcls: new lines for the access lists.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
@@ -8,12 +7,12 @@ use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
 
-use super::{DONE, Refusal, check_lists, refusal, unstored};
+use super::check_lists;
+use crate::refusal::{Refusal, outcome};
 use crate::security::access::{Access, Operation};
-use crate::security::acl::{
-    Action, Coded, ENTRIES_MAX, Entry, EntryError, Matching, Permission, ResourceKind,
-};
-use crate::security::authority::{Edit, Security};
+use crate::security::acl::{Action, Coded, Entry, EntryError, Matching, Permission, ResourceKind};
+use crate::security::authority::Security;
+use crate::security::commands::CreateAcls;
 
 /// Adds lines; one that is there already is well. Each has its own result.
 pub async fn create_acls(
@@ -21,38 +20,16 @@ pub async fn create_acls(
     access: &Access,
     request: CreateAclsRequest,
 ) -> CreateAclsResponse {
-    let count = request.creations.len();
-    let results = match check_lists(security, access, Operation::Alter) {
-        Ok(()) => {
-            let created = security.change(move |security| create(security, &request.creations)).await;
-            created.unwrap_or_else(|error| vec![unstored(&error); count])
-        }
-        Err(refusal) => vec![refusal; count],
-    };
+    let allowed =
+        access.refresh(&security.journal).await.and(check_lists(security, access, Operation::Alter));
+    let entries = request.creations.iter().map(|creation| {
+        allowed.clone()?;
+        entry(creation).map_err(|error| Refusal::new(ResponseError::InvalidRequest, error.to_string()))
+    });
+    let results = security.journal.execute_each(entries.collect(), CreateAcls).await;
     let result =
         |(code, message)| AclCreationResult::default().with_error_code(code).with_error_message(message);
-    CreateAclsResponse::default().with_results(results.into_iter().map(result).collect())
-}
-
-fn create(security: &Security, creations: &[AclCreation]) -> (Vec<Edit>, Vec<Refusal>) {
-    let lists = security.lists().read();
-    let mut added = BTreeSet::new();
-    let results = creations.iter().map(|creation| {
-        let entry = match entry(creation) {
-            Ok(entry) => entry,
-            Err(error) => return refusal(ResponseError::InvalidRequest, error),
-        };
-        if !lists.contains(&entry) {
-            if lists.entries().len() + added.len() >= ENTRIES_MAX {
-                let reason = format!("the limit of {ENTRIES_MAX} ACLs is reached: use prefixed patterns");
-                return refusal(ResponseError::PolicyViolation, reason);
-            }
-            added.insert(entry);
-        }
-        DONE
-    });
-    let results = results.collect();
-    (added.into_iter().map(Edit::Add).collect(), results)
+    CreateAclsResponse::default().with_results(results.into_iter().map(outcome).map(result).collect())
 }
 
 fn entry(creation: &AclCreation) -> Result<Entry, EntryError> {

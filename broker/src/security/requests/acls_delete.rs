@@ -1,6 +1,6 @@
 //! DeleteAcls: lines that go from the access lists.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
@@ -9,10 +9,12 @@ use kafka_protocol::messages::delete_acls_response::{DeleteAclsFilterResult, Del
 use kafka_protocol::messages::{DeleteAclsRequest, DeleteAclsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{UNKNOWN_FILTER, check_lists, refusal, unstored};
+use super::{UNKNOWN_FILTER, check_lists};
+use crate::refusal::Refusal;
 use crate::security::access::{Access, Operation};
 use crate::security::acl::{Coded, Entry, Filter};
-use crate::security::authority::{Edit, Security};
+use crate::security::authority::Security;
+use crate::security::commands::DeleteAcls;
 
 /// Most filters of one request: each reads all lines.
 const FILTERS_MAX: usize = 1000;
@@ -23,45 +25,55 @@ pub async fn delete_acls(
     access: &Access,
     request: DeleteAclsRequest,
 ) -> DeleteAclsResponse {
-    let count = request.filters.len();
-    let refused = |(code, message)| {
-        let result = DeleteAclsFilterResult::default().with_error_code(code).with_error_message(message);
-        vec![result; count]
-    };
-    let checked = check_lists(security, access, Operation::Alter).and_then(|()| match count {
-        0..=FILTERS_MAX => Ok(()),
-        _ => Err(refusal(
-            ResponseError::InvalidRequest,
-            format!("the request has {count} filters; the limit is {FILTERS_MAX}"),
-        )),
-    });
-    let results = match checked {
-        Ok(()) => {
-            let deleted = security.change(move |security| delete(security, &request.filters)).await;
-            deleted.unwrap_or_else(|error| refused(unstored(&error)))
+    let results = delete(security, access, &request.filters).await;
+    let results = results.unwrap_or_else(|refusal| vec![Err(refusal); request.filters.len()]);
+    let results = results.into_iter().map(|result| match result {
+        Ok(deleted) => {
+            DeleteAclsFilterResult::default().with_matching_acls(deleted.iter().map(matching).collect())
         }
-        Err(refusal) => refused(refusal),
-    };
-    DeleteAclsResponse::default().with_filter_results(results)
+        Err(refusal) => DeleteAclsFilterResult::default()
+            .with_error_code(refusal.code())
+            .with_error_message(refusal.message()),
+    });
+    DeleteAclsResponse::default().with_filter_results(results.collect())
 }
 
-fn delete(security: &Security, filters: &[DeleteAclsFilter]) -> (Vec<Edit>, Vec<DeleteAclsFilterResult>) {
-    let lists = security.lists().read();
-    let mut removed = BTreeSet::new();
-    let results = filters.iter().map(|filter| {
-        let filter = read(filter);
-        let result = DeleteAclsFilterResult::default();
-        if !filter.is_known() {
-            let reason = UNKNOWN_FILTER;
-            let (code, message) = refusal(ResponseError::InvalidRequest, reason);
-            return result.with_error_code(code).with_error_message(message);
-        }
-        let picked: Vec<&Entry> = lists.entries().filter(|entry| filter.picks(entry)).collect();
-        removed.extend(picked.iter().copied());
-        result.with_matching_acls(picked.into_iter().map(matching).collect())
-    });
-    let results = results.collect();
-    (removed.into_iter().cloned().map(Edit::Remove).collect(), results)
+/// The ACLs that one filter has matched.
+type Matches = Result<Vec<Entry>, Refusal>;
+
+/// Matching reads every ACL for every filter, which would hold up the controller. This broker therefore
+/// catches up with the metadata log and matches them itself.
+async fn delete(
+    security: &Security,
+    access: &Access,
+    filters: &[DeleteAclsFilter],
+) -> Result<Vec<Matches>, Refusal> {
+    security.journal.sync().await?;
+    check_lists(security, access, Operation::Alter)?;
+    if filters.len() > FILTERS_MAX {
+        let why = format!("the request has {} filters; the limit is {FILTERS_MAX}", filters.len());
+        return Err(Refusal::new(ResponseError::InvalidRequest, why));
+    }
+    let (mut results, mut matched) = (Vec::new(), BTreeSet::new());
+    for filter in filters.iter().map(read) {
+        let matches: Matches = match filter.is_known() {
+            true => Ok(security.lists().read().entries().filter(|it| filter.picks(it)).cloned().collect()),
+            false => Err(Refusal::new(ResponseError::InvalidRequest, UNKNOWN_FILTER)),
+        };
+        matched.extend(matches.iter().flatten().cloned());
+        results.push(matches);
+        tokio::task::yield_now().await;
+    }
+    let deletions =
+        security.journal.execute_each(matched.iter().cloned().map(Ok).collect(), DeleteAcls).await;
+    let failed =
+        BTreeMap::from_iter(matched.iter().zip(deletions).filter_map(|(entry, it)| Some((entry, it.err()?))));
+    let unless_failed = |matches: Matches| match matches.iter().flatten().find_map(|entry| failed.get(entry))
+    {
+        Some(refusal) => Err(refusal.clone()),
+        None => matches,
+    };
+    Ok(results.into_iter().map(unless_failed).collect())
 }
 
 fn read(filter: &DeleteAclsFilter) -> Filter {

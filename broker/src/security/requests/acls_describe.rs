@@ -5,7 +5,8 @@ use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeA
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{UNKNOWN_FILTER, check_lists, refusal};
+use super::{UNKNOWN_FILTER, check_lists};
+use crate::refusal::Refusal;
 use crate::security::access::{Access, Operation};
 use crate::security::acl::{Coded, Entry, Filter};
 use crate::security::authority::Security;
@@ -29,9 +30,9 @@ pub fn describe_acls(
     let response = DescribeAclsResponse::default();
     let checked = check_lists(security, access, Operation::Describe).and_then(|()| match filter.is_known() {
         true => Ok(()),
-        false => Err(refusal(ResponseError::InvalidRequest, UNKNOWN_FILTER)),
+        false => Err(Refusal::new(ResponseError::InvalidRequest, UNKNOWN_FILTER)),
     });
-    if let Err((code, message)) = checked {
+    if let Err((code, message)) = checked.map_err(Refusal::into_parts) {
         return response.with_error_code(code).with_error_message(message);
     }
     let lists = security.lists().read();

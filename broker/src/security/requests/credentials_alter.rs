@@ -7,14 +7,14 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
-use kafka_protocol::protocol::StrBytes;
 
-use super::{DONE, Refusal, check_cluster, refusal, unstored};
+use super::check_cluster;
+use crate::refusal::{Refusal, outcome};
 use crate::security::access::{Access, Operation};
-use crate::security::authority::{Edit, Security};
+use crate::security::authority::Security;
+use crate::security::commands::{AlterUsers, CredentialEdits};
 use crate::security::credential::{Credential, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
 use crate::security::hash::Hash;
-use crate::security::users::{USERS_MAX, User, Users};
 use crate::session::is_user_name;
 
 /// Changes credentials. Clients send passwords salted and hashed, so the broker never sees them. What is
@@ -24,99 +24,50 @@ pub async fn alter_user_scram_credentials(
     access: &Access,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let names = request.deletions.iter().map(|deletion| &deletion.name);
-    let names = names.chain(request.upsertions.iter().map(|upsertion| &upsertion.name));
-    let names: Vec<StrBytes> = names.cloned().collect();
-    let refused =
-        |refusal: Refusal| names.into_iter().map(|name| (name.to_string(), refusal.clone())).collect();
-    let results: BTreeMap<String, Refusal> = match check_cluster(access, Operation::Alter) {
-        Ok(()) => {
-            let altered = security.change(move |security| alter(&security.users(), &request)).await;
-            altered.unwrap_or_else(|error| refused(unstored(&error)))
-        }
-        Err(refusal) => refused(refusal),
-    };
-    let results = results.into_iter().map(|(name, (code, message))| {
-        let result = AlterUserScramCredentialsResult::default().with_user(StrBytes::from_string(name));
+    let allowed = access.refresh(&security.journal).await.and(check_cluster(access, Operation::Alter));
+    let deletions = request.deletions.iter().map(|it| (&it.name, it.mechanism, None));
+    let upsertions = request.upsertions.iter().map(|it| (&it.name, it.mechanism, Some(it)));
+    let mut users = BTreeMap::new();
+    for (name, mechanism, upsertion) in deletions.chain(upsertions) {
+        let edits =
+            users.remove(name).unwrap_or_else(|| allowed.clone().and(check_name(name)).map(|()| Vec::new()));
+        users.insert(name, edits.and_then(|edits| add(edits, mechanism, upsertion)));
+    }
+    let names = Vec::from_iter(users.keys().copied());
+    let users = users.into_iter().map(|(name, edits)| Ok((name.to_string(), edits?))).collect();
+    let results = security.journal.execute_each(users, AlterUsers).await.into_iter().map(outcome);
+    let results = names.into_iter().zip(results).map(|(name, (code, message))| {
+        let result = AlterUserScramCredentialsResult::default().with_user(name.clone());
         result.with_error_code(code).with_error_message(message)
     });
     AlterUserScramCredentialsResponse::default().with_results(results.collect())
 }
 
-/// A user as he will be, and which of his credentials were changed.
-type Altered = Result<(User, Vec<Hash>), Refusal>;
-
-fn alter(
-    users: &Users,
-    request: &AlterUserScramCredentialsRequest,
-) -> (Vec<Edit>, BTreeMap<String, Refusal>) {
-    let mut altered: BTreeMap<String, Altered> = BTreeMap::new();
-    let mut new = 0;
-    let mut change =
-        |name: &str, mechanism, credential: &dyn Fn(Hash) -> Result<Option<Credential>, Refusal>| {
-            let before = altered.remove(name).unwrap_or_else(|| match users.names.get(name) {
-                Some(user) => Ok((user.clone(), Vec::new())),
-                None => {
-                    new += 1;
-                    named(users.names.len() + new, name)
-                }
-            });
-            let after = before.and_then(|altered| set(altered, mechanism, credential));
-            altered.insert(name.to_owned(), after);
-        };
-    for deletion in &request.deletions {
-        change(&deletion.name, deletion.mechanism, &|_| Ok(None));
-    }
-    for upsertion in &request.upsertions {
-        change(&upsertion.name, upsertion.mechanism, &|hash| credential(upsertion, hash).map(Some));
-    }
-    let (mut edits, mut results) = (Vec::new(), BTreeMap::new());
-    for (name, altered) in altered {
-        let result = altered.map(|(user, _)| edits.push(Edit::User(name.clone(), user)));
-        results.insert(name, result.err().unwrap_or(DONE));
-    }
-    (edits, results)
+fn check_name(name: &str) -> Result<(), Refusal> {
+    let why = "a user name must have 1 to 255 bytes and no control characters";
+    if is_user_name(name) { Ok(()) } else { Err(Refusal::new(ResponseError::UnacceptableCredential, why)) }
 }
 
-/// A user that is not there yet, the `count`th.
-fn named(count: usize, name: &str) -> Altered {
-    if !is_user_name(name) {
-        let reason = "a user name must have 1 to 255 bytes and no control characters";
-        return Err(refusal(ResponseError::UnacceptableCredential, reason));
-    }
-    if count > USERS_MAX {
-        return Err(refusal(
-            ResponseError::PolicyViolation,
-            format!("the limit of {USERS_MAX} users is reached: delete unused users"),
-        ));
-    }
-    Ok((User::default(), Vec::new()))
-}
-
-fn set(
-    (mut user, mut changed): (User, Vec<Hash>),
+/// Adds an upsertion to a user's edits, or without one a deletion.
+fn add(
+    mut edits: CredentialEdits,
     mechanism: i8,
-    credential: &dyn Fn(Hash) -> Result<Option<Credential>, Refusal>,
-) -> Altered {
+    upsertion: Option<&ScramCredentialUpsertion>,
+) -> Result<CredentialEdits, Refusal> {
     let Some(hash) = Hash::of_code(mechanism) else {
-        let reason = format!("unknown mechanism {mechanism}: use 1 (SCRAM-SHA-256) or 2 (SCRAM-SHA-512)");
-        return Err(refusal(ResponseError::UnsupportedSaslMechanism, reason));
+        let why = format!("unknown mechanism {mechanism}: use 1 (SCRAM-SHA-256) or 2 (SCRAM-SHA-512)");
+        return Err(Refusal::new(ResponseError::UnsupportedSaslMechanism, why));
     };
-    if changed.contains(&hash) {
-        let reason = "the same credential is changed twice in one request";
-        return Err(refusal(ResponseError::DuplicateResource, reason));
+    if edits.iter().any(|(edited, _)| *edited == hash) {
+        let why = "the same credential is changed twice in one request";
+        return Err(Refusal::new(ResponseError::DuplicateResource, why));
     }
-    let credential = credential(hash)?;
-    let deletes = credential.is_none();
-    if user.set(hash, credential).is_none() && deletes {
-        return Err(refusal(ResponseError::ResourceNotFound, "the credential to delete does not exist"));
-    }
-    changed.push(hash);
-    Ok((user, changed))
+    edits.push((hash, upsertion.map(|it| credential(it, hash)).transpose()?));
+    Ok(edits)
 }
 
 fn credential(upsertion: &ScramCredentialUpsertion, hash: Hash) -> Result<Credential, Refusal> {
-    let refused = |reason: String| Err(refusal(ResponseError::UnacceptableCredential, reason));
+    let refused = |reason: String| Err(Refusal::new(ResponseError::UnacceptableCredential, reason));
     let (salt, salted) = (&upsertion.salt, &upsertion.salted_password);
     let iterations = u32::try_from(upsertion.iterations).unwrap_or(0);
     if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations) {

@@ -9,7 +9,8 @@ use kafka_protocol::messages::describe_user_scram_credentials_response::{
 use kafka_protocol::messages::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{check_cluster, refusal};
+use super::check_cluster;
+use crate::refusal::Refusal;
 use crate::security::access::{Access, Operation};
 use crate::security::authority::Security;
 use crate::security::hash::Hash;
@@ -23,7 +24,7 @@ pub fn describe_user_scram_credentials(
     request: &DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     let response = DescribeUserScramCredentialsResponse::default();
-    if let Err((code, message)) = check_cluster(access, Operation::Describe) {
+    if let Err((code, message)) = check_cluster(access, Operation::Describe).map_err(Refusal::into_parts) {
         return response.with_error_code(code).with_error_message(message);
     }
     let users = security.users();
@@ -38,11 +39,13 @@ pub fn describe_user_scram_credentials(
         let result = DescribeUserScramCredentialsResult::default();
         let result = result.with_user(StrBytes::from_string(name.to_owned()));
         let (code, message) = match users.names.get(name) {
-            _ if times > 1 => {
-                refusal(ResponseError::DuplicateResource, "the user appears more than once in the request")
-            }
+            _ if times > 1 => Refusal::new(
+                ResponseError::DuplicateResource,
+                "the user appears more than once in the request",
+            )
+            .into_parts(),
             Some(user) => return result.with_credential_infos(credentials(user)),
-            None => refusal(ResponseError::ResourceNotFound, "the user does not exist"),
+            None => Refusal::new(ResponseError::ResourceNotFound, "the user does not exist").into_parts(),
         };
         result.with_error_code(code).with_error_message(message)
     });

@@ -17,28 +17,14 @@ pub use sasl_authenticate::sasl_authenticate;
 pub use sasl_handshake::sasl_handshake;
 
 use kafka_protocol::ResponseError;
-use kafka_protocol::protocol::StrBytes;
 
 use super::access::{Access, Operation, Resource};
-use super::authority::{Security, SecurityError};
+use super::authority::Security;
 
-/// An error as responses have it: its code, and words for a person.
-type Refusal = (i16, Option<StrBytes>);
+use crate::refusal::Refusal;
 
 /// Why a filter of DescribeAcls or DeleteAcls is invalid.
 const UNKNOWN_FILTER: &str = "the filter has an unknown resource type, pattern type, operation or permission";
-
-/// All went well.
-const DONE: Refusal = (0, None);
-
-fn refusal(code: ResponseError, reason: impl ToString) -> Refusal {
-    (code.code(), Some(StrBytes::from_string(reason.to_string())))
-}
-
-/// A change that was not stored: clients may try again.
-fn unstored(error: &SecurityError) -> Refusal {
-    refusal(ResponseError::KafkaStorageError, error)
-}
 
 /// Whether a client may see or change users and access lists, which belong to the cluster.
 fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
@@ -46,14 +32,14 @@ fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
         return Ok(());
     }
     let reason = format!("{} lacks the {operation:?} permission on the cluster", access.principal().0);
-    Err(refusal(ResponseError::ClusterAuthorizationFailed, reason))
+    Err(Refusal::new(ResponseError::ClusterAuthorizationFailed, reason))
 }
 
 /// The same for access lists, which may be switched off.
 fn check_lists(security: &Security, access: &Access, operation: Operation) -> Result<(), Refusal> {
     if !security.config.authorization {
         let reason = "ACLs are disabled: security.authorization is off";
-        return Err(refusal(ResponseError::SecurityDisabled, reason));
+        return Err(Refusal::new(ResponseError::SecurityDisabled, reason));
     }
     check_cluster(access, operation)
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 
-use super::refusal;
+use crate::refusal::Refusal;
 use crate::security::exchange::Step;
 use crate::security::login::Login;
 
@@ -21,7 +21,7 @@ pub async fn sasl_authenticate(
     if !in_order && login.is_somebody(Instant::now()) {
         // The client keeps its connection and its identity.
         let reason = "SaslAuthenticate must follow a SaslHandshake";
-        let (code, message) = refusal(ResponseError::IllegalSaslState, reason);
+        let (code, message) = Refusal::new(ResponseError::IllegalSaslState, reason).into_parts();
         return response.with_error_code(code).with_error_message(message);
     }
     match login.token(request.auth_bytes, Instant::now()).await {
@@ -38,7 +38,7 @@ pub async fn sasl_authenticate(
             } else {
                 ResponseError::IllegalSaslState
             };
-            let (code, message) = refusal(error, reason);
+            let (code, message) = Refusal::new(error, reason).into_parts();
             response.with_error_code(code).with_error_message(message)
         }
     }

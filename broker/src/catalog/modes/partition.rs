@@ -1,6 +1,6 @@
 //! The task that opens and closes one hybrid or diskless partition.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::LeaderEpoch;
@@ -8,11 +8,8 @@ use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::{PartitionOptions, Storage, WalError, WalPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use uuid::Uuid;
 
-use crate::modes::{Role, Wanted, lock};
-use crate::partition::{Commit, TopicPartition};
-use crate::services::Broker;
+use crate::catalog::modes::{Role, Show, Wanted};
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -26,7 +23,7 @@ pub(super) struct Control {
 
 pub(super) struct Supervisor {
     pub storage: Arc<Storage>,
-    pub broker: Weak<Broker>,
+    pub show: Show,
     pub key: PartitionKey,
     pub name: String,
     pub epoch: watch::Sender<Option<LeaderEpoch>>,
@@ -104,25 +101,7 @@ impl Supervisor {
 
     /// Makes the partition available to requests, or unavailable.
     fn show(&self, open: Option<&WalPartition>) {
-        let (Some(broker), key) = (self.broker.upgrade(), self.key) else { return };
-        let (id, index) = (Uuid::from_u128(key.topic), key.index.cast_signed());
-        let partition = match (open.cloned(), &broker.cluster) {
-            (Some(wal), Some(cluster)) => {
-                cluster.leading(key, Commit::Store(wal.clone()), wal.watermarks().clone(), None)
-            }
-            (Some(wal), None) => {
-                let (marks, noted) = (
-                    wal.watermarks().clone(),
-                    broker.modes.as_ref().and_then(|it| lock(&it.noted).get(&key).cloned()),
-                );
-                TopicPartition::leading(index, Commit::Store(wal), marks, noted.as_ref())
-            }
-            (None, _) => TopicPartition::elsewhere(index),
-        };
-        if let Some(cluster) = &broker.cluster {
-            cluster.set_led(key, open.map(|_| self.name.as_str().into()));
-        }
-        broker.topics.replace_partitions([(id, vec![partition])].into());
+        (self.show)(self.key, open);
         self.epoch.send_replace(open.map(WalPartition::epoch));
     }
 }

@@ -2,10 +2,13 @@
 
 use thalweg::Ack;
 
-use super::*;
 use crate::batch::BatchHeader;
 use crate::batch::tests::{batch, record};
+use crate::catalog::PRODUCERS;
 use crate::catalog::fixture::{open_catalog, open_engine};
+use crate::metadata::Journal;
+use crate::producers::ProducersSnapshot;
+use crate::settings::{Settings, name};
 
 #[tokio::test]
 async fn a_topic_whose_records_are_gone_begins_anew_and_says_so() {

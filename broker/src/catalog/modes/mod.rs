@@ -12,17 +12,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use thalweg::LeaderEpoch;
 use thalweg_cluster::image::PartitionKey;
-use thalweg_remote::modes::{PartitionOptions, Storage, StorageMode};
+use thalweg_remote::modes::{PartitionOptions, Storage, StorageMode, WalPartition};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
 
-use crate::catalog::Topic;
-use crate::modes::partition::{Control, Supervisor};
-use crate::producers::ProducersSnapshot;
-use crate::services::Broker;
+use crate::catalog::modes::partition::{Control, Supervisor};
+use crate::catalog::registry::Registry;
+use crate::catalog::{Topic, key_of};
+use crate::partition::TopicPartition;
 use crate::settings::replica_name;
-use crate::topology::key_of;
 
 /// How long a start, or the creation of a topic, waits for the object store.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,6 +42,9 @@ pub(crate) enum Role {
     Deleted,
 }
 
+/// Makes a partition available to requests, or unavailable.
+type Show = Arc<dyn Fn(PartitionKey, Option<&WalPartition>) + Send + Sync>;
+
 type Wanted = (Role, PartitionOptions);
 
 /// A single broker keeps its leader epochs apart from its batches.
@@ -57,11 +60,8 @@ struct Partitions {
 
 pub(crate) struct Modes {
     pub storage: Arc<Storage>,
-    /// Set when the broker exists.
-    broker: OnceLock<Weak<Broker>>,
+    show: OnceLock<Show>,
     partitions: Mutex<Partitions>,
-    /// The producer snapshots that a single broker has found at its start.
-    noted: Mutex<HashMap<PartitionKey, ProducersSnapshot>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,24 +78,28 @@ async fn keep_starting(storage: Weak<Storage>, mode: StorageMode) {
 
 impl Modes {
     pub(crate) fn new(storage: Storage) -> Arc<Modes> {
-        let (broker, partitions, noted) = Default::default();
-        Arc::new(Modes { storage: Arc::new(storage), broker, partitions, noted })
+        Arc::new(Modes { storage: Arc::new(storage), show: OnceLock::new(), partitions: Mutex::default() })
     }
 
-    pub(crate) fn serve(&self, broker: &Arc<Broker>) {
-        self.broker.get_or_init(|| Arc::downgrade(broker));
+    /// `lead` is called when a partition has been opened or closed. It returns what requests use meanwhile.
+    pub(crate) fn serve(
+        &self,
+        registry: &Arc<Registry>,
+        lead: impl Fn(PartitionKey, Option<&WalPartition>) -> Option<TopicPartition> + Send + Sync + 'static,
+    ) {
+        let registry = registry.clone();
+        self.show.get_or_init(|| {
+            Arc::new(move |key, open| {
+                let partition =
+                    lead(key, open).unwrap_or_else(|| TopicPartition::elsewhere(key.index.cast_signed()));
+                registry.replace_partitions([(Uuid::from_u128(key.topic), vec![partition])].into());
+            })
+        });
     }
 
-    pub(crate) fn remember(&self, key: PartitionKey, producers: ProducersSnapshot) {
-        lock(&self.noted).insert(key, producers);
-    }
-
-    /// Opens the partitions of a single broker. If the store is unreachable, local topics are served
-    /// meanwhile.
-    pub(crate) async fn start_single(&self, broker: &Arc<Broker>) {
-        self.serve(broker);
-        let topics = broker.topics.topics();
-        topics.iter().for_each(|topic| self.lead(topic));
+    /// Waits for the partitions of a single broker, all of which it [leads](Self::lead) by now. If the store is
+    /// unreachable, local topics are served meanwhile.
+    pub(crate) async fn start_single(&self, topics: &[Arc<Topic>]) {
         self.storage.set_complete();
         if timeout(STORE_TIMEOUT, join_all(topics.iter().map(|topic| self.opened(topic)))).await.is_err() {
             tracing::warn!(
@@ -112,7 +116,7 @@ impl Modes {
     /// Does nothing for a local topic.
     pub(crate) fn set_role(&self, topic: &Topic, index: i32, role: Role) {
         let (options, key) = (topic.settings.storage(), key_of(topic, index));
-        let Some(broker) = self.broker.get().filter(|_| options.mode != StorageMode::Local) else { return };
+        let Some(show) = self.show.get().filter(|_| options.mode != StorageMode::Local) else { return };
         let name = replica_name(&topic.name, key.index, Some(topic.id));
         self.storage.register(&name, &options);
         let Partitions { controls, tasks, started } = &mut *lock(&self.partitions);
@@ -123,10 +127,9 @@ impl Modes {
         }
         let control = controls.entry(key).or_insert_with(|| {
             let (wanted, epoch) = (watch::Sender::new((role, options)), watch::Sender::new(None));
-            let (storage, broker) = (self.storage.clone(), broker.clone());
-            tasks.spawn(
-                Supervisor { storage, broker, key, name, epoch: epoch.clone() }.run(wanted.subscribe()),
-            );
+            let (storage, show) = (self.storage.clone(), show.clone());
+            tasks
+                .spawn(Supervisor { storage, show, key, name, epoch: epoch.clone() }.run(wanted.subscribe()));
             Control { wanted, epoch, changed_at: Instant::now() }
         });
         if control.wanted.send_if_modified(|before| std::mem::replace(before, (role, options)) != *before) {
@@ -135,7 +138,6 @@ impl Modes {
     }
 
     pub(crate) fn delete(&self, key: PartitionKey) {
-        lock(&self.noted).remove(&key);
         if let Some(control) = lock(&self.partitions).controls.remove(&key) {
             control.wanted.send_modify(|(role, _)| *role = Role::Deleted);
         }

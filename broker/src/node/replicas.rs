@@ -11,7 +11,7 @@ use crate::services::Broker;
 use crate::topology::{GROUPS, GROUPS_PREFIX};
 
 /// What a replica should be like.
-pub(crate) struct Wanted {
+pub(super) struct Wanted {
     pub name: String,
     pub config: PartitionConfig,
     trigger: CompactionTrigger,
@@ -21,7 +21,7 @@ pub(crate) struct Wanted {
 
 impl Wanted {
     /// None if the partition's topic is not known.
-    pub(crate) fn of(broker: &Broker, node: &Node, key: PartitionKey) -> Option<Wanted> {
+    pub(super) fn of(broker: &Broker, node: &Node, key: PartitionKey) -> Option<Wanted> {
         let internal = |name| {
             let config = PartitionConfig {
                 compact: true,
@@ -34,7 +34,7 @@ impl Wanted {
             METADATA => internal(METADATA_NAME.to_owned()),
             PartitionKey { topic: GROUPS, index, .. } => internal(format!("{GROUPS_PREFIX}{index}")),
             _ => {
-                let (topic, name) = broker.topics.locate(key)?;
+                let (topic, name) = broker.topics.registry.locate(key)?;
                 let settings = &topic.settings;
                 let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
                 Wanted { name, config, trigger, retention: settings.retention() }
@@ -48,7 +48,7 @@ impl Wanted {
     }
 }
 
-pub(crate) struct Open {
+pub(super) struct Open {
     pub partition: Partition,
     pub marks: Watermarks,
     pub config: PartitionConfig,
@@ -57,18 +57,18 @@ pub(crate) struct Open {
 
 /// The replicas that have been opened since the start.
 #[derive(Default)]
-pub(crate) struct Replicas(Mutex<BTreeMap<PartitionKey, Open>>);
+pub(super) struct OpenReplicas(Mutex<BTreeMap<PartitionKey, Open>>);
 
-impl Replicas {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, Open>> {
+impl OpenReplicas {
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, Open>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn partition(&self, key: PartitionKey) -> Option<Partition> {
+    pub(super) fn partition(&self, key: PartitionKey) -> Option<Partition> {
         self.lock().get(&key).map(|open| open.partition.clone())
     }
 
-    pub(crate) fn of_topic(&self, topic: u128) -> Vec<PartitionKey> {
+    pub(super) fn of_topic(&self, topic: u128) -> Vec<PartitionKey> {
         self.lock()
             .range(PartitionKey::new(topic, 0)..=PartitionKey::new(topic, u32::MAX))
             .map(|(key, _)| *key)
@@ -76,7 +76,7 @@ impl Replicas {
     }
 
     /// Tells the engine and tiered storage what has changed in a replica's settings.
-    pub(crate) fn configure(&self, broker: &Broker, node: &Node, key: PartitionKey) {
+    pub(super) fn configure(&self, broker: &Broker, node: &Node, key: PartitionKey) {
         let mut all = self.lock();
         let Some(open) = all.get_mut(&key) else { return };
         let Some(Wanted { name, config, trigger, retention }) = Wanted::of(broker, node, key) else { return };
@@ -97,7 +97,7 @@ impl Replicas {
     }
 
     /// Drops the records before `start`, as far as the replica has them committed.
-    pub(crate) fn trim(&self, key: PartitionKey, start: u64) {
+    pub(super) fn trim(&self, key: PartitionKey, start: u64) {
         if let Some(Open { partition, marks, .. }) = self.lock().get(&key) {
             let start = marks.high_watermark().min(thalweg::Offset(start));
             if start > marks.local_start() {

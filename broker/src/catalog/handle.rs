@@ -1,0 +1,130 @@
+//! Looks up topics.
+
+use std::sync::{Arc, OnceLock};
+
+use thalweg::{Log, block_on};
+use uuid::Uuid;
+
+use crate::catalog::local::LocalPartitions;
+use crate::catalog::modes::Modes;
+use crate::catalog::registry::Registry;
+use crate::catalog::{EPOCHS, KEYS, PRODUCERS, Prepared, Scope, Topic, TopicError, TopicPolicy};
+use crate::groups::Groups;
+use crate::metadata::{Found, Journal, JournalError};
+use crate::settings::{Settings, check_name};
+use crate::tiering::History;
+
+/// All topics of a broker. Its clones share them.
+#[derive(Clone)]
+pub struct Catalog {
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) policy: TopicPolicy,
+    pub(super) journal: Journal,
+    /// Unset in a cluster, where the node opens the partitions.
+    pub(super) local: Arc<OnceLock<Arc<LocalPartitions>>>,
+    /// Held by [`configure`](Self::configure), whose closure cannot run on the controller.
+    pub(super) configuring: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Catalog {
+    /// The topics that the metadata log knows of, with the engine's partitions as they should be.
+    ///
+    /// # Errors
+    /// [`TopicError`] if the log can't be understood, or the engine can't be changed.
+    pub fn open(
+        log: &Log,
+        journal: Journal,
+        found: &mut Found,
+        partitions_max: u32,
+    ) -> Result<Catalog, TopicError> {
+        let policy = TopicPolicy::new(partitions_max, log.limits().batch_bytes_max);
+        let catalog = Catalog::load(journal, found, policy)?;
+        block_on(catalog.lead_all(log, None, None, None))?;
+        Ok(catalog)
+    }
+
+    /// The topics in `found`, with none of their partitions open.
+    pub(crate) fn load(
+        journal: Journal,
+        found: &mut Found,
+        policy: TopicPolicy,
+    ) -> Result<Catalog, JournalError> {
+        let registry = Arc::new(Registry::new(policy.defaults.clone()));
+        let prefixes = [Scope::Cluster.key(), Scope::Broker.key(), KEYS, EPOCHS, PRODUCERS];
+        registry.follow(&journal.adopt(found, &prefixes), Prepared::new())?;
+        Ok(Catalog { registry, policy, journal, local: Arc::default(), configuring: Arc::default() })
+    }
+
+    /// Opens the partitions of all present and future topics, as a single broker does.
+    pub(crate) async fn lead_all(
+        &self,
+        log: &Log,
+        history: Option<Arc<History>>,
+        modes: Option<Arc<Modes>>,
+        groups: Option<Groups>,
+    ) -> Result<(), TopicError> {
+        let local = LocalPartitions::open(self, log, history, modes, groups).await?;
+        self.journal.subscribe(self.local.get_or_init(|| Arc::new(local)));
+        Ok(())
+    }
+
+    /// Whether all records of a topic were gone when the broker started, as after a recovery from an object
+    /// store that it did not go to.
+    #[must_use]
+    pub fn has_begun_anew(&self, topic: &str) -> bool {
+        self.local.get().is_some_and(|local| local.begun_anew.contains(topic))
+    }
+
+    /// Gives topics a history.
+    ///
+    /// # Errors
+    /// [`TopicError::NoStore`] if there is none, and a topic has a part of its records there.
+    pub fn with_history(mut self, history: Option<Arc<History>>) -> Result<Catalog, TopicError> {
+        if let Some((local, history)) = self.local.get().zip(history) {
+            local.use_history(history);
+            self.policy.has_store = true;
+        }
+        self.check_store().map(|()| self)
+    }
+
+    /// Fails if a topic has records in an object store, and the broker has none.
+    pub(crate) fn check_store(&self) -> Result<(), TopicError> {
+        let tiered = self.topics().into_iter().find(|it| it.settings.is_tiered() && !self.policy.has_store);
+        tiered.map_or(Ok(()), |topic| Err(TopicError::NoStore(topic.name.to_string())))
+    }
+
+    /// The topic of this name.
+    #[must_use]
+    pub fn topic(&self, name: &str) -> Option<Arc<Topic>> {
+        self.registry.topic(name)
+    }
+
+    /// The topic of this id.
+    #[must_use]
+    pub fn topic_by_id(&self, id: Uuid) -> Option<Arc<Topic>> {
+        self.registry.topic_by_id(id)
+    }
+
+    /// All topics, by name.
+    #[must_use]
+    pub fn topics(&self) -> Vec<Arc<Topic>> {
+        self.registry.topics()
+    }
+
+    /// Whether a topic of this name with so many partitions could be made, as far as this broker knows.
+    ///
+    /// # Errors
+    /// [`TopicError`] says why not.
+    pub fn check_new(&self, name: &str, partitions: i32) -> Result<(), TopicError> {
+        check_name(name).map_err(TopicError::BadName)?;
+        if self.readable(name).is_some() {
+            return Err(TopicError::Exists(name.to_owned()));
+        }
+        self.policy.check_count(name, partitions, 1).map(drop)
+    }
+
+    /// `settings`, with the broker's defaults for what they do not set.
+    pub(crate) fn with_defaults(&self, settings: Settings) -> Settings {
+        settings.with_defaults(&self.registry.read().defaults)
+    }
+}

@@ -1,0 +1,94 @@
+//! What the broker's configuration allows a topic to have.
+
+use serde::{Deserialize, Serialize};
+use thalweg_remote::modes::StorageMode;
+
+use crate::catalog::TopicError;
+use crate::config::BrokerConfig;
+use crate::settings::{MODE, Settings, SettingsError};
+
+pub(crate) const NO_STORE: &str = "needs an object store, and the broker has none: set store.url";
+
+/// Commands carry it, so that their validation depends on nothing but them and the metadata.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct TopicPolicy {
+    pub partitions_max: u32,
+    pub batch_bytes_max: u32,
+    /// The topic defaults of the configuration.
+    pub defaults: Settings,
+    /// The default, unless there are fewer nodes.
+    pub replication_factor: usize,
+    /// See [`TopicRecord::named_by_id`](super::TopicRecord::named_by_id).
+    pub names_by_id: bool,
+    pub has_store: bool,
+    pub has_disk: bool,
+}
+
+impl TopicPolicy {
+    pub(super) fn new(partitions_max: u32, batch_bytes_max: u32) -> TopicPolicy {
+        TopicPolicy {
+            partitions_max,
+            batch_bytes_max,
+            defaults: Settings::default(),
+            replication_factor: 1,
+            names_by_id: false,
+            has_store: false,
+            has_disk: true,
+        }
+    }
+
+    /// That of a single broker with a disk.
+    pub(crate) fn of(config: &BrokerConfig, defaults: Settings) -> TopicPolicy {
+        let limits = TopicPolicy::new(config.topics.partitions_max, config.engine.limits.batch_bytes_max);
+        TopicPolicy { defaults, has_store: config.store.url.is_some(), ..limits }
+    }
+
+    pub(super) fn check_count(&self, topic: &str, wanted: i32, least: u32) -> Result<u32, TopicError> {
+        let most = self.partitions_max;
+        u32::try_from(wanted).ok().filter(|count| (least..=most).contains(count)).ok_or_else(|| {
+            let rule = format!("must be {least} to {most} (topics.partitions_max)");
+            TopicError::BadCount { topic: topic.to_owned(), wanted, rule }
+        })
+    }
+
+    pub(crate) fn check_settings(&self, settings: &Settings) -> Result<(), SettingsError> {
+        let refuse_mode = |rule| Err(SettingsError::new(MODE, settings.mode().name(), rule));
+        if settings.commits_to_store() && !self.has_store {
+            return refuse_mode(NO_STORE);
+        } else if !self.has_disk && settings.has_own(MODE) && settings.mode() != StorageMode::Diskless {
+            return refuse_mode("must be diskless: the broker is stateless, and has no disk");
+        } else if settings.is_tiered() && !self.has_store {
+            return Err(SettingsError {
+                key: "remote.storage.enable".into(),
+                value: "true".into(),
+                rule: "must be false: the broker has no object store; set store.url to add one".into(),
+            });
+        }
+        self.check_message_size(settings)
+    }
+
+    /// The settings that a new topic gets, if it can have them.
+    pub(crate) fn settings_of_new_topic(&self, given: Settings) -> Result<Settings, SettingsError> {
+        let settings = given.for_new_topic()?;
+        if !self.has_disk && settings.compacts() {
+            let rule = "a compacted topic needs a disk, and the broker is stateless";
+            return Err(SettingsError::new("cleanup.policy", settings.value("cleanup.policy"), rule));
+        }
+        self.check_settings(&settings).and(settings.check_together()).map(|()| settings)
+    }
+
+    /// Whether the engine takes batches of the `max.message.bytes` that `settings` ask for.
+    pub(crate) fn check_message_size(&self, settings: &Settings) -> Result<(), SettingsError> {
+        // The engine has a header of its own in front of each batch.
+        let most = self.batch_bytes_max.saturating_sub(128);
+        let wanted = settings.batch_bytes_max();
+        if wanted <= most || !settings.is_given("max.message.bytes") {
+            return Ok(());
+        }
+        let rule = format!(
+            "must be at most {most} on this broker: a batch must fit engine.limits.batch_bytes_max, a WAL file \
+         (engine.wal.file_bytes) and a sixth of engine.cache.bytes"
+        );
+        Err(SettingsError::new("max.message.bytes", &wanted.to_string(), rule))
+    }
+}

@@ -1,0 +1,224 @@
+//! Takes a command to the controller, and waits until this broker has applied its changes.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+
+use kafka_protocol::ResponseError;
+use serde::Serialize;
+use thalweg::AppendError;
+use thalweg_cluster::node::{ChangeError, Node, Proposal};
+use tokio::time::timeout;
+
+use crate::metadata::command::{encode, names, to_json, validate};
+use crate::metadata::journal::Target;
+use crate::metadata::{Change, Command, Journal, JournalError, REPLICATION_TIMEOUT, Refusals};
+use crate::refusal::Refusal;
+
+const COMMAND_BYTES_MAX: usize = 2 << 20;
+/// The items of a request are split into commands of about this size.
+const ITEMS_BYTES: usize = 128 << 10;
+const ITEMS_MAX: usize = 1000;
+/// A stateless broker deletes this key, which never has a value, to prove that it still owns its store.
+const BARRIER: &str = "barrier";
+
+/// Why a command has no output.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum CommitError {
+    /// Clients must be told of a timeout, never of a failure.
+    #[error("{0} (the change may still take effect)")]
+    Unknown(String),
+    /// Nothing has changed.
+    #[error("{0}")]
+    Refused(Refusal),
+    /// Nothing has changed.
+    #[error(transparent)]
+    Failed(JournalError),
+}
+
+impl From<ChangeError> for CommitError {
+    fn from(error: ChangeError) -> CommitError {
+        match error {
+            ChangeError::Refused(why) => {
+                CommitError::Refused(Refusal::new(ResponseError::PolicyViolation, why))
+            }
+            error => CommitError::Unknown(error.to_string()),
+        }
+    }
+}
+
+impl From<CommitError> for Refusal {
+    fn from(error: CommitError) -> Refusal {
+        match error {
+            CommitError::Unknown(_) => Refusal::new(ResponseError::RequestTimedOut, error.to_string()),
+            CommitError::Refused(refusal) => refusal,
+            CommitError::Failed(_) => Refusal::new(ResponseError::KafkaStorageError, error.to_string()),
+        }
+    }
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Refusal {
+        CommitError::from(error).into()
+    }
+}
+
+/// [`JournalError`] is released and cannot gain a variant, so the cause goes to the log.
+impl From<CommitError> for JournalError {
+    fn from(error: CommitError) -> JournalError {
+        if let CommitError::Failed(error) = error {
+            return error;
+        }
+        tracing::warn!(%error, "a change of the metadata was not confirmed");
+        AppendError::Closed.into()
+    }
+}
+
+impl Journal {
+    /// Runs a command at most once. What it commits is applied even if the caller has stopped waiting.
+    pub(crate) async fn execute<C: Command>(&self, command: C) -> Result<C::Output, CommitError> {
+        let encoded = encode(&command);
+        if encoded.len() > COMMAND_BYTES_MAX {
+            let why = format!("the change takes {} B, and the limit is {COMMAND_BYTES_MAX} B", encoded.len());
+            return Err(CommitError::Refused(Refusal::new(ResponseError::InvalidRequest, why)));
+        }
+        match &self.target {
+            Target::Cluster(node) => execute_in_cluster(node, command, encoded).await,
+            Target::Table(_) => self.unless_stalled(self.execute_here(command)).await,
+            _ => self.execute_here(command).await,
+        }
+    }
+
+    /// Runs the valid items of a request in commands of a bounded size. Each item has its own result.
+    pub(crate) async fn execute_each<I: Serialize, C: Command<Output = Refusals>>(
+        &self,
+        items: Vec<Result<I, Refusal>>,
+        command: impl Fn(Vec<I>) -> C,
+    ) -> Vec<Result<(), Refusal>> {
+        let mut valid = Vec::new();
+        let indexed = items.into_iter().enumerate();
+        let mut results = Vec::from_iter(indexed.map(|(at, item)| item.map(|item| valid.push((at, item)))));
+        let mut valid = valid.into_iter();
+        while valid.len() > 0 {
+            let (mut indexes, mut some, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while bytes < ITEMS_BYTES
+                && some.len() < ITEMS_MAX
+                && let Some((at, item)) = valid.next()
+            {
+                bytes += to_json(&item).len();
+                indexes.push(at);
+                some.push(item);
+            }
+            match self.execute(command(some)).await {
+                Ok(mut refusals) => {
+                    for (position, at) in indexes.into_iter().enumerate() {
+                        results[at] = refusals.remove(&position).map_or(Ok(()), Err);
+                    }
+                }
+                Err(error) => {
+                    indexes.extend(valid.by_ref().map(|(at, _)| at));
+                    indexes.into_iter().for_each(|at| results[at] = Err(error.clone().into()));
+                }
+            }
+        }
+        results
+    }
+
+    /// Waits until the views have every change that was committed before the call.
+    pub(crate) async fn sync(&self) -> Result<(), CommitError> {
+        match &self.target {
+            Target::Cluster(node) => Ok(node.sync(REPLICATION_TIMEOUT).await?),
+            Target::Table(_) => {
+                let barrier = async {
+                    let _turn = self.applied.turn.lock().await;
+                    self.commit(vec![Change::delete(BARRIER)]).await
+                };
+                self.unless_stalled(barrier).await
+            }
+            _ => {
+                drop(self.applied.turn.lock().await);
+                Ok(())
+            }
+        }
+    }
+
+    async fn execute_here<C: Command>(&self, command: C) -> Result<C::Output, CommitError> {
+        let turn = self.applied.turn.clone().lock_owned().await;
+        let (changes, output) = {
+            let state = self.applied.lock();
+            let (Proposal { delete_prefixes, records, .. }, output) =
+                validate(&command, &state.values, &state.image);
+            let deleted = delete_prefixes.iter().flat_map(|prefix| {
+                names(&state.values, prefix).map(move |name| Change::delete(format!("{prefix}{name}")))
+            });
+            (Vec::from_iter(deleted.chain(records.into_iter().map(Change::from))), output)
+        };
+        if !changes.is_empty() {
+            let journal = self.clone();
+            let committing = tokio::spawn(async move {
+                let _turn = turn;
+                journal.commit(changes).await
+            });
+            committing.await.map_err(|_| CommitError::Unknown("the broker is shutting down".into()))??;
+        }
+        Ok(output)
+    }
+
+    /// Writes and applies a single broker's changes. The caller has the turn.
+    async fn commit(&self, changes: Vec<Change>) -> Result<(), CommitError> {
+        let unknown = |error: JournalError| CommitError::Unknown(error.to_string());
+        let views = self.applied.views();
+        for view in &views {
+            view.prepare(&changes).await.map_err(CommitError::Failed)?;
+        }
+        self.write_without_timeout(changes.clone()).await.map_err(|error| match error {
+            // The write may have reached the disk or the store, where the next start finds it.
+            JournalError::Append(AppendError::Halted { .. } | AppendError::Closed) => unknown(error),
+            _ => CommitError::Failed(error),
+        })?;
+        self.applied.commits.fetch_add(1, Ordering::Relaxed);
+        self.applied.update(&changes);
+        self.apply(&changes).map_err(unknown)?;
+        for view in &views {
+            view.finish().await.map_err(unknown)?;
+        }
+        Ok(())
+    }
+
+    /// Gives up when the store stops taking changes. Waiting behind other commands is no timeout.
+    async fn unless_stalled<T>(
+        &self,
+        work: impl Future<Output = Result<T, CommitError>>,
+    ) -> Result<T, CommitError> {
+        let (mut work, commits) = (pin!(work), || self.applied.commits.load(Ordering::Relaxed));
+        loop {
+            let before = commits();
+            match timeout(REPLICATION_TIMEOUT, &mut work).await {
+                Ok(result) => return result,
+                Err(_) if commits() > before => {}
+                Err(_) => return Err(CommitError::Unknown("the object store does not respond".into())),
+            }
+        }
+    }
+}
+
+async fn execute_in_cluster<C: Command>(
+    node: &Node,
+    command: C,
+    encoded: String,
+) -> Result<C::Output, CommitError> {
+    let (outcome, output) = if node.can_execute() {
+        let (outcome, output) = node.execute(encoded, REPLICATION_TIMEOUT).await?;
+        let unreadable =
+            |error| CommitError::Unknown(format!("cannot read the controller's response: {error}"));
+        (outcome, serde_json::from_str(&output).map_err(unreadable)?)
+    } else {
+        // An older controller knows no commands. It checks that all which the validation has read is current.
+        node.sync(REPLICATION_TIMEOUT).await?;
+        let propose = || {
+            let metadata = node.metadata();
+            Ok::<_, CommitError>(validate(&command, &metadata.values, &metadata.image))
+        };
+        node.change(REPLICATION_TIMEOUT, propose).await?
+    };
+    outcome.refusals.values().next().map_or(Ok(output), |refusal| Err(CommitError::Refused(refusal.into())))
+}

@@ -1,0 +1,102 @@
+//! Puts a broker together from the parts that depend on its deployment.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use thalweg::{Engine, Log};
+use tokio::sync::{Mutex, Semaphore};
+use uuid::Uuid;
+
+use crate::catalog::modes::Modes;
+use crate::catalog::{Catalog, TopicPolicy};
+use crate::config::{BrokerConfig, engine_config};
+use crate::groups::Groups;
+use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
+use crate::node::BrokerError;
+use crate::quotas::Quotas;
+use crate::security::Security;
+use crate::services::Broker;
+use crate::tiering::History;
+use crate::topology::Topology;
+use crate::transactions::{Services, Transactions};
+use crate::transport::outgoing::Outgoing;
+
+pub(super) struct Parts {
+    pub config: BrokerConfig,
+    pub policy: TopicPolicy,
+    pub log: Log,
+    pub metadata: Journal,
+    pub history: Option<Arc<History>>,
+    pub modes: Option<Arc<Modes>>,
+}
+
+impl Parts {
+    /// A broker with the metadata in `found`. It leads no partition yet, and has loaded none of the
+    /// `group_partitions` that store its groups and transactions.
+    pub(super) fn assemble(
+        self,
+        cluster_id: String,
+        topology: Arc<dyn Topology>,
+        group_partitions: usize,
+        found: &mut Found,
+    ) -> Result<Arc<Broker>, BrokerError> {
+        let Parts { config, policy, log, metadata, history, modes } = self;
+        let topics = Catalog::load(metadata.clone(), found, policy)?;
+        let groups = Groups::with_partitions(config.groups, group_partitions);
+        groups.use_topics(Box::new(topics.registry.clone()));
+        let producer_ids = ProducerIds::open(metadata.clone(), found)?;
+        let services = Services {
+            metadata: metadata.clone(),
+            topology: topology.clone(),
+            topics: topics.clone(),
+            groups: groups.clone(),
+            producer_ids: producer_ids.clone(),
+        };
+        let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
+        let answers_bytes = config.limits.answers_bytes_max / 4;
+        Ok(Arc::new(Broker {
+            security: Security::load(&config.security, metadata.clone(), found)?,
+            quotas: Quotas::open(metadata.clone(), found)?,
+            transactions: Transactions::new(services, group_partitions, found),
+            metrics: Arc::default(),
+            request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
+            outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),
+            // However little it is, one response goes at a time.
+            answers: Outgoing::new(answers_bytes.max(1)),
+            validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
+            measuring: Mutex::default(),
+            config,
+            cluster_id,
+            log,
+            topics,
+            history,
+            groups,
+            producer_ids,
+            modes,
+            metadata,
+            topology,
+        }))
+    }
+}
+
+/// The cluster's id in the metadata log.
+const CLUSTER: &str = "cluster";
+
+#[derive(Serialize, Deserialize)]
+struct ClusterRecord {
+    id: String,
+}
+
+/// The cluster's id, and if that is new the change that stores it.
+pub(super) fn cluster_id(found: &mut Found) -> Result<(String, Option<Change>), JournalError> {
+    let known: Vec<(String, ClusterRecord)> = found.take(CLUSTER)?;
+    if let Some((_, cluster)) = known.into_iter().next() {
+        return Ok((cluster.id, None));
+    }
+    let id = Uuid::new_v4().simple().to_string();
+    Ok((id.clone(), Some(Change::put(CLUSTER, &ClusterRecord { id }))))
+}
+
+pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
+    Ok(Engine::open(engine_config(config))?)
+}

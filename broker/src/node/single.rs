@@ -1,0 +1,100 @@
+//! Starts a single broker, which is its own controller and leads every partition.
+
+use std::sync::Arc;
+
+use thalweg_cluster::node::is_node;
+use thalweg_remote::store::ObjectStore;
+
+use crate::catalog::TopicPolicy;
+use crate::catalog::modes::Modes;
+use crate::config::{BrokerConfig, ConfigError};
+use crate::groups::group_of_key;
+use crate::metadata::{Found, Journal, JournalError};
+use crate::node::{BrokerError, Parts, Ports, Running, blocking, cluster_id, open_engine};
+use crate::recovery::heal_metadata;
+use crate::services::Broker;
+use crate::settings::Settings;
+use crate::tiering::{History, HistoryError, open_raw_store};
+use crate::topology::Single;
+
+impl Running {
+    /// Opens the engine, reads what the broker knows, and binds every listener. Blocks while it recovers.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start(config: BrokerConfig) -> Result<Running, BrokerError> {
+        Running::start_with(config, Settings::default()).await
+    }
+
+    /// As [`start`](Self::start), with defaults for the settings that topics do not set.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_with(config: BrokerConfig, defaults: Settings) -> Result<Running, BrokerError> {
+        Running::start_single(config, defaults, None).await
+    }
+
+    /// As [`start_with`](Self::start_with), with an object store of the caller's in place of `store.url`.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_on(
+        mut config: BrokerConfig,
+        defaults: Settings,
+        store: Arc<dyn ObjectStore>,
+    ) -> Result<Running, BrokerError> {
+        config.store.url = Some(store.url().to_owned());
+        Running::start_single(config, defaults, Some(store)).await
+    }
+
+    async fn start_single(
+        mut config: BrokerConfig,
+        defaults: Settings,
+        store: Option<Arc<dyn ObjectStore>>,
+    ) -> Result<Running, BrokerError> {
+        if is_node(&config.engine.data_dir) {
+            let rule = "belongs to a cluster, and cannot be served by a single broker";
+            return Err(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule).into());
+        }
+        let ports = Ports::bind(&mut config, &defaults).await?;
+        let opening = blocking(move || {
+            let engine = open_engine(&config)?;
+            heal_metadata(&engine, &config.engine.data_dir)?;
+            let store =
+                if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
+            let history = History::start_on(&engine, &config, store)?;
+            Ok((config, engine, history))
+        });
+        let (config, engine, history) = opening.await?;
+        let modes = history.as_ref().map(|history| Modes::new(history.storage(&config, &engine, None)));
+        let (policy, log) = (TopicPolicy::of(&config, defaults), engine.log().clone());
+        let (metadata, found) = Journal::load(&log).await?;
+        let broker = open(Parts { config, policy, log, metadata, history, modes }, found).await?;
+        Ok(Running::new(broker, engine, ports, None))
+    }
+}
+
+/// Loads all of the metadata log, and only then changes anything.
+pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, BrokerError> {
+    let (node_id, (id, new_id)) = (parts.config.node_id, cluster_id(&mut found)?);
+    let has_groups = found.has_key(|key| group_of_key(key).is_some());
+    let broker = parts.assemble(id, Arc::new(Single(node_id)), 1, &mut found)?;
+    let Broker { log, metadata, topics, groups, history, modes, .. } = &*broker;
+    metadata.set_node_id(node_id);
+    topics.check_store()?;
+    topics.add_offsets_topic(log, has_groups).await?;
+    broker.transactions.load(0, metadata.clone(), &mut found)?;
+    groups.load(0, metadata.clone(), &mut found)?;
+    if let Some(key) = found.left() {
+        let reason = "unknown to this version".to_owned();
+        return Err(JournalError::Malformed { key: key.to_owned(), reason }.into());
+    }
+    metadata.write(new_id.into_iter().collect()).await?;
+    topics.lead_all(log, history.clone(), modes.clone(), Some(groups.clone())).await?;
+    groups.forget_gone(|topic| topics.readable(topic).is_some() && !topics.has_begun_anew(topic)).await;
+    broker.security.initialize().await?;
+    if let Some(modes) = modes {
+        modes.start_single(&topics.topics()).await;
+    }
+    Ok(broker)
+}

@@ -1,0 +1,79 @@
+//! Changes of settings, as AlterConfigs and IncrementalAlterConfigs ask for them.
+
+use std::collections::HashSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::settings::{DEFINITIONS, Definition, Kind, Settings, SettingsError};
+
+/// One change of one setting.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Edit {
+    pub operation: i8,
+    pub key: String,
+    pub value: String,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Edits {
+    /// Whether settings that the edits do not name return to their defaults.
+    pub replaces: bool,
+    pub edits: Vec<Edit>,
+}
+
+impl Edits {
+    /// The edits that turn `before` into `after`.
+    pub(crate) fn between(before: &Settings, after: &Settings) -> Edits {
+        let own = |settings: &Settings, key| settings.has_own(key).then(|| settings.value(key).to_owned());
+        let changed = DEFINITIONS.iter().map(|it| it.name).filter(|key| own(before, key) != own(after, key));
+        let edits = changed.map(|key| Edit {
+            operation: if after.has_own(key) { Edit::SET } else { Edit::DELETE },
+            key: key.to_owned(),
+            value: own(after, key).unwrap_or_default(),
+        });
+        Edits { replaces: false, edits: edits.collect() }
+    }
+
+    pub(crate) fn apply(&self, before: &Settings) -> Result<Settings, SettingsError> {
+        let mut settings = if self.replaces { Settings::default() } else { before.clone() };
+        self.edits.iter().try_for_each(|edit| edit.apply(&mut settings)).map(|()| settings)
+    }
+}
+
+impl Edit {
+    pub(crate) const SET: i8 = 0;
+    pub(crate) const DELETE: i8 = 1;
+    const APPEND: i8 = 2;
+    const SUBTRACT: i8 = 3;
+
+    fn apply(&self, settings: &mut Settings) -> Result<(), SettingsError> {
+        let Edit { operation, key, value } = self;
+        let refuse = |rule| Err(SettingsError::new(key, value, rule));
+        match *operation {
+            Edit::SET => settings.set(key, value),
+            Edit::DELETE => settings.unset(key),
+            Edit::APPEND | Edit::SUBTRACT => {
+                let Some(setting) = Definition::find(key).filter(|it| it.kind() == Kind::List) else {
+                    return refuse("only a list can be appended to or subtracted from");
+                };
+                let present = settings.value(setting.name);
+                let list: Vec<_> = match *operation {
+                    Edit::APPEND => items(present).chain(difference(value, present)).collect(),
+                    _ => difference(present, value).collect(),
+                };
+                settings.set(key, &list.join(","))
+            }
+            _ => refuse("the operation must be 0 (set), 1 (delete), 2 (append) or 3 (subtract)"),
+        }
+    }
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim)
+}
+
+/// The items of `list` that `other` lacks, ignoring case.
+fn difference<'a>(list: &'a str, other: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let other: HashSet<_> = items(other).map(str::to_ascii_lowercase).collect();
+    items(list).filter(move |item| !other.contains(&item.to_ascii_lowercase()))
+}

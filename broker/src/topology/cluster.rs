@@ -1,0 +1,106 @@
+//! A cluster, as one of its nodes knows it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use thalweg_cluster::controller::Request;
+use thalweg_cluster::image::{Assignment, NodeId, PartitionKey};
+use thalweg_cluster::node::{Node, Proposal};
+use tokio::time::sleep;
+
+use crate::metadata::{REPLICATION_TIMEOUT, Refusals};
+use crate::refusal::Refusal;
+use crate::topology::{Endpoint, Leader, Listener, Replicas, Topology, default_replication_factor};
+
+/// Requests to the controller in one proposal.
+const REQUESTS_AT_ONCE: usize = 2000;
+/// How often a request to a peer checks whether the peer has been fenced.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+impl Topology for Node {
+    fn id(&self) -> NodeId {
+        Node::id(self)
+    }
+
+    fn is_isolated(&self) -> bool {
+        Node::is_isolated(self)
+    }
+
+    /// Each by the listener that has the same position as `listener` has here.
+    fn brokers(&self, listener: &Listener) -> Vec<Endpoint> {
+        let nodes = &self.metadata().image.nodes;
+        let own = nodes.get(&self.id()).map(|node| &node.registration.listeners);
+        let position = own.and_then(|all| all.iter().position(|it| it == listener)).unwrap_or(0);
+        let live = nodes.iter().filter(|(_, node)| !node.is_fenced).filter_map(|(id, node)| {
+            let (host, port) = node.registration.listeners.get(position)?.clone();
+            Some(Endpoint { id: *id, host, port, rack: node.registration.rack.clone() })
+        });
+        let live = Vec::from_iter(live);
+        if live.is_empty() { vec![Endpoint::own(self.id(), listener)] } else { live }
+    }
+
+    fn controller(&self) -> Option<NodeId> {
+        Node::controller(self)
+    }
+
+    fn default_replication_factor(&self) -> usize {
+        default_replication_factor(&self.metadata().image, self.config().replication_factor.into())
+    }
+
+    fn leaders(&self, partitions: &[PartitionKey]) -> Vec<Option<Leader>> {
+        let assignments = &self.metadata().image.partitions;
+        let leader = |it: &Assignment| Some(Leader { node: it.leader?, epoch: Some(it.epoch.0) });
+        partitions.iter().map(|key| assignments.get(key).and_then(leader)).collect()
+    }
+
+    fn replicas(&self, partition: PartitionKey) -> Replicas {
+        let image = &self.metadata().image;
+        image.partitions.get(&partition).map_or_else(Replicas::default, |it| Replicas {
+            leader: it.leader,
+            epoch: Some(it.epoch.0),
+            all: it.replicas.clone(),
+            in_sync: it.isr.clone(),
+            offline: it.replicas.iter().copied().filter(|node| !image.is_alive(*node)).collect(),
+        })
+    }
+
+    fn assignments(
+        &self,
+        is_wanted: fn(PartitionKey, &Assignment) -> bool,
+    ) -> Vec<(PartitionKey, Assignment)> {
+        let all = &self.metadata().image.partitions;
+        all.iter().filter(|(key, it)| is_wanted(**key, it)).map(|(key, it)| (*key, it.clone())).collect()
+    }
+
+    fn decide<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, Result<Refusals, Refusal>> {
+        Box::pin(async move {
+            let mut refusals = Refusals::new();
+            for (first, some) in (0..).step_by(REQUESTS_AT_ONCE).zip(requests.chunks(REQUESTS_AT_ONCE)) {
+                let build = || Ok::<_, Refusal>((Proposal::of_requests(some.to_vec()), ()));
+                let (outcome, ()) = self.change(REPLICATION_TIMEOUT, build).await?;
+                refusals.extend(outcome.refusals.iter().map(|(index, why)| (first + index, why.into())));
+            }
+            Ok(refusals)
+        })
+    }
+
+    fn request(&self, peer: NodeId, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async move {
+            let fenced = async {
+                while self.metadata().image.is_alive(peer) {
+                    sleep(CHECK_EVERY).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                response = Node::request(self, peer, request) => response,
+                () = fenced => None,
+            }
+        })
+    }
+
+    fn node(&self) -> Result<&Node, Refusal> {
+        Ok(self)
+    }
+}

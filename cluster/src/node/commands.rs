@@ -1,0 +1,135 @@
+//! Commands of the program on a node, which the controller validates and executes at most once.
+//!
+//! A node sends each command in a session, one at a time and with rising numbers. The controller commits a
+//! receipt with the command's changes, from which it or its successor responds to a repeated command.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{Instant, timeout_at};
+
+use crate::controller::Refusal;
+use crate::image::NodeId;
+use crate::node::messages::{Call, Reply};
+use crate::node::{ChangeError, Node, Outcome, Record};
+
+/// The feature level from which the controller knows commands.
+const FEATURE_LEVEL: u32 = 2;
+/// Commands that one node has in flight.
+const SESSIONS: usize = 256;
+/// A longer response is not stored, so the sender of a repeated command gets a timeout.
+const RESPONSE_BYTES_MAX: usize = 4096;
+const RECEIPTS: &str = "replication/receipt/";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Submission {
+    pub node: NodeId,
+    pub incarnation: u64,
+    pub session: usize,
+    pub number: u64,
+    pub command: String,
+}
+
+/// What the metadata log keeps of a session's last command.
+#[derive(Serialize, Deserialize)]
+struct Receipt {
+    incarnation: u64,
+    number: u64,
+    result: Option<Executed>,
+}
+
+/// The controller's refusals of a command's requests, and the host's response.
+pub(super) type Executed = (BTreeMap<usize, Refusal>, String);
+
+pub(super) enum Seen {
+    Never,
+    Executed(Executed),
+    /// It must not be executed, and its result is not known.
+    Forgotten,
+}
+
+impl Submission {
+    fn key(&self) -> String {
+        format!("{RECEIPTS}{}/{}", self.node, self.session)
+    }
+
+    pub(super) fn seen(&self, values: &BTreeMap<String, Bytes>) -> Seen {
+        let receipt = values.get(&self.key()).and_then(|value| serde_json::from_slice::<Receipt>(value).ok());
+        match receipt.filter(|it| it.incarnation == self.incarnation && it.number >= self.number) {
+            None => Seen::Never,
+            Some(Receipt { number, result: Some(result), .. }) if number == self.number => {
+                Seen::Executed(result)
+            }
+            Some(_) => Seen::Forgotten,
+        }
+    }
+
+    pub(super) fn receipt(&self, result: &Executed) -> Record {
+        let result = (result.1.len() <= RESPONSE_BYTES_MAX).then(|| result.clone());
+        Record::json(
+            self.key(),
+            Some(&Receipt { incarnation: self.incarnation, number: self.number, result }),
+        )
+    }
+}
+
+pub(super) struct Sessions {
+    /// The number of each one's last command.
+    numbers: Vec<Mutex<u64>>,
+    waits: AtomicUsize,
+}
+
+impl Default for Sessions {
+    fn default() -> Sessions {
+        Sessions { numbers: (0..SESSIONS).map(|_| Mutex::new(0)).collect(), waits: AtomicUsize::new(0) }
+    }
+}
+
+impl Sessions {
+    /// It prefers the first that is free, so that the log has few receipts.
+    async fn take(&self) -> (usize, MutexGuard<'_, u64>) {
+        if let Some(free) = (0..SESSIONS).find_map(|at| Some((at, self.numbers[at].try_lock().ok()?))) {
+            return free;
+        }
+        let at = self.waits.fetch_add(1, Ordering::Relaxed) % SESSIONS;
+        (at, self.numbers[at].lock().await)
+    }
+}
+
+impl Node {
+    /// Whether the cluster's feature level allows [`execute`](Self::execute).
+    #[must_use]
+    pub fn can_execute(&self) -> bool {
+        self.feature_level() >= FEATURE_LEVEL
+    }
+
+    /// Has the controller [validate](super::Host::validate) a command of less than 16 MiB and commit the result,
+    /// at most once. Returns the host's response when the change is applied, as [`change`](Self::change) does.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub async fn execute(&self, command: String, limit: Duration) -> Result<(Outcome, String), ChangeError> {
+        if !self.can_execute() {
+            return Err(ChangeError::Refused(format!("commands need feature level {FEATURE_LEVEL}")));
+        }
+        let deadline = Instant::now() + limit;
+        let (session, mut number) =
+            timeout_at(deadline, self.0.sessions.take()).await.map_err(|_| ChangeError::Timeout)?;
+        *number += 1;
+        let (node, incarnation) = (self.id(), self.0.registration.incarnation);
+        let call = Call::Execute(Submission { node, incarnation, session, number: *number, command });
+        let (Reply::Executed(outcome, response), _) =
+            self.call_role(|| self.controller(), &call, deadline).await?
+        else {
+            return Err(ChangeError::Timeout);
+        };
+        drop(number);
+        self.wait_until_applied(outcome.end, deadline).await?;
+        self.settle(outcome.end).await;
+        Ok((outcome, response))
+    }
+}
