@@ -33,6 +33,11 @@ ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import on
     "ids", "wire", "planted", "record", "files", "scheduler", "config", "superblock", "manifest", "segment", "wal",
     "metrics", "mailbox", "state", "read", "maintain", "append", "recovery", "probe", "inspect", "shard", "api", "stages",
 ]
+BROKER_LAYERS = [  # the same for broker/src
+    "fixture", "planted", "clock", "session", "batch", "protocol", "config", "metrics", "producers", "settings", "refusal",
+    "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition", "groups",
+    "catalog", "transactions", "services", "requests", "server", "admin", "recovery", "node",
+]
 UNSAFE = ("io/", "bindings/c/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
@@ -253,6 +258,7 @@ RULES = {  # each gives path, line, and what is wrong and what to do
     "unsafe_explained": unsafe_explained,
     "engine_bans": engine_bans,
     "engine_layers": engine_layers,
+    "broker_layers": broker_layers,
     "engine_impls": engine_impls,
     "leftovers": lambda tree: find(tree.of("", but=SELF), r"\b(?:TODO|FIXME|XXX)\b|\b(?:todo|unimplemented|dbg)!",
                                    "`{}`: do it, or leave it out"),
@@ -284,6 +290,7 @@ dependencies.thalweg-io.path = "../io"
 dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == cli/src/main.rs: // #![forbid(unsafe_code)] ~unsafe_forbidden
 == cli/src/utils.rs: // ~names
+== broker/src/metadata/view.rs: use crate::refusal::Refusal; use crate::node::Running; // ~broker_layers
 == engine/src/v2/offsets.rs: // ~names ~engine_layers
 == engine/src/wal/ring.rs: use crate::ids::Offset; use super::group::Placed; pub struct Ring;
 use crate::shard::Shard; use super::super::api::Log; // ~engine_layers*2

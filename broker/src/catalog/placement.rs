@@ -47,7 +47,8 @@ impl Placement<'_> {
             return Err(Refusal::new(ResponseError::InvalidReplicaAssignment, why));
         } else if replicas.is_empty() && replication_factor > 1 && image.nodes.len() == 1 {
             let why = format!(
-                "replication factor {replication_factor} is not supported: this is a single-node broker; use 1 or -1"
+                "replication factor {replication_factor} is not supported: this is a single-node broker; \
+                 use 1 or -1"
             );
             return Err(Refusal::new(ResponseError::InvalidReplicationFactor, why));
         }

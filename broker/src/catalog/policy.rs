@@ -86,8 +86,8 @@ impl TopicPolicy {
             return Ok(());
         }
         let rule = format!(
-            "must be at most {most} on this broker: a batch must fit engine.limits.batch_bytes_max, a WAL file \
-         (engine.wal.file_bytes) and a sixth of engine.cache.bytes"
+            "must be at most {most} on this broker: a batch must fit engine.limits.batch_bytes_max, a WAL \
+             file (engine.wal.file_bytes) and a sixth of engine.cache.bytes"
         );
         Err(SettingsError::new("max.message.bytes", &wanted.to_string(), rule))
     }

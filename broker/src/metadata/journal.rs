@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use thalweg::{
     AppendError, AppendResult, Log, Offset, Partition, PartitionConfig, ReadFrom, Record, Replica, Ticket,
     block_on,

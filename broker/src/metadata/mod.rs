@@ -1,8 +1,9 @@
 //! The metadata log: topics, users, ACLs, quotas and producer ids, as keyed records.
 //!
-//! Every change is a command (`command.rs`). The controller validates it against its current state and commits
-//! the result (`execute.rs`), and every broker applies that to its views (`view.rs`). A single broker is its own
-//! controller. Coordinators are the only writers of their keys, and write to a [`Journal`] directly.
+//! Every change is a command (`command.rs`). The controller validates it against its current state and
+//! commits the result (`execute.rs`), and every broker applies that to its views (`view.rs`). A single broker
+//! is its own controller. Coordinators are the only writers of their keys, and write to a [`Journal`]
+//! directly.
 
 mod change;
 mod command;

@@ -8,7 +8,6 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use thalweg::Engine;
 use thalweg_cluster::node::{Node, RunningNode};
-use thalweg_remote::store::ObjectStore;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 

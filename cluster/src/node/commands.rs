@@ -107,8 +107,9 @@ impl Node {
         self.feature_level() >= FEATURE_LEVEL
     }
 
-    /// Has the controller [validate](super::Host::validate) a command of less than 16 MiB and commit the result,
-    /// at most once. Returns the host's response when the change is applied, as [`change`](Self::change) does.
+    /// Has the controller [validate](super::Host::validate) a command of less than 16 MiB and commit the
+    /// result, at most once. Returns the host's response when the change is applied, as
+    /// [`change`](Self::change) does.
     ///
     /// # Errors
     /// [`ChangeError`].

@@ -52,8 +52,8 @@ impl Deciding {
         self.commit(records, outcome, Reply::Decided)
     }
 
-    /// As [`decide`](Self::decide), for a command. Even one that changes nothing commits its receipt, which proves
-    /// that this controller had not been replaced when it validated the command.
+    /// As [`decide`](Self::decide), for a command. Even one that changes nothing commits its receipt, which
+    /// proves that this controller had not been replaced when it validated the command.
     pub(super) fn execute(&mut self, submission: &Submission, host: &dyn Host) -> BoxFuture<'static, Reply> {
         // The receipts of an earlier run may have been overwritten.
         if self.image().incarnation(submission.node) != Some(submission.incarnation) {

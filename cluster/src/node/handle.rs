@@ -36,8 +36,8 @@ pub trait Host: Replicas {
     /// partitions.
     fn apply(&self, records: &[Record], partitions: &[PartitionKey]);
 
-    /// On the controller, validates a [command](Node::execute) against the result of all earlier ones, committed
-    /// or not. Returns its changes and a response for its sender, or none if it is not understood.
+    /// On the controller, validates a [command](Node::execute) against the result of all earlier ones,
+    /// committed or not. Returns its changes and a response for its sender, or none if it is not understood.
     fn validate(
         &self,
         _command: &str,

@@ -97,8 +97,8 @@ impl Modes {
         });
     }
 
-    /// Waits for the partitions of a single broker, all of which it [leads](Self::lead) by now. If the store is
-    /// unreachable, local topics are served meanwhile.
+    /// Waits for the partitions of a single broker, all of which it [leads](Self::lead) by now. If the store
+    /// is unreachable, local topics are served meanwhile.
     pub(crate) async fn start_single(&self, topics: &[Arc<Topic>]) {
         self.storage.set_complete();
         if timeout(STORE_TIMEOUT, join_all(topics.iter().map(|topic| self.opened(topic)))).await.is_err() {

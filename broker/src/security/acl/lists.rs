@@ -58,7 +58,6 @@ impl Acls {
         self.entries.iter()
     }
 
-
     /// Adds a line.
     pub(crate) fn insert(&mut self, entry: Entry) {
         let kinds = self.rules.entry(entry.principal.clone()).or_default();

@@ -8,4 +8,4 @@ pub(crate) use entry::{
     Action, Coded, Entry, EntryError, Matching, Permission, ResourceKind, UnusedOperation,
 };
 pub(crate) use filter::Filter;
-pub(crate) use lists::{Acls, ENTRIES_MAX, Lists};
+pub(crate) use lists::{ENTRIES_MAX, Lists};

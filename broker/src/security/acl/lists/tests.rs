@@ -165,7 +165,7 @@ proptest! {
         lines.iter().filter(|(_, goes)| *goes).for_each(|(line, _)| lists.remove(line));
         let left: Vec<Entry> = lists.entries().cloned().collect();
         let gone = |line: &Entry| lines.iter().any(|(other, goes)| *goes && other == line);
-        let as_told = lines.iter().all(|(line, _)| lists.contains(line) != gone(line));
+        let as_told = lines.iter().all(|(line, _)| lists.entries.contains(line) != gone(line));
         prop_assert!(as_told);
         for kind in [ResourceKind::Topic, ResourceKind::Group] {
             let may = lists.allows("User:alice", HOST, operation, kind, name);
