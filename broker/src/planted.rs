@@ -7,8 +7,8 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Planted {
-    // The metadata path.
-
+    /// A node looks up what to delete in its own copy of the metadata, without catching up first.
+    DecidedFromOwnCopy,
     // Producer state.
 
     // Recovery from a bucket.

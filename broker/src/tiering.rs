@@ -6,14 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
+use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention, block_on};
 #[cfg(feature = "etcd")]
 use thalweg_remote::leases::{Etcd, EtcdOptions};
 use thalweg_remote::modes::{Storage, StorageConfig};
 use thalweg_remote::store::{
     self, Folder, ObjectStore, OperationStats, RetryingStore, StoreOptions, StoreStats,
 };
-use thalweg_remote::tier::{Roles, StartError, Tier, TierError, TierStatus};
+use thalweg_remote::tier::{Ownership, Roles, StartError, Tier, TierError, TierStatus};
+use tokio::task::unconstrained;
 
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::metadata::{JournalError, PARTITION};
@@ -151,34 +152,37 @@ impl History {
     /// # Errors
     /// [`HistoryError`].
     pub fn start(log: &Log, config: &BrokerConfig) -> Result<Option<Arc<History>>, HistoryError> {
-        History::start_on(log, config, open_raw_store(config)?)
+        block_on(unconstrained(History::start_on(log, config, open_raw_store(config)?)))
     }
 
-    pub(crate) fn start_on(
+    pub(crate) async fn start_on(
         log: &Log,
         config: &BrokerConfig,
         store: Option<Arc<dyn ObjectStore>>,
     ) -> Result<Option<Arc<History>>, HistoryError> {
         let Some(store) = store.map(|store| with_retries(config, store)).transpose()? else {
-            leave_metadata(log)?;
+            leave_metadata(log).await?;
             return Ok(None);
         };
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
         let history = match &config.store.etcd[..] {
             #[cfg(feature = "etcd")]
             members @ [_, ..] => {
-                let (etcd, terms) = in_etcd(members)?;
-                let tier = Tier::start_leased(log, store.clone(), copy, settings, terms)?;
+                let (etcd, terms) = in_etcd(members).await?;
+                let tier = Tier::open(log, store.clone(), copy, settings, Ownership::Leased(terms)).await?;
                 History { etcd: Some(etcd), ..History::new(tier, store) }
             }
-            _ => History::new(Tier::start(log, store.clone(), copy, settings, false)?, store),
+            _ => {
+                let ownership = Ownership::Exclusive { takes_over: false };
+                History::new(Tier::open(log, store.clone(), copy, settings, ownership).await?, store)
+            }
         };
-        keep_metadata(log)?;
+        keep_metadata(log).await?;
         Ok(Some(Arc::new(history)))
     }
 
     /// Starts it for a node of a cluster, whose nodes share the store as `owner`.
-    pub(crate) fn start_shared(
+    pub(crate) async fn start_shared(
         log: &Log,
         config: &BrokerConfig,
         owner: u128,
@@ -186,7 +190,7 @@ impl History {
     ) -> Result<Option<Arc<History>>, HistoryError> {
         let Some(store) = open_store(config)? else { return Ok(None) };
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
-        let tier = Tier::start_shared(log, store.clone(), copy, settings, owner, roles)?;
+        let tier = Tier::open(log, store.clone(), copy, settings, Ownership::Shared(owner, roles)).await?;
         Ok(Some(Arc::new(History::new(tier, store))))
     }
 
@@ -270,16 +274,16 @@ impl History {
     }
 }
 
-/// A lease in this etcd, which is not asked yet. For a thread of tokio's that may block.
+/// A lease in this etcd, which is not asked yet. It needs a tokio runtime.
 #[cfg(feature = "etcd")]
-fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
+async fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
     /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
     const TTL: Duration = Duration::from_secs(10);
     // Without a password that was put into a URL by mistake.
     let shown: Vec<_> = members.iter().filter_map(|member| member.rsplit('@').next()).collect();
     let refused = |rule: String| ConfigError::new("store.etcd", shown.join(", "), rule);
-    let runtime = tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
-    let etcd = runtime.block_on(Etcd::connect_with(members, &EtcdOptions::from_env()));
+    tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
+    let etcd = Etcd::connect_with(members, &EtcdOptions::from_env()).await;
     let etcd = etcd.map_err(|error| refused(error.to_string()))?;
     Ok((etcd.clone(), thalweg_remote::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
 }
@@ -291,24 +295,24 @@ fn wait_of(pressure: f64) -> Option<Duration> {
 }
 
 /// The metadata log was kept in a store that is no longer set: without this nothing of it would be compacted.
-fn leave_metadata(log: &Log) -> Result<(), ControlError> {
+async fn leave_metadata(log: &Log) -> Result<(), ControlError> {
     if let Ok(partition) = log.partition(PARTITION)
-        && partition.describe().wait().is_some_and(|info| info.config.tiered)
+        && partition.describe().await.is_some_and(|info| info.config.tiered)
     {
         // The store may be set again, and has what they delete.
         let config =
             PartitionConfig { compact: true, tombstone_age_ms: u64::MAX, ..PartitionConfig::default() };
-        partition.configure(config).wait()?;
+        partition.configure(config).await?;
     }
     Ok(())
 }
 
 /// The metadata log is a part of the history too.
-fn keep_metadata(log: &Log) -> Result<(), ControlError> {
+async fn keep_metadata(log: &Log) -> Result<(), ControlError> {
     let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
     match log.partition(PARTITION) {
-        Ok(partition) => drop(partition.configure(config).wait()?),
-        Err(_) => drop(log.create(PARTITION, config)?),
+        Ok(partition) => drop(partition.configure(config).await?),
+        Err(_) => drop(log.start_create(PARTITION, config).await?),
     }
     Ok(())
 }

@@ -135,7 +135,7 @@ impl Survey {
         }
         let asked = broker.clone();
         // There may be very many, and clients are not to wait for that.
-        let counting = tokio::task::spawn_blocking(move || {
+        let counting = thalweg_remote::threads::spawn_blocking(move || {
             (groups(&asked), TransactionFigures::of(&asked.transactions))
         });
         let (groups, transactions) = counting.await.unwrap_or_default();

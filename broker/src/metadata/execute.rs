@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::metadata::command::{encode, names, to_json, validate};
 use crate::metadata::journal::Target;
 use crate::metadata::{Change, Command, Journal, JournalError, REPLICATION_TIMEOUT, Refusals};
+use crate::planted::{Planted, planted};
 use crate::refusal::Refusal;
 
 const COMMAND_BYTES_MAX: usize = 2 << 20;
@@ -126,6 +127,7 @@ impl Journal {
     /// Waits until the views have every change that was committed before the call.
     pub(crate) async fn sync(&self) -> Result<(), CommitError> {
         match &self.target {
+            Target::Cluster(_) if planted(Planted::DecidedFromOwnCopy) => Ok(()),
             Target::Cluster(node) => Ok(node.sync(REPLICATION_TIMEOUT).await?),
             Target::Table(_) => {
                 let barrier = async {

@@ -77,10 +77,7 @@ async fn open(
     node: &Node,
 ) -> Result<BrokerHost, BrokerError> {
     let led = Arc::new(Led::default());
-    let history = {
-        let (log, config, owner, led) = (log.clone(), config.clone(), node.founder(), led.clone());
-        blocking(move || Ok(History::start_shared(&log, &config, owner, led)?)).await?
-    };
+    let history = History::start_shared(log, &config, node.founder(), led.clone()).await?;
     let modes = history.as_ref().map(|history| Modes::new(history.storage(&config, log, Some(led.clone()))));
     let policy = TopicPolicy {
         replication_factor: node.config().replication_factor.into(),

@@ -31,7 +31,7 @@ const GOODBYE_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn blocking<T: Send + 'static>(
     step: impl FnOnce() -> Result<T, BrokerError> + Send + 'static,
 ) -> Result<T, BrokerError> {
-    tokio::task::spawn_blocking(step).await.unwrap_or_else(|ended| Err(gave_up(ended)))
+    thalweg_remote::threads::spawn_blocking(step).await.unwrap_or_else(|ended| Err(gave_up(ended)))
 }
 
 /// The listeners for clients and the admin port.
@@ -184,7 +184,7 @@ impl Running {
             admin.end().await;
         }
         drop(broker);
-        let closing = tokio::task::spawn_blocking(move || engine.close());
+        let closing = thalweg_remote::threads::spawn_blocking(move || engine.close());
         match closing.await {
             Ok(closed) => fenced.map_or(Ok(closed?), Err),
             Err(ended) => Err(gave_up(ended)),

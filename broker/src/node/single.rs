@@ -60,12 +60,12 @@ impl Running {
         let opening = blocking(move || {
             let engine = open_engine(&config)?;
             heal_metadata(&engine, &config.engine.data_dir)?;
-            let store =
-                if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
-            let history = History::start_on(&engine, &config, store)?;
-            Ok((config, engine, history))
+            Ok((config, engine))
         });
-        let (config, engine, history) = opening.await?;
+        let (config, engine) = opening.await?;
+        let store =
+            if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
+        let history = History::start_on(&engine, &config, store).await?;
         let modes = history.as_ref().map(|history| Modes::new(history.storage(&config, &engine, None)));
         let (policy, log) = (TopicPolicy::of(&config, defaults), engine.log().clone());
         let (metadata, found) = Journal::load(&log).await?;

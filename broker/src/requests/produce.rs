@@ -196,7 +196,7 @@ fn check_features(call: &Call, request: &ProduceRequest, bytes: &[u8]) -> Result
 async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
     // The semaphore is never closed.
     let permit = call.broker.validators.clone().acquire_owned().await;
-    let validating = tokio::task::spawn_blocking(move || {
+    let validating = thalweg_remote::threads::spawn_blocking(move || {
         let _permit = permit;
         validate(&bytes, &policy, now_ms(), &mut { usize::MAX })
     });

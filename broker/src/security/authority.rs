@@ -136,7 +136,7 @@ impl Security {
         }
         // The place moves with the work: who hangs up does not make room for another guess.
         let place = self.password_checks.clone().acquire_owned().await;
-        let work = tokio::task::spawn_blocking(move || {
+        let work = thalweg_remote::threads::spawn_blocking(move || {
             let done = step();
             drop(place);
             done
