@@ -35,3 +35,18 @@ pub(super) fn validate(
     ];
     kinds.into_iter().find_map(|validate| validate(command, values, image))
 }
+
+/// Each command is followed by its response. Nodes of different releases exchange these, so never change one.
+#[test]
+fn the_golden_commands_get_the_golden_responses() {
+    let (mut values, image) = (BTreeMap::new(), Image::of_single_node(1));
+    let mut lines = include_str!("../../tests/golden/commands.txt").lines();
+    while let Some((command, expected)) = lines.next().zip(lines.next()) {
+        let (proposal, response) = validate(command, &values, &image).expect(command);
+        assert_eq!(response, expected);
+        for record in proposal.records {
+            values.remove(&record.key);
+            values.extend(record.value.map(|value| (record.key, value)));
+        }
+    }
+}

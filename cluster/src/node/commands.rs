@@ -2,6 +2,10 @@
 //!
 //! A node sends each command in a session, one at a time and with rising numbers. The controller commits a
 //! receipt with the command's changes, from which it or its successor responds to a repeated command.
+//!
+//! The network may deliver a command after its sender has reported a timeout. So that it cannot undo a later
+//! change, the controller returns a command whose keys were written since it was sent. Only a sender that
+//! still waits sends it again.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use thalweg::Offset;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
@@ -31,6 +36,8 @@ pub(crate) struct Submission {
     pub incarnation: u64,
     pub session: usize,
     pub number: u64,
+    /// An offset of the metadata log that the sender knew of when it sent this.
+    pub sent_after: Offset,
     pub command: String,
 }
 
@@ -74,6 +81,22 @@ impl Submission {
             self.key(),
             Some(&Receipt { incarnation: self.incarnation, number: self.number, result }),
         )
+    }
+}
+
+/// For each key, an offset of the metadata log from which on no command has written it. Keys share entries,
+/// which bounds the memory and at worst returns a command needlessly.
+pub(super) struct LastWrites(Vec<Offset>);
+
+impl LastWrites {
+    const ENTRIES: usize = 1 << 16;
+
+    pub(super) fn new(log_end: Offset) -> LastWrites {
+        LastWrites(vec![log_end; LastWrites::ENTRIES])
+    }
+
+    pub(super) fn of(&mut self, record: &Record) -> &mut Offset {
+        &mut self.0[crc32c::crc32c(record.key.as_bytes()) as usize % LastWrites::ENTRIES]
     }
 }
 
@@ -122,11 +145,15 @@ impl Node {
             timeout_at(deadline, self.0.sessions.take()).await.map_err(|_| ChangeError::Timeout)?;
         *number += 1;
         let (node, incarnation) = (self.id(), self.0.registration.incarnation);
-        let call = Call::Execute(Submission { node, incarnation, session, number: *number, command });
-        let (Reply::Executed(outcome, response), _) =
-            self.call_role(|| self.controller(), &call, deadline).await?
-        else {
-            return Err(ChangeError::Timeout);
+        let sent_after = *self.0.applied.borrow();
+        let mut submission = Submission { node, incarnation, session, number: *number, sent_after, command };
+        let (outcome, response) = loop {
+            let call = Call::Execute(submission.clone());
+            match self.call_role(|| self.controller(), &call, deadline).await?.0 {
+                Reply::Executed(outcome, response) => break (outcome, response),
+                Reply::Decided(conflict) if Instant::now() < deadline => submission.sent_after = conflict.end,
+                _ => return Err(ChangeError::Timeout),
+            }
         };
         drop(number);
         self.wait_until_applied(outcome.end, deadline).await?;

@@ -11,7 +11,7 @@ use thalweg::{Offset, Ticket, WriteResult};
 use crate::controller::{Controller, Request};
 use crate::image::{Change, Image};
 use crate::node::Host;
-use crate::node::commands::{Executed, Seen, Submission};
+use crate::node::commands::{Executed, LastWrites, Seen, Submission};
 use crate::node::messages::{Outcome, Proposal, Reply};
 use crate::node::records::{self, Metadata, Record};
 use crate::replication::Leadership;
@@ -25,6 +25,7 @@ pub(super) struct Deciding {
     pub values: BTreeMap<String, Bytes>,
     /// The offset of the next record. If an append fails, all that follow it fail too.
     next: Offset,
+    last_writes: LastWrites,
     batch_bytes_max: usize,
 }
 
@@ -33,7 +34,14 @@ impl Deciding {
     pub(super) fn new(leadership: Leadership, metadata: Metadata, batch_bytes_max: u32) -> Deciding {
         let Metadata { image, values, end: next } = metadata;
         let batch_bytes_max = batch_bytes_max as usize * 9 / 10;
-        Deciding { leadership, controller: Controller::new(image), values, next, batch_bytes_max }
+        Deciding {
+            leadership,
+            controller: Controller::new(image),
+            values,
+            next,
+            last_writes: LastWrites::new(next),
+            batch_bytes_max,
+        }
     }
 
     pub(super) fn image(&self) -> &Image {
@@ -64,7 +72,7 @@ impl Deciding {
             Seen::Executed(result) => (Vec::new(), result),
             Seen::Never => match self.validate(submission, host) {
                 Ok(validated) => validated,
-                Err(reason) => return async { Reply::Refused(reason) }.boxed(),
+                Err(reply) => return async { reply }.boxed(),
             },
         };
         self.commit(records, Outcome { refusals, ..Outcome::default() }, |outcome| {
@@ -76,10 +84,15 @@ impl Deciding {
         &mut self,
         submission: &Submission,
         host: &dyn Host,
-    ) -> Result<(Vec<Record>, Executed), String> {
+    ) -> Result<(Vec<Record>, Executed), Reply> {
         let validated = host.validate(&submission.command, &self.values, self.image());
-        let (proposal, response) = validated.ok_or("the controller does not understand the command")?;
-        self.check_size(&proposal)?;
+        let unknown = || Reply::Refused("the controller does not understand the command".into());
+        let (proposal, response) = validated.ok_or_else(unknown)?;
+        self.check_size(&proposal).map_err(Reply::Refused)?;
+        if proposal.records.iter().any(|record| *self.last_writes.of(record) > submission.sent_after) {
+            return Err(Reply::Decided(Outcome { end: self.next, is_conflict: true, ..Outcome::default() }));
+        }
+        proposal.records.iter().for_each(|record| *self.last_writes.of(record) = self.next.plus(1));
         let mut outcome = Outcome::default();
         let mut records = self.records_of(proposal, &mut outcome);
         let result = (outcome.refusals, response);

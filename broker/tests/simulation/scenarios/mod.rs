@@ -1,3 +1,4 @@
 //! Scripted scenarios, one file for each area.
 
+mod metadata;
 mod restarts;

@@ -36,8 +36,11 @@ pub(super) struct Program {
 impl Program {
     /// It ends when `main` returns.
     pub(super) fn spawn(name: String, process: Rc<Process>, main: impl Future + 'static) -> Rc<Program> {
-        let runtime =
-            Builder::new_current_thread().enable_all().on_thread_start(refuse_thread).build_local(LocalOptions::default()).unwrap();
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .on_thread_start(refuse_thread)
+            .build_local(LocalOptions::default())
+            .unwrap();
         runtime.spawn_local(Box::pin(async {
             main.await;
             running().expect("a task runs in its program").end();

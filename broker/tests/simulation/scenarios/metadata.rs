@@ -1,0 +1,163 @@
+//! Admin requests at nodes that lag, and with outcomes that are not known.
+
+use kafka_protocol::ResponseError::{PolicyViolation, RequestTimedOut, UnknownTopicId};
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use tokio::join;
+
+use crate::client::Isolation::Committed;
+use crate::client::{check, retry, text};
+use crate::world::{Setup, Sim, network, pass, simulate, until};
+
+const SHA256: (&str, i8) = ("alice", 1);
+const SHA512: (&str, i8) = ("alice", 2);
+
+/// The controller and another node.
+async fn controller_and_other(sim: &Sim) -> (i32, i32) {
+    let controller = sim.status(1).await.unwrap().controller.unwrap();
+    (controller, controller % 3 + 1)
+}
+
+/// Makes a change that `node` misses, and sends it a request before it can catch up.
+async fn while_lagging<T>(sim: &Sim, node: i32, change: impl Future, request: impl Future<Output = T>) -> T {
+    sim.pause(node);
+    sim.isolate(&[node]);
+    pass(6000).await;
+    change.await;
+    sim.resume(node);
+    let heal = async {
+        pass(50).await;
+        network::heal();
+    };
+    let (response, ()) = join!(request, heal);
+    sim.healthy().await;
+    response
+}
+
+async fn decides_nothing_from_its_copy(sim: &Sim, lagging: i32, other: i32) {
+    let old = sim.create_topic_at(other, "t", 1, &[]).await.unwrap();
+    let recreate = async {
+        sim.delete_topic(other, old).await.unwrap();
+        sim.create_topic_at(other, "t", 1, &[]).await.unwrap();
+        sim.produce("t", 0, &["kept"]).await;
+    };
+    assert_eq!(
+        while_lagging(sim, lagging, recreate, sim.delete_topic(lagging, old)).await,
+        Err(UnknownTopicId)
+    );
+    assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
+
+    let id = sim.metadata(other, "t").await.unwrap().topic_id;
+    while_lagging(sim, lagging, sim.delete_topic(other, id), sim.create_topic_at(lagging, "t", 1, &[]))
+        .await
+        .unwrap();
+
+    sim.set_credential(other, SHA256, Some(4096)).await.unwrap();
+    let revoke = sim.set_credential(other, SHA256, None);
+    while_lagging(sim, lagging, revoke, sim.set_credential(lagging, SHA512, Some(5000))).await.unwrap();
+    assert_eq!(sim.credential(other, SHA256).await, Ok(None));
+    assert_eq!(sim.credential(other, SHA512).await, Ok(Some(5000)));
+
+    let grant = async { sim.create_acl(other, "t").await.unwrap() };
+    while_lagging(sim, lagging, grant, sim.delete_acl(lagging, "t")).await.unwrap();
+    assert_eq!(sim.has_acl(other, "t").await, Ok(false));
+}
+
+#[test]
+fn a_node_that_lags_decides_nothing_from_its_copy() {
+    simulate(Setup::cluster(3), async |sim| {
+        let (controller, other) = controller_and_other(&sim).await;
+        decides_nothing_from_its_copy(&sim, controller, other).await;
+    });
+}
+
+#[test]
+fn a_node_that_lags_during_an_upgrade_decides_nothing_from_its_copy() {
+    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
+        let (controller, other) = controller_and_other(&sim).await;
+        decides_nothing_from_its_copy(&sim, other, controller).await;
+    });
+}
+
+#[test]
+fn changes_without_a_quorum_time_out_and_can_be_retried() {
+    simulate(Setup::cluster(3), async |sim| {
+        let id = sim.create_topic_at(1, "t", 1, &[]).await.unwrap();
+        [2, 3].into_iter().for_each(|node| sim.kill(node));
+        let results = join!(
+            sim.create_acl(1, "t"),
+            sim.delete_acl(1, "other"),
+            sim.set_credential(1, SHA256, Some(4096)),
+            sim.set_config(1, "t", "retention.ms", "1234"),
+            sim.delete_topic(1, id),
+        );
+        assert_eq!(<[_; 5]>::from(results), [Err(RequestTimedOut); 5]);
+        [2, 3].into_iter().for_each(|node| sim.launch(node));
+        retry(async || sim.create_acl(2, "t").await).await.unwrap();
+        assert_eq!(sim.has_acl(1, "t").await, Ok(true));
+    });
+}
+
+#[test]
+fn a_command_whose_response_is_lost_is_executed_once() {
+    simulate(Setup::cluster(3), async |sim| {
+        let (controller, other) = controller_and_other(&sim).await;
+        // The request has to pass before the link fails, so try each moment.
+        for delay_ms in 0..12 {
+            let name = format!("t{delay_ms}");
+            let lose_response = async {
+                pass(delay_ms).await;
+                network::reset(sim.address(controller));
+            };
+            let (created, ()) = join!(sim.create_topic_at(other, &name, 1, &[]), lose_response);
+            assert_eq!(created, sim.metadata(other, &name).await.map(|topic| topic.topic_id));
+            pass(500).await;
+        }
+    });
+}
+
+#[test]
+fn a_stateless_broker_applies_what_commits_after_a_timeout() {
+    simulate(Setup::stateless(), async |sim| {
+        sim.create_topic("t", 1, &[]).await;
+        sim.cut_store();
+        assert_eq!(sim.set_config(1, "t", "retention.ms", "1234").await, Err(RequestTimedOut));
+        assert_eq!(sim.create_acl(1, "t").await, Err(RequestTimedOut));
+        network::heal();
+        until("the change is applied", async || sim.config(1, "t", "retention.ms").await.unwrap() == "1234")
+            .await;
+        let has_acl = sim.has_acl(1, "t").await;
+        sim.restart(1).await;
+        assert_eq!(sim.config(1, "t", "retention.ms").await.unwrap(), "1234");
+        assert_eq!(sim.has_acl(1, "t").await, has_acl);
+    });
+}
+
+#[test]
+fn a_request_validates_a_bounded_number_of_partitions() {
+    simulate(Setup::cluster(3), async |sim| {
+        let topic = CreatableTopic::default().with_num_partitions(10_000).with_replication_factor(3);
+        let topics = (0..1000).map(|number| topic.clone().with_name(text(&format!("t{number}"))));
+        let request = CreateTopicsRequest::default().with_topics(topics.collect()).with_validate_only(true);
+        for (number, topic) in sim.call(2, &request, 7).await.unwrap().topics.iter().enumerate() {
+            assert_eq!(check(topic.error_code), if number < 10 { Ok(()) } else { Err(PolicyViolation) });
+        }
+        assert!(sim.metadata(2, "t0").await.is_err());
+    });
+}
+
+#[test]
+fn a_command_that_arrives_after_its_timeout_undoes_no_later_change() {
+    simulate(Setup::cluster(3), async |sim| {
+        let (controller, other) = controller_and_other(&sim).await;
+        network::cut(sim.address(other), sim.address(controller));
+        network::cut(sim.address(other), sim.address(other % 3 + 1));
+        let upsert = async |node| sim.set_credential(node, SHA256, Some(4096)).await;
+        assert_eq!(upsert(other).await, Err(RequestTimedOut));
+        upsert(controller).await.unwrap();
+        sim.set_credential(controller, SHA256, None).await.unwrap();
+        network::heal();
+        sim.healthy().await;
+        assert_eq!(sim.credential(controller, SHA256).await, Ok(None));
+    });
+}
