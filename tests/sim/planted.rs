@@ -38,6 +38,22 @@ use crate::sim::swarm::{Kind, Swarm};
 /// Most worlds of a series.
 const SEEDS_MAX: u64 = 200;
 const SERIES: usize = 5;
+/// Seeds that show the rarest bugs. Where one find is enough, the search starts there. A seed that a change
+/// of the engine has outdated costs only time.
+const KNOWN_SEEDS: [(&str, u64); 12] = [
+    ("NamesTogether", 18),
+    ("ViewsUnbounded", 612),
+    ("TruncationOvertakesMerge", 612),
+    ("ReadPastFlushed", 208),
+    ("ShortFileIgnored", 605),
+    ("PlaceUnchecked", 805),
+    ("ShortWriteIgnored", 203),
+    ("PartAnnouncedEarly", 803),
+    ("LostHeaderIsSpare", 803),
+    ("PartsShareGroup", 602),
+    ("ManifestUnchecked", 602),
+    ("BatchUnchecked", 402),
+];
 
 /// A planted bug.
 #[derive(Clone, Copy, Debug)]
@@ -145,6 +161,11 @@ impl Hunt {
     /// Lives worlds of all series in turn, until enough of them have found the bug.
     fn go(bug: Bug, most: u64) -> Hunt {
         let mut hunt = Hunt { bug, lived: 0, found: Default::default() };
+        if let Some((_, seed)) = KNOWN_SEEDS.iter().find(|(name, _)| *name == bug.name() && finds_min() == 1)
+        {
+            hunt.lived += 1;
+            hunt.found[0] = complaint(Some(bug), &bug.world(*seed)).map(|failure| (1, failure));
+        }
         for nth in 0..most {
             for series in 0..SERIES {
                 if hunt.found[series].is_some() || hunt.worlds_needed().is_some() {
