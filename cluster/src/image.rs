@@ -70,6 +70,24 @@ pub struct Node {
     pub is_fenced: bool,
     /// Whether it is being removed. It gets no new replicas.
     pub is_draining: bool,
+    /// How many checkpoints it has reported to have stored. A directory with fewer is an old copy.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub checkpoint: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+impl Node {
+    pub(crate) fn new(registration: Registration) -> Node {
+        Node { registration, is_fenced: false, is_draining: false, checkpoint: 0 }
+    }
+
+    /// Whether a change from one to the other leaves replication as it is.
+    pub(crate) fn is_same_peer(&self, other: &Node) -> bool {
+        (&self.registration, self.is_fenced) == (&other.registration, other.is_fenced)
+    }
 }
 
 /// Who stores and leads a partition.

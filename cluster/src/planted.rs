@@ -33,6 +33,10 @@ pub enum Planted {
     DivergenceKept,
     /// A follower whose log ends inside a gap deletes its records before that gap.
     GapDropsPrefix,
+    /// A node that was restored from an old copy of its disk leads, and its followers cut their logs to fit.
+    RestoredReplicaTrusted,
+    /// A returning replica keeps its records although its leader has compacted those that follow them.
+    MissedTombstonesIgnored,
 }
 
 thalweg_io::planted_switch!(feature = "planted");

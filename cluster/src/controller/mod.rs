@@ -43,7 +43,19 @@ impl Controller {
     /// [`Refusal`], after which nothing has changed.
     pub fn decide(&mut self, request: Request) -> Result<Vec<Change>, Refusal> {
         let changes = match request {
-            Request::Register { node, registration, replaces } => self.register(node, registration, replaces),
+            Request::Register { node, registration, replaces } => {
+                self.register(node, registration, replaces, 0)
+            }
+            Request::Rejoin { node, registration, replaces, checkpoint } => {
+                self.register(node, registration, replaces, checkpoint)
+            }
+            Request::ReportCheckpoint { node, incarnation, checkpoint } => {
+                self.report_checkpoint(node, incarnation, checkpoint)
+            }
+            Request::Disqualify { key, version, node } => self.disqualify(key, version, node),
+            Request::HandOver { key, version, node, incarnation, is_unclean } => {
+                self.hand_over(key, version, (node, incarnation), is_unclean)
+            }
             Request::AlterIsr { key, version, isr } => self.alter_isr(key, version, &isr),
             Request::Fence(node) => self.set_fenced(node, true),
             Request::Unfence(node) => self.set_fenced(node, false),
@@ -71,7 +83,12 @@ impl Controller {
             Request::SetDraining(node, is_draining) => self.set_draining(node, is_draining),
             Request::RemoveNode(node) => self.remove_node(node),
         }?;
-        changes.iter().for_each(|change| self.image.apply(change));
+        for change in &changes {
+            if let Change::Partition(key, Some(after)) = change {
+                check(*key, self.image.partitions.get(key), after);
+            }
+            self.image.apply(change);
+        }
         Ok(changes)
     }
 
@@ -83,21 +100,80 @@ impl Controller {
         self.image.partitions.get(&key).cloned().ok_or(Refusal::UnknownPartition(key))
     }
 
-    fn register(&mut self, id: NodeId, registration: Registration, replaces: Option<u64>) -> Decision {
+    fn register(
+        &mut self,
+        id: NodeId,
+        registration: Registration,
+        replaces: Option<u64>,
+        checkpoint: u64,
+    ) -> Decision {
         if replaces != self.image.incarnation(id) || replaces == Some(registration.incarnation) {
             return Err(Refusal::Outdated);
         }
-        let before = self.image.nodes.get(&id).map(|node| node.registration.directory);
-        let is_replaced =
-            before != Some(registration.directory) && !planted(Planted::NewDirectoryStaysInSync);
-        let is_draining = self.image.nodes.get(&id).is_some_and(|node| node.is_draining);
-        Ok(self.change_node(id, Node { registration, is_fenced: false, is_draining }, |assignment| {
-            assignment.isr.retain(|member| !(is_replaced && *member == id));
+        let before = self.image.nodes.get(&id);
+        let is_replaced = before.is_none_or(|node| node.registration.directory != registration.directory);
+        let has_lost_records = match is_replaced {
+            true => !planted(Planted::NewDirectoryStaysInSync),
+            false => {
+                before.is_some_and(|node| checkpoint < node.checkpoint)
+                    && !planted(Planted::RestoredReplicaTrusted)
+            }
+        };
+        if has_lost_records && !is_replaced {
+            tracing::warn!(
+                node = id,
+                "a node has started on an old copy of its directory, and leaves every ISR"
+            );
+        }
+        let is_draining = before.is_some_and(|node| node.is_draining);
+        Ok(self.change_node(id, Node { is_draining, checkpoint, ..Node::new(registration) }, |assignment| {
+            assignment.isr.retain(|member| !(has_lost_records && *member == id));
             // Its followers may hold batches that it sent but never flushed.
             if assignment.leader == Some(id) && !planted(Planted::RestartKeepsEpoch) {
                 assignment.epoch.0 += 1;
             }
         }))
+    }
+
+    fn report_checkpoint(&self, id: NodeId, incarnation: u64, checkpoint: u64) -> Decision {
+        let node = self.image.nodes.get(&id).ok_or(Refusal::UnknownNode(id))?;
+        if node.registration.incarnation != incarnation || checkpoint <= node.checkpoint {
+            return Err(Refusal::Outdated);
+        }
+        Ok(vec![Change::Node(id, Node { checkpoint, ..node.clone() })])
+    }
+
+    fn assignment_at(&self, key: PartitionKey, version: u64) -> Result<Assignment, Refusal> {
+        let is_current = |it: &Assignment| it.version == version || planted(Planted::IsrWithoutCompare);
+        Some(self.assignment(key)?).filter(is_current).ok_or(Refusal::Outdated)
+    }
+
+    fn disqualify(&self, key: PartitionKey, version: u64, node: NodeId) -> Decision {
+        let mut assignment = self.assignment_at(key, version)?;
+        assignment.isr.retain(|member| *member != node);
+        self.settle(&mut assignment);
+        Ok(vec![next_version(key, assignment)])
+    }
+
+    /// As with [`alter_isr`](Self::alter_isr), a request that is declined gets a new version too.
+    fn hand_over(
+        &self,
+        key: PartitionKey,
+        version: u64,
+        (node, incarnation): (NodeId, u64),
+        is_unclean: bool,
+    ) -> Decision {
+        let mut assignment = self.assignment_at(key, version)?;
+        let is_running = self.image.is_alive(node) && self.image.incarnation(node) == Some(incarnation);
+        if is_running && assignment.replicas.contains(&node) {
+            let is_member = |id: &NodeId| *id == node || (!is_unclean && assignment.isr.contains(id));
+            assignment.isr = assignment.replicas.iter().copied().filter(is_member).collect();
+            set_leader(&mut assignment, Some(node));
+            if is_unclean {
+                assignment.unclean_epoch = Some(assignment.epoch);
+            }
+        }
+        Ok(vec![next_version(key, assignment)])
     }
 
     fn set_fenced(&mut self, id: NodeId, is_fenced: bool) -> Decision {
@@ -150,10 +226,7 @@ impl Controller {
     /// A proposal that is current gets a new version even if it is declined. The leader then knows that no
     /// late copy of it can succeed, and needs no other response.
     fn alter_isr(&self, key: PartitionKey, version: u64, isr: &[(NodeId, u64)]) -> Decision {
-        let mut assignment = self.assignment(key)?;
-        if version != assignment.version && !planted(Planted::IsrWithoutCompare) {
-            return Err(Refusal::Outdated);
-        }
+        let mut assignment = self.assignment_at(key, version)?;
         let is_eligible = |node: &NodeId| {
             let is_current = |incarnation| self.image.incarnation(*node) == Some(incarnation);
             let may_join = |incarnation| self.image.is_alive(*node) && is_current(incarnation);
@@ -298,6 +371,15 @@ impl Controller {
         self.settle(&mut assignment);
         assignment.unclean_epoch = Some(assignment.epoch);
         Ok(vec![next_version(key, assignment)])
+    }
+}
+
+/// Holds for every decision.
+fn check(key: PartitionKey, before: Option<&Assignment>, after: &Assignment) {
+    assert!(after.leader.is_none_or(|leader| after.isr.contains(&leader)), "{key}: {after:?}");
+    if let Some(before) = before {
+        assert!(after.version > before.version && after.epoch >= before.epoch, "{key}: {after:?}");
+        assert!(after.leader == before.leader || after.epoch > before.epoch, "{key}: {after:?}");
     }
 }
 

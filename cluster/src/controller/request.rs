@@ -47,7 +47,8 @@ pub enum Request {
     Reassign(PartitionKey, Vec<NodeId>),
     /// Makes a partition's first replica its leader.
     ElectPreferred(PartitionKey),
-    /// Gives a partition without a leader any live replica. Committed records may be lost.
+    /// Gives a partition without a leader any live replica, which hands over to the one with the longest log.
+    /// Committed records may be lost.
     ElectUnclean(PartitionKey),
     /// Adds partitions to a topic, or creates it with its first ones.
     AddPartitions {
@@ -83,6 +84,49 @@ pub enum Request {
         replicas: Vec<Vec<NodeId>>,
         /// The number of nodes that the controller chooses.
         replication_factor: usize,
+    },
+    /// As [`Register`](Self::Register), for a node that has checkpoints. If they are fewer than it has
+    /// reported, it leaves every ISR. This and the following need feature level 2.
+    Rejoin {
+        /// The node.
+        node: NodeId,
+        /// This start.
+        registration: Registration,
+        /// The incarnation that it replaces.
+        replaces: Option<u64>,
+        /// How many checkpoints its directory has stored.
+        checkpoint: u64,
+    },
+    /// A node has stored more checkpoints.
+    ReportCheckpoint {
+        /// The node.
+        node: NodeId,
+        /// Its present start.
+        incarnation: u64,
+        /// How many its directory has stored.
+        checkpoint: u64,
+    },
+    /// A replica lacks committed records. It leaves the ISR, even as its last member.
+    Disqualify {
+        /// The partition.
+        key: PartitionKey,
+        /// The version of the assignment that the request is based on.
+        version: u64,
+        /// The replica's node.
+        node: NodeId,
+    },
+    /// A leader that has not begun to lead names a replica with a better log.
+    HandOver {
+        /// The partition.
+        key: PartitionKey,
+        /// The version of the assignment that the request is based on.
+        version: u64,
+        /// The successor.
+        node: NodeId,
+        /// The start of the successor that has reported its log.
+        incarnation: u64,
+        /// Whether this completes an unclean election.
+        is_unclean: bool,
     },
 }
 

@@ -61,7 +61,7 @@ impl Founding {
         let (before, id) = (Metadata::read(log)?, self.identity.node);
         let mut image = crate::image::Image::default();
         let registration = Registration::new(log.identity(), 0, None);
-        image.apply(&Change::Node(id, Node { registration, is_fenced: false, is_draining: false }));
+        image.apply(&Change::Node(id, Node::new(registration)));
         for (key, min_isr, seen) in partitions {
             let restored = before.image.partitions.get(key).map_or(0, |it| it.epoch.0 + EPOCH_LEAP);
             let epoch = LeaderEpoch(seen.0.max(restored) + 1);

@@ -83,7 +83,7 @@ impl QuorumState {
             Command::Found { .. } if self.metadata().is_some() => {}
             Command::Found { node, directory, seed } => {
                 let registration = Registration::new(directory, 0, None);
-                self.image.nodes.insert(node, Node { registration, is_fenced: false, is_draining: false });
+                self.image.nodes.insert(node, Node::new(registration));
                 let assignment =
                     Assignment { epoch: seed.epoch, ..Assignment::new(vec![node], vec![node], 1) };
                 self.image.partitions.insert(METADATA, assignment);
@@ -95,7 +95,9 @@ impl QuorumState {
             Command::AddMember(node, member) => drop(self.members.insert(node, member)),
             Command::RemoveMember(node) => self.remove(node)?,
             Command::Retire(node) => self.retired.extend(self.leaving.remove(&node)),
-            Command::Decide(Request::Register { node, .. }) if !self.members.contains_key(&node) => {
+            Command::Decide(Request::Register { node, .. } | Request::Rejoin { node, .. })
+                if !self.members.contains_key(&node) =>
+            {
                 return Err(format!("node {node} is not a member"));
             }
             Command::Decide(request) => self.decide(request)?,

@@ -1,31 +1,45 @@
 //! What the leaders and followers of one node share.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use thalweg::{FetchError, Fetched, LeaderEpoch, Offset, WriteResult};
+use thalweg::{FetchError, Fetched, LeaderEpoch, Log, Offset, ReplicaError, WriteResult};
 
 use crate::controller::Request;
-use crate::image::{Image, NodeId, PartitionKey};
-use crate::replication::ReplicationConfig;
+use crate::image::{Assignment, Image, NodeId, PartitionKey};
+use crate::replication::checkpoints::Checkpoints;
 use crate::replication::frame::{Address, Outbox};
 use crate::replication::setup::Prepared;
+use crate::replication::{Replicas, ReplicationConfig};
 
 /// The result of a request to the engine.
 pub(super) enum Completion {
-    /// A replica is ready for its role.
-    Prepared(Box<Prepared>),
-    /// A replica is gone, unless this says why not.
-    Deleted(Option<thalweg::ReplicaError>),
+    Prepared(Box<Result<Prepared, ReplicaError>>),
+    /// A leader has read its own log up to here.
+    Verified(Result<Offset, FetchError>),
+    /// [`Replicas::restore`] has covered a follower's log up to `end`, or has failed.
+    Restored {
+        generation: u64,
+        end: Option<Offset>,
+    },
     /// A leader's flushed end and its log end.
     Ends(Option<(Offset, Offset)>),
     /// A leader has read from `from` for a follower that is behind.
-    Read { follower: NodeId, from: Offset, result: Result<Fetched, FetchError> },
+    Read {
+        follower: NodeId,
+        from: Offset,
+        result: Result<Fetched, FetchError>,
+    },
     /// A follower's write of this many bytes. `generation` counts how often the replica was prepared.
-    Written { generation: u64, bytes: u64, result: WriteResult },
+    Written {
+        generation: u64,
+        bytes: u64,
+        result: WriteResult,
+    },
 }
 
 /// Backpressure towards one peer, over all partitions.
@@ -39,7 +53,39 @@ pub(super) struct Window {
     pub waiting: VecDeque<PartitionKey>,
 }
 
+/// A request for one version of an assignment. Its outcome is unknown until there is another version.
+#[derive(Default)]
+pub(super) struct Pending(Option<Box<(u64, Duration, Request)>>);
+
+impl Pending {
+    pub(super) fn send(&mut self, context: &mut Context, assignment: &Assignment, request: Request) {
+        context.requests.push(request.clone());
+        self.0 = Some(Box::new((assignment.version, context.now, request)));
+    }
+
+    /// Repeats the request if it is overdue. Returns whether it may still take effect.
+    pub(super) fn advance(&mut self, context: &mut Context, assignment: &Assignment) -> bool {
+        match self.0.as_deref_mut() {
+            Some((version, ..)) if *version != assignment.version => self.0 = None,
+            Some((_, sent_at, request)) if context.is_overdue(*sent_at) => {
+                *sent_at = context.now;
+                context.requests.push(request.clone());
+            }
+            _ => {}
+        }
+        self.0.is_some()
+    }
+
+    pub(super) fn request(&self) -> Option<&Request> {
+        self.0.as_deref().map(|(.., request)| request)
+    }
+}
+
 pub(super) struct Context {
+    pub log: Log,
+    pub replicas: Arc<dyn Replicas>,
+    pub checkpoints: Checkpoints,
+    pub feature_level: u32,
     pub config: ReplicationConfig,
     pub own: Address,
     pub image: Image,
@@ -61,6 +107,21 @@ impl Context {
         work: impl Future<Output = Completion> + Send + 'static,
     ) {
         self.pending.push(work.map(move |completion| (key, epoch, completion)).boxed());
+    }
+
+    /// Whether all nodes know checkpoints, and the messages by which replicas prove what they have.
+    pub(super) fn has_proofs(&self) -> bool {
+        self.feature_level >= 2
+    }
+
+    pub(super) fn is_in_sync(&self, key: PartitionKey) -> bool {
+        self.image.partitions.get(&key).is_some_and(|it| it.isr.contains(&self.own.node))
+    }
+
+    /// Whether another node could lead the partition.
+    pub(super) fn has_successor(&self, key: PartitionKey) -> bool {
+        let can_lead = |node: &NodeId| *node != self.own.node && self.image.is_alive(*node);
+        self.image.partitions.get(&key).is_some_and(|it| it.isr.iter().any(can_lead))
     }
 
     /// A node's latest start, as far as this node has applied the metadata.

@@ -4,17 +4,20 @@ use thalweg::{
     BatchView, LeaderEpoch, Offset, Replica, ReplicaError, ReplicaInfo, ReplicaWrite, WriteResult,
 };
 
+use crate::controller::Request;
 use crate::image::PartitionKey;
 use crate::planted::{Planted, planted};
 use crate::replication::context::{Completion, Context};
 use crate::replication::frame::{Address, Body, Handshake, Message};
+use crate::replication::position::Shape;
 
 /// A node takes this many windows from all its leaders together while its disk is behind.
 const WINDOWS_UNFLUSHED_MAX: u64 = 8;
 
 /// How the replica has to be prepared before the follower continues.
 pub(super) enum Need {
-    Reconcile(Handshake),
+    Position,
+    Reconcile(Shape),
     Rebuild(Option<BatchView>),
 }
 
@@ -25,19 +28,44 @@ struct Copy {
     end: Offset,
     flushed: Offset,
     high_watermark: Offset,
+    /// The end of the last offsets that it has skipped.
+    skipped_to: Offset,
+    restore: Restore,
+}
+
+/// The last call of [`Replicas::restore`](super::Replicas::restore).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Restore {
+    Due,
+    Running,
+    /// It is repeated after the next handshake.
+    Failed,
+    /// It began when the log was flushed up to here.
+    Done(Offset),
+}
+
+impl Copy {
+    fn is_restored(&self) -> bool {
+        matches!(self.restore, Restore::Done(end) if end >= self.skipped_to)
+    }
 }
 
 pub(super) struct Follower {
     key: PartitionKey,
     epoch: LeaderEpoch,
-    /// The sender and the number of the latest handshake.
-    leader: Option<(Address, u64)>,
+    leader: Option<Address>,
+    /// The number of the latest handshake, and where the leader's log ended at the first.
+    handshake: u64,
+    first_leader_end: Option<Offset>,
+    /// Whether the leader has verified its copy for the rebuild that is needed.
+    is_leader_verified: bool,
     leader_high_watermark: Offset,
     /// None until the first handshake is complete, and after a failure.
     copy: Option<Copy>,
     generation: u64,
     pub need: Option<Need>,
     owes_ack: bool,
+    is_probed: bool,
 }
 
 impl Follower {
@@ -47,16 +75,39 @@ impl Follower {
             key,
             epoch,
             leader: None,
+            handshake: 0,
+            first_leader_end: None,
+            is_leader_verified: false,
             leader_high_watermark,
             copy: None,
             generation,
             need: None,
+            is_probed: false,
             owes_ack,
         }
     }
 
-    pub(super) fn receive(&mut self, context: &mut Context, from: Address, body: Body) {
+    /// `may_be_outdated`: no leader may have kept its tombstones for this replica.
+    pub(super) fn receive(
+        &mut self,
+        context: &mut Context,
+        from: Address,
+        body: Body,
+        may_be_outdated: bool,
+    ) {
         match body {
+            Body::Probe if self.handshake == 0 => {
+                self.leader = Some(from);
+                self.is_probed = true;
+            }
+            Body::Verified(is_intact) => self.is_leader_verified |= is_intact && self.needs_rebuild(),
+            // The missing records may include the tombstone of a key that this replica still has.
+            body if may_be_outdated
+                && self.continues_compacted(&body)
+                && !planted(Planted::MissedTombstonesIgnored) =>
+            {
+                self.rebuild(None)
+            }
             Body::Handshake(handshake) => self.take_handshake(from, handshake),
             Body::Commit(offset) => self.leader_high_watermark = self.leader_high_watermark.max(offset),
             body => self.append(context, body),
@@ -65,12 +116,64 @@ impl Follower {
 
     fn take_handshake(&mut self, from: Address, handshake: Handshake) {
         // An older one may describe a log that ends before what this follower has acknowledged.
-        if self.leader.is_some_and(|(_, number)| handshake.number <= number) {
+        if handshake.number <= self.handshake {
             return;
         }
-        (self.leader, self.owes_ack) = (Some((from, handshake.number)), true);
-        if self.copy.is_none() && !matches!(self.need, Some(Need::Rebuild(_))) {
-            self.need = Some(Need::Reconcile(handshake));
+        (self.leader, self.handshake, self.owes_ack) = (Some(from), handshake.number, true);
+        self.first_leader_end.get_or_insert(handshake.log_end);
+        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.restore == Restore::Failed) {
+            copy.restore = Restore::Due;
+        }
+        if self.copy.is_none() && !self.needs_rebuild() {
+            self.need = Some(Need::Reconcile(handshake.into()));
+        }
+    }
+
+    /// Whether a message continues the log with offsets from which compaction has removed records.
+    fn continues_compacted(&self, body: &Body) -> bool {
+        let offsets = match body {
+            Body::Gap { start, end, .. } => *start..*end,
+            Body::Batch(batch) if batch.header().record_count < batch.header().offset_span => {
+                batch.base_offset()..batch.end_offset()
+            }
+            _ => return false,
+        };
+        self.copy.as_ref().is_some_and(|copy| offsets.contains(&copy.end))
+    }
+
+    /// Stops following until the replica has been replaced.
+    pub(super) fn rebuild(&mut self, first: Option<BatchView>) {
+        (self.copy, self.need) = (None, Some(Need::Rebuild(first)));
+        (self.is_leader_verified, self.owes_ack) = (false, true);
+    }
+
+    fn needs_rebuild(&self) -> bool {
+        matches!(self.need, Some(Need::Rebuild(_)))
+    }
+
+    /// What has to be done to the replica now.
+    pub(super) fn take_need(&mut self, context: &Context) -> Option<Need> {
+        if std::mem::take(&mut self.is_probed) {
+            return Some(Need::Position);
+        }
+        let may_delete = match context.has_proofs() {
+            true => self.is_leader_verified && !context.is_in_sync(self.key),
+            false => self.handshake > 0,
+        };
+        self.need.take_if(|need| may_delete || !matches!(need, Need::Rebuild(_)))
+    }
+
+    pub(super) fn send(&self, context: &mut Context, body: Body) {
+        if let Some(leader) = self.leader {
+            context.outbox.push(leader, Message { key: self.key, epoch: self.epoch, body });
+        }
+    }
+
+    pub(super) fn refuse(&self, context: &mut Context) {
+        let leader = self.leader.map(|it| it.node);
+        tracing::error!(partition = %self.key, leader, "not following a leader that lacks committed records");
+        if context.has_proofs() {
+            self.send(context, Body::Refuse);
         }
     }
 
@@ -81,7 +184,8 @@ impl Follower {
         let (write, own_end) = (copy.replica.write(self.epoch), copy.end);
         match body {
             Body::Batch(batch) if batch.base_offset() == own_end => {
-                self.submit(context, write.append_copy(&batch), batch.end_offset());
+                let is_gap = batch.header().record_count == 0;
+                self.submit(context, write.append_copy(&batch), batch.end_offset(), is_gap);
             }
             // A gap that the leader stored as a follower may span more offsets than this replica lacks.
             Body::Batch(batch)
@@ -94,20 +198,23 @@ impl Follower {
             }
             // The replica was reset to a log start inside this batch.
             Body::Batch(batch) if (batch.base_offset()..batch.end_offset()).contains(&own_end) => {
-                (self.copy, self.need) = (None, Some(Need::Rebuild(Some(batch))));
+                self.rebuild(Some(batch));
             }
             Body::Gap { start, end, epoch } if (start..end).contains(&own_end) => {
                 let span = u32::try_from(end.0 - own_end.0).unwrap_or(u32::MAX);
-                self.submit(context, write.append_gap(own_end, epoch, span), own_end.plus(span.into()));
+                self.submit(context, write.append_gap(own_end, epoch, span), own_end.plus(span.into()), true);
             }
-            Body::Reset(start) if start > own_end => self.submit(context, write.reset(start), start),
+            Body::Reset(start) if start > own_end => self.submit(context, write.reset(start), start, true),
             _ => {}
         }
     }
 
-    fn submit(&mut self, context: &mut Context, write: ReplicaWrite, end: Offset) {
+    fn submit(&mut self, context: &mut Context, write: ReplicaWrite, end: Offset, skips: bool) {
         let Some(copy) = &mut self.copy else { return };
         copy.end = end;
+        if skips {
+            copy.skipped_to = end;
+        }
         if planted(Planted::AckBeforeFlush) {
             (copy.flushed, self.owes_ack) = (end, true);
         }
@@ -124,9 +231,22 @@ impl Follower {
         self.generation > 0
     }
 
+    /// Whether it has all that the leader had when it learned of this process, and so all that an earlier
+    /// process has acknowledged.
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.copy.as_ref().zip(self.first_leader_end).is_some_and(|(copy, end)| copy.flushed >= end)
+    }
+
+    pub(super) fn restored(&mut self, generation: u64, end: Option<Offset>) {
+        if let Some(copy) = self.copy.as_mut().filter(|_| generation == self.generation) {
+            copy.restore = end.map_or(Restore::Failed, Restore::Done);
+        }
+    }
+
     pub(super) fn prepared(&mut self, replica: Replica, info: &ReplicaInfo) {
         let (end, high_watermark) = (info.log_end, info.high_watermark);
-        self.copy = Some(Copy { replica, end, flushed: end, high_watermark });
+        self.copy =
+            Some(Copy { replica, end, flushed: end, high_watermark, skipped_to: end, restore: Restore::Due });
         (self.generation, self.need, self.owes_ack) = (self.generation + 1, None, true);
     }
 
@@ -138,9 +258,7 @@ impl Follower {
                 self.owes_ack = true;
             }
             // An unclean leader has older epochs where this replica has trimmed newer ones.
-            Err(ReplicaError::BatchEpoch { .. }) => {
-                (self.copy, self.need) = (None, Some(Need::Rebuild(None)))
-            }
+            Err(ReplicaError::BatchEpoch { .. }) => self.rebuild(None),
             Err(error) => {
                 tracing::warn!(partition = %self.key, %error, "a follower cannot append");
                 self.copy = None;
@@ -150,15 +268,43 @@ impl Follower {
 
     /// Acknowledges once for all that has happened since the last call, and passes on the high watermark.
     pub(super) fn advance(&mut self, context: &mut Context) {
-        let (Some(copy), Some((leader, handshake))) = (&mut self.copy, self.leader) else { return };
+        if self.needs_rebuild()
+            && context.has_proofs()
+            && self.handshake > 0
+            && std::mem::take(&mut self.owes_ack)
+        {
+            self.ask_to_rebuild(context);
+        }
+        let (Some(copy), Some(leader)) = (&mut self.copy, self.leader) else { return };
         let committed = self.leader_high_watermark.min(copy.flushed);
         if committed > copy.high_watermark {
             copy.high_watermark = committed;
             drop(copy.replica.set_high_watermark(committed));
+            context.checkpoints.set(self.key, &copy.replica, self.epoch, committed);
         }
-        if std::mem::take(&mut self.owes_ack) {
-            let body = Body::Ack { handshake, flushed: copy.flushed };
-            context.outbox.push(leader, Message { key: self.key, epoch: self.epoch, body });
+        assert!(copy.high_watermark <= copy.flushed && copy.flushed <= copy.end, "{}", self.key);
+        let (flushed, generation) = (copy.flushed, self.generation);
+        if copy.is_restored() {
+            if std::mem::take(&mut self.owes_ack) {
+                self.send(context, Body::Ack { handshake: self.handshake, flushed });
+            }
+        } else if flushed >= copy.skipped_to && matches!(copy.restore, Restore::Due | Restore::Done(_)) {
+            copy.restore = Restore::Running;
+            let restoring = context.replicas.restore(self.key, &copy.replica, leader.node, self.epoch);
+            context.spawn(self.key, self.epoch, async move {
+                Completion::Restored { generation, end: restoring.await.then_some(flushed) }
+            });
+        }
+    }
+
+    /// This takes the place of an acknowledgement, so the leader's handshakes repeat it.
+    fn ask_to_rebuild(&self, context: &mut Context) {
+        if context.is_in_sync(self.key) {
+            let (key, version) = (self.key, context.image.partitions[&self.key].version);
+            context.requests.push(Request::Disqualify { key, version, node: context.own.node });
+        }
+        if !self.is_leader_verified {
+            self.send(context, Body::Verify);
         }
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use thalweg::{BatchView, LeaderEpoch, Offset};
 
 use crate::image::{NodeId, PartitionKey};
+use crate::replication::position::{Position, Shape};
 
 /// All that one node has to tell another at one moment, about any number of partitions. Frames may be lost,
 /// late or repeated; the protocol is fastest if they arrive in order.
@@ -64,6 +65,15 @@ pub(super) enum Body {
         handshake: u64,
         flushed: Offset,
     },
+    /// A candidate asks what a replica holds. This and the following need feature level 2.
+    Probe,
+    Position(Position),
+    /// The follower has committed records that the leader lacks, and keeps them.
+    Refuse,
+    /// The follower will delete its replica if the leader can read all of its own.
+    Verify,
+    /// Whether it could.
+    Verified(bool),
 }
 
 /// The shape of a leader's log, from which a follower finds where its own diverges.
@@ -75,6 +85,12 @@ pub(super) struct Handshake {
     pub log_end: Offset,
     /// Each epoch with its first offset, ascending. The last is the leader's own.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
+}
+
+impl From<Handshake> for Shape {
+    fn from(Handshake { log_start, log_end, epochs, .. }: Handshake) -> Shape {
+        Shape { log_start, log_end, epochs }
+    }
 }
 
 /// Messages that wait for the next frame to each peer.

@@ -1,7 +1,6 @@
 //! The leader of one partition: it streams to its followers, moves the high watermark and proposes ISRs.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use thalweg::{BatchView, FetchError, FetchOptions, Fetched, LeaderEpoch, Offset, Replica, ReplicaInfo};
 use tokio::sync::watch;
@@ -9,17 +8,11 @@ use tokio::sync::watch;
 use crate::controller::Request;
 use crate::image::{Assignment, NodeId, PartitionKey};
 use crate::planted::{Planted, planted};
-use crate::replication::context::{Completion, Context};
-use crate::replication::frame::Address;
+use crate::replication::context::{Completion, Context, Pending};
+use crate::replication::frame::{Address, Body};
 use crate::replication::leadership::{Leadership, Status};
 use crate::replication::stream::{Source, Stream};
-
-/// A change of the ISR whose outcome is unknown. It ends only with a new version of the assignment.
-struct Proposal {
-    version: u64,
-    isr: Vec<(NodeId, u64)>,
-    sent_at: Duration,
-}
+use crate::replication::verification::Verification;
 
 pub(super) struct Leader {
     source: Source,
@@ -28,13 +21,18 @@ pub(super) struct Leader {
     /// Whether the engine will report the next flush.
     is_watching: bool,
     streams: BTreeMap<NodeId, Stream>,
-    proposal: Option<Proposal>,
+    /// The change of the ISR that it has asked for.
+    proposal: Pending,
+    /// Whether a follower has committed records that this log lacks. It then commits nothing more.
+    is_refused: bool,
+    verification: Verification,
     status: watch::Sender<Status>,
 }
 
 impl Leader {
     pub(super) fn new(key: PartitionKey, epoch: LeaderEpoch, replica: Replica, info: ReplicaInfo) -> Leader {
         let ReplicaInfo { log_start, log_end, high_watermark, mut epochs, .. } = info;
+        assert!(epochs.last().is_none_or(|(last, _)| *last <= epoch), "{key}: the leader epoch has fallen");
         if epochs.last().is_none_or(|(last, _)| *last < epoch) {
             epochs.push((epoch, log_end));
         }
@@ -44,7 +42,9 @@ impl Leader {
             flushed: log_end,
             is_watching: false,
             streams: BTreeMap::new(),
-            proposal: None,
+            proposal: Pending::default(),
+            is_refused: false,
+            verification: Verification::default(),
             status: watch::Sender::new(Status { high_watermark, has_enough_replicas: false }),
         }
     }
@@ -71,15 +71,31 @@ impl Leader {
         chosen.for_each(|(_, stream)| stream.close(context));
     }
 
-    pub(super) fn acknowledged(
-        &mut self,
-        context: &mut Context,
-        from: Address,
-        handshake: u64,
-        flushed: Offset,
-    ) {
-        if let Some(stream) = self.streams.get_mut(&from.node).filter(|stream| stream.follower == from) {
-            stream.acknowledged(context, handshake, flushed.min(self.source.log_end));
+    pub(super) fn receive(&mut self, context: &mut Context, from: Address, body: &Body) {
+        let Some(stream) = self.streams.get_mut(&from.node).filter(|stream| stream.follower == from) else {
+            return;
+        };
+        match *body {
+            Body::Ack { handshake, flushed } => {
+                stream.acknowledged(context, handshake, flushed.min(self.source.log_end))
+            }
+            Body::Refuse => self.is_refused = true,
+            Body::Verify => self.verification.request(context, &self.source, from, self.flushed),
+            _ => {}
+        }
+    }
+
+    /// Takes a read of the verification. Followers hear of a failure only if it `is_final`, and otherwise ask
+    /// again.
+    pub(super) fn finish_verifying(&mut self, context: &mut Context, next: Option<Offset>, is_final: bool) {
+        let waiting = self.verification.finish_read(context, &self.source, next);
+        for stream in self.streams.values_mut().filter(|stream| waiting.contains(&stream.follower)) {
+            if next.is_some() {
+                stream.send(context, &self.source, Body::Verified(true));
+                stream.close(context);
+            } else if is_final {
+                stream.send(context, &self.source, Body::Verified(false));
+            }
         }
     }
 
@@ -129,15 +145,20 @@ impl Leader {
 
     /// Acts on all that has happened since the last call. Returns whether a timeout may need another call.
     pub(super) fn advance(&mut self, context: &mut Context, assignment: &Assignment) -> bool {
-        self.proposal.take_if(|proposal| proposal.version != assignment.version);
+        let is_proposing = self.proposal.advance(context, assignment);
         self.update_streams(context, assignment);
         self.watch_flush(context);
         self.commit(context, assignment);
         self.streams.values_mut().for_each(|stream| stream.advance(context, &self.source));
         self.publish(context, assignment);
-        self.propose(context, assignment);
+        if !is_proposing {
+            self.propose(context, assignment);
+        }
+        let Source { key, log_start, high_watermark, log_end, .. } = self.source;
+        assert!(log_start <= high_watermark && high_watermark <= log_end, "{key}");
+        assert!(self.epoch_start <= self.flushed && self.flushed <= log_end, "{key}");
         let is_busy = |stream: &Stream| !stream.is_idle() && context.image.is_alive(stream.follower.node);
-        self.proposal.is_some() || self.streams.values().any(is_busy)
+        self.proposal.request().is_some() || self.streams.values().any(is_busy)
     }
 
     /// Starts a stream to each new replica, and to each that has restarted: it may have a new disk.
@@ -171,25 +192,29 @@ impl Leader {
     /// The nodes that must have a record before it is committed: all that the controller could elect. A
     /// joiner therefore counts from the proposal, and a leaver until the new assignment.
     fn must_have<'a>(&'a self, assignment: &'a Assignment) -> impl Iterator<Item = NodeId> {
-        let proposed = || self.proposal.iter().flat_map(|proposal| &proposal.isr).map(|(node, _)| *node);
+        let isr =
+            if let Some(Request::AlterIsr { isr, .. }) = self.proposal.request() { &isr[..] } else { &[] };
+        let proposed = move || isr.iter().map(|(node, _)| *node);
         let has_left = move |node: &NodeId| {
-            planted(Planted::LeaverLeavesEarly) && self.proposal.is_some() && proposed().all(|id| id != *node)
+            planted(Planted::LeaverLeavesEarly) && !isr.is_empty() && proposed().all(|id| id != *node)
         };
         let members = assignment.isr.iter().copied().filter(move |node| !has_left(node));
         members.chain(proposed().filter(|_| !planted(Planted::JoinerCountsLate)))
     }
 
-    fn commit(&mut self, context: &Context, assignment: &Assignment) {
+    fn commit(&mut self, context: &mut Context, assignment: &Assignment) {
         let own = if planted(Planted::LeaderFlushIgnored) { self.source.log_end } else { self.flushed };
         let followers = self.must_have(assignment).filter(|node| *node != context.own.node);
         let flushed = followers.map(|node| self.streams.get(&node).and_then(|stream| stream.flushed));
         let committed = flushed.fold(Some(own), Option::min);
         if let Some(committed) = committed.filter(|offset| *offset > self.source.high_watermark)
             && assignment.isr.len() >= assignment.isr_len_min()
+            && !self.is_refused
         {
             self.source.high_watermark = committed;
             // Before the producers hear of it, so that a read after an acknowledgement finds the record.
             drop(self.source.replica.set_high_watermark(committed));
+            context.checkpoints.set(self.source.key, &self.source.replica, self.source.epoch, committed);
         }
     }
 
@@ -217,17 +242,21 @@ impl Leader {
     }
 
     fn propose(&mut self, context: &mut Context, assignment: &Assignment) {
-        match &mut self.proposal {
-            Some(proposal) if context.is_overdue(proposal.sent_at) => proposal.sent_at = context.now,
-            Some(_) => return,
-            None => {
-                let Some(isr) = self.better_isr(context, assignment) else { return };
-                self.proposal = Some(Proposal { version: assignment.version, isr, sent_at: context.now });
-            }
+        let (key, version) = (self.source.key, assignment.version);
+        if let Some(node) = self.incomplete_member(context, assignment) {
+            tracing::error!(partition = %key, node, "a replica has lost committed records, and leaves the ISR");
+            self.proposal.send(context, assignment, Request::Disqualify { key, version, node });
+        } else if let Some(isr) = self.better_isr(context, assignment) {
+            self.proposal.send(context, assignment, Request::AlterIsr { key, version, isr });
         }
-        let key = self.source.key;
-        let request = |it: &Proposal| Request::AlterIsr { key, version: it.version, isr: it.isr.clone() };
-        context.requests.extend(self.proposal.as_ref().map(request));
+    }
+
+    /// A member of the ISR that has turned out to lack committed records.
+    fn incomplete_member(&self, context: &Context, assignment: &Assignment) -> Option<NodeId> {
+        let is_short = |stream: &Stream| stream.flushed.is_some_and(|end| end < self.source.high_watermark);
+        let follower =
+            assignment.isr.iter().copied().find(|node| self.streams.get(node).is_some_and(is_short));
+        self.is_refused.then_some(context.own.node).or(follower).filter(|_| context.has_proofs())
     }
 
     /// The ISR with the followers that have caught up, and without those that lag, down to its minimum.

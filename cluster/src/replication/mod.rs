@@ -4,17 +4,32 @@
 //! the ISR has flushed it. All partitions share one frame per peer and one sync per shard, and an idle
 //! partition costs nothing. Safety depends on no clock: time only decides when to retry or to drop a
 //! follower.
+//!
+//! From feature level 2 on, a replica must prove what it has, since its disk may have been restored:
+//!
+//! | File | Rule |
+//! |---|---|
+//! | `checkpoints`, `registration` | A node with fewer checkpoints than it has reported leaves every ISR. |
+//! | `candidate` | After a crash or an unclean election, a replica compares logs before it leads. |
+//! | `setup`, `leader` | A follower keeps its committed records, and a leader without them leaves the ISR. |
+//! | `follower` | A replica that may have missed a tombstone is copied again. |
+//! | `verification` | A replica is deleted for that only after its leader has read all of its own. |
 
+mod candidate;
+mod checkpoints;
 mod context;
 mod encoding;
 mod follower;
 mod frame;
 mod leader;
 mod leadership;
+mod position;
+mod registration;
 mod replicator;
 mod setup;
 mod slot;
 mod stream;
+mod verification;
 
 use std::time::Duration;
 
@@ -49,6 +64,14 @@ pub struct ReplicationConfig {
     /// What one leader sends to replicas that a reassignment adds, until they are in sync, bytes/s. Default:
     /// no limit.
     pub move_bytes_per_s: Option<u64>,
+    /// High watermarks that have changed are stored this often. Default: 500 ms.
+    pub checkpoint_interval: Duration,
+    /// The controller is told of new checkpoints this often. Default: 3 s.
+    pub report_interval: Duration,
+    /// How long a replica that has to compare logs before it leads waits for absent ones. Default: 10 s.
+    pub compare_timeout: Duration,
+    /// The partition for the checkpoints. Each replicator of a log needs its own.
+    pub checkpoints_name: &'static str,
 }
 
 impl Default for ReplicationConfig {
@@ -60,6 +83,10 @@ impl Default for ReplicationConfig {
             read_bytes: 1 << 20,
             feed_bytes: 8 << 20,
             move_bytes_per_s: None,
+            checkpoint_interval: Duration::from_millis(500),
+            report_interval: Duration::from_secs(3),
+            compare_timeout: Duration::from_secs(10),
+            checkpoints_name: "replication/checkpoints/data",
         }
     }
 }

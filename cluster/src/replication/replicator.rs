@@ -11,11 +11,13 @@ use thalweg::{Feed, FeedItem, Log, PartitionConfig, PartitionId};
 use crate::controller::Request;
 use crate::image::{Change, Image, NodeId, PartitionKey, Registration};
 use crate::planted::{Planted, planted};
+use crate::replication::checkpoints::Checkpoints;
 use crate::replication::context::{Completion, Context};
 use crate::replication::frame::{Address, Body, Frame, Message};
 use crate::replication::leader::Leader;
-use crate::replication::setup::{Local, Replicas};
-use crate::replication::slot::{Role, Slot};
+use crate::replication::registration::Registrar;
+use crate::replication::setup::Replicas;
+use crate::replication::slot::{Proof, Role, Slot};
 use crate::replication::{Leadership, ReplicationConfig};
 
 /// A high watermark waits this long for a frame that goes to its follower anyway.
@@ -57,17 +59,13 @@ pub enum Standing {
 /// metadata may be outdated, however it was obtained.
 pub struct Replicator {
     context: Context,
-    log: Log,
-    replicas: Arc<dyn Replicas>,
-    registration: Registration,
+    registrar: Registrar,
     standing: Standing,
-    /// When the last request to register was sent, and the incarnation that it replaces.
-    registering: Option<(Duration, Option<u64>)>,
     feeds: Vec<Feed>,
     slots: BTreeMap<PartitionKey, Slot>,
     /// The partitions that this node leads, by their id in the engine.
     led: HashMap<PartitionId, PartitionKey>,
-    /// Handshakes of epochs that this node has not applied yet.
+    /// Handshakes and probes of epochs that this node has not applied yet.
     early: BTreeMap<PartitionKey, (Address, Message)>,
     /// Partitions to which something has happened since the last poll.
     touched: BTreeSet<PartitionKey>,
@@ -106,6 +104,10 @@ impl Replicator {
     ) -> Replicator {
         let feeds = (0..log.shards()).filter_map(|shard| log.feed(shard, config.feed_bytes)).collect();
         let context = Context {
+            checkpoints: Checkpoints::open(log.clone(), &config),
+            log,
+            replicas,
+            feature_level: 1,
             config,
             own: Address { node, incarnation: registration.incarnation },
             image: Image::default(),
@@ -118,11 +120,8 @@ impl Replicator {
         };
         Replicator {
             context,
-            log,
-            replicas,
-            registration,
+            registrar: Registrar::new(registration),
             standing: Standing::Registering,
-            registering: None,
             feeds,
             slots: BTreeMap::new(),
             led: HashMap::new(),
@@ -168,46 +167,87 @@ impl Replicator {
         total
     }
 
+    /// Sets the cluster's [feature level](crate::node::Node::feature_level), which is 1 at first. Call it
+    /// before you apply the changes that follow a rise.
+    pub fn set_feature_level(&mut self, level: u32) {
+        self.context.feature_level = self.context.feature_level.max(level);
+    }
+
+    /// Whether this node's replica is known to be no old copy.
+    pub(crate) fn is_proven(&self, key: PartitionKey) -> bool {
+        self.slots.get(&key).is_some_and(|slot| slot.proof == Proof::Complete)
+    }
+
+    /// Stops, and stores the high watermarks with the mark of a clean shutdown. The next start of the node
+    /// then leads without comparing logs.
+    pub async fn close(mut self) {
+        let slots = std::mem::take(&mut self.slots).into_iter();
+        let proven = slots.filter(|(_, slot)| slot.proof == Proof::Complete).map(|(key, _)| key).collect();
+        if self.stores_checkpoints() {
+            self.context.checkpoints.close(self.context.own.incarnation, proven).await;
+        }
+    }
+
+    /// Before the registration, new checkpoints would hide from the controller that some are missing.
+    fn stores_checkpoints(&self) -> bool {
+        self.standing == Standing::Registered && self.context.has_proofs()
+    }
+
     /// Changes [`ReplicationConfig::move_bytes_per_s`].
     pub fn set_move_rate(&mut self, bytes_per_s: Option<u64>) {
         (self.context.config.move_bytes_per_s, self.throttled_until) = (bytes_per_s, Duration::ZERO);
     }
 
     /// Reports that a read found this node's replica corrupt. If another replica is in sync, this one leaves
-    /// the ISR and is copied again.
+    /// the ISR, and is copied again unless the other is corrupt too.
     pub fn report_corrupt(&mut self, key: PartitionKey) {
-        if let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.corrupt_since.is_none()) {
-            slot.discard(&mut self.context);
+        if let Some(slot) = self.slots.get_mut(&key) {
+            slot.report_corrupt(&mut self.context);
             self.touched.insert(key);
         }
     }
 
     /// Applies the committed changes of the controller's next decision. Call [`poll`](Self::poll) afterwards.
     pub fn apply(&mut self, changes: &[Change]) {
-        changes.iter().for_each(|change| self.context.image.apply(change));
-        let is_current = self.context.address(self.context.own.node) == Some(self.context.own);
         let mut keys = BTreeSet::new();
         for change in changes {
             match change {
                 Change::Partition(key, _) => drop(keys.insert(*key)),
+                Change::Node(id, node)
+                    if self.context.image.nodes.get(id).is_some_and(|it| it.is_same_peer(node)) => {}
                 Change::Node(..) | Change::NodeRemoved(_) => keys.extend(self.slots.keys()),
             }
+            self.context.image.apply(change);
         }
+        let is_current = self.context.address(self.context.own.node) == Some(self.context.own);
         if self.standing == Standing::Registered && !is_current {
             self.standing = Standing::Replaced;
             self.handovers.extend(self.led.drain().map(|(_, key)| key));
             self.slots.clear();
         } else if self.standing != Standing::Registered && is_current {
             self.standing = Standing::Registered;
-            keys.extend(self.context.image.partitions.keys());
+            self.adopt_replicas();
+            keys.extend(self.slots.keys());
         }
         if self.standing == Standing::Registered || planted(Planted::ActsBeforeRegistration) {
             keys.into_iter().for_each(|key| self.follow_metadata(key));
         }
     }
 
+    /// Takes over the replicas of earlier starts. A clean shutdown counts only if the node has not run since.
+    fn adopt_replicas(&mut self) {
+        let Context { image, checkpoints, own, .. } = &mut self.context;
+        for (key, _) in image.partitions.iter().filter(|(_, it)| it.replicas.contains(&own.node)) {
+            let closed_by = checkpoints.get(*key).and_then(|it| it.closed_by);
+            let is_proven = closed_by.is_some() && closed_by == self.registrar.predecessor();
+            let proof = if is_proven { Proof::Complete } else { Proof::Missing };
+            self.slots.entry(*key).or_insert_with(|| Slot::new(*key, proof));
+        }
+        checkpoints.retain(|key| self.slots.contains_key(key));
+    }
+
     fn follow_metadata(&mut self, key: PartitionKey) {
-        let slot = self.slots.entry(key).or_insert_with(|| Slot::new(key));
+        let slot = self.slots.entry(key).or_insert_with(|| Slot::new(key, Proof::Complete));
         let led =
             |slot: &Slot| if let Role::Leader(leader) = &slot.role { Some(engine_id(leader)) } else { None };
         let before = led(slot);
@@ -217,7 +257,7 @@ impl Replicator {
             self.handovers.insert(key);
         }
         if slot.name.is_none() && !matches!(slot.role, Role::Removed | Role::Deleted) {
-            slot.name = Some(self.replicas.locate(key).0).filter(|name| !name.is_empty());
+            slot.name = Some(self.context.replicas.locate(key).0).filter(|name| !name.is_empty());
         }
         self.touched.insert(key);
         if let Some((from, message)) = self.early.remove(&key) {
@@ -235,27 +275,23 @@ impl Replicator {
     fn take_message(&mut self, from: Address, message: Message) {
         let Message { key, epoch, .. } = message;
         let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.epoch >= epoch) else {
-            if matches!(message.body, Body::Handshake(_)) && self.early.len() < EARLY_HANDSHAKES_MAX {
+            if matches!(message.body, Body::Handshake(_) | Body::Probe)
+                && self.early.len() < EARLY_HANDSHAKES_MAX
+            {
                 self.early.insert(key, (from, message));
             }
             return;
         };
-        match (&mut slot.role, message.body) {
-            _ if slot.epoch != epoch => return,
-            (Role::Leader(leader), Body::Ack { handshake, flushed }) => {
-                leader.acknowledged(&mut self.context, from, handshake, flushed);
-            }
-            (Role::Follower(follower), body) => follower.receive(&mut self.context, from, body),
-            _ => return,
+        if slot.epoch == epoch {
+            slot.receive(&mut self.context, from, message.body);
+            self.touched.insert(key);
         }
-        self.touched.insert(key);
     }
 
     /// Reports that frames to `peer` may have been lost, so that its streams restart without a timeout.
     pub fn reconnected(&mut self, peer: NodeId) {
         for (key, slot) in &mut self.slots {
-            if let Role::Leader(leader) = &mut slot.role {
-                leader.close_streams(&mut self.context, Some(peer));
+            if slot.reconnected(&mut self.context, peer) {
                 self.touched.insert(*key);
             }
         }
@@ -265,7 +301,10 @@ impl Replicator {
     /// engine has more. `now` is the time on a monotonic clock.
     pub fn poll(&mut self, waker: &mut task::Context<'_>, now: Duration) -> Output {
         self.context.now = now;
-        self.register();
+        self.context.checkpoints.poll(waker);
+        if self.standing == Standing::Registering {
+            self.registrar.register(&mut self.context);
+        }
         if now >= self.check_at {
             self.touched.append(&mut self.timed);
             self.check_at = now + self.context.config.retry_after / CHECKS_PER_RETRY;
@@ -278,19 +317,8 @@ impl Replicator {
             self.advance_touched();
             self.start_reads();
             if self.context.pending.len() == pending {
-                return self.output();
+                return self.output(waker);
             }
-        }
-    }
-
-    fn register(&mut self) {
-        let node = self.context.own.node;
-        let replaces = self.context.image.incarnation(node);
-        let is_sent = self.registering.is_some_and(|(at, of)| of == replaces && !self.context.is_overdue(at));
-        if self.standing == Standing::Registering && !is_sent {
-            let registration = self.registration.clone();
-            self.context.requests.push(Request::Register { node, registration, replaces });
-            self.registering = Some((self.context.now, replaces));
         }
     }
 
@@ -341,13 +369,7 @@ impl Replicator {
     fn advance_touched(&mut self) {
         for key in std::mem::take(&mut self.touched) {
             let Some(slot) = self.slots.get_mut(&key) else { continue };
-            let removed = matches!(slot.role, Role::Removed).then(|| slot.name.clone().unwrap_or_default());
-            let local = || {
-                let located = removed.map(|name| (name, PartitionConfig::default()));
-                let (name, config) = located.unwrap_or_else(|| self.replicas.locate(key));
-                Local { log: self.log.clone(), replicas: self.replicas.clone(), key, name, config }
-            };
-            if slot.advance(&mut self.context, local) {
+            if slot.advance(&mut self.context) {
                 self.timed.insert(key);
             } else if slot.is_gone() {
                 self.slots.remove(&key);
@@ -385,14 +407,21 @@ impl Replicator {
         }
     }
 
-    fn output(&mut self) -> Output {
+    /// Stores and reports checkpoints. Returns when that is due next.
+    fn checkpoint(&mut self, waker: &mut task::Context<'_>) -> Option<Duration> {
+        let store_at = self.context.checkpoints.store(waker, self.context.now);
+        store_at.into_iter().chain(self.registrar.report(&mut self.context)).min()
+    }
+
+    fn output(&mut self, waker: &mut task::Context<'_>) -> Output {
+        let checkpoint_at = if self.stores_checkpoints() { self.checkpoint(waker) } else { None };
         let (now, outbox) = (self.context.now, &mut self.context.outbox);
         let frames = outbox.take(self.context.own, self.commits_at.is_some_and(|at| now >= at)).collect();
         self.commits_at = outbox.has_commits().then(|| self.commits_at.unwrap_or(now + COMMIT_DELAY));
         let check_at =
             Some(self.check_at).filter(|_| !self.timed.is_empty() || self.standing == Standing::Registering);
         let throttle = Some(self.throttled_until).filter(|_| !self.throttled.is_empty());
-        let deadline = check_at.into_iter().chain(self.commits_at).chain(throttle).min();
+        let deadline = check_at.into_iter().chain(self.commits_at).chain(throttle).chain(checkpoint_at).min();
         let handovers = std::mem::take(&mut self.handovers).into_iter();
         let leaderships = handovers.map(|key| (key, self.leadership(key))).collect();
         Output { frames, requests: std::mem::take(&mut self.context.requests), deadline, leaderships }

@@ -8,12 +8,22 @@ use thalweg::{
     ReplicaInfo,
 };
 
-use crate::image::PartitionKey;
+use crate::image::{NodeId, PartitionKey};
 use crate::planted::{Planted, planted};
-use crate::replication::frame::Handshake;
+use crate::replication::checkpoints::Checkpoint;
+use crate::replication::context::Context;
+use crate::replication::position::{Position, Shape};
 
-/// A replica whose earlier writes are all durable, and what it holds.
-pub(super) type Prepared = Result<(Replica, ReplicaInfo), ReplicaError>;
+pub(super) enum Prepared {
+    /// A replica whose earlier writes are all durable, and what it holds.
+    Ready(Replica, ReplicaInfo),
+    Position(Position),
+    /// The replica can follow its leader only if it is copied again.
+    Diverged,
+    /// The replica has committed records that its leader lacks.
+    Refused,
+    Deleted,
+}
 
 /// What the owner of a [`Replicator`](super::Replicator) decides about the replicas on its node.
 pub trait Replicas: Send + Sync + 'static {
@@ -27,6 +37,19 @@ pub trait Replicas: Send + Sync + 'static {
     fn opened(&self, _key: PartitionKey, _replica: &Replica) -> BoxFuture<'static, Offset> {
         Box::pin(async { Offset(0) })
     }
+
+    /// Lets a follower get from its leader the state that it can't derive from its own batches. It is called
+    /// when the replica is ready to follow, and after it has skipped offsets. The follower acknowledges
+    /// nothing until this resolves to true; after false it is called again.
+    fn restore(
+        &self,
+        _key: PartitionKey,
+        _replica: &Replica,
+        _leader: NodeId,
+        _epoch: LeaderEpoch,
+    ) -> BoxFuture<'static, bool> {
+        Box::pin(async { true })
+    }
 }
 
 impl<F: Fn(PartitionKey) -> (String, PartitionConfig) + Send + Sync + 'static> Replicas for F {
@@ -37,96 +60,131 @@ impl<F: Fn(PartitionKey) -> (String, PartitionConfig) + Send + Sync + 'static> R
 
 /// What the metadata says about the records that a follower has.
 #[derive(Clone, Copy)]
-pub(super) enum Trust {
-    InSync,
-    OutOfSync,
-    /// It is out of sync, and this epoch began with an unclean election.
-    AfterUncleanElection(LeaderEpoch),
+pub(super) struct Trust {
+    pub is_in_sync: bool,
+    pub unclean_epoch: Option<LeaderEpoch>,
 }
 
-/// Where a partition's replica is on this node.
+/// Where a partition's replica is on this node, and the epoch for which it is prepared.
 pub(super) struct Local {
-    pub log: Log,
-    pub replicas: Arc<dyn Replicas>,
-    pub key: PartitionKey,
-    pub name: String,
-    pub config: PartitionConfig,
+    log: Log,
+    replicas: Arc<dyn Replicas>,
+    key: PartitionKey,
+    epoch: LeaderEpoch,
+    name: String,
+    config: PartitionConfig,
+    checkpoint: Option<Checkpoint>,
+}
+
+struct Opened {
+    replica: Replica,
+    info: ReplicaInfo,
+    position: Position,
+    /// See [`Replicas::opened`].
+    remote_end: Offset,
 }
 
 impl Local {
-    /// Opens or creates the replica, and fences the writes of earlier epochs. Also returns its remote end.
-    async fn open(&self, epoch: LeaderEpoch) -> Result<(Replica, ReplicaInfo, Offset), ReplicaError> {
+    pub(super) fn locate(context: &Context, key: PartitionKey, epoch: LeaderEpoch) -> Local {
+        let (log, replicas) = (context.log.clone(), context.replicas.clone());
+        let (name, config) = replicas.locate(key);
+        Local { log, replicas, key, epoch, name, config, checkpoint: context.checkpoints.get(key) }
+    }
+
+    /// Opens or creates the replica, fences the writes of earlier epochs, and restores its high watermark.
+    async fn open(&self) -> Result<Opened, ReplicaError> {
         let replica = match self.log.partition(&self.name) {
             Ok(partition) => partition.to_replica().await?,
             Err(_) => self.log.create_replica(&self.name, self.config, None).await?,
         };
         let remote_end = self.replicas.opened(self.key, &replica).await;
-        replica.write(epoch).submit().await?;
-        let (replica, info) = describe(replica).await?;
-        Ok((replica, info, remote_end))
+        replica.write(self.epoch).submit().await?;
+        let mut info = describe(&replica).await?;
+        let position =
+            Position::new(&info, self.checkpoint.filter(|it| it.replica == replica.partition().id()));
+        if position.committed > info.high_watermark {
+            replica.set_high_watermark(position.committed).await;
+            info.high_watermark = position.committed;
+        }
+        Ok(Opened { replica, info, position, remote_end })
+    }
+
+    pub(super) async fn position(self) -> Result<Prepared, ReplicaError> {
+        Ok(Prepared::Position(self.open().await?.position))
     }
 
     /// Opens the replica of a leader. After an unclean election it may end before the object store does, and
     /// must not give out those offsets again.
-    pub(super) async fn lead(&self, epoch: LeaderEpoch) -> Prepared {
-        let (mut replica, mut own, remote_end) = self.open(epoch).await?;
-        while own.log_end < remote_end {
-            let span = u32::try_from(remote_end.0 - own.log_end.0).unwrap_or(u32::MAX);
+    pub(super) async fn lead(self) -> Result<Prepared, ReplicaError> {
+        let Opened { replica, mut info, remote_end, .. } = self.open().await?;
+        while info.log_end < remote_end {
+            let span = u32::try_from(remote_end.0 - info.log_end.0).unwrap_or(u32::MAX);
             // Compaction needs all of a partition on disk.
             let write = match self.config.compact {
-                true => replica.write(epoch).append_gap(own.log_end, epoch, span),
-                false => replica.write(epoch).reset(remote_end),
+                true => replica.write(self.epoch).append_gap(info.log_end, self.epoch, span),
+                false => replica.write(self.epoch).reset(remote_end),
             };
             write.submit().await?;
-            (replica, own) = describe(replica).await?;
+            info = describe(&replica).await?;
         }
-        Ok((replica, own))
-    }
-
-    pub(super) async fn delete(&self) -> Result<(), ReplicaError> {
-        match self.log.start_delete(&self.name) {
-            Err(ControlError::NoSuchPartition(_)) => Ok(()),
-            deleting => Ok(deleting?.await.map(drop)?),
-        }
+        Ok(Prepared::Ready(replica, info))
     }
 
     /// Opens the replica, and removes what its leader does not have (KIP-101, KIP-279).
-    pub(super) async fn reconcile(&self, epoch: LeaderEpoch, leader: &Handshake, trust: Trust) -> Prepared {
-        let (replica, own, remote_end) = self.open(epoch).await?;
-        // An unclean leader may lack both a record that compaction removed and the one that replaced it.
-        let last_epoch = own.epochs.last().map_or(LeaderEpoch(0), |(epoch, _)| *epoch);
-        let is_outdated = matches!(trust, Trust::AfterUncleanElection(unclean) if last_epoch < unclean);
-        if is_outdated && self.config.compact && own.log_end > Offset(0) {
-            return self.rebuild(epoch, None).await;
+    pub(super) async fn reconcile(self, leader: Shape, trust: Trust) -> Result<Prepared, ReplicaError> {
+        let Opened { replica, info, position, remote_end } = self.open().await?;
+        let (own, write) = (&position.shape, replica.write(self.epoch));
+        if !position.predates(trust.unclean_epoch) {
+            if position.disproves(&leader) && !planted(Planted::RestoredReplicaTrusted) {
+                return Ok(Prepared::Refused);
+            }
+        } else if !trust.is_in_sync && own.log_end > Offset(0) {
+            // An unclean leader may lack both a record that compaction removed and the one that replaced it.
+            // It may also have given out again the offsets that this replica has trimmed.
+            if self.config.compact || own.common_end(&leader).max(leader.log_start) < own.log_start {
+                return Ok(Prepared::Diverged);
+            }
         }
         let skips_ahead = own.log_end == Offset(0) && leader.log_start < remote_end && !self.config.compact;
-        let write = match reconciliation(&own, leader, matches!(trust, Trust::InSync)) {
-            _ if skips_ahead && remote_end <= leader.log_end => replica.write(epoch).reset(remote_end),
-            _ if planted(Planted::DivergenceKept) => return Ok((replica, own)),
-            Reconciliation::Keep => return Ok((replica, own)),
-            Reconciliation::Truncate(end) => replica.write(epoch).truncate(end),
-            Reconciliation::Reset(start) => replica.write(epoch).reset(start),
-            Reconciliation::Rebuild => return self.rebuild(epoch, None).await,
+        let write = match reconciliation(own, info.high_watermark, &leader, trust.is_in_sync) {
+            _ if skips_ahead && remote_end <= leader.log_end => write.reset(remote_end),
+            _ if planted(Planted::DivergenceKept) => return Ok(Prepared::Ready(replica, info)),
+            Reconciliation::Keep => return Ok(Prepared::Ready(replica, info)),
+            Reconciliation::Truncate(end) => write.truncate(end),
+            Reconciliation::Reset(start) => write.reset(start),
+            Reconciliation::Rebuild => return Ok(Prepared::Diverged),
         };
         write.submit().await?;
-        describe(replica).await
+        let info = describe(&replica).await?;
+        assert!(info.log_end >= position.committed, "{}: committed records were truncated", self.key);
+        Ok(Prepared::Ready(replica, info))
     }
 
-    /// Replaces the replica by one that is empty, or has only `first`. This is for a replica that lacks a
-    /// committed record, and is therefore not in the ISR.
-    pub(super) async fn rebuild(&self, epoch: LeaderEpoch, first: Option<BatchView>) -> Prepared {
+    /// Replaces the replica by one that is empty, or has only `first`. It must not be in the ISR.
+    pub(super) async fn rebuild(self, first: Option<BatchView>) -> Result<Prepared, ReplicaError> {
         tracing::warn!(replica = self.name, "the replica does not fit its leader's log, and is copied again");
-        self.delete().await?;
-        let (replica, empty, _) = self.open(epoch).await?;
-        let Some(first) = first else { return Ok((replica, empty)) };
-        replica.write(epoch).reset(first.base_offset()).append_copy(&first).submit().await?;
-        describe(replica).await
+        delete(&self.log, &self.name).await?;
+        let Opened { replica, mut info, .. } = self.open().await?;
+        if let Some(first) = first {
+            replica.write(self.epoch).reset(first.base_offset()).append_copy(&first).submit().await?;
+            info = describe(&replica).await?;
+        }
+        Ok(Prepared::Ready(replica, info))
     }
 }
 
-async fn describe(replica: Replica) -> Prepared {
+pub(super) async fn delete(log: &Log, name: &str) -> Result<(), ReplicaError> {
+    match log.start_delete(name) {
+        Err(ControlError::NoSuchPartition(_)) => Ok(()),
+        deleting => Ok(deleting?.await.map(drop)?),
+    }
+}
+
+async fn describe(replica: &Replica) -> Result<ReplicaInfo, ReplicaError> {
     let info = replica.describe().await.ok_or(AppendError::Closed)?;
-    Ok((replica, info))
+    assert!(info.log_start <= info.high_watermark && info.high_watermark <= info.log_end, "{info:?}");
+    debug_assert!(info.epochs.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1), "{info:?}");
+    Ok(info)
 }
 
 enum Reconciliation {
@@ -136,14 +194,13 @@ enum Reconciliation {
     Rebuild,
 }
 
-fn reconciliation(own: &ReplicaInfo, leader: &Handshake, is_in_sync: bool) -> Reconciliation {
-    // Before this, one of the two logs has nothing to compare, and its epochs may be missing or too long.
-    let floor = own.log_start.max(leader.log_start);
-    let end = common_end(own, leader).max(floor);
+fn reconciliation(own: &Shape, high_watermark: Offset, leader: &Shape, is_in_sync: bool) -> Reconciliation {
+    let floor = own.floor(leader);
+    let end = own.common_end(leader).max(floor);
     // Only committed records are trimmed, and a member of the ISR has all of those.
     let has_trimmed_records = is_in_sync && own.log_end >= floor;
-    if end < own.high_watermark || end > leader.log_end {
-        // Only an unclean election takes back committed records.
+    if end < high_watermark || end > leader.log_end {
+        // After an unclean election, or if the object store has other records at these offsets.
         Reconciliation::Rebuild
     } else if end == floor && (own.log_start, own.log_end) != (floor, floor) && !has_trimmed_records {
         Reconciliation::Reset(floor)
@@ -152,18 +209,4 @@ fn reconciliation(own: &ReplicaInfo, leader: &Handshake, is_in_sync: bool) -> Re
     } else {
         Reconciliation::Keep
     }
-}
-
-/// The end of the last epoch that both logs have, in the log where it is shorter.
-fn common_end(own: &ReplicaInfo, leader: &Handshake) -> Offset {
-    let start_of = |index: usize| leader.epochs.get(index).map_or(leader.log_end, |(_, start)| *start);
-    let mut end = own.log_end;
-    for (epoch, start) in own.epochs.iter().rev() {
-        if let Ok(index) = leader.epochs.binary_search_by_key(epoch, |(epoch, _)| *epoch) {
-            return end.min(start_of(index + 1));
-        }
-        end = *start;
-    }
-    // Epoch 0 is in neither table: it has the records from before the partition was replicated.
-    end.min(start_of(0))
 }

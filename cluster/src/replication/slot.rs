@@ -2,17 +2,22 @@
 
 use std::time::Duration;
 
-use thalweg::LeaderEpoch;
+use futures_util::FutureExt;
+use thalweg::{LeaderEpoch, ReplicaError};
 
 use crate::controller::Request;
-use crate::image::PartitionKey;
+use crate::image::{Assignment, NodeId, PartitionKey};
+use crate::planted::{Planted, planted};
+use crate::replication::candidate::Candidate;
 use crate::replication::context::{Completion, Context};
 use crate::replication::follower::{Follower, Need};
+use crate::replication::frame::{Address, Body};
 use crate::replication::is_corrupt;
 use crate::replication::leader::Leader;
-use crate::replication::setup::{Local, Trust};
+use crate::replication::setup::{Local, Prepared, Trust, delete};
 
 pub(super) enum Role {
+    Candidate(Candidate),
     /// The node leads once its replica is prepared.
     Elected,
     Leader(Leader),
@@ -22,24 +27,46 @@ pub(super) enum Role {
     Deleted,
 }
 
+/// What this process knows about the past of its replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Proof {
+    /// It may be an old copy, for which no leader has kept tombstones.
+    Missing,
+    /// It was empty, so it has no key that was deleted since. It may still lack what it has acknowledged.
+    StartedEmpty,
+    /// It is new, was closed cleanly by the previous process, or has caught up with a leader.
+    Complete,
+}
+
+/// The steps by which a corrupt replica is replaced.
+#[derive(Clone, Copy)]
+enum Repair {
+    /// At this time the node last asked to leave the ISR, which starts a new epoch.
+    Leaving(Duration),
+    /// The follower of this epoch is rebuilt once its leader has verified its own copy.
+    Verifying,
+    /// At this time the leader's copy was corrupt too, so this one stays.
+    Abandoned(Duration),
+}
+
 pub(super) struct Slot {
     key: PartitionKey,
     pub epoch: LeaderEpoch,
     pub role: Role,
+    pub proof: Proof,
     /// Whether the replica is being prepared or deleted, possibly for an earlier role.
     is_preparing: bool,
     /// When that last failed.
     failed_at: Option<Duration>,
     /// The replica's name, for when its partition is no longer in the metadata.
     pub name: Option<String>,
-    /// If the replica is corrupt, when the node last asked to leave the ISR.
-    pub corrupt_since: Option<Duration>,
+    repair: Option<Repair>,
 }
 
 impl Slot {
-    pub(super) fn new(key: PartitionKey) -> Slot {
+    pub(super) fn new(key: PartitionKey, proof: Proof) -> Slot {
         let (epoch, role) = (LeaderEpoch(0), Role::Deleted);
-        Slot { key, epoch, role, is_preparing: false, failed_at: None, name: None, corrupt_since: None }
+        Slot { key, epoch, role, proof, is_preparing: false, failed_at: None, name: None, repair: None }
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -55,107 +82,211 @@ impl Slot {
             None if matches!(self.role, Role::Removed | Role::Deleted) => return,
             None => (self.epoch, Role::Removed),
             Some(assignment) if assignment.epoch == self.epoch => return,
-            Some(assignment) if assignment.leader == Some(own) => (assignment.epoch, Role::Elected),
-            Some(assignment) => (assignment.epoch, Role::Follower(Follower::new(self.key, assignment.epoch))),
+            Some(assignment) => (assignment.epoch, self.first_role(context, assignment)),
         };
         if let Role::Leader(leader) = &mut self.role {
             leader.close_streams(context, None);
         }
+        // The node may have missed that it was removed from the partition, and still have its old replica.
+        if context.is_moving(self.key, own) {
+            self.proof = Proof::Missing;
+        }
+        if matches!(self.repair, Some(Repair::Verifying)) {
+            self.repair = Some(Repair::Leaving(context.now));
+        }
         (self.epoch, self.role, self.failed_at) = (epoch, role, None);
     }
 
+    fn first_role(&self, context: &Context, assignment: &Assignment) -> Role {
+        let is_unclean = assignment.unclean_epoch > context.checkpoints.get(self.key).map(|it| it.epoch);
+        let is_in_doubt = self.proof != Proof::Complete && !planted(Planted::RestoredReplicaTrusted);
+        if assignment.leader != Some(context.own.node) {
+            Role::Follower(Follower::new(self.key, assignment.epoch))
+        } else if context.has_proofs() && (is_in_doubt || is_unclean) {
+            Role::Candidate(Candidate::new(self.key))
+        } else {
+            Role::Elected
+        }
+    }
+
+    /// Takes a message of the current epoch.
+    pub(super) fn receive(&mut self, context: &mut Context, from: Address, body: Body) {
+        match (&mut self.role, body) {
+            (Role::Leader(leader), body) => leader.receive(context, from, &body),
+            (Role::Candidate(candidate), Body::Position(position)) => candidate.answered(from, position),
+            (Role::Follower(follower), Body::Verified(false))
+                if matches!(self.repair, Some(Repair::Verifying)) =>
+            {
+                tracing::error!(partition = %self.key, "keeping a corrupt replica, because its leader's is corrupt too");
+                (follower.need, self.repair) = (None, Some(Repair::Abandoned(context.now)));
+            }
+            (Role::Follower(follower), body) => {
+                follower.receive(context, from, body, self.proof == Proof::Missing)
+            }
+            _ => {}
+        }
+    }
+
+    /// Frames to `peer` may have been lost. Returns whether the role has to send any again.
+    pub(super) fn reconnected(&mut self, context: &mut Context, peer: NodeId) -> bool {
+        match &mut self.role {
+            Role::Leader(leader) => leader.close_streams(context, Some(peer)),
+            Role::Candidate(candidate) => candidate.reconnected(peer),
+            _ => return false,
+        }
+        true
+    }
+
     pub(super) fn complete(&mut self, context: &mut Context, epoch: LeaderEpoch, completion: Completion) {
-        self.is_preparing &= !matches!(completion, Completion::Prepared(_) | Completion::Deleted(_));
+        self.is_preparing &= !matches!(completion, Completion::Prepared(_));
         match (completion, &mut self.role) {
             _ if epoch != self.epoch => {}
-            (Completion::Prepared(prepared), role) => match (*prepared, role) {
-                (Ok((replica, info)), Role::Elected) => {
-                    self.role = Role::Leader(Leader::new(self.key, epoch, replica, info));
-                }
-                (Ok((replica, info)), Role::Follower(follower)) => follower.prepared(replica, &info),
-                (Ok(_), _) => {}
-                (Err(error), _) => self.fail(context, &error),
+            (Completion::Prepared(prepared), _) => match *prepared {
+                Ok(prepared) => self.prepared(context, prepared),
+                Err(error) => self.fail(context, &error),
             },
-            (Completion::Deleted(None), Role::Removed) => self.role = Role::Deleted,
-            (Completion::Deleted(Some(error)), _) => self.fail(context, &error),
             (Completion::Ends(ends), Role::Leader(leader)) => leader.learn_ends(ends),
             (Completion::Read { follower, from, result }, Role::Leader(leader)) => {
                 leader.finish_read(context, follower, from, &result);
-                if result.as_ref().is_err_and(is_corrupt) && self.corrupt_since.is_none() {
+                if result.as_ref().is_err_and(is_corrupt) {
+                    self.report_corrupt(context);
+                }
+            }
+            (Completion::Verified(result), Role::Leader(leader)) => {
+                // A third replica may be intact. The followers then get no response, and ask the next leader.
+                let (is_corrupt, has_successor) =
+                    (result.as_ref().is_err_and(is_corrupt), context.has_successor(self.key));
+                leader.finish_verifying(context, result.ok(), is_corrupt && !has_successor);
+                if is_corrupt && has_successor {
                     self.discard(context);
                 }
             }
             (Completion::Written { generation, result, .. }, Role::Follower(follower)) => {
                 follower.written(generation, result);
             }
+            (Completion::Restored { generation, end }, Role::Follower(follower)) => {
+                follower.restored(generation, end)
+            }
             _ => {}
         }
     }
 
-    fn fail(&mut self, context: &Context, error: &thalweg::ReplicaError) {
+    fn prepared(&mut self, context: &mut Context, prepared: Prepared) {
+        match (prepared, &mut self.role) {
+            (Prepared::Ready(replica, info), Role::Elected) => {
+                context.checkpoints.set(self.key, &replica, self.epoch, info.high_watermark);
+                self.role = Role::Leader(Leader::new(self.key, self.epoch, replica, info));
+                self.proof = Proof::Complete;
+            }
+            (Prepared::Ready(replica, info), Role::Follower(follower)) => {
+                context.checkpoints.set(self.key, &replica, self.epoch, info.high_watermark);
+                follower.prepared(replica, &info);
+                self.repair.take_if(|repair| matches!(repair, Repair::Verifying));
+                if self.proof == Proof::Missing && info.log_start == info.log_end {
+                    self.proof = Proof::StartedEmpty;
+                }
+            }
+            (Prepared::Position(position), Role::Candidate(candidate)) => candidate.own = Some(position),
+            (Prepared::Position(position), Role::Follower(follower)) => {
+                follower.send(context, Body::Position(position))
+            }
+            (Prepared::Diverged, Role::Follower(follower)) => follower.rebuild(None),
+            (Prepared::Refused, Role::Follower(follower)) => follower.refuse(context),
+            (Prepared::Deleted, Role::Removed) => {
+                context.checkpoints.remove(self.key);
+                self.role = Role::Deleted;
+            }
+            _ => {}
+        }
+    }
+
+    fn fail(&mut self, context: &Context, error: &ReplicaError) {
         tracing::warn!(partition = %self.key, %error, "cannot prepare or delete the replica");
         self.failed_at = Some(context.now);
     }
 
     /// Acts on all that has happened since the last call. Returns whether a timeout may need another call.
-    pub(super) fn advance(&mut self, context: &mut Context, local: impl FnOnce() -> Local) -> bool {
+    pub(super) fn advance(&mut self, context: &mut Context) -> bool {
         self.failed_at.take_if(|at| context.is_overdue(*at));
-        if self.corrupt_since.is_some_and(|since| context.is_overdue(since)) {
+        self.advance_repair(context);
+        let assignment = |context: &Context| context.image.partitions[&self.key].clone();
+        let is_waiting = match &mut self.role {
+            Role::Leader(leader) => leader.advance(context, &assignment(context)),
+            Role::Candidate(candidate) => {
+                if candidate.advance(context, &assignment(context)) {
+                    self.role = Role::Elected;
+                }
+                true
+            }
+            Role::Follower(follower) => {
+                follower.advance(context);
+                if follower.has_caught_up() {
+                    self.proof = Proof::Complete;
+                }
+                false
+            }
+            _ => false,
+        };
+        if !self.is_preparing && self.failed_at.is_none() {
+            self.is_preparing = self.start_preparing(context);
+        }
+        is_waiting || self.failed_at.is_some() || matches!(self.repair, Some(Repair::Leaving(_)))
+    }
+
+    /// Starts a repair, unless one is running or has just failed.
+    pub(super) fn report_corrupt(&mut self, context: &mut Context) {
+        self.repair.take_if(|repair| matches!(repair, Repair::Abandoned(at) if context.is_overdue(*at)));
+        if self.repair.is_none() {
             self.discard(context);
         }
-        if !self.is_preparing && self.failed_at.is_none() {
-            self.is_preparing = self.start_preparing(context, local);
-        }
-        match &mut self.role {
-            Role::Leader(leader) => {
-                let assignment = context.image.partitions[&self.key].clone();
-                return leader.advance(context, &assignment) || self.corrupt_since.is_some();
-            }
-            Role::Follower(follower) => follower.advance(context),
-            _ => {}
-        }
-        self.failed_at.is_some() || self.corrupt_since.is_some()
     }
 
     /// Asks to leave the ISR. The replica is copied again in the epoch that follows.
-    pub(super) fn discard(&mut self, context: &mut Context) {
+    fn discard(&mut self, context: &mut Context) {
         let is_assigned = !matches!(self.role, Role::Removed | Role::Deleted);
-        self.corrupt_since = is_assigned.then_some(context.now);
+        self.repair = is_assigned.then_some(Repair::Leaving(context.now));
         context.requests.extend(is_assigned.then_some(Request::Discard(self.key, context.own.node)));
     }
 
-    /// Returns whether the role needed anything.
-    fn start_preparing(&mut self, context: &mut Context, local: impl FnOnce() -> Local) -> bool {
-        let (key, epoch) = (self.key, self.epoch);
-        let assignment = context.image.partitions.get(&key);
-        let is_in_sync = assignment.is_some_and(|it| it.isr.contains(&context.own.node));
-        let is_new = matches!(&self.role, Role::Follower(follower) if !follower.has_responded());
-        let trust = match assignment.and_then(|it| it.unclean_epoch) {
-            _ if is_in_sync => Trust::InSync,
-            Some(unclean) if is_new => Trust::AfterUncleanElection(unclean),
-            _ => Trust::OutOfSync,
-        };
-        let need = match &mut self.role {
-            Role::Elected => None,
-            Role::Follower(follower) if follower.need.is_some() => {
-                let is_discarded = self.corrupt_since.take_if(|_| !is_in_sync).is_some();
-                follower.need.take().map(|need| if is_discarded { Need::Rebuild(None) } else { need })
+    fn advance_repair(&mut self, context: &mut Context) {
+        let Some(Repair::Leaving(since)) = self.repair else { return };
+        match &mut self.role {
+            // A leader that has an acknowledgement could take the replica back into the ISR at any time.
+            Role::Follower(follower)
+                if !follower.has_responded() && !self.is_preparing && !context.is_in_sync(self.key) =>
+            {
+                follower.rebuild(None);
+                self.repair = Some(Repair::Verifying);
             }
+            _ if context.is_overdue(since) => self.discard(context),
+            _ => {}
+        }
+    }
+
+    /// Returns whether the role needed anything.
+    fn start_preparing(&mut self, context: &mut Context) -> bool {
+        let (key, epoch) = (self.key, self.epoch);
+        let local = || Local::locate(context, key, epoch);
+        let work = match &mut self.role {
+            Role::Candidate(candidate) if candidate.own.is_none() => local().position().boxed(),
+            Role::Elected => local().lead().boxed(),
+            Role::Follower(follower) => match follower.take_need(context) {
+                None => return false,
+                Some(Need::Position) => local().position().boxed(),
+                Some(Need::Rebuild(first)) => local().rebuild(first).boxed(),
+                Some(Need::Reconcile(leader)) => {
+                    let unclean_epoch = context.image.partitions[&key].unclean_epoch;
+                    let trust = Trust { is_in_sync: context.is_in_sync(key), unclean_epoch };
+                    local().reconcile(leader, trust).boxed()
+                }
+            },
             Role::Removed => {
-                let local = local();
-                context.spawn(key, epoch, async move { Completion::Deleted(local.delete().await.err()) });
-                return true;
+                let (log, name) = (context.log.clone(), self.name.clone().unwrap_or_default());
+                async move { delete(&log, &name).await.map(|()| Prepared::Deleted) }.boxed()
             }
             _ => return false,
         };
-        let local = local();
-        context.spawn(key, epoch, async move {
-            Completion::Prepared(Box::new(match need {
-                None => local.lead(epoch).await,
-                Some(Need::Reconcile(leader)) => local.reconcile(epoch, &leader, trust).await,
-                Some(Need::Rebuild(first)) => local.rebuild(epoch, first).await,
-            }))
-        });
+        context.spawn(key, epoch, work.map(|prepared| Completion::Prepared(Box::new(prepared))));
         true
     }
 }

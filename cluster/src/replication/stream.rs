@@ -90,7 +90,7 @@ impl Stream {
         }
     }
 
-    fn send(&self, context: &mut Context, source: &Source, body: Body) {
+    pub(super) fn send(&self, context: &mut Context, source: &Source, body: Body) {
         context.outbox.push(self.follower, Message { key: source.key, epoch: source.epoch, body });
     }
 

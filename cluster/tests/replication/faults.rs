@@ -1,5 +1,7 @@
 //! Chooses what goes wrong in a run, and plays the failure detector, the operator and the consumers.
 
+use std::time::Duration;
+
 use thalweg::Offset;
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::{NodeId, PartitionKey};
@@ -27,10 +29,13 @@ enum Fault {
     UncleanElection,
     CancelReassignment,
     Corruption,
+    CleanStop,
+    Snapshot,
+    Restore,
 }
 
 /// Each with its chance per tick, in the runs that have it.
-const FAULTS: [(Fault, f64); 17] = [
+const FAULTS: [(Fault, f64); 18] = [
     (Fault::Kill, 0.01),
     (Fault::PowerCut, 0.02),
     (Fault::PowerCutOfAll, 0.003),
@@ -48,6 +53,7 @@ const FAULTS: [(Fault, f64); 17] = [
     (Fault::UncleanElection, 0.2),
     (Fault::CancelReassignment, 0.05),
     (Fault::Corruption, 0.005),
+    (Fault::CleanStop, 0.01),
 ];
 
 /// Whether the controller knows the node's present disk.
@@ -74,7 +80,17 @@ impl Faults {
             Noise { loss, repeat, late }
         };
         (world.frame_noise, world.request_noise) = (noise(0.04), noise(0.7));
-        let chosen: Vec<_> = FAULTS.into_iter().filter(|_| random.chance(0.5)).collect();
+        let mut chosen: Vec<_> = FAULTS.into_iter().filter(|_| random.chance(0.5)).collect();
+        if random.chance(0.3) {
+            // Only node 0 loses data, and the others are never away for longer than it waits for them.
+            chosen.retain(|(fault, _)| {
+                !matches!(fault, Fault::Wipe | Fault::Corruption | Fault::UncleanElection)
+            });
+            chosen.extend([(Fault::Snapshot, 0.03), (Fault::Restore, 0.02)]);
+            world.hosts[0].compare_timeout = Duration::from_secs(60);
+        } else if random.chance(0.3) {
+            world.upgraded_at = random.below(400);
+        }
         let has_wipes = chosen.iter().any(|(fault, _)| matches!(fault, Fault::Wipe));
         Faults { random, chosen, is_degraded: false, has_wipes }
     }
@@ -116,6 +132,9 @@ impl Faults {
             Fault::Kill => host.stop(false),
             Fault::PowerCut => host.stop(true),
             Fault::PowerCutOfAll => world.hosts.iter_mut().for_each(|host| host.stop(true)),
+            Fault::CleanStop => host.close(),
+            Fault::Snapshot => world.hosts[0].take_snapshot(),
+            Fault::Restore => world.hosts[0].restore(),
             Fault::Wipe => self.wipe(world, node),
             Fault::Pause => host.paused_until = until,
             Fault::DiskStall => host.stalled_until = until,

@@ -1,10 +1,10 @@
 //! One simulated machine: a disk, and the engine and replicator that run on it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use thalweg::{Config, FetchOptions, OwnedShard, PartitionConfig, Replica, ReplicaInfo};
+use thalweg::{BatchView, Config, FetchOptions, OwnedShard, PartitionConfig, Replica, ReplicaInfo};
 use thalweg_cluster::image::{NodeId, PartitionKey, Registration};
 use thalweg_cluster::replication::{ReplicationConfig, Replicator};
 use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};
@@ -13,6 +13,8 @@ use crate::history::{Records, Written};
 
 /// The topic that is compacted by key.
 pub(crate) const COMPACTED: u128 = 2;
+/// A topic whose records are soon sealed.
+pub(crate) const SEALED: u128 = 3;
 
 pub(crate) struct Process {
     pub replicator: Replicator,
@@ -33,6 +35,10 @@ pub(crate) struct Host {
     pub paused_until: u64,
     pub stalled_until: u64,
     pub uninformed_until: u64,
+    pub compare_timeout: Duration,
+    snapshot: Option<SimDisk>,
+    /// Whether it has ever gone back to its snapshot.
+    pub is_restored: bool,
 }
 
 /// Small files and caches, so that a short run seals, compacts and reads from disk.
@@ -50,7 +56,18 @@ impl Host {
     pub(crate) fn new(id: NodeId, random: &mut SimRandom) -> Host {
         let (disk, directory) =
             (SimDisk::with_options(random.draw(), SimOptions::random()), random.draw().into());
-        Host { id, disk, directory, running: None, paused_until: 0, stalled_until: 0, uninformed_until: 0 }
+        Host {
+            id,
+            disk,
+            directory,
+            running: None,
+            paused_until: 0,
+            stalled_until: 0,
+            uninformed_until: 0,
+            compare_timeout: Duration::from_millis(500),
+            snapshot: None,
+            is_restored: false,
+        }
     }
 
     /// Does nothing if it is running.
@@ -64,11 +81,18 @@ impl Host {
         (config.window_bytes, config.read_bytes) = (4 << (10 + random.below(6)), 1 << (10 + random.below(6)));
         config.feed_bytes = 1 << (10 + random.below(8));
         config.move_bytes_per_s = random.chance(0.5).then_some(1 << 20);
+        config.checkpoint_interval = Duration::from_millis(10 + random.below(100));
+        (config.report_interval, config.compare_timeout) = (Duration::from_millis(300), self.compare_timeout);
         let registration = Registration::new(self.directory, random.draw(), None);
         let locate = |key: PartitionKey| {
             (
                 key.to_string(),
-                PartitionConfig { compact: key.topic == COMPACTED, ..PartitionConfig::default() },
+                PartitionConfig {
+                    compact: key.topic == COMPACTED,
+                    tombstone_age_ms: 0,
+                    segment_age_max_ms: (key.topic == SEALED).then_some(10),
+                    ..PartitionConfig::default()
+                },
             )
         };
         let replicator = Replicator::new(config, self.id, registration, shard.log().clone(), locate);
@@ -84,6 +108,36 @@ impl Host {
         self.running = None;
     }
 
+    /// Shuts down cleanly.
+    pub(crate) fn close(&mut self) {
+        if let Some(Process { replicator, mut shard, .. }) = self.running.take() {
+            shard.block_on(replicator.close());
+            self.disk.kill();
+        }
+    }
+
+    pub(crate) fn take_snapshot(&mut self) {
+        self.snapshot = Some(self.disk.snapshot());
+    }
+
+    /// Stops, and replaces the disk by its last snapshot, if it has one.
+    pub(crate) fn restore(&mut self) {
+        self.stop(true);
+        if let Some(snapshot) = &self.snapshot {
+            (self.disk, self.is_restored) = (snapshot.snapshot(), true);
+            self.disk.crash();
+        }
+    }
+
+    /// Flips a bit wherever the disk has these bytes.
+    pub(crate) fn corrupt(&self, mark: &[u8]) {
+        for (path, _) in self.disk.files() {
+            let bytes = self.disk.contents(&path).unwrap();
+            let found = bytes.windows(mark.len()).enumerate().filter(|(_, window)| *window == mark);
+            found.for_each(|(at, _)| self.disk.flip_bit(&path, 8 * at as u64));
+        }
+    }
+
     /// The node's replica, if it is running and has one.
     pub(crate) fn replica(&mut self, key: PartitionKey) -> Option<(Replica, ReplicaInfo)> {
         let shard = &mut self.running.as_mut()?.shard;
@@ -94,17 +148,30 @@ impl Host {
 
     /// The log start, and the records that consumers would see there.
     pub(crate) fn read(&mut self, key: PartitionKey, last: u64) -> Option<(u64, Records)> {
+        let (start, batches) = self.fetch(key, last)?;
+        let records = batches.iter().flat_map(BatchView::records).map(Result::unwrap);
+        let numbered = records
+            .filter(|it| it.offset.0 >= start)
+            .filter_map(|it| Some((it.offset.0, u64::from_le_bytes(*it.value()?.first_chunk().unwrap()))));
+        Some((start, numbered.collect()))
+    }
+
+    /// The keys that have a committed value or tombstone.
+    pub(crate) fn keys(&mut self, key: PartitionKey) -> BTreeSet<Vec<u8>> {
+        let (_, batches) = self.fetch(key, u64::MAX).unwrap();
+        batches.iter().flat_map(BatchView::records).map(|it| it.unwrap().key().unwrap().to_vec()).collect()
+    }
+
+    fn fetch(&mut self, key: PartitionKey, last: u64) -> Option<(u64, Vec<BatchView>)> {
         let (replica, info) = self.replica(key)?;
-        let (shard, mut records) = (&mut self.running.as_mut()?.shard, BTreeMap::new());
+        let (shard, mut batches) = (&mut self.running.as_mut()?.shard, Vec::new());
         let mut next = thalweg::Offset(info.high_watermark.0.saturating_sub(last)).max(info.log_start);
         while next < info.high_watermark {
             let fetched = shard.block_on(replica.partition().fetch(next, FetchOptions::default())).ok()?;
-            for record in fetched.batches.iter().flat_map(|batch| batch.records()).map(Result::unwrap) {
-                let number = u64::from_le_bytes(*record.value().unwrap().first_chunk().unwrap());
-                records.insert(record.offset.0, number);
-            }
+            // Copies, so that they do not pin the tail cache.
+            batches.extend(fetched.batches.iter().map(|batch| BatchView::read(batch.bytes()).unwrap()));
             next = Some(fetched.next).filter(|after| *after > next)?;
         }
-        Some((info.log_start.0, records))
+        Some((info.log_start.0, batches))
     }
 }

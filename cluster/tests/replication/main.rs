@@ -10,6 +10,7 @@ mod controller;
 mod faults;
 mod history;
 mod host;
+mod proofs;
 mod world;
 
 use std::ops::Range;
@@ -100,7 +101,10 @@ fn planted_bugs_are_caught() {
         (LeaderFlushIgnored, 2),
         (DivergenceKept, 0),
         (GapDropsPrefix, 1716),
+        (RestoredReplicaTrusted, 0),
     ];
+    plant(Some(MissedTombstonesIgnored));
+    assert!(std::panic::catch_unwind(|| proofs::miss_a_tombstone(false)).is_err());
     for (bug, first) in bugs {
         plant(Some(bug));
         let found = (first..first + 500).find(|seed| std::panic::catch_unwind(|| drop(run(*seed))).is_err());

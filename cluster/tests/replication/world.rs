@@ -39,6 +39,8 @@ pub(crate) struct World {
     pub metadata: Vec<Vec<Change>>,
     pub history: History,
     pub now: u64,
+    /// The tick from which the cluster is at feature level 2.
+    pub upgraded_at: u64,
     pub frame_noise: Noise,
     pub request_noise: Noise,
     /// Senders and receivers between which nothing passes.
@@ -50,8 +52,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Three or four registered nodes, and two topics with three replicas of each partition.
-    pub(crate) fn new(seed: u64) -> World {
+    /// Three or four registered nodes.
+    pub(crate) fn without_topics(seed: u64) -> World {
         let mut random = SimRandom::new(seed, "world");
         let mut world = World {
             hosts: (0..3 + random.below(2) as NodeId).map(|id| Host::new(id, &mut random)).collect(),
@@ -59,6 +61,7 @@ impl World {
             metadata: Vec::new(),
             history: History::default(),
             now: 0,
+            upgraded_at: u64::MAX,
             frame_noise: Noise::default(),
             request_noise: Noise::default(),
             blocked: BTreeSet::new(),
@@ -69,6 +72,13 @@ impl World {
         };
         world.hosts.iter_mut().for_each(|host| host.start(&mut world.random));
         (0..3).for_each(|_| world.tick());
+        world.upgraded_at = 0;
+        world
+    }
+
+    /// With two topics that have three replicas of each partition.
+    pub(crate) fn new(seed: u64) -> World {
+        let mut world = World::without_topics(seed);
         for (topic, partitions) in [(1, 2), (COMPACTED, 1)] {
             assert!(world.decide(Request::CreateTopic {
                 topic,
@@ -102,7 +112,7 @@ impl World {
         }
     }
 
-    fn append(&mut self, index: usize, key: PartitionKey) -> Option<()> {
+    pub(crate) fn append(&mut self, index: usize, key: PartitionKey) -> Option<()> {
         let process = self.hosts[index].running.as_mut()?;
         let leader = process.replicator.leadership(key).filter(|it| it.has_enough_replicas())?;
         let numbers = self.records..self.records + 1 + self.random.below(3);
@@ -142,6 +152,7 @@ impl World {
     fn run_host(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         let Some(process) = host.running.as_mut().filter(|_| host.paused_until <= self.now) else { return };
+        process.replicator.set_feature_level(if self.now >= self.upgraded_at { 2 } else { 1 });
         let count = if host.uninformed_until > self.now { 0 } else { 1 + self.random.below(30) as usize };
         for changes in self.metadata[process.applied..].iter().take(count) {
             process.replicator.apply(changes);
@@ -178,7 +189,8 @@ impl World {
         }
     }
 
-    /// Each member of an ISR has flushed every committed record, unless its disk was just wiped.
+    /// Each member of an ISR has flushed every committed record, unless its disk was just wiped or is an old
+    /// copy.
     fn check_electable(&mut self) {
         for (key, assignment) in self.partitions() {
             let committed = self.history.committed_end(key);
@@ -189,7 +201,7 @@ impl World {
             for node in assignment.isr {
                 let host = &mut self.hosts[node as usize];
                 let is_wiped = self.controller.image().nodes[&node].registration.directory != host.directory;
-                if host.running.is_some() && !is_wiped && committed > 0 {
+                if host.running.is_some() && !is_wiped && !host.is_restored && committed > 0 {
                     let flushed = host.replica(key).map_or(0, |(_, info)| info.flushed.0);
                     assert!(
                         flushed >= committed,
