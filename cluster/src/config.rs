@@ -111,6 +111,15 @@ impl ClusterConfig {
         Duration::from_millis(self.failure_timeout_ms)
     }
 
+    /// Its reports go through Raft, so they are rare.
+    pub(crate) fn metadata_replication(&self) -> ReplicationConfig {
+        ReplicationConfig {
+            checkpoints_name: "replication/checkpoints/metadata",
+            report_interval: Duration::from_secs(60),
+            ..self.replication()
+        }
+    }
+
     pub(crate) fn replication(&self) -> ReplicationConfig {
         let (lag_max, move_bytes_per_s) =
             (Duration::from_millis(self.lag_max_ms), Some(self.move_bytes_per_s));

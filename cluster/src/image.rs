@@ -185,7 +185,7 @@ impl Image {
     /// One live node, and no partitions.
     #[must_use]
     pub fn of_single_node(id: NodeId) -> Image {
-        let node = Node { registration: Registration::new(0, 0, None), is_fenced: false, is_draining: false };
+        let node = Node::new(Registration::new(0, 0, None));
         Image { nodes: [(id, node)].into(), ..Image::default() }
     }
 

@@ -44,6 +44,8 @@ pub(super) enum Event {
     Lag(oneshot::Sender<BTreeMap<NodeId, u64>>),
     /// Counts from the start.
     Tick(u64),
+    /// Ends the driver, and responds when the high watermarks are stored.
+    Close(oneshot::Sender<()>),
 }
 
 /// The steps from the election of a controller to its first decision.
@@ -70,18 +72,19 @@ pub(super) struct Driver {
     /// Offsets of the metadata log, each with the partitions that this node has yet to lead by then.
     unsettled: VecDeque<(Offset, Vec<PartitionKey>)>,
     started: Instant,
+    closing: Option<oneshot::Sender<()>>,
     timer: std::pin::Pin<Box<Sleep>>,
 }
 
 impl Driver {
     pub(super) fn new(node: Node, host: Arc<dyn Host>, events: mpsc::Receiver<Event>) -> Driver {
-        let replicator = || {
-            let (config, registration) = (node.0.config.replication(), node.0.registration.clone());
+        let replicator = |config| {
+            let registration = node.0.registration.clone();
             Replicator::with_replicas(config, node.id(), registration, node.0.log.clone(), host.clone())
         };
         Driver {
-            metadata: replicator(),
-            data: replicator(),
+            metadata: replicator(node.0.config.metadata_replication()),
+            data: replicator(node.0.config.replication()),
             node,
             host,
             events,
@@ -90,13 +93,23 @@ impl Driver {
             requests: FuturesUnordered::new(),
             unsettled: VecDeque::new(),
             started: Instant::now(),
+            closing: None,
             timer: Box::pin(sleep(Duration::ZERO)),
         }
     }
 
     pub(super) async fn run(mut self) {
-        let error = poll_fn(|context| self.turn(context).err().map_or(Poll::Pending, Poll::Ready)).await;
-        self.node.fail(error);
+        let ended = poll_fn(|context| {
+            self.turn(context)?;
+            self.closing.take().map_or(Poll::Pending, |closed| Poll::Ready(Ok(closed)))
+        });
+        match ended.await {
+            Ok(closed) => {
+                tokio::join!(self.metadata.close(), self.data.close());
+                let _ = closed.send(());
+            }
+            Err(error) => self.node.fail(error),
+        }
     }
 
     fn turn(&mut self, context: &mut Context<'_>) -> Result<(), NodeError> {
@@ -114,6 +127,9 @@ impl Driver {
         self.dispatch(Lane::Metadata, metadata);
         self.dispatch(Lane::Data, data);
         self.settle();
+        if !*self.node.0.is_metadata_proven.borrow() && self.metadata.is_proven(METADATA) {
+            self.node.0.is_metadata_proven.send_replace(true);
+        }
         while let Poll::Ready(Some(event)) = self.commits.poll_next_unpin(context) {
             event.into_iter().try_for_each(|event| self.take(event))?;
         }
@@ -129,8 +145,7 @@ impl Driver {
         }
         if [self.metadata.standing(), self.data.standing()].contains(&Standing::Replaced) && self.is_member()
         {
-            let id = self.node.id();
-            return Err(NodeError::Excluded(format!("another process has joined the cluster as node {id}")));
+            return Err(NodeError::replaced(self.node.id()));
         }
         Ok(())
     }
@@ -159,6 +174,7 @@ impl Driver {
                 }
                 self.take_control();
             }
+            Event::Close(closed) => self.closing = Some(closed),
             Event::Corrupt(key) => self.data.report_corrupt(key),
             Event::Lag(reply) => drop(reply.send(self.data.lag())),
             Event::Tick(count) => match &self.role {
@@ -174,9 +190,15 @@ impl Driver {
         Ok(())
     }
 
+    fn learn_feature_level(&mut self, level: u32) -> Result<(), NodeError> {
+        self.node.learn_feature_level(level)?;
+        [&mut self.metadata, &mut self.data].into_iter().for_each(|it| it.set_feature_level(level));
+        Ok(())
+    }
+
     fn follow_quorum(&mut self) -> Result<(), NodeError> {
         let state = self.node.0.quorum.state();
-        self.node.learn_feature_level(state.feature_level())?;
+        self.learn_feature_level(state.feature_level())?;
         let changes = self.metadata.image().changes_to(&state.image);
         for change in &changes {
             if let Change::Node(id, node) = change
@@ -196,7 +218,8 @@ impl Driver {
             metadata.end = end;
             metadata.apply(records)?
         };
-        self.node.learn_feature_level(records::feature_level(&self.node.metadata().values))?;
+        let level = records::feature_level(&self.node.metadata().values);
+        self.learn_feature_level(level)?;
         let (mut partitions, mut elected) = (Vec::new(), Vec::new());
         for change in &changes {
             if let Change::Partition(key, assignment) = change {
@@ -306,7 +329,7 @@ async fn submit(node: Node, lane: Lane, requests: Vec<Request>) {
         return;
     }
     // A node that is still copying a compacted log lacks keys, and would delete replicas that it must keep.
-    while matches!(requests[..], [Request::Register { .. }]) && !node.is_in_sync() {
+    while matches!(requests[..], [Request::Register { .. } | Request::Rejoin { .. }]) && !node.is_in_sync() {
         if Instant::now() >= deadline {
             return;
         }
@@ -326,6 +349,8 @@ impl Node {
 /// Passes the committed records of the metadata log to the driver, always up to the high watermark: a part of
 /// a compacted log is no state that the cluster ever had.
 pub(super) async fn read_metadata(node: Node) -> Result<(), NodeError> {
+    // An old copy may be replaced because it lacks tombstones, and its keys would then stay in memory.
+    let _ = node.0.is_metadata_proven.subscribe().wait_for(|is_proven| *is_proven).await;
     let (mut next, mut records) = (Offset(0), Vec::new());
     loop {
         // The replicator creates the replica, and may replace it.

@@ -120,6 +120,10 @@ pub(super) async fn tick(node: Node) -> Result<(), NodeError> {
         {
             tracing::info!(is_isolated, "the contact with the cluster has changed");
         }
+        node.0.lease.set(lease_end(&node));
+        if node.0.peers.is_disowned() {
+            return Err(NodeError::replaced(node.id()));
+        }
         if let Some(reason) = node.0.quorum.failure() {
             return Err(NodeError::Quorum(node.0.log.ended().map_or(reason, |halted| halted.to_string())));
         }
@@ -138,6 +142,15 @@ fn is_isolated(node: &Node) -> bool {
     };
     2 * healths.iter().filter(|health| matches!(health, Health::Dead)).count() >= voters.len().max(1)
         || healths.iter().any(knows_better)
+}
+
+/// The failure timeout after the last contact with a majority of the voters. A sole voter needs no lease.
+fn lease_end(node: &Node) -> Option<Instant> {
+    let voters = node.0.quorum.voters();
+    let mut contacts = Vec::from_iter(voters.iter().filter_map(|id| node.0.peers.confirmed_at(*id)));
+    contacts.sort_unstable();
+    let needed = voters.len() / 2 + usize::from(!voters.contains(&node.id()));
+    Some(*contacts.iter().nth_back(needed.checked_sub(1)?)? + node.0.config.failure_timeout())
 }
 
 /// Keeps a link to each other member, and tells the driver of changes in the quorum.

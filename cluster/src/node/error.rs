@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::image::NodeId;
+
 /// Why a node can't start or go on.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -40,6 +42,10 @@ pub enum NodeError {
 impl NodeError {
     pub(crate) fn setting(key: &'static str, value: impl ToString, rule: impl Into<String>) -> NodeError {
         NodeError::Setting { key, value: value.to_string(), rule: rule.into() }
+    }
+
+    pub(crate) fn replaced(id: NodeId) -> NodeError {
+        NodeError::Excluded(format!("another process has joined the cluster as node {id}"))
     }
 
     pub(crate) fn metadata(error: impl ToString) -> NodeError {

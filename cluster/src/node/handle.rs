@@ -16,7 +16,7 @@ use crate::config::ClusterConfig;
 use crate::image::{Assignment, Image, NodeId, PartitionKey, Registration};
 use crate::node::commands::Sessions;
 use crate::node::driver::Event;
-use crate::node::health::{Health, Peers};
+use crate::node::health::{Health, Lease, Peers};
 use crate::node::messages::{Call, Heartbeat, Outcome, Proposal, Reply};
 use crate::node::records::{BARRIER_KEY, Metadata, Record};
 use crate::node::{ChangeError, METADATA, Member, NodeError};
@@ -83,6 +83,9 @@ pub(super) struct Shared {
     pub settled: watch::Sender<Offset>,
     pub is_registered: watch::Sender<bool>,
     pub is_isolated: watch::Sender<bool>,
+    pub lease: Lease,
+    /// Whether the copy of the metadata log is known to be no old one.
+    pub is_metadata_proven: watch::Sender<bool>,
     pub is_stopping: AtomicBool,
     pub feature_level: AtomicU32,
     pub failure: watch::Sender<Option<NodeError>>,
@@ -147,10 +150,11 @@ impl Node {
         self.0.quorum.state().members.clone()
     }
 
-    /// Whether the node is cut off from the cluster, so that others probably lead its partitions.
+    /// Whether the node is cut off from the cluster or was paused, so that others probably lead its
+    /// partitions.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
-        *self.0.is_isolated.borrow()
+        self.0.lease.has_expired() || *self.0.is_isolated.borrow()
     }
 
     /// Resolves when the node [is isolated](Self::is_isolated).

@@ -4,10 +4,12 @@
 //! this node's own ticks: a node that was paused does not take all others for dead.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::time::Instant;
 
 use crate::image::NodeId;
 use crate::node::Member;
@@ -31,6 +33,11 @@ struct Peer {
     caller: Option<Process>,
     /// The heartbeat in flight, and its age.
     asked: Option<(oneshot::Receiver<Reply>, u32)>,
+    /// When that was sent, and the last one that had a response.
+    asked_at: Instant,
+    confirmed_at: Instant,
+    /// Whether its last response said that another process has replaced this one.
+    has_disowned: bool,
     /// Why it can't be reached.
     trouble: Option<String>,
     /// Since that was last logged.
@@ -40,6 +47,31 @@ struct Peer {
 pub(super) struct Peers {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     timeout_ticks: u32,
+}
+
+/// The time until which a node may assume that it has not been fenced. Unlike ticks, it runs out while the
+/// node is paused.
+pub(super) struct Lease {
+    origin: Instant,
+    until_ms: AtomicU64,
+}
+
+impl Lease {
+    pub(super) fn new() -> Lease {
+        Lease { origin: Instant::now(), until_ms: u64::MAX.into() }
+    }
+
+    /// Without an end, it never runs out.
+    pub(super) fn set(&self, until: Option<Instant>) {
+        self.until_ms.store(
+            until.map_or(u64::MAX, |until| (until - self.origin).as_millis() as u64),
+            Ordering::Release,
+        );
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.origin.elapsed().as_millis() as u64 >= self.until_ms.load(Ordering::Acquire)
+    }
 }
 
 /// What a node knows of a peer.
@@ -77,6 +109,9 @@ impl Peers {
                     last: None,
                     caller: None,
                     asked: None,
+                    asked_at: Instant::now(),
+                    confirmed_at: Instant::now(),
+                    has_disowned: false,
                     trouble: None,
                     warned_ticks: 0,
                 }
@@ -126,6 +161,22 @@ impl Peers {
         Some(running.map_or(1, |process| process.feature_level_max))
     }
 
+    /// The process that has responded at a member's address to a heartbeat sent after `time`.
+    pub(super) fn incarnation_since(&self, node: NodeId, time: Instant) -> Option<u64> {
+        Some(self.lock().get(&node).filter(|peer| peer.confirmed_at > time)?.last?.incarnation)
+    }
+
+    /// When the last heartbeat to which a peer has responded was sent, or else when it became a member.
+    pub(super) fn confirmed_at(&self, node: NodeId) -> Option<Instant> {
+        Some(self.lock().get(&node)?.confirmed_at)
+    }
+
+    /// Whether most peers say that this process has been replaced. A single one may have an old member list.
+    pub(super) fn is_disowned(&self) -> bool {
+        let peers = self.lock();
+        2 * peers.values().filter(|peer| peer.has_disowned).count() > peers.len()
+    }
+
     pub(super) fn trouble(&self, node: NodeId) -> Option<String> {
         self.lock().get(&node)?.trouble.clone()
     }
@@ -143,13 +194,16 @@ impl Peers {
                         peer.alive_ticks = 0;
                     }
                     (peer.silent_ticks, peer.last, peer.trouble) = (0, Some(heartbeat), None);
+                    (peer.confirmed_at, peer.has_disowned) = (peer.asked_at, false);
                 }
+                Some((Ok(Reply::Replaced), ..)) => peer.has_disowned = true,
                 Some((Err(TryRecvError::Empty), _, age)) if age >= self.timeout_ticks => peer.link.reset(),
                 Some((Err(TryRecvError::Empty), reply, age)) => peer.asked = Some((reply, age + 1)),
                 _ => {}
             }
             if peer.asked.is_none() && peer.silent_ticks + 1 >= HEARTBEAT_TICKS {
                 peer.asked = Some((peer.link.call(Call::Heartbeat), 0));
+                peer.asked_at = Instant::now();
             }
         }
     }

@@ -79,6 +79,7 @@ pub(crate) enum Call {
     Host(Bytes),
     /// To the controller.
     Execute(Submission),
+    LastRaftEntry,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -94,6 +95,12 @@ pub(crate) enum Reply {
     Unknown,
     Host(Bytes),
     Executed(Outcome, String),
+    LastRaftEntry {
+        term: u64,
+        index: u64,
+    },
+    /// To a heartbeat: another process responds at the caller's address in the member list.
+    Replaced,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -107,7 +114,7 @@ pub(crate) struct Heartbeat {
     /// that an old heartbeat can't undo a controlled shutdown.
     pub is_fenced: bool,
     pub is_fenced_in_quorum: bool,
-    /// Whether its metadata has the caller as fenced.
+    /// Whether its metadata has the caller as fenced, or another process under its id.
     pub has_fenced_caller: bool,
 }
 

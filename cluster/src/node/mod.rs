@@ -10,10 +10,12 @@
 //! | `commands` | Sends the broker's commands to the controller, to be executed at most once. |
 //! | `deciding` | The controller's side of a change of the metadata. |
 //! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
+//! | `campaigning` | Lets the voter with the longest Raft log win after a restart. |
 //! | `feature_level` | Which records and frames all members understand. |
 //! | `server` | Responds to other nodes. |
 
-pub(crate) mod commands;
+pub(crate) mod campaigning;
+mod commands;
 mod deciding;
 mod driver;
 mod duties;

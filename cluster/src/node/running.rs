@@ -17,10 +17,11 @@ use crate::config::ClusterConfig;
 use crate::controller::Request;
 use crate::image::{NodeId, Registration};
 use crate::net::TcpListener;
+use crate::node::campaigning::defer_to_longest_log;
 use crate::node::driver::{Driver, Event, read_metadata};
 use crate::node::founding::forget_quorum;
 use crate::node::handle::Shared;
-use crate::node::health::{Health, Peers, TICK};
+use crate::node::health::{Health, Lease, Peers, TICK};
 use crate::node::identity::{Identity, Stage, unusable};
 use crate::node::{ChangeError, Host, Node, NodeError, Proposal, duties, server};
 use crate::peer::tls::Tls;
@@ -98,6 +99,8 @@ impl RunningNode {
             settled: watch::Sender::new(Offset(0)),
             is_registered: watch::Sender::new(false),
             is_isolated: watch::Sender::new(false),
+            lease: Lease::new(),
+            is_metadata_proven: watch::Sender::new(false),
             is_stopping: false.into(),
             feature_level: 1.into(),
             failure: watch::Sender::new(None),
@@ -134,6 +137,7 @@ impl RunningNode {
             self.spawn(read_metadata(node.clone()));
             self.spawn(duties::follow_quorum(node.clone()));
             self.spawn(duties::tick(node.clone()));
+            self.spawn(defer_to_longest_log(node.clone()));
             self.spawn(duties::watch_controller(node.clone()));
             self.spawn(duties::adjust_membership(node.clone()));
         }
@@ -194,8 +198,11 @@ impl RunningNode {
         .await;
     }
 
-    /// Stops replication and Raft.
+    /// Stores the high watermarks, and stops replication and Raft.
     pub async fn stop(mut self) {
+        if self.events.is_none() {
+            let _ = timeout(HANDOVER_TIMEOUT, self.node.ask(Event::Close)).await;
+        }
         self.tasks.shutdown().await;
         self.node.0.peers.disconnect();
         self.node.0.quorum.stop().await;

@@ -145,16 +145,17 @@ async fn respond_to_all(node: &Node, stream: Box<dyn Stream>, greeting: &Greetin
         Ok(())
     };
     let responding = async {
-        let mut running = FuturesUnordered::new();
+        let (mut running, connected_at) = (FuturesUnordered::new(), Instant::now());
         loop {
             tokio::select! {
                 Some(response) = running.next() => wire::send(&mut output, response).await?,
                 Some((id, call)) = called.recv() => {
-                    let has_room = running.len() < CALLS_MAX || matches!(call, Call::Heartbeat);
+                    let has_room = running.len() < CALLS_MAX;
                     running.push(async move {
-                        let reply = match has_room {
-                            true => timeout(CALL_TIMEOUT, node.respond(greeting.from, call)).await,
-                            false => Ok(Reply::Unavailable),
+                        let reply = match call {
+                            Call::Heartbeat => Ok(heartbeat(node, greeting, connected_at)),
+                            _ if has_room => timeout(CALL_TIMEOUT, node.respond(greeting.from, call)).await,
+                            _ => Ok(Reply::Unavailable),
                         };
                         wire::encode(&(id, reply.unwrap_or(Reply::Unknown)))
                     });
@@ -166,6 +167,20 @@ async fn respond_to_all(node: &Node, stream: Box<dyn Stream>, greeting: &Greetin
         ended = receiving => ended,
         ended = responding => ended,
     }
+}
+
+/// A node id is not enough to judge a caller: its successor may be running beside it.
+fn heartbeat(node: &Node, caller: &Greeting, connected_at: Instant) -> Reply {
+    let is_other = |incarnation: u64| caller.process.is_some_and(|it| it.incarnation != incarnation);
+    // Only a caller that names its process knows this response.
+    if node.0.peers.incarnation_since(caller.from, connected_at).is_some_and(is_other) {
+        return Reply::Replaced;
+    }
+    let mut heartbeat = node.heartbeat(caller.from);
+    if let Some(known) = node.metadata().image.nodes.get(&caller.from).map(|it| &it.registration) {
+        heartbeat.has_fenced_caller |= known.directory != caller.directory || is_other(known.incarnation);
+    }
+    Reply::Heartbeat(heartbeat)
 }
 
 impl Node {
@@ -191,6 +206,10 @@ impl Node {
                 Some(service) => service(request).await.map_or(Reply::Unavailable, Reply::Host),
                 None => Reply::Unavailable,
             },
+            Call::LastRaftEntry => {
+                let (term, index) = self.0.quorum.last_entry();
+                Reply::LastRaftEntry { term, index }
+            }
             Call::Report => {
                 let lag = self.lag().await;
                 let metadata = self.metadata();

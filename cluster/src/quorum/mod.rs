@@ -71,6 +71,9 @@ impl Quorum {
             election_timeout_min: timeout_ms * 3 / 10,
             election_timeout_max: timeout_ms / 2,
             enable_pre_vote: Some(true),
+            enable_elect: false,
+            // A follower may come back from an older copy of its disk.
+            allow_log_reversion: Some(true),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(256),
             max_in_snapshot_log_to_keep: 64,
             ..Config::default()
@@ -95,6 +98,17 @@ impl Quorum {
             return Ok(());
         }
         self.write(&Command::RaiseFeatureLevel(level)).await.map_err(failed)?.map_err(failed)
+    }
+
+    /// Whether this node may start elections. At first it may not.
+    pub(crate) fn allow_campaigns(&self, is_allowed: bool) {
+        self.raft.runtime_config().elect(is_allowed);
+    }
+
+    /// The term and the index of the last entry in this node's log.
+    pub(crate) fn last_entry(&self) -> (u64, u64) {
+        let index = self.log.last_index();
+        (self.log.term(index).unwrap_or(0), index)
     }
 
     pub(crate) fn server(&self) -> Server {

@@ -98,7 +98,8 @@ impl Candidate {
         let evidence =
             || self.answers().filter(|(_, it)| is_unclean || !it.predates(assignment.unclean_epoch));
         if !is_unclean && let Some((peer, _)) = evidence().find(|(_, it)| it.disproves(&own.shape)) {
-            tracing::error!(partition = %key, peer = peer.node, "this replica lacks committed records that a peer has, and leaves the ISR");
+            let peer = peer.node;
+            tracing::error!(partition = %key, peer, "leaving the ISR: a peer has more committed records");
             return Verdict::Resign(Request::Disqualify { key, version, node });
         }
         let has_second_member = self.answers().any(|(peer, _)| assignment.isr.contains(&peer.node));

@@ -244,7 +244,7 @@ impl Leader {
     fn propose(&mut self, context: &mut Context, assignment: &Assignment) {
         let (key, version) = (self.source.key, assignment.version);
         if let Some(node) = self.incomplete_member(context, assignment) {
-            tracing::error!(partition = %key, node, "a replica has lost committed records, and leaves the ISR");
+            tracing::error!(partition = %key, node, "a replica lacks committed records, and leaves the ISR");
             self.proposal.send(context, assignment, Request::Disqualify { key, version, node });
         } else if let Some(isr) = self.better_isr(context, assignment) {
             self.proposal.send(context, assignment, Request::AlterIsr { key, version, isr });

@@ -117,7 +117,7 @@ impl Slot {
             (Role::Follower(follower), Body::Verified(false))
                 if matches!(self.repair, Some(Repair::Verifying)) =>
             {
-                tracing::error!(partition = %self.key, "keeping a corrupt replica, because its leader's is corrupt too");
+                tracing::error!(partition = %self.key, "the leader is corrupt too; keeping this replica");
                 (follower.need, self.repair) = (None, Some(Repair::Abandoned(context.now)));
             }
             (Role::Follower(follower), body) => {

@@ -1,4 +1,5 @@
 //! Scripted scenarios, one file for each area.
 
 mod metadata;
+mod replicas;
 mod restarts;

@@ -1,0 +1,236 @@
+//! Nodes that come back with less than they had, that are fenced or replaced, or that hold back an upgrade.
+
+use kafka_protocol::messages::ElectLeadersRequest;
+use thalweg_broker::cluster::ClusterOperation;
+
+use crate::client::Isolation::Committed;
+use crate::client::{Producer, check, retry};
+use crate::world::{Setup, Sim, pass, simulate, until};
+
+const USER: (&str, i8) = ("user", 1);
+
+fn others(node: i32) -> [i32; 2] {
+    [node % 3 + 1, (node + 1) % 3 + 1]
+}
+
+/// Creates topic `t` on these nodes. The first leads.
+async fn create_on(sim: &Sim, replicas: &[i32], settings: &[(&str, &str)]) {
+    sim.create_topic("t", 1, settings).await;
+    for replicas in [&replicas[..1], replicas] {
+        sim.reassign(1, "t", 0, replicas).await.unwrap();
+        sim.healthy().await;
+    }
+}
+
+async fn write_everywhere(sim: &Sim, node: i32, record: &str, iterations: Option<i32>) {
+    retry(async || sim.set_credential(node, USER, iterations).await).await.unwrap();
+    let offset = sim.produce("t", 0, &[record]).await;
+    sim.commit_offset("group", "t", 0, offset).await.unwrap();
+}
+
+async fn check_nothing_is_lost(sim: &Sim) {
+    sim.healthy().await;
+    assert_eq!(sim.read("t", 0, Committed).await, ["old", "new"]);
+    assert_eq!(sim.committed_offset("group", "t", 0).await, Ok(1));
+    for node in sim.nodes() {
+        assert_eq!(sim.credential(node, USER).await, Ok(None));
+    }
+    assert_eq!(sim.produce("t", 0, &["next"]).await, 2);
+}
+
+/// Node 1 is the controller and the Raft leader, and leads the partition.
+#[test]
+fn an_old_copy_of_a_node_that_starts_first_erases_nothing() {
+    let tiered = ("remote.storage.enable", "true");
+    let local = ("storage.mode", "local");
+    for (replicas, setting) in
+        [(&[1, 2, 3][..], tiered), (&[1, 3], local), (&[1, 2, 3], ("storage.mode", "hybrid"))]
+    {
+        simulate(Setup::cluster(3).with_store(), async move |sim| {
+            create_on(&sim, replicas, &[setting]).await;
+            write_everywhere(&sim, 1, "old", Some(4096)).await;
+            let snapshot = sim.disk(1).snapshot();
+            write_everywhere(&sim, 1, "new", None).await;
+            sim.nodes().for_each(|node| sim.kill(node));
+            sim.restore(1, &snapshot);
+            for node in sim.nodes() {
+                sim.launch(node);
+                pass(7000).await;
+            }
+            check_nothing_is_lost(&sim).await;
+        });
+    }
+}
+
+#[test]
+fn a_restored_voter_rejoins_a_running_cluster() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_on(&sim, &[2, 3, 1], &[]).await;
+        write_everywhere(&sim, 1, "old", Some(4096)).await;
+        sim.stop(2).await;
+        let snapshot = sim.disk(2).snapshot();
+        sim.start(2).await;
+        sim.healthy().await;
+        write_everywhere(&sim, 1, "new", None).await;
+        sim.kill(2);
+        sim.restore(2, &snapshot);
+        sim.start(2).await;
+        check_nothing_is_lost(&sim).await;
+    });
+}
+
+#[test]
+fn a_restored_voter_and_one_that_lags_wait_for_the_third() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_on(&sim, &[2, 3, 1], &[]).await;
+        write_everywhere(&sim, 1, "old", Some(4096)).await;
+        sim.kill(3);
+        pass(5000).await;
+        let snapshot = sim.disk(2).snapshot();
+        sim.restart(2).await;
+        write_everywhere(&sim, 1, "new", None).await;
+        sim.nodes().for_each(|node| sim.kill(node));
+        sim.restore(2, &snapshot);
+        others(1).into_iter().for_each(|node| sim.launch(node));
+        pass(6000).await;
+        sim.launch(1);
+        check_nothing_is_lost(&sim).await;
+    });
+}
+
+#[test]
+fn two_nodes_serve_soon_after_a_power_cut_from_which_the_controller_does_not_return() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_on(&sim, &[1, 2, 3], &[]).await;
+        sim.produce("t", 0, &["old"]).await;
+        sim.nodes().for_each(|node| sim.cut_power(node));
+        others(1).into_iter().for_each(|node| sim.launch(node));
+        pass(6000).await;
+        let client = sim.new_client();
+        let leader = client.metadata(2, "t").await.unwrap().partitions[0].leader_id.0;
+        assert_eq!(client.send_to(leader, &Producer::plain(&sim).batch("t", 0, &["new"])).await, Ok(1));
+    });
+}
+
+#[test]
+fn an_unclean_election_passes_over_a_wiped_node() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_on(&sim, &[2, 3], &[("min.insync.replicas", "1")]).await;
+        sim.produce("t", 0, &["kept"]).await;
+        sim.stop(3).await;
+        sim.kill(2);
+        sim.start(3).await;
+        sim.wipe(2);
+        sim.start(2).await;
+        let unclean = ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
+        check(sim.call(1, &unclean, 2).await.unwrap().error_code).unwrap();
+        sim.healthy().await;
+        assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
+    });
+}
+
+#[test]
+fn two_replicas_that_are_corrupt_in_different_places_serve_every_record() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_on(&sim, &[2, 3], &[("segment.ms", "1000")]).await;
+        let records = ["first record", "second record", "third record"];
+        for record in records {
+            sim.produce("t", 0, &[record]).await;
+            pass(3000).await;
+        }
+        for (node, record) in [2, 3].into_iter().zip(records) {
+            sim.stop(node).await;
+            assert!(sim.disk(node).corrupt(".log", record) > 0);
+            sim.start(node).await;
+            sim.healthy().await;
+        }
+        for _ in 0..2 {
+            assert_eq!(sim.read("t", 0, Committed).await, records);
+        }
+    });
+}
+
+#[test]
+fn a_credential_stays_revoked_on_a_node_restored_from_before_its_tombstone_expired() {
+    let setup = Setup::cluster(3).with(|it| it.broker.engine.segment.seal_age_max_ms = 1000);
+    simulate(setup, async |sim| {
+        create_on(&sim, &[1, 2, 3], &[]).await;
+        write_everywhere(&sim, 1, "old", Some(4096)).await;
+        pass(1000).await;
+        let snapshot = sim.disk(3).snapshot();
+        write_everywhere(&sim, 1, "new", None).await;
+        // A restart ends the grace period of tombstones that compaction has seen, and their age then counts.
+        for _ in 0..4 {
+            pass(5000).await;
+            for node in others(3) {
+                sim.stop(node).await;
+                sim.disk(node).files.shift_wall_ms(86_400_000);
+                sim.start(node).await;
+                sim.healthy().await;
+            }
+        }
+        sim.kill(3);
+        sim.restore(3, &snapshot);
+        sim.start(3).await;
+        assert_eq!(sim.credential(3, USER).await, Ok(None));
+    });
+}
+
+#[test]
+fn a_leader_that_was_fenced_during_a_pause_acknowledges_nothing() {
+    for mode in ["local", "hybrid"] {
+        simulate(Setup::cluster(3).with_store(), async move |sim| {
+            create_on(&sim, &[2, 3, 1], &[("storage.mode", mode)]).await;
+            let mut batch = Producer::plain(&sim).batch("t", 0, &["record"]);
+            batch.request.acks = 1;
+            sim.send(&batch).await.unwrap();
+            sim.pause(2);
+            sim.isolate(&[2]);
+            pass(5000).await;
+            sim.resume(2);
+            assert!(sim.send_to(2, &batch).await.is_err());
+        });
+    }
+}
+
+/// Node 1 is the controller and the Raft leader.
+#[test]
+fn a_process_that_was_replaced_at_another_address_exits() {
+    for node in [1, 2] {
+        simulate(Setup::cluster(3), async move |sim| {
+            let [other, third] = others(node);
+            create_on(&sim, &[node, other, third], &[]).await;
+            let spare = Sim::new(Setup::cluster(3));
+            spare.launch(node);
+            sim.operate(other, &ClusterOperation::AddNode(node, spare.setup_of(node).member()))
+                .await
+                .unwrap();
+            assert!(sim.exited(node).await.unwrap_err().contains("another process"));
+            until("the successor is in sync", async || {
+                spare.status(node).await.is_ok_and(|it| it.under_replicated == 0)
+            })
+            .await;
+        });
+    }
+}
+
+#[test]
+fn the_feature_level_waits_for_every_member_and_never_falls() {
+    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
+        let level = async || sim.status(1).await.unwrap().feature_level;
+        sim.setup.borrow_mut().cluster.feature_level_max = None;
+        for node in sim.nodes() {
+            sim.stop(node).await;
+            pass(3000).await;
+            assert_eq!(sim.status(others(node)[0]).await.unwrap().feature_level, 1);
+            sim.start(node).await;
+            sim.healthy().await;
+        }
+        until("the level has risen", async || level().await == 2).await;
+        pass(1000).await;
+        sim.stop(3).await;
+        sim.setup.borrow_mut().cluster.feature_level_max = Some(1);
+        assert!(sim.try_start(3).await.unwrap_err().contains("is at feature level 2"));
+        assert_eq!(level().await, 2);
+    });
+}
