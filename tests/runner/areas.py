@@ -37,7 +37,7 @@ AREAS = {
     "raft": Area("thalweg-raft", "--lib --test raft", uses="xz"),
     "remote": Area("thalweg-remote", "--lib --test suites", uses="etcd stores strace xz"),
     "cluster": Area("thalweg-cluster", "--lib --test replication"),
-    "broker": Area("thalweg-broker", "--lib --test suites"),
+    "broker": Area("thalweg-broker", "--lib --test suites --test simulation"),
     "cli": Area("", "--bin thalweg --test cli", uses="etcd kcat openssl strace xz"),
     "tuning": Area("thalweg-tuning", "--lib"),
     "bindings": Area("thalweg-c", "--test programs", uses="pkg-config"),

@@ -7,6 +7,7 @@ THALWEG_SIM_SEEDS        30      150     +1000   simulated worlds
 THALWEG_SIM_TRUNCATING   10      100     +1000   simulated worlds of replicas
 THALWEG_RAFT_SEEDS       5       60      +1000   simulated Raft clusters
 THALWEG_CLUSTER_SEEDS    5       60      +1000   simulated clusters that replicate partitions
+THALWEG_BROKER_SECONDS   10      180     1200    seconds of seeds for whole simulated brokers
 THALWEG_SIM_SAME         5       40      +200    worlds that are run twice and compared
 THALWEG_SEEDS            0..50   0..200  +2000   runs against the model
 THALWEG_RECOVERY_SEEDS   10      50      150     random runs with power cuts and kills
@@ -22,7 +23,7 @@ THALWEG_LIVE_CUTS        6       6       20      power cuts under a running engi
 THALWEG_HANG_EVERY       25      25      10      one request in so many hangs
 THALWEG_RACES            300     300     2500    races of two owners in etcd
 """
-SEEDED = ("SEED", "RECOVERY_SEED", "POINTS_SEED", "FUZZ_SEED", "FUSE_SEED", "LIVE_SEED")
+SEEDED = ("SEED", "RECOVERY_SEED", "POINTS_SEED", "FUZZ_SEED", "FUSE_SEED", "LIVE_SEED", "BROKER_SEED")
 
 
 def variables(tier: str, first_seed: int) -> dict[str, str]:

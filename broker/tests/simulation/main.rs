@@ -1,11 +1,12 @@
 //! Whole brokers in one process, on virtual time, with simulated disks, network and object store.
 //!
 //! `world/` runs deployments and injects faults, and `client/` speaks the Kafka protocol to them.
-//! `scenarios/` has scripted tests. `docs/simulation.md` explains the design.
+//! `scenarios/` has scripted tests, and `campaign/` seeded ones. `docs/simulation.md` explains the design.
 
 #![forbid(unsafe_code)]
 #![allow(dead_code)]
 
+mod campaign;
 mod client;
 mod scenarios;
 mod world;

@@ -58,11 +58,21 @@ impl Client {
     }
 
     pub(crate) async fn delete_records(&self, topic: &str, partition: i32, before: i64) -> Result<()> {
+        let send = async |node| self.delete_records_at(node, topic, partition, before).await;
+        self.route(To::Leader(topic, partition), send).await
+    }
+
+    pub(crate) async fn delete_records_at(
+        &self,
+        node: i32,
+        topic: &str,
+        partition: i32,
+        before: i64,
+    ) -> Result<()> {
         let part = DeleteRecordsPartition::default().with_partition_index(partition).with_offset(before);
         let topics = vec![DeleteRecordsTopic::default().with_name(text(topic)).with_partitions(vec![part])];
         let request = DeleteRecordsRequest::default().with_topics(topics).with_timeout_ms(TIMEOUT_MS);
-        let send = async |node| check(self.call(node, &request, 2).await?.topics[0].partitions[0].error_code);
-        self.route(To::Leader(topic, partition), send).await
+        check(self.call(node, &request, 2).await?.topics[0].partitions[0].error_code)
     }
 
     /// Starts to move a partition. The first replica is the preferred leader.

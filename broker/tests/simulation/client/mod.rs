@@ -6,10 +6,12 @@
 mod admin;
 mod connection;
 mod consumer;
+mod member;
 mod producer;
 mod routing;
 mod security;
 
 pub(crate) use consumer::Isolation;
-pub(crate) use producer::Producer;
-pub(crate) use routing::{Client, LOGIN_PORT, PORT, Result, To, check, retry, text};
+pub(crate) use member::Member;
+pub(crate) use producer::{Batch, Producer};
+pub(crate) use routing::{Client, LOGIN_PORT, PORT, Result, To, check, is_retriable, retry, text};

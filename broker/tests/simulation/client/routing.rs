@@ -71,6 +71,11 @@ impl Client {
         Client { subnet, nodes, timeout: Duration::from_secs(60), idle: Rc::default(), routes: Rc::default() }
     }
 
+    /// Another client, with its own connections and routes.
+    pub(crate) fn new_with_timeout(&self, ms: u64) -> Client {
+        Client { timeout: Duration::from_millis(ms), ..Client::new(self.subnet, self.nodes) }
+    }
+
     pub(crate) fn nodes(&self) -> RangeInclusive<i32> {
         1..=self.nodes
     }

@@ -9,6 +9,7 @@ mod scheduler;
 mod setup;
 pub(crate) mod store;
 
-pub(crate) use deployment::Sim;
-pub(crate) use run::{TIMEOUT, pass, simulate, until};
-pub(crate) use setup::Setup;
+pub(crate) use deployment::{Sim, State};
+pub(crate) use disk::Disk;
+pub(crate) use run::{TIMEOUT, number_from_env, pass, run, simulate, until};
+pub(crate) use setup::{Kind, Setup};

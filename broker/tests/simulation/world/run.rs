@@ -7,8 +7,9 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use thalweg_io::sim::{Process, system};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::prelude::*;
 
 use super::scheduler::{self, Program};
 use super::{Setup, Sim, network};
@@ -67,8 +68,9 @@ fn install_hooks() {
     }));
     if let Ok(filter) = std::env::var("THALWEG_LOG") {
         let timer: fn(&mut Writer<'_>) -> fmt::Result = |line| line.write_str(&time_and_program());
-        let log = tracing_subscriber::fmt().with_timer(timer).with_ansi(false).with_test_writer();
-        log.with_env_filter(EnvFilter::new(format!("openraft=off,{filter}"))).init();
+        let log = tracing_subscriber::fmt::layer().with_timer(timer).with_ansi(false).with_test_writer();
+        let targets: Targets = format!("openraft=off,{filter}").parse().expect("THALWEG_LOG");
+        tracing_subscriber::registry().with(log).with(targets).init();
     }
 }
 

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use thalweg_broker::broker::Running;
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
+use thalweg_broker::groups::ConsumerGroupsConfig;
 use thalweg_broker::topics::Settings;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::Member;
@@ -26,6 +27,7 @@ pub(crate) struct Setup {
     pub broker: BrokerConfig,
     pub topic_defaults: Settings,
     pub cluster: ClusterConfig,
+    pub groups: ConsumerGroupsConfig,
 }
 
 impl Setup {
@@ -38,8 +40,8 @@ impl Setup {
         (engine.wal.file_bytes, engine.group.bytes_max) = (2 << 20, 256 << 10);
         (engine.limits.batch_bytes_max, engine.limits.queue_requests_max) = (1100 << 10, 1024);
         engine.cache.bytes = engine.cache_bytes_min();
-        let (topic_defaults, cluster) = Default::default();
-        Setup { kind: Kind::Single, nodes: 1, broker, topic_defaults, cluster }
+        let (topic_defaults, cluster, groups) = Default::default();
+        Setup { kind: Kind::Single, nodes: 1, broker, topic_defaults, cluster, groups }
     }
 
     pub(crate) fn stateless() -> Setup {
@@ -78,13 +80,15 @@ impl Setup {
 
     pub(super) async fn start(self) -> Result<Running, String> {
         let Setup { broker, topic_defaults, cluster, .. } = self;
-        match self.kind {
+        let running = match self.kind {
             Kind::Single => Running::start_with(broker, topic_defaults).await.map_err(explain),
             Kind::Stateless => Running::start_stateless(broker, topic_defaults).await.map_err(explain),
             Kind::Cluster => {
                 Running::start_in_cluster(broker, topic_defaults, cluster).await.map_err(explain)
             }
-        }
+        }?;
+        running.configure_consumer_groups(self.groups).map_err(explain)?;
+        Ok(running)
     }
 }
 

@@ -1,0 +1,233 @@
+//! Failures and operators' actions, within what the product promises to survive.
+//!
+//! Faults that destroy no data overlap freely. A disk is restored, wiped or corrupted only in a healthy
+//! cluster, and one at a time.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use futures_util::future::join;
+
+use super::chance;
+use super::phases::Run;
+use super::plan::Plan;
+use crate::client::retry;
+use crate::world::network::{self, CLIENTS, STORE};
+use crate::world::{Disk, Kind, Sim, State, pass, store, until};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Kill,
+    PowerCut,
+    KillAll,
+    Stop,
+    Pause,
+    Isolate,
+    /// One direction of one link.
+    CutLink,
+    /// A node gets its clients' requests, but they do not get its responses.
+    LoseResponses,
+    FlakyNetwork,
+    StoreOutage,
+    FlakyStore,
+    DeleteRecords,
+    Reassign,
+    RestoreDisk,
+    WipeDisk,
+    CorruptDisk,
+}
+
+use Fault::*;
+
+impl Fault {
+    #[rustfmt::skip]
+    pub(super) const ALL: &[Fault] = &[
+        Kill, PowerCut, KillAll, Stop, Pause, Isolate, CutLink, LoseResponses, FlakyNetwork, StoreOutage,
+        FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk,
+    ];
+
+    pub(super) fn applies_to(self, plan: &Plan) -> bool {
+        match self {
+            Kill | PowerCut | Stop | Pause | LoseResponses | FlakyNetwork => true,
+            StoreOutage | FlakyStore => plan.has_store,
+            DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
+            KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
+            CorruptDisk => plan.kind == Kind::Cluster && plan.has_topic(|topic| !topic.commits_to_store()),
+        }
+    }
+
+    fn destroys_data(self) -> bool {
+        matches!(self, RestoreDisk | WipeDisk | CorruptDisk)
+    }
+}
+
+/// Injects the faults in order, some in pairs. Each is undone, but the deployment may still be recovering.
+pub(super) async fn inject(run: &Run, faults: &[Fault]) {
+    let injector =
+        Injector { run, sim: &run.sim, snapshots: RefCell::default(), has_corrupted: false.into() };
+    let mut faults = faults.iter().copied().peekable();
+    while let Some(first) = faults.next() {
+        injector.take_snapshots();
+        match faults.next_if(|second| !first.destroys_data() && !second.destroys_data() && chance(50)) {
+            Some(second) => drop(join(injector.inject(first), injector.inject(second)).await),
+            None => injector.inject(first).await,
+        }
+    }
+}
+
+/// Waits until the deployment has recovered.
+pub(super) async fn settle(run: &Run) {
+    until("the deployment is healthy", async || {
+        revive(&run.sim);
+        run.sim.is_healthy().await
+    })
+    .await;
+}
+
+/// Starts the nodes that are down, as a service manager would.
+fn revive(sim: &Sim) {
+    for node in sim.nodes() {
+        match sim.state(node) {
+            State::Starting | State::Serving => {}
+            State::Down => sim.launch(node),
+            State::Failed(error) => promise!(false, "node {node} has exited: {error}"),
+        }
+    }
+}
+
+/// Lets a fault last: often less than the failure timeout, and often more than the clients' timeouts.
+async fn hold() {
+    pass(fastrand::u64(if chance(35) { 0..1000 } else { 1000..7000 })).await;
+}
+
+struct Injector<'a> {
+    run: &'a Run,
+    sim: &'a Sim,
+    snapshots: RefCell<BTreeMap<i32, Disk>>,
+    has_corrupted: Cell<bool>,
+}
+
+impl Injector<'_> {
+    async fn inject(&self, fault: Fault) {
+        pass(fastrand::u64(0..2000)).await;
+        if fault.destroys_data() {
+            settle(self.run).await;
+        }
+        let (sim, node) = (self.sim, self.sim.any_node());
+        let machine = sim.address(node);
+        tracing::info!("inject {fault:?}");
+        match fault {
+            Kill => self.take_down(|| sim.kill(node)).await,
+            PowerCut => self.take_down(|| sim.cut_power(node)).await,
+            KillAll => self.take_down(|| sim.nodes().for_each(|node| sim.kill(node))).await,
+            Stop => self.take_down(|| sim.terminate(node)).await,
+            Pause => during(|| sim.pause(node), || sim.resume(node)).await,
+            Isolate => during(|| sim.isolate(&[node]), network::heal).await,
+            CutLink => {
+                during(|| network::cut(machine, sim.address(node % sim.nodes().end() + 1)), network::heal)
+                    .await
+            }
+            LoseResponses => during(|| network::cut(machine, CLIENTS), network::heal).await,
+            FlakyNetwork => self.flaky_network().await,
+            StoreOutage if chance(50) => during(|| network::cut(machine, STORE), network::heal).await,
+            StoreOutage => during(|| sim.cut_store(), network::heal).await,
+            FlakyStore => during(|| store::set_fault_percent(30), || store::set_fault_percent(0)).await,
+            DeleteRecords => self.delete_records().await,
+            Reassign => self.reassign().await,
+            RestoreDisk => self.restore_disk().await,
+            WipeDisk => self.take_down(|| self.wipe(node)).await,
+            CorruptDisk => self.corrupt_disk().await,
+        }
+        if fault.destroys_data() {
+            settle(self.run).await;
+        }
+    }
+
+    async fn take_down(&self, begin: impl FnOnce()) {
+        during(begin, || revive(self.sim)).await;
+    }
+
+    async fn flaky_network(&self) {
+        network::set_jitter_ms(fastrand::u64(10..300));
+        for _ in 0..fastrand::u32(2..10) {
+            pass(fastrand::u64(0..1000)).await;
+            network::reset(self.sim.address(self.sim.any_node()));
+        }
+        network::set_jitter_ms(0);
+    }
+
+    async fn delete_records(&self) {
+        for partition in self.run.plan.partitions().into_iter().filter(|it| !it.topic.is_compacted()) {
+            let before = self.run.history().log(partition).request_deletion();
+            let deleting = async || {
+                revive(self.sim);
+                let (topic, index) = partition.key();
+                let send = async |node| self.sim.delete_records_at(node, topic, index, before).await;
+                self.sim.attempt(partition.leader(), send).await
+            };
+            let result = retry(deleting).await;
+            promise!(result.is_ok(), "DeleteRecords of {partition:?} before {before} fails with {result:?}");
+            self.run.history().log(partition).confirm_deletion(before);
+        }
+    }
+
+    /// Takes a partition from some nodes, and may give it back to them later.
+    async fn reassign(&self) {
+        let (topic, index) = self.run.plan.any_partition().key();
+        for replicas in [fastrand::usize(2..=3), 3] {
+            let mut nodes = Vec::from_iter(self.sim.nodes());
+            fastrand::shuffle(&mut nodes);
+            let send =
+                async || self.sim.reassign(self.sim.any_node(), topic, index, &nodes[..replicas]).await;
+            let result = retry(send).await;
+            promise!(result.is_ok(), "the reassignment of {topic}/{index} fails with {result:?}");
+            hold().await;
+        }
+    }
+
+    fn take_snapshots(&self) {
+        let mut snapshots = self.snapshots.borrow_mut();
+        for node in self.sim.nodes().filter(|_| self.run.plan.faults.contains(&RestoreDisk)) {
+            if !snapshots.contains_key(&node) || chance(30) {
+                snapshots.insert(node, self.sim.disk(node).snapshot());
+            }
+        }
+    }
+
+    async fn restore_disk(&self) {
+        let node = self.sim.find(self.run.plan.any_partition().leader()).await;
+        let stops_all = chance(30);
+        self.sim.nodes().filter(|it| stops_all || *it == node).for_each(|it| self.sim.kill(it));
+        self.take_down(|| self.sim.restore(node, &self.snapshots.borrow()[&node])).await;
+    }
+
+    fn wipe(&self, node: i32) {
+        self.sim.kill(node);
+        self.sim.wipe(node);
+        self.snapshots.borrow_mut().remove(&node);
+    }
+
+    /// Corrupts one replica of one record. It may stay unnoticed, so a run does it only once.
+    async fn corrupt_disk(&self) {
+        let replicated = self.run.plan.partitions().into_iter().filter(|it| !it.topic.commits_to_store());
+        let partition = fastrand::choice(Vec::from_iter(replicated)).unwrap();
+        let value = self.run.history().log(partition).any_value();
+        let Some(value) = value.filter(|_| !self.has_corrupted.replace(true)) else { return };
+        let node = if chance(70) { self.sim.find(partition.leader()).await } else { self.sim.any_node() };
+        let copies = self.sim.disk(node).corrupt("", &value);
+        tracing::info!("corrupted {copies} copies of {value} of {partition:?} on node {node}");
+        hold().await;
+        settle(self.run).await;
+        // The engine refuses to open a corrupt WAL, and the manual says to empty the directory then.
+        self.sim.kill(node);
+        if self.sim.try_start(node).await.is_err() {
+            self.wipe(node);
+        }
+    }
+}
+
+async fn during(begin: impl FnOnce(), end: impl FnOnce()) {
+    begin();
+    hold().await;
+    end();
+}

@@ -1,0 +1,160 @@
+//! What a seed chooses before its run starts.
+
+use std::fmt;
+
+use fastrand::Rng;
+
+use super::faults::Fault;
+use crate::client::To;
+use crate::world::{Kind, Setup};
+
+/// A topic's name says how it is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Topic {
+    Local,
+    Compacted,
+    Tiered,
+    TieredCompacted,
+    Hybrid,
+    Diskless,
+}
+
+impl Topic {
+    pub(super) fn name(self) -> &'static str {
+        ["local", "compacted", "tiered", "tiered-compacted", "hybrid", "diskless"][self as usize]
+    }
+
+    pub(super) fn is_compacted(self) -> bool {
+        matches!(self, Topic::Compacted | Topic::TieredCompacted)
+    }
+
+    pub(super) fn is_tiered(self) -> bool {
+        matches!(self, Topic::Tiered | Topic::TieredCompacted)
+    }
+
+    pub(super) fn commits_to_store(self) -> bool {
+        matches!(self, Topic::Hybrid | Topic::Diskless)
+    }
+
+    /// Records are sealed, compacted and removed from the disk within seconds.
+    pub(super) fn settings(self) -> Vec<(&'static str, &'static str)> {
+        let all = [
+            (true, "segment.ms", "2000"),
+            (self.is_compacted(), "cleanup.policy", "compact"),
+            (self.is_compacted(), "delete.retention.ms", "2000"),
+            (self.is_compacted(), "min.cleanable.dirty.ratio", "0.01"),
+            (self.is_tiered(), "remote.storage.enable", "true"),
+            (self.is_tiered() || self == Topic::Hybrid, "local.retention.ms", "2000"),
+            (self.commits_to_store(), "storage.mode", self.name()),
+            (self == Topic::Diskless, "remote.storage.read.cache.size", "1000"),
+        ];
+        all.into_iter().filter_map(|(applies, key, value)| applies.then_some((key, value))).collect()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Partition {
+    pub topic: Topic,
+    pub index: i32,
+}
+
+impl Partition {
+    pub(super) fn key(self) -> (&'static str, i32) {
+        (self.topic.name(), self.index)
+    }
+
+    pub(super) fn leader(self) -> To<'static> {
+        To::Leader(self.topic.name(), self.index)
+    }
+}
+
+impl fmt::Debug for Partition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.topic.name(), self.index)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    pub kind: Kind,
+    nodes: i32,
+    shards: u16,
+    pub has_store: bool,
+    pub upload_ms: u64,
+    /// With their numbers of partitions.
+    pub topics: Vec<(Topic, i32)>,
+    pub faults: Vec<Fault>,
+    /// A successor takes over from the bucket after this many faults.
+    pub recovers_after: Option<usize>,
+}
+
+impl Plan {
+    pub(super) fn new(seed: u64) -> Plan {
+        use Topic::{Compacted, Diskless, Hybrid, Local, Tiered, TieredCompacted};
+        let mut random = Rng::with_seed(seed).fork();
+        let (kind, nodes) = match random.u32(..10) {
+            0..3 => (Kind::Single, 1),
+            3..5 => (Kind::Stateless, 1),
+            5..9 => (Kind::Cluster, 3),
+            _ => (Kind::Cluster, 4),
+        };
+        let has_store = kind == Kind::Stateless || random.u32(..4) > 0;
+        let possible: &[Topic] = match (kind, has_store) {
+            (Kind::Stateless, _) => &[Diskless],
+            (_, false) => &[Local, Compacted],
+            (_, true) => &[Local, Compacted, Tiered, TieredCompacted, Hybrid, Diskless],
+        };
+        let topics =
+            random.choose_multiple(possible, 2).into_iter().map(|it| (*it, random.i32(1..=2))).collect();
+        let (shards, upload_ms) = (random.u16(1..=2), random.u64(300..3000));
+        let mut plan = Plan {
+            kind,
+            nodes,
+            shards,
+            has_store,
+            upload_ms,
+            topics,
+            faults: Vec::new(),
+            recovers_after: None,
+        };
+        let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));
+        plan.faults = (0..random.usize(4..9)).map(|_| **random.choice(&possible).unwrap()).collect();
+        plan.recovers_after = (has_store && random.u32(..3) == 0).then(|| random.usize(..plan.faults.len()));
+        plan
+    }
+
+    pub(super) fn setup(&self) -> Setup {
+        let setup = match self.kind {
+            Kind::Single => Setup::single(),
+            Kind::Stateless => Setup::stateless(),
+            Kind::Cluster => Setup::cluster(self.nodes),
+        };
+        if self.has_store { setup.with_store() } else { setup }.with(|it| {
+            it.broker.engine.shards = Some(self.shards);
+            it.cluster.lag_max_ms = 3000;
+            (it.groups.session_timeout_ms, it.groups.heartbeat_interval_ms) = (6000, 1000);
+            let tier = &mut it.broker.tier;
+            (tier.upload_age_max_ms, tier.check_interval_ms, tier.merge_fan_in) = (self.upload_ms, 5000, 4);
+            tier.linger_ms = 20_000;
+        })
+    }
+
+    pub(super) fn count(&self, fault: Fault) -> usize {
+        self.faults.iter().filter(|it| **it == fault).count()
+    }
+
+    pub(super) fn has_topic(&self, is_wanted: impl Fn(Topic) -> bool) -> bool {
+        self.topics.iter().any(|(topic, _)| is_wanted(*topic))
+    }
+
+    pub(super) fn partitions(&self) -> Vec<Partition> {
+        self.topics
+            .iter()
+            .flat_map(|&(topic, count)| (0..count).map(move |index| Partition { topic, index }))
+            .collect()
+    }
+
+    pub(super) fn any_partition(&self) -> Partition {
+        fastrand::choice(self.partitions()).unwrap()
+    }
+}

@@ -1,0 +1,112 @@
+//! The campaign's tests. Libraries keep counters in statics, so a seed repeats only in a new process.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use thalweg_broker::planted as broker;
+
+use super::faults::Fault;
+use super::history::now;
+use super::plan::Plan;
+use super::{VIOLATION, phases};
+use crate::world::{self, Kind, network, number_from_env};
+
+const ONE_SEED: &str = "campaign::seeds::one_seed";
+/// Of the seeds whose plans could show a planted bug.
+const SEEDS_PER_BUG_MAX: usize = 40;
+
+/// A planted bug.
+struct Bug {
+    name: &'static str,
+    plant: fn(),
+    /// Whether a plan has the deployment and the faults that it needs.
+    can_show: fn(&Plan) -> bool,
+}
+
+const BUGS: &[Bug] = &[Bug {
+    name: "DecidedFromOwnCopy",
+    plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
+    can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
+}];
+
+/// The other tests start this one as a process.
+#[test]
+fn one_seed() {
+    let seed = number_from_env("THALWEG_SEED").unwrap_or(0);
+    let (plan, bug) = (Plan::new(seed), std::env::var("THALWEG_BUG").ok().map(|name| bug(&name)));
+    println!("{plan:?}");
+    world::run(seed, async move || {
+        bug.inspect(|bug| (bug.plant)());
+        let summary = phases::run(plan).await;
+        println!("seed {seed}: {} virtual ms, {summary}, traffic {:08x}", now() / 1000, network::digest());
+    });
+}
+
+fn bug(name: &str) -> &'static Bug {
+    BUGS.iter().find(|bug| bug.name == name).expect("the bug is listed")
+}
+
+/// Returns the seed's summary, or its failure with the command that replays it.
+fn run_seed(seed: u64, variable: Option<(&str, &str)>) -> Result<String, String> {
+    let binary = std::env::current_exe().unwrap();
+    let mut command = Command::new(&binary);
+    command.args([ONE_SEED, "--nocapture"]).env("THALWEG_SEED", seed.to_string()).envs(variable);
+    let output = command.output().unwrap();
+    let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let summary = out.lines().find(|line| line.starts_with("seed ")).filter(|_| output.status.success());
+    summary.map(str::to_owned).ok_or_else(|| {
+        let variable = variable.map(|(name, value)| format!(" {name}={value}")).unwrap_or_default();
+        let replay = format!("THALWEG_SEED={seed}{variable} THALWEG_LOG=debug {} one_seed", binary.display());
+        format!(
+            "seed {seed} fails: {:?}\n{errors}\nTo replay it with its log:\n    {replay}\n",
+            Plan::new(seed)
+        )
+    })
+}
+
+#[test]
+fn clients_lose_nothing_under_faults() {
+    let budget = Duration::from_secs(number_from_env("THALWEG_BROKER_SECONDS").unwrap_or(180));
+    let first = number_from_env("THALWEG_BROKER_SEED").unwrap_or(1);
+    let (start, next, failures) = (Instant::now(), AtomicU64::new(first), AtomicU64::new(0));
+    let work = || {
+        while start.elapsed() < budget {
+            let result = run_seed(next.fetch_add(1, Ordering::Relaxed), None);
+            failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
+            println!("{}", result.unwrap_or_else(|failure| failure));
+        }
+    };
+    let jobs = number_from_env("THALWEG_BROKER_JOBS").unwrap_or(1);
+    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    let (seeds, failures) = (next.into_inner() - first, failures.into_inner());
+    println!("{seeds} seeds, {failures} failed");
+    assert!(seeds > 0 && failures == 0);
+}
+
+/// The summary has a checksum of every byte on the network, and of its time.
+#[test]
+fn a_seed_replays_identically_with_or_without_its_log() {
+    for kind in [Kind::Single, Kind::Stateless, Kind::Cluster] {
+        let seed = seeds_with(|plan| plan.kind == kind && plan.recovers_after.is_some()).next().unwrap();
+        let first = run_seed(seed, None).unwrap_or_else(|failure| panic!("{failure}"));
+        assert_eq!(run_seed(seed, Some(("THALWEG_LOG", "debug"))), Ok(first));
+    }
+}
+
+fn seeds_with(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
+    (0..).filter(move |seed| is_wanted(&Plan::new(*seed)))
+}
+
+/// The checker must find each, not one of the product's assertions, and the seed must pass without the bug.
+#[test]
+fn planted_bugs_are_found() {
+    for Bug { name, can_show, .. } in BUGS {
+        let found = seeds_with(can_show).take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
+            let failure = run_seed(seed, Some(("THALWEG_BUG", name))).err()?;
+            let violation = failure.lines().find(|line| line.starts_with(VIOLATION))?;
+            run_seed(seed, None).is_ok().then(|| format!("seed {seed}, after {before} others: {violation}"))
+        });
+        println!("{name}: {}", found.unwrap_or_else(|| panic!("no seed finds {name}")));
+    }
+}

@@ -1,0 +1,30 @@
+//! The clients. Each records what it sends and sees, and must finish its work once the faults stop.
+
+pub(super) mod admin;
+mod consumers;
+mod groups;
+mod producers;
+mod transactions;
+
+use std::rc::Rc;
+
+use super::chance;
+use super::phases::Run;
+use crate::client::Isolation;
+
+pub(super) fn start(run: &Rc<Run>) {
+    for partition in run.plan.partitions() {
+        run.spawn(async move |run| producers::stream(run, partition).await);
+        run.spawn(async move |run| producers::retry_late(run, partition).await);
+        let isolation = if chance(60) { Isolation::Committed } else { Isolation::Uncommitted };
+        run.spawn(async move |run| consumers::tail(run, partition, isolation).await);
+    }
+    for name in ["first", "second"] {
+        run.spawn(async move |run| transactions::run(run, name).await);
+    }
+    let is_classic = chance(50);
+    for _ in 0..2 {
+        run.spawn(async move |run| groups::consume(run, is_classic).await);
+    }
+    run.spawn(admin::run);
+}
