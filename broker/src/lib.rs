@@ -56,8 +56,8 @@ pub mod cluster {
 
 /// Tiered storage, and recovery from it.
 pub mod history {
-    pub use crate::recovery::{bring_metadata_home, heal_metadata};
-    pub use crate::tiering::{History, HistoryError, Places, copy};
+    pub use crate::recovery::{Recovery, RecoveryError, bring_metadata_home, heal_metadata, recover};
+    pub use crate::tiering::{History, HistoryError, Places, copy, has_stateless_broker};
 }
 
 /// Topics, their settings and their partitions.

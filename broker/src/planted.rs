@@ -12,6 +12,8 @@ pub enum Planted {
     // Producer state.
 
     // Recovery from a bucket.
+    /// A transaction that is open in a hybrid or diskless partition gets the outcome of the one before it.
+    RecoveryTrustsEarlierCommit,
 }
 
 thalweg_io::planted_switch!(feature = "planted");

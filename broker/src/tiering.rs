@@ -1,6 +1,9 @@
 //! The history of topics in an object store: those with `remote.storage.enable` leave the disk when they are
 //! old. The broker's own metadata goes with them, so that the store alone is enough to begin again.
 
+mod metadata;
+mod ownership;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,6 +19,9 @@ use thalweg_remote::store::{
 use thalweg_remote::tier::{Ownership, Roles, StartError, Tier, TierError, TierStatus};
 use tokio::task::unconstrained;
 
+pub(crate) use self::metadata::MetadataUploads;
+pub use self::ownership::has_stateless_broker;
+pub(crate) use self::ownership::{STATELESS, UNFINISHED_RECOVERY, check_start, has_manifest};
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::metadata::{JournalError, PARTITION};
 
@@ -178,6 +184,7 @@ impl History {
             }
         };
         keep_metadata(log).await?;
+        history.tier.set_metadata(log.partition(PARTITION)?.id());
         Ok(Some(Arc::new(history)))
     }
 
@@ -205,6 +212,11 @@ impl History {
     /// See [`Tier::flush`].
     pub(crate) async fn flush(&self) -> Result<(), TierError> {
         self.tier.flush().await
+    }
+
+    /// See [`Tier::fenced`].
+    pub(crate) async fn fenced(&self) -> TierError {
+        self.tier.fenced().await
     }
 
     /// See [`Tier::attach`].

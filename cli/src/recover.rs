@@ -10,23 +10,23 @@ use anyhow::{Context, anyhow};
 use serde::Serialize;
 use thalweg::Engine;
 use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
-use thalweg_broker::history::bring_metadata_home;
+use thalweg_broker::history::{self, Recovery, RecoveryError};
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::{self, RecoverError, Recovered};
+use thalweg_remote::tier::{RecoverError, Recovered, TierError};
 
 use crate::Global;
 use crate::errors::WithHint;
 use crate::log::size;
 use crate::open;
-use crate::output::Out;
+use crate::output::{Out, remark};
 use crate::progress::{Progress, ProgressKind, Unit};
-use crate::tier::{FromArgs, catalog, copy_in, explain, runtime};
+use crate::tier::{FromArgs, catalog, explain, runtime};
 
 /// Arguments of `thalweg recover`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The new directory takes ownership of the object store. The previous owner is fenced: \
-                        it stops uploading and reports an error."
+                        a broker that still runs exits with an error."
 )]
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
@@ -41,6 +41,8 @@ struct JsonReport<'a> {
     data_dir: &'a Path,
     #[serde(flatten)]
     recovered: Recovered,
+    aborted_transactions: usize,
+    unreadable_partitions: Vec<String>,
 }
 
 /// Makes a data directory with every partition of a history.
@@ -57,17 +59,35 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     require_new(&data_dir)?;
     let (runtime, store) = (runtime()?, args.from.open()?);
     // Before a directory is made for nothing.
-    runtime.block_on(catalog(&*store))?;
+    if let Err(error) = runtime.block_on(catalog(&*store)) {
+        if !error.is::<TierError>() && runtime.block_on(history::has_stateless_broker(&*store))? {
+            return Err(anyhow!("{} belongs to a stateless broker, which needs no recovery", store.url()))
+                .hint("run `thalweg serve --stateless` on it");
+        }
+        return Err(error);
+    }
     let engine = open::open_or_make(config)?;
-    let recovered = bring_back(&engine, store, &data_dir, args.progress, &runtime)?;
-    if thalweg_broker::cluster::is_recovered_cluster(&engine)? {
-        thalweg_cluster::node::mark_recovered(&engine, &data_dir)?;
-        crate::output::remark(format_args!("this is the data of a cluster: run `thalweg cluster init` next"));
+    let recovery = runtime.block_on(recover(&engine, store, &data_dir, args.progress));
+    let Recovery { recovered, is_cluster, aborted_transactions, unreadable, .. } =
+        recovery.with_context(|| {
+            format!("{} is incomplete: remove it and run the command again", data_dir.display())
+        })?;
+    for (name, error) in &unreadable {
+        remark(format_args!("{name} cannot be read to its end, so its transactions may stay open: {error}"));
+    }
+    if is_cluster {
+        remark(format_args!("this is the data of a cluster: run `thalweg cluster init` next"));
     }
     engine.close()?;
     let mut out = Out::new()?;
     if global.json {
-        out.json(&JsonReport { data_dir: &data_dir, recovered })?;
+        let unreadable_partitions = unreadable.into_iter().map(|(name, _)| name).collect();
+        out.json(&JsonReport {
+            data_dir: &data_dir,
+            recovered,
+            aborted_transactions,
+            unreadable_partitions,
+        })?;
     } else {
         let Recovered { partitions, offsets, bytes } = recovered;
         out.line(format_args!(
@@ -76,6 +96,9 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
             data_dir.display(),
             size(bytes)
         ))?;
+        if aborted_transactions > 0 {
+            out.line(format_args!("open transactions that were aborted: {aborted_transactions}"))?;
+        }
     }
     out.flush()?;
     Ok(ExitCode::SUCCESS)
@@ -93,28 +116,21 @@ fn require_new(data_dir: &Path) -> anyhow::Result<()> {
     Err(anyhow!("{} is not empty", data_dir.display())).hint("recover into a new --data-dir")
 }
 
-/// Makes the partitions in an empty log.
-fn bring_back(
+async fn recover(
     engine: &Engine,
     store: Arc<dyn ObjectStore>,
     data_dir: &Path,
     progress: ProgressKind,
-    runtime: &tokio::runtime::Runtime,
-) -> anyhow::Result<Recovered> {
+) -> anyhow::Result<Recovery> {
     let mut progress = Progress::start(progress, Unit::Partitions, Some(0));
-    let copy = copy_in(data_dir)?;
-    let recovering = tier::recover(engine.log(), store.clone(), copy.clone(), |made, all| {
+    let recovering = history::recover(engine, data_dir, store, |made, all| {
         progress.set_total(all);
         progress.show(made, || format!("{made} of {all} partitions"));
     });
-    let recovered = runtime.block_on(recovering).map_err(|error| match error {
-        RecoverError::Tier(error) => explain(error),
+    let recovery = recovering.await.map_err(|error| match error {
+        RecoveryError::Partitions(RecoverError::Tier(error)) => explain(error),
         other => anyhow!(other),
-    });
-    let not_whole = || format!("{} is incomplete: remove it and run the command again", data_dir.display());
-    let recovered = recovered.with_context(not_whole)?;
-    let metadata = runtime.block_on(bring_metadata_home(engine.log(), store, copy));
-    metadata.context("cannot restore the broker's metadata").with_context(not_whole)?;
-    progress.finish(|| format!("{} partitions recovered", recovered.partitions));
-    Ok(recovered)
+    })?;
+    progress.finish(|| format!("{} partitions recovered", recovery.recovered.partitions));
+    Ok(recovery)
 }

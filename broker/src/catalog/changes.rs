@@ -72,7 +72,14 @@ impl Catalog {
         let modes = self.local.get().and_then(|local| local.modes.as_ref());
         let Some((modes, topic)) = modes.zip(self.topic(name)) else { return Ok(()) };
         let why = "the object store does not respond; the topic exists, and is available when it does";
-        let opening = timeout(STORE_TIMEOUT, modes.opened(&topic));
+        let history = self.local.get().and_then(|local| local.history.get());
+        let opening = timeout(STORE_TIMEOUT, async {
+            // All else that waits shares the upload of the topic's record.
+            if let Some(history) = history.filter(|_| topic.settings.commits_to_store()) {
+                let _ = history.flush().await;
+            }
+            modes.opened(&topic).await;
+        });
         opening.await.map_err(|_| Refusal::new(ResponseError::RequestTimedOut, why).into())
     }
 

@@ -25,7 +25,7 @@ pub(super) struct LocalPartitions {
     log: Log,
     journal: Journal,
     registry: Arc<Registry>,
-    history: OnceLock<Arc<History>>,
+    pub history: OnceLock<Arc<History>>,
     pub modes: Option<Arc<Modes>>,
     groups: Option<Groups>,
     /// Topics that had no partition left when the broker started.
@@ -250,10 +250,6 @@ impl View for LocalPartitions {
             let mut outcome = Ok(());
             for id in configured {
                 let Some(topic) = self.registry.topic_by_id(id) else { continue };
-                // Without the topic's record in the store, a lost disk would lose its records too.
-                if let Some(history) = self.history.get().filter(|_| topic.settings.commits_to_store()) {
-                    let _ = tokio::time::timeout(crate::catalog::modes::STORE_TIMEOUT, history.flush()).await;
-                }
                 outcome = outcome.and(self.configure(&topic).await);
             }
             Ok(outcome?)

@@ -17,8 +17,8 @@ use super::table::Shared;
 use crate::config::GroupsConfig;
 use crate::metadata::{Change, Found, Journal, JournalError};
 
-const GROUP: &str = "group/";
-const OFFSET: &str = "offset/";
+pub(super) const GROUP: &str = "group/";
+pub(super) const OFFSET: &str = "offset/";
 
 /// Bytes of changes in one write, unless a single one has more: a large group needs all the room of a batch.
 /// A commit of many partitions takes several writes.

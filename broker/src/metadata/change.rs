@@ -90,15 +90,20 @@ impl Found {
     /// # Errors
     /// [`JournalError::Malformed`] if a value is not of that type.
     pub fn take<T: DeserializeOwned>(&mut self, prefix: &str) -> Result<Vec<(String, T)>, JournalError> {
-        let keys = self.0.range(prefix.to_owned()..).map(|(key, _)| key);
-        let keys: Vec<_> = keys.take_while(|key| key.starts_with(prefix)).cloned().collect();
-        let taken = keys.into_iter().map(|key| {
-            let value = self.0.remove(&key).unwrap_or_default();
-            let value = serde_json::from_slice(&value)
+        let taken = self.read(prefix)?;
+        taken.iter().for_each(|(rest, _)| drop(self.0.remove(&format!("{prefix}{rest}"))));
+        Ok(taken)
+    }
+
+    /// As [`take`](Self::take), but the keys stay.
+    pub(crate) fn read<T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<(String, T)>, JournalError> {
+        let found = self.0.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
+        let parsed = found.map(|(key, value)| {
+            let value = serde_json::from_slice(value)
                 .map_err(|error| JournalError::Malformed { key: key.clone(), reason: error.to_string() })?;
             Ok((key[prefix.len()..].to_owned(), value))
         });
-        taken.collect()
+        parsed.collect()
     }
 
     /// Takes out all keys that `is_wanted` accepts, with their values as they are.

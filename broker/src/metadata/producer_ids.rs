@@ -11,8 +11,8 @@ use crate::metadata::{Change, Command, Draft, Found, Journal, JournalError};
 
 const KEY: &str = "producer-ids";
 const AT_ONCE: i64 = 1000;
-/// More than anybody is given in the seconds that a disk is ahead of its history.
-const LEAP: i64 = 1_000_000;
+/// More than a broker gives out while its store is behind: 100,000 a second through an outage of a day.
+const LEAP: i64 = 10_000_000_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,9 +47,13 @@ impl ProducerIds {
     /// # Errors
     /// [`JournalError`].
     pub fn leap(found: &mut Found) -> Result<Change, JournalError> {
+        ProducerIds::first_after_loss(found).map(ProducerIds::taken_below)
+    }
+
+    /// The first id after that leap.
+    pub(crate) fn first_after_loss(found: &mut Found) -> Result<i64, JournalError> {
         let taken: Vec<(String, Taken)> = found.take(KEY)?;
-        let end = taken.first().map_or(0, |(_, taken)| taken.end) + LEAP;
-        Ok(ProducerIds::taken_below(end))
+        Ok(taken.first().map_or(0, |(_, taken)| taken.end) + LEAP)
     }
 
     /// The change that marks all ids below `end` as taken.

@@ -14,7 +14,7 @@ use crate::node::host::BrokerHost;
 use crate::node::roles::Led;
 use crate::node::{BrokerError, Parts, Ports, Running, blocking, open_engine};
 use crate::settings::Settings;
-use crate::tiering::History;
+use crate::tiering::{History, MetadataUploads, check_start};
 use crate::topology::GROUP_PARTITIONS;
 use crate::transactions::respond_to_peer;
 
@@ -57,6 +57,7 @@ impl Running {
         }
         let ports = Ports::bind(&mut config, &defaults).await?;
         let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
+        check_start(&config, None).await.map_err(BrokerError::from)?;
         let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
         let mut node =
             RunningNode::open(config.node_id, cluster, &engine, &config.engine.data_dir, advertised).await?;
@@ -78,7 +79,9 @@ async fn open(
 ) -> Result<BrokerHost, BrokerError> {
     let led = Arc::new(Led::default());
     let history = History::start_shared(log, &config, node.founder(), led.clone()).await?;
-    let modes = history.as_ref().map(|history| Modes::new(history.storage(&config, log, Some(led.clone()))));
+    let modes = history.as_ref().map(|history| {
+        Modes::new(history.storage(&config, log, Some(led.clone())), Some(MetadataUploads::new(log, history)))
+    });
     let policy = TopicPolicy {
         replication_factor: node.config().replication_factor.into(),
         names_by_id: true,

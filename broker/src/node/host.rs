@@ -120,19 +120,6 @@ impl BrokerHost {
         }
     }
 
-    /// The controller uploads the record of a hybrid or diskless topic at once. A cluster that is recovered
-    /// from the store would otherwise not know the topic, and delete its records.
-    fn upload_new_topics(&self, followed: &Followed) {
-        let (node, mut topics) = (&self.node, followed.configured.iter());
-        if let Some(history) = self.broker.history.clone().filter(|_| node.controller() == Some(node.id()))
-            && topics.any(|id| {
-                self.broker.topics.topic_by_id(*id).is_some_and(|it| it.settings.commits_to_store())
-            })
-        {
-            tokio::spawn(async move { history.flush().await });
-        }
-    }
-
     fn follow_external_topic(&self, topic: &Topic) {
         if topic.settings.commits_to_store() {
             topic.partitions.iter().for_each(|it| self.follow_external(key_of(topic, it.index)));
@@ -217,7 +204,6 @@ impl Host for BrokerHost {
             .for_each(|key| self.configure(key));
         let configured = followed.configured.iter().filter_map(|id| self.broker.topics.topic_by_id(*id));
         configured.for_each(|topic| self.follow_external_topic(&topic));
-        self.upload_new_topics(&followed);
         for topic in followed.deleted {
             // Queued now, so that it precedes any commit to a new topic of the same name.
             tokio::spawn(self.broker.groups.start_forgetting(&topic.name));

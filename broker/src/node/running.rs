@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join;
+use futures_util::future::{OptionFuture, join};
 use thalweg::Engine;
 use thalweg_cluster::node::{Node, RunningNode};
 use tokio::sync::{Semaphore, watch};
@@ -136,7 +136,7 @@ impl Running {
     ///
     /// # Errors
     /// [`BrokerError::Close`] if the engine had stopped by itself. [`BrokerError::Config`] if another
-    /// stateless broker has taken over the store.
+    /// stateless broker has taken over the store, and [`BrokerError::History`] if another data directory has.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
         let Running { broker, engine, listeners, mut admin, node } = self;
         let (stopping, stopped) = watch::channel(false);
@@ -144,14 +144,11 @@ impl Running {
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
-        let mut fenced = None;
-        let has_failed = match &node {
-            Some(node) => tokio::select! { () = stop => false, _ = node.node().failed() => true },
-            None => {
-                let taken_over = stateless::fenced(&broker);
-                fenced = tokio::select! { () = stop => None, error = taken_over => Some(error) };
-                fenced.is_some()
-            }
+        let failed = OptionFuture::from(node.as_ref().map(|node| node.node().failed()));
+        let (has_failed, fenced) = tokio::select! {
+            () = stop => (false, None),
+            Some(_) = failed => (true, None),
+            error = taken_over(&broker) => (true, Some(error)),
         };
         if let Some(admin) = &admin {
             admin.stopping();
@@ -189,6 +186,14 @@ impl Running {
             Ok(closed) => fenced.map_or(Ok(closed?), Err),
             Err(ended) => Err(gave_up(ended)),
         }
+    }
+}
+
+/// Resolves when the object store has another owner, which would lack whatever this broker acknowledged.
+async fn taken_over(broker: &Broker) -> BrokerError {
+    match &broker.history {
+        Some(history) => BrokerError::History(history.fenced().await.into()),
+        None => stateless::fenced(broker).await,
     }
 }
 

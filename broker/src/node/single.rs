@@ -14,7 +14,7 @@ use crate::node::{BrokerError, Parts, Ports, Running, blocking, cluster_id, open
 use crate::recovery::heal_metadata;
 use crate::services::Broker;
 use crate::settings::Settings;
-use crate::tiering::{History, HistoryError, open_raw_store};
+use crate::tiering::{History, HistoryError, MetadataUploads, check_start, open_raw_store};
 use crate::topology::Single;
 
 impl Running {
@@ -63,10 +63,13 @@ impl Running {
             Ok((config, engine))
         });
         let (config, engine) = opening.await?;
+        check_start(&config, store.clone()).await?;
         let store =
             if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
         let history = History::start_on(&engine, &config, store).await?;
-        let modes = history.as_ref().map(|history| Modes::new(history.storage(&config, &engine, None)));
+        let modes = history.as_ref().map(|history| {
+            Modes::new(history.storage(&config, &engine, None), Some(MetadataUploads::new(&engine, history)))
+        });
         let (policy, log) = (TopicPolicy::of(&config, defaults), engine.log().clone());
         let (metadata, found) = Journal::load(&log).await?;
         let broker = open(Parts { config, policy, log, metadata, history, modes }, found).await?;

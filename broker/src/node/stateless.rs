@@ -12,10 +12,7 @@ use crate::metadata::{Journal, PARTITION};
 use crate::node::{BrokerError, Parts, Ports, Running, blocking, single};
 use crate::services::Broker;
 use crate::settings::{MODE, Settings};
-use crate::tiering::{open_raw_store, storage_config};
-
-/// Keeps its objects apart from those of a broker with a disk.
-const FOLDER: &str = "stateless";
+use crate::tiering::{STATELESS, has_manifest, has_stateless_broker, open_raw_store, storage_config};
 
 fn refused(config: &BrokerConfig, rule: impl ToString) -> BrokerError {
     ConfigError::new("store.url", config.store.url.as_deref().unwrap_or_default(), rule.to_string()).into()
@@ -24,10 +21,9 @@ fn refused(config: &BrokerConfig, rule: impl ToString) -> BrokerError {
 /// It would otherwise start without topics beside the data of another broker.
 async fn check_store(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> Result<(), BrokerError> {
     let store = RetryingStore::new(store, config.store.requests.clone()).map_err(|it| refused(config, it))?;
-    let own = format!("{FOLDER}/wal/claim/");
-    let listed = tokio::try_join!(store.list(&own, "", 1), store.list("catalog/", "", 1));
+    let listed = tokio::try_join!(has_stateless_broker(&store), has_manifest(&store));
     let (own, other) = listed.map_err(|error| refused(config, error))?;
-    if own.is_empty() && !other.is_empty() {
+    if other && !own {
         let rule = "belongs to a broker with a data directory: give the stateless broker its own bucket or \
             prefix, or run `thalweg recover`";
         return Err(refused(config, rule));
@@ -58,8 +54,8 @@ impl Running {
         let like = engine_config(&config);
         let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
         let mut storage = storage_config(&config, store);
-        (storage.folders[1], storage.memory) = (FOLDER.to_owned(), Some(engine.log().clone()));
-        let modes = Modes::new(Storage::new(storage));
+        (storage.folders[1], storage.memory) = (STATELESS.to_owned(), Some(engine.log().clone()));
+        let modes = Modes::new(Storage::new(storage), None);
         let table = Table::open(&modes.storage, PARTITION).await;
         let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
         let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, defaults) };

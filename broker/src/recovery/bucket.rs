@@ -1,68 +1,122 @@
-//! Completes a data directory that was rebuilt from an object store.
+//! Rebuilds a data directory from an object store, and stores the result there too.
+//!
+//! After a crash at any point, the directory refuses to start and the store can be recovered again.
 
-use std::collections::HashMap;
+use std::path::Path;
 use std::sync::Arc;
 
-use thalweg::{Log, Offset};
+use bytes::Bytes;
+use thalweg::Log;
+use thalweg_cluster::node::{NodeError, mark_recovered};
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::{Tier, TierConfig};
+use thalweg_remote::tier::{
+    self, OWNER_CHECK_INTERVAL, RecoverError, Recovered, Tier, TierConfig, TierError,
+};
+use tokio::time::{Instant, sleep_until};
 
-use crate::catalog::{EPOCHS, KEYS, TopicRecord};
-use crate::metadata::{Change, Found, Journal, JournalError, PARTITION, ProducerIds};
-use crate::partition::LeaderEpochs;
-use crate::settings::name;
-use crate::tiering::HistoryError;
+use crate::recovery::journals::Journals;
+use crate::recovery::outcomes::Outcomes;
+use crate::recovery::partitions::Partitions;
+use crate::tiering::{self, HistoryError, UNFINISHED_RECOVERY};
 
-/// Brings the metadata log of a log that was made from its history back to its disk: a broker has to start
-/// when the store is out of reach. What the last broker gave out and could not tell the store is not given
-/// out again.
+/// What a recovery has done.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Recovery {
+    /// What the remote manifest had. Diskless partitions are not counted.
+    pub recovered: Recovered,
+    /// Whether the store is that of a cluster, so that the directory needs `thalweg cluster init`.
+    pub is_cluster: bool,
+    /// Transactions that were open in a partition, and were aborted there.
+    pub aborted_transactions: usize,
+    /// Partitions with corrupt or missing objects, each with its error. Their transactions stay open.
+    pub unreadable: Vec<(String, String)>,
+}
+
+/// Why a recovery failed. Start again with a new directory.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The store could not be taken over.
+    #[error(transparent)]
+    Partitions(#[from] RecoverError),
+    /// The broker's state could not be read or stored.
+    #[error("cannot restore the broker's state")]
+    State(#[from] HistoryError),
+    /// The directory could not be marked as a cluster's.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+/// Takes `store` over for the empty `log` in `data_dir`, and fences its previous owner. Open transactions are
+/// ended, committed offsets are limited to the ends of their partitions, and producer ids and leader epochs
+/// skip those that the previous owner may have given out.
+///
+/// `store` should retry its requests. `progress` gets the number of partitions created, and the total.
 ///
 /// # Errors
-/// [`HistoryError`]. Begin again with a new directory.
+/// [`RecoveryError`].
+pub async fn recover(
+    log: &Log,
+    data_dir: &Path,
+    store: Arc<dyn ObjectStore>,
+    progress: impl FnMut(u64, u64),
+) -> Result<Recovery, RecoveryError> {
+    if let count @ 1.. = log.partitions().len() {
+        return Err(RecoverError::NotEmpty(count).into());
+    }
+    let (copy, failed) = (tiering::copy(data_dir)?, |error| HistoryError::Tier(TierError::Store(error)));
+    copy.create(UNFINISHED_RECOVERY, Bytes::new()).await.map_err(failed)?;
+    let recovered = tier::recover(log, store.clone(), copy.clone(), progress).await?;
+    let noticed_by = Instant::now() + 2 * OWNER_CHECK_INTERVAL;
+    let recovery = reconcile(log, store, copy.clone()).await?;
+    if recovery.is_cluster {
+        mark_recovered(log, data_dir)?;
+    }
+    // A previous owner acknowledges the records of local topics until it notices.
+    sleep_until(noticed_by).await;
+    copy.delete(UNFINISHED_RECOVERY).await.map_err(failed)?;
+    Ok(Recovery { recovered, ..recovery })
+}
+
+/// The part of [`recover`] that follows [`tier::recover`], for a caller that has run that itself.
+///
+/// # Errors
+/// [`HistoryError`]. Start again with a new directory.
 pub async fn bring_metadata_home(
     log: &Log,
     store: Arc<dyn ObjectStore>,
     copy: Arc<dyn ObjectStore>,
 ) -> Result<(), HistoryError> {
-    let Ok(partition) = log.partition(PARTITION) else { return Ok(()) };
-    let tier = Tier::start(log, store, copy, TierConfig::default(), false)?;
-    let groups =
-        log.partitions().into_iter().filter(|it| it.name().starts_with(crate::topology::GROUPS_PREFIX));
-    for partition in [partition].into_iter().chain(groups) {
-        let end = partition.describe().await.map_or(Offset(0), |info| info.log_end);
-        let (journal, mut found) = Journal::open_partition(partition.clone()).await?;
-        if partition.name() == PARTITION {
-            let leap = ProducerIds::leap(&mut found)?;
-            found.put(leap);
-            raise_leader_epochs(log, &mut found).await?;
-        }
-        journal.write_again(found).await?;
-        tier.flush().await?;
-        tier.trim(partition.id(), end).await?;
-    }
-    Ok(())
+    reconcile(log, store, copy).await.map(drop)
 }
 
-/// Starts a new leader epoch in every partition of a log that was recovered from the object store.
-pub(super) async fn raise_leader_epochs(log: &Log, found: &mut Found) -> Result<(), JournalError> {
-    let mut stored: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
-    for (topic, record) in found.take::<TopicRecord>(KEYS)? {
-        found.put(Change::put(format!("{KEYS}{topic}"), &record));
-        // The store has all that consumers have seen of such a topic.
-        if record.in_store {
-            continue;
-        }
-        let mut all = stored.remove(&record.id.to_string()).unwrap_or_default();
-        all.resize(record.partitions as usize, LeaderEpochs::default());
-        for (index, epochs) in (0..).zip(&mut all) {
-            // A partition that was not in the store starts again from 0.
-            let info = match log.partition(&name::in_engine(&topic, index)) {
-                Ok(partition) => partition.describe().await,
-                Err(_) => None,
-            };
-            epochs.raise(info.map_or(0, |info| info.log_end.0 as i64));
-        }
-        found.put(Change::put(format!("{EPOCHS}{}", record.id), &all));
+async fn reconcile(
+    log: &Log,
+    store: Arc<dyn ObjectStore>,
+    copy: Arc<dyn ObjectStore>,
+) -> Result<Recovery, HistoryError> {
+    if !Journals::exist(log) {
+        return Ok(Recovery::default());
     }
-    Ok(())
+    // Retention may depend on the broker's configuration, which is not known here.
+    let config = TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() };
+    let tier = Arc::new(Tier::start_within(log, store.clone(), copy, config.clone(), false).await?);
+    let mut journals = Journals::read(log).await?;
+    let wanted = journals.partitions(&tier).await?;
+    let partitions = Partitions::open(log, store, tier.clone(), config, wanted, journals.is_cluster).await?;
+    let outcomes = Outcomes::decide(&partitions.tails, journals.decisions()?);
+    // In this order, a repeated recovery finds a decision to commit until it is carried out, and never finds
+    // one whose transaction was aborted here.
+    partitions.write_markers(&outcomes.commits, true).await?;
+    journals.reconcile(&partitions.tails, &outcomes.completed)?;
+    let is_cluster = journals.is_cluster;
+    journals.store(&tier).await?;
+    partitions.write_markers(&outcomes.aborts, false).await?;
+    Ok(Recovery {
+        recovered: Recovered::default(),
+        is_cluster,
+        aborted_transactions: outcomes.aborted_transactions(),
+        unreadable: partitions.unreadable,
+    })
 }

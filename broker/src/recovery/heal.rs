@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
     use crate::catalog::Catalog;
-    use crate::recovery::bucket::raise_leader_epochs;
+    use crate::recovery::journals::raise_leader_epochs;
     use crate::settings::Settings;
 
     fn topic(name: &str, partitions: u32) -> Change {
@@ -99,7 +99,8 @@ mod tests {
         let recovered = ["deleted", "shrunk", "unused"];
         journal.write_now(recovered.map(|name| topic(name, 2)).into()).unwrap();
         let (_, mut found) = Journal::open(&engine).unwrap();
-        raise_leader_epochs(&engine, &mut found).await.unwrap();
+        let topics = found.take(KEYS).unwrap().into_iter().collect();
+        raise_leader_epochs(&mut found, &topics, &BTreeMap::new()).unwrap();
         let epochs = found.take_where(|key| key.starts_with(EPOCHS));
         journal.write_now(epochs.clone()).unwrap();
         engine.partition(PARTITION).unwrap().to_replica().wait().unwrap();

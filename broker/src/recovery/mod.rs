@@ -1,7 +1,15 @@
-//! Recovery of a broker from its object store.
+//! Recovery of a broker or a cluster from its object store.
+//!
+//! The store has each log as of another moment. `bucket` runs the steps that make one consistent state of
+//! them, over the logs with keys (`journals`) and the topics' `partitions`. `scan` finds the transactions
+//! that are open in those, and `outcomes` decides how each ends.
 
 mod bucket;
 mod heal;
+mod journals;
+mod outcomes;
+mod partitions;
+mod scan;
 
-pub use bucket::bring_metadata_home;
+pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
 pub use heal::heal_metadata;

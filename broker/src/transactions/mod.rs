@@ -22,4 +22,4 @@ pub(crate) use coordinator::sweep;
 pub(crate) use figures::TransactionFigures;
 pub(crate) use participants::{Participant, Participants};
 pub(crate) use peers::{respond_to_peer, verify};
-pub(crate) use table::{Services, Transactions, transactional_id_of_key};
+pub(crate) use table::{KEYS as TRANSACTIONAL_IDS, Services, Transactions, transactional_id_of_key};

@@ -144,6 +144,33 @@ impl Record {
         Record { producer, previous: Some(self.producer), state, ..self.clone() }
     }
 
+    /// The marker that is due, if the decision is to commit.
+    pub(crate) fn commit_marker(&self) -> Option<ProducerEpoch> {
+        if let State::Ending { is_commit: true, marker } = self.state { Some(marker) } else { None }
+    }
+
+    /// Whether `next` may replace this state.
+    pub(crate) fn allows(&self, next: &Record) -> bool {
+        let (before, after) = (self.producer, next.producer);
+        let is_bumped = if after.id == before.id { after.epoch > before.epoch } else { after.epoch == 0 };
+        match (self.state, next.state) {
+            (State::Ending { is_commit, .. }, state) => {
+                state == State::Ended { is_commit } && after == before
+            }
+            (_, State::Ongoing) => after == before && next.participants.includes(&self.participants),
+            (state, State::Ending { is_commit, marker }) => {
+                (state == State::Ongoing || (is_bumped && !is_commit))
+                    && (is_bumped || after == before)
+                    && marker
+                        == ProducerEpoch { epoch: before.epoch.saturating_add(is_bumped.into()), ..before }
+                    && next.participants == self.participants
+            }
+            (State::Ongoing, _) => false,
+            (_, State::Empty) => is_bumped,
+            (state, ended) => state == ended && after == before,
+        }
+    }
+
     pub(crate) fn has_timed_out(&self, now_ms: i64) -> bool {
         self.state == State::Ongoing && now_ms.saturating_sub(self.started_ms) >= self.timeout_ms.into()
     }
@@ -183,6 +210,19 @@ mod tests {
             let results = (record.end(at(epoch), false, bumps), record.end(at(epoch), true, bumps));
             assert_eq!(results, (abort, commit), "{state:?}, epoch {epoch}, bumps: {bumps}");
         }
+    }
+
+    #[test]
+    fn a_transaction_ends_only_by_its_decision_and_epochs_only_rise() {
+        let empty = Record::new(at(5), None, 1);
+        let open = empty.with(&Participants::default(), 0);
+        let ending = open.ending(true, Some(at(6)));
+        let ended = |is_commit| Record { state: State::Ended { is_commit }, ..ending.clone() };
+        assert!(empty.allows(&open) && open.allows(&ending) && ending.allows(&ended(true)));
+        assert!(!empty.allows(&ending) && !open.allows(&ended(true)) && !ending.allows(&ended(false)));
+        let restarts = [5, 6, 7].map(|epoch| Record::new(at(epoch), None, 1));
+        assert_eq!(restarts.each_ref().map(|next| ended(true).allows(next)), [false, false, true]);
+        assert!(!open.allows(&restarts[2]));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::transactions::record::Record;
 use crate::transactions::usage::{Usage, Weight};
 
 /// What the keys of transactional ids start with.
-const KEYS: &str = "txn/";
+pub(crate) const KEYS: &str = "txn/";
 pub(crate) fn transactional_id_of_key(key: &str) -> Option<&str> {
     key.strip_prefix(KEYS)
 }
@@ -219,6 +219,10 @@ impl Entry {
     pub(super) fn set(&self, record: Option<Record>) -> MutexGuard<'_, Current> {
         self.usage.replace(self.weight(), Weight::of(&self.id, record.as_ref()));
         let mut current = self.lock();
+        if let Some(before) = &current.record {
+            let is_legal = record.as_ref().map_or(!before.state.is_open(), |next| before.allows(next));
+            assert!(is_legal, "transactional id {:?} changes from {before:?} to {record:?}", self.id);
+        }
         current.record = record;
         current
     }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use serde::Serialize;
+use thalweg_broker::history::has_stateless_broker;
 use thalweg_remote::tier::{Tier, TierConfig, TierStatus, read_catalog};
 
 use super::owner::copy_in;
@@ -48,6 +49,9 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
     if runtime.block_on(read_catalog(&*store)).map_err(explain)?.number > 0 {
         return Err(anyhow!("{} already contains a tiered log", store.url()))
             .hint("give a new prefix; `thalweg recover` rebuilds a data directory from an existing one");
+    }
+    if runtime.block_on(has_stateless_broker(&*store)).map_err(|error| explain(error.into()))? {
+        return Err(anyhow!("{} belongs to a stateless broker", store.url())).hint("give a new prefix");
     }
     let config = open::config(global)?;
     let data_dir = config.data_dir.clone();

@@ -13,7 +13,6 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub(crate) use self::owner::copy_in;
 pub(crate) use self::store::{FromArgs, advice, catalog, explain, open, runtime};
 use crate::Global;
 

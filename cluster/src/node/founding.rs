@@ -154,3 +154,17 @@ pub fn mark_repaired(data_dir: &Path) -> Result<(), NodeError> {
 pub fn mark_recovered(log: &Log, data_dir: &Path) -> Result<(), NodeError> {
     Founding::begin(log, data_dir, 0, "").map(drop)
 }
+
+/// If a record of a metadata log that was recovered from the object store is a partition's assignment, raises
+/// its epoch past any that the store has not heard of. Returns the partition and its new epoch.
+///
+/// # Errors
+/// [`NodeError::Metadata`].
+pub fn skip_lost_epochs(record: &mut Record) -> Result<Option<(PartitionKey, LeaderEpoch)>, NodeError> {
+    let change = Metadata::default().apply(std::slice::from_ref(record))?.pop();
+    let Some(Change::Partition(key, Some(before))) = change else { return Ok(None) };
+    // What was lost may include the leap of a founding.
+    let epoch = LeaderEpoch(before.epoch.0 + 2 * EPOCH_LEAP);
+    *record = Record::of(&Change::Partition(key, Some(Assignment { epoch, ..before })));
+    Ok(Some((key, epoch)))
+}

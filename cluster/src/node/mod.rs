@@ -33,7 +33,7 @@ mod status;
 
 pub use error::{ChangeError, NodeError};
 pub use feature_level::FEATURE_LEVEL_MAX;
-pub use founding::{Founding, mark_recovered, mark_repaired, recover_quorum};
+pub use founding::{Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs};
 pub use handle::{Host, Node};
 pub(crate) use identity::ClusterId;
 pub use identity::{Member, is_node};

@@ -298,7 +298,10 @@ impl Tier {
     /// Resolves when another owner has taken over the store. While it is polled, it sends one small request
     /// every [`OWNER_CHECK_INTERVAL`](super::OWNER_CHECK_INTERVAL).
     pub async fn fenced(&self) -> TierError {
-        self.owner().replaced().await
+        // Connections stay on the threads that open them, and later carry uploads.
+        let (owner, mut task) = (self.owner(), JoinSet::new());
+        task.spawn_on(async move { owner.replaced().await }, self.reader.runtime());
+        task.join_next().await.and_then(Result::ok).unwrap_or(TierError::Stopped)
     }
 
     /// Names the partition in which the caller records what its other partitions are. That one is then
@@ -386,6 +389,15 @@ impl Tier {
     /// [`TierError`]. [`TierError::Unread`] if some of it can't be read: the rest has been uploaded.
     pub async fn flush(&self) -> Result<(), TierError> {
         self.submit(Job::Flush).await
+    }
+
+    /// As [`flush`](Self::flush), for one partition. In a shared store, any replica can upload what it knows
+    /// to be committed.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub async fn flush_partition(&self, partition: PartitionId) -> Result<(), TierError> {
+        self.submit(Job::FlushPartition(partition)).await
     }
 
     /// Runs retention, merging, garbage collection and scrubbing now.

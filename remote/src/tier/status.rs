@@ -78,6 +78,8 @@ struct Counters {
     retentions: BTreeMap<PartitionId, Retention>,
     /// In a cluster, the remote range that each replica was last told.
     published: BTreeMap<PartitionId, Range<Offset>>,
+    /// A partition that is being uploaded, whoever leads it.
+    borrowed: Option<PartitionId>,
     warnings: LogThrottle,
     /// Whether a failure was logged, and no upload has succeeded since.
     has_warned: bool,
@@ -116,6 +118,14 @@ impl Shared {
     /// Whether this log uploads the partition of that name.
     pub(crate) fn uploads(&self, partition: &str) -> bool {
         self.roles.as_ref().is_none_or(|roles| roles.leads(partition))
+    }
+
+    pub(crate) fn borrowed(&self) -> Option<PartitionId> {
+        self.lock().borrowed
+    }
+
+    pub(crate) fn set_borrowed(&self, partition: Option<PartitionId>) {
+        self.lock().borrowed = partition;
     }
 
     /// Hold this from reading a remote range until it is sent to its shard. The worker and `Tier::attach`

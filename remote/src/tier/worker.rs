@@ -36,6 +36,8 @@ pub(crate) enum Job {
     Trim(PartitionId, Offset),
     /// Upload all flushed records, even if they are not due.
     Flush,
+    /// The same for one partition, even if another node leads it.
+    FlushPartition(PartitionId),
     /// Read the manifest again, and check that this log may write it.
     Refresh,
     /// Run the periodic maintenance jobs now.
@@ -291,6 +293,12 @@ impl Worker {
         match job {
             Job::Trim(id, to) => self.trim(id, to).await,
             Job::Flush => self.flush(None).await,
+            Job::FlushPartition(id) => {
+                self.shared.set_borrowed(Some(id));
+                let flushed = self.flush(Some(id)).await;
+                self.shared.set_borrowed(None);
+                flushed
+            }
             Job::Refresh if self.shared.roles.is_some() => Ok(()),
             Job::Refresh => {
                 self.take_ownership().await?;

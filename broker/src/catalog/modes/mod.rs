@@ -23,6 +23,7 @@ use crate::catalog::registry::Registry;
 use crate::catalog::{Topic, key_of};
 use crate::partition::TopicPartition;
 use crate::settings::replica_name;
+use crate::tiering::MetadataUploads;
 
 /// How long a start, or the creation of a topic, waits for the object store.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,6 +61,8 @@ struct Partitions {
 
 pub(crate) struct Modes {
     pub storage: Arc<Storage>,
+    /// None on a stateless broker, whose metadata is committed in the store.
+    metadata: Option<Arc<MetadataUploads>>,
     show: OnceLock<Show>,
     partitions: Mutex<Partitions>,
 }
@@ -77,8 +80,13 @@ async fn keep_starting(storage: Weak<Storage>, mode: StorageMode) {
 }
 
 impl Modes {
-    pub(crate) fn new(storage: Storage) -> Arc<Modes> {
-        Arc::new(Modes { storage: Arc::new(storage), show: OnceLock::new(), partitions: Mutex::default() })
+    pub(crate) fn new(storage: Storage, metadata: Option<MetadataUploads>) -> Arc<Modes> {
+        Arc::new(Modes {
+            storage: Arc::new(storage),
+            metadata: metadata.map(Arc::new),
+            show: OnceLock::new(),
+            partitions: Mutex::default(),
+        })
     }
 
     /// `lead` is called when a partition has been opened or closed. It returns what requests use meanwhile.
@@ -127,9 +135,11 @@ impl Modes {
         }
         let control = controls.entry(key).or_insert_with(|| {
             let (wanted, epoch) = (watch::Sender::new((role, options)), watch::Sender::new(None));
-            let (storage, show) = (self.storage.clone(), show.clone());
-            tasks
-                .spawn(Supervisor { storage, show, key, name, epoch: epoch.clone() }.run(wanted.subscribe()));
+            let (storage, metadata, show) = (self.storage.clone(), self.metadata.clone(), show.clone());
+            tasks.spawn(
+                Supervisor { storage, metadata, show, key, name, epoch: epoch.clone() }
+                    .run(wanted.subscribe()),
+            );
             Control { wanted, epoch, changed_at: Instant::now() }
         });
         if control.wanted.send_if_modified(|before| std::mem::replace(before, (role, options)) != *before) {

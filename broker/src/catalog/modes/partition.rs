@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::LeaderEpoch;
+use thalweg::{LeaderEpoch, Offset};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::{PartitionOptions, Storage, WalError, WalPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::catalog::modes::{Role, Show, Wanted};
+use crate::catalog::modes::{Role, STORE_TIMEOUT, Show, Wanted};
+use crate::tiering::MetadataUploads;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -23,6 +24,7 @@ pub(super) struct Control {
 
 pub(super) struct Supervisor {
     pub storage: Arc<Storage>,
+    pub metadata: Option<Arc<MetadataUploads>>,
     pub show: Show,
     pub key: PartitionKey,
     pub name: String,
@@ -37,12 +39,17 @@ async fn replaced(wanted: &mut watch::Receiver<Wanted>, role: Role) {
 impl Supervisor {
     pub(super) async fn run(self, mut wanted: watch::Receiver<Wanted>) {
         let (storage, mut has_warned) = (&self.storage, false);
+        let mut recorded = None;
         loop {
+            // Taken early, so that a failover finds it uploaded.
+            if recorded.is_none() {
+                recorded = self.metadata_end().await;
+            }
             let (role, options) = *wanted.borrow_and_update();
             let outcome = match role {
-                Role::Deleted => return drop(storage.delete(&self.name, options.mode, None).await),
+                Role::Deleted => return drop(self.delete(options, None).await),
                 _ if wanted.has_changed().is_err() => return,
-                Role::Leader(epoch) => self.lead(epoch, options, &mut wanted).await,
+                Role::Leader(epoch) => self.lead(epoch, recorded, options, &mut wanted).await,
                 Role::Standby => storage.drop_local_copy(&self.name, options.mode).await,
                 Role::Waiting => Ok(()),
             };
@@ -69,12 +76,18 @@ impl Supervisor {
     async fn lead(
         &self,
         epoch: LeaderEpoch,
+        recorded: Option<Offset>,
         mut options: PartitionOptions,
         wanted: &mut watch::Receiver<Wanted>,
     ) -> Result<(), WalError> {
         let (storage, role) = (&self.storage, Role::Leader(epoch));
+        let attaching = async {
+            // A recovery from the store keeps only the partitions that the metadata there has.
+            self.upload_metadata(recorded).await?;
+            storage.attach(&self.name, &options, Some(epoch)).await
+        };
         let partition = tokio::select! {
-            attached = storage.attach(&self.name, &options, Some(epoch)) => attached?,
+            attached = attaching => attached?,
             () = replaced(wanted, role) => return Ok(()),
         };
         self.show(Some(&partition));
@@ -92,11 +105,29 @@ impl Supervisor {
         };
         self.show(None);
         if wanted.borrow().0 == Role::Deleted {
-            return storage.delete(&self.name, options.mode, Some(&partition)).await;
+            return self.delete(options, Some(&partition)).await;
         }
         // Producers that still wait learn the outcome, and retry with the next leader.
         let _ = partition.close().await;
         outcome
+    }
+
+    async fn metadata_end(&self) -> Option<Offset> {
+        self.metadata.as_ref()?.end().await
+    }
+
+    async fn upload_metadata(&self, end: Option<Offset>) -> Result<(), WalError> {
+        match (&self.metadata, end) {
+            (None, _) => Ok(()),
+            (Some(metadata), Some(end)) if metadata.upload_to(end).await? => Ok(()),
+            _ => Err(WalError::Invalid("the topic's record is not in the object store yet".to_owned())),
+        }
+    }
+
+    async fn delete(&self, options: PartitionOptions, open: Option<&WalPartition>) -> Result<(), WalError> {
+        // A recovery would otherwise bring the topic back without some of its records.
+        let _ = timeout(STORE_TIMEOUT, self.upload_metadata(self.metadata_end().await)).await;
+        self.storage.delete(&self.name, options.mode, open).await
     }
 
     /// Makes the partition available to requests, or unavailable.

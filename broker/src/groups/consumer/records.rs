@@ -79,6 +79,12 @@ impl Records {
         Stored { has_group: true, slots: self.members.keys().copied().collect() }
     }
 
+    /// The only record of the group after all its members have left.
+    pub(crate) fn emptied(self, id: &str, now_ms: u64) -> Change {
+        let since_ms = if self.members.is_empty() { self.group.since_ms } else { now_ms };
+        Change::put(format!("{GROUP}{id}"), &GroupRecord { since_ms, ..self.group })
+    }
+
     /// The group as it was stored. Its members' timeouts start anew.
     pub(crate) fn restore(self, limits: GroupsConfig, held: Share, now_ms: u64) -> ConsumerGroup {
         let mut group = ConsumerGroup::new(limits, held, self.group.epoch, self.group.since_ms.min(now_ms));

@@ -65,6 +65,15 @@ impl Snapshot {
         self.members.clear();
         self.leader = None;
     }
+
+    /// The group after all its members have left.
+    pub(crate) fn emptied(mut self, now_ms: u64) -> Snapshot {
+        if !self.members.is_empty() {
+            self.since_ms = now_ms;
+        }
+        self.forget_members();
+        self
+    }
 }
 
 impl Group {

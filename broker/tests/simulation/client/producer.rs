@@ -108,6 +108,11 @@ impl Producer {
         Ok(Producer { transactional_id: name.map(str::to_owned), id, epoch, ..Producer::plain(client) })
     }
 
+    /// The same producer, after its bootstrap address has been given to another deployment.
+    pub(crate) fn moved_to(self, client: &Client) -> Producer {
+        Producer { client: client.clone(), ..self }
+    }
+
     /// A batch with the next sequence numbers.
     pub(crate) fn batch(&mut self, topic: &str, partition: i32, records: &[impl AsRef<str>]) -> Batch {
         let next = self.sequences.entry((topic.to_owned(), partition)).or_default();

@@ -21,12 +21,17 @@ impl Sim {
         self.setup.borrow().kind
     }
 
-    /// Starts node 1. In a cluster, it runs `cluster init` first, and then adds the other nodes.
-    pub(crate) async fn bring_up(&self) {
+    /// In a cluster, runs `cluster init` for node 1.
+    pub(crate) async fn init(&self) {
         if self.kind() == Kind::Cluster {
             let init = async |it: Setup| cluster::init(&it.broker, it.topic_defaults.clone(), it.member());
             self.offline(1, init).await.unwrap();
         }
+    }
+
+    /// Initializes and starts node 1, and then adds the other nodes.
+    pub(crate) async fn bring_up(&self) {
+        self.init().await;
         self.start(1).await;
         for node in self.nodes().skip(1) {
             self.launch(node);
@@ -71,9 +76,8 @@ impl Sim {
 
 /// What `thalweg recover` does.
 pub(crate) async fn recover(setup: Setup) {
-    let Places { store, copy } = Places::open(&setup.broker).unwrap().expect("the deployment has a store");
+    let Places { store, .. } = Places::open(&setup.broker).unwrap().expect("the deployment has a store");
     let engine = Engine::open(setup.broker.engine.clone()).unwrap();
-    thalweg_remote::tier::recover(&engine, store.clone(), copy.clone(), |_, _| ()).await.unwrap();
-    history::bring_metadata_home(&engine, store, copy).await.unwrap();
+    history::recover(&engine, &setup.broker.engine.data_dir, store, |_, _| ()).await.unwrap();
     engine.close().unwrap();
 }

@@ -149,6 +149,10 @@ impl Reader {
         Reader(Arc::new(Inner { runtime, store, catalog, cache, limit, places, warnings }))
     }
 
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.0.runtime
+    }
+
     async fn answer(&self, fetch: RemoteFetch) {
         if !fetch.is_wanted() {
             return;

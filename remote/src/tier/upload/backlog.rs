@@ -14,10 +14,10 @@ const AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Asks each shard for its backlog, and records it.
 pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<UploadBacklog>> {
-    let mut all = Vec::with_capacity(log.shards());
+    let (mut all, borrowed) = (Vec::with_capacity(log.shards()), shared.borrowed());
     for shard in 0..log.shards() {
         let mut untiered = log.untiered(shard).await.unwrap_or_default();
-        untiered.retain(|backlog| shared.uploads(&backlog.name));
+        untiered.retain(|backlog| shared.uploads(&backlog.name) || borrowed == Some(backlog.partition));
         shared.measured(shard, &untiered);
         all.push(untiered);
     }

@@ -42,12 +42,14 @@ impl Worker {
         let mut plans: Vec<(ShardId, Plan)> = Vec::new();
         // For each plan: its shard, and the round-robin position once the plan has been started.
         let mut turns = Vec::new();
-        let mut starts = BTreeMap::new();
+        // The age of a shard's backlog goes on if some of its partitions are left out.
+        let (mut starts, mut left_out) = (BTreeMap::new(), BTreeSet::new());
         let mut shards: Vec<_> = measure(&self.log, &self.shared).await.into_iter().enumerate().collect();
         self.first_shard = (self.first_shard + 1) % shards.len();
         shards.rotate_left(self.first_shard);
         for (shard, mut untiered) in shards {
             if let Some(ends) = wanted {
+                left_out.extend(untiered.iter().any(|it| !ends.contains_key(&it.partition)).then_some(shard));
                 untiered.retain(|each| ends.get(&each.partition).is_some_and(|end| each.from < *end));
             }
             let waited_ms = self.shared.waited_ms(shard);
@@ -67,15 +69,9 @@ impl Worker {
         if plans.is_empty() {
             return Ok(Round::Idle);
         }
-        if !self.owns {
-            self.take_ownership().await?;
-            return Ok(Round::Progressed); // plan again: the store may be ahead of the local copy
-        }
-        if self.announce(starts.keys().copied().collect()).await? {
+        if !self.prepare(&starts).await? {
             return Ok(Round::Progressed);
         }
-        self.confirm_plan().await?;
-        self.retire_states(&starts).await?;
         let (mut progressed, mut failure) = (false, None);
         let mut pipeline = self.start_uploads(plans, SegmentKind::Shared, Some(START_WITHIN));
         // Retry the first part of partitions that failed last time, but do not start their later parts.
@@ -86,7 +82,10 @@ impl Worker {
             if !completed.uploaded.is_empty() && !changes.is_empty() {
                 pipeline.drive_while(self.manifest.commit(changes)).await?;
                 progressed = true;
-                turns.iter().for_each(|(shard, _)| self.shared.reset_age(*shard));
+                turns
+                    .iter()
+                    .filter(|it| !left_out.contains(&it.0))
+                    .for_each(|(shard, _)| self.shared.reset_age(*shard));
                 self.shared.uploaded(&completed.uploaded);
                 let runs = completed.uploaded.iter().flat_map(|uploaded| &uploaded.runs);
                 self.publish_ranges(runs.map(|run| run.partition).collect::<BTreeSet<_>>().into_iter()).await;
@@ -104,6 +103,19 @@ impl Worker {
             failure = failure.or(self.upload_states().await.err());
         }
         self.conclude(progressed, failure)
+    }
+
+    /// Does what must precede the planned uploads. Returns false if they have to be planned again.
+    async fn prepare(&mut self, planned: &BTreeMap<PartitionId, UploadBacklog>) -> Result<bool, TierError> {
+        if !self.owns {
+            // The store may be ahead of the local copy.
+            return self.take_ownership().await.map(|()| false);
+        }
+        if self.announce(planned.keys().copied().collect()).await? {
+            return Ok(false);
+        }
+        self.confirm_plan().await?;
+        self.retire_states(planned).await.map(|()| true)
     }
 
     /// An error if the store ends inside a batch, so that no upload can continue it. The replicas of a

@@ -1,0 +1,224 @@
+//! The topics' partitions during a recovery. Opening the hybrid and diskless ones fences their writers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all, try_join_all};
+use futures_util::{StreamExt, stream};
+use thalweg::{Batch, FetchError, LeaderEpoch, Log, Offset, PartitionConfig, Retention};
+use thalweg_cluster::image::PartitionKey;
+use thalweg_remote::modes::{
+    Durability, PartitionOptions, Storage, StorageConfig, StorageMode, WalBackend, WalError,
+};
+use thalweg_remote::store::{Failure, ObjectStore};
+use thalweg_remote::tier::{Roles, Tier, TierConfig, TierError};
+use tokio::time::timeout;
+
+use crate::batch;
+use crate::clock::now_ms;
+use crate::recovery::outcomes::Markers;
+use crate::recovery::scan::{Tail, Tails};
+use crate::tiering::has_manifest;
+
+const SCANS_AT_ONCE: usize = 16;
+/// Failed reads of one offset, while the store responds, after which its object counts as lost.
+const READS_MAX: u32 = 3;
+/// The object WAL retries for ever.
+const MARKERS_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A partition that the metadata has.
+pub(super) struct Wanted {
+    pub key: PartitionKey,
+    /// In the engine.
+    pub name: String,
+    /// If it is hybrid or diskless, which of them, and the epoch with which to take it over.
+    pub in_store: Option<(StorageMode, LeaderEpoch)>,
+    /// No transaction that begins before this offset is open.
+    pub stable_to: Offset,
+}
+
+/// A cluster's nodes respect only claims on single partitions, so the recovery acts as one more node.
+struct LeadsAll;
+
+impl Roles for LeadsAll {
+    fn leads(&self, _: &str) -> bool {
+        true
+    }
+
+    fn maintains(&self) -> bool {
+        false
+    }
+
+    fn retentions(&self, _: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>> {
+        Box::pin(async { BTreeMap::new() })
+    }
+
+    fn deleted(&self, _: Vec<String>) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async { Vec::new() })
+    }
+}
+
+pub(super) struct Partitions {
+    pub tails: Tails,
+    /// Names and errors.
+    pub unreadable: Vec<(String, String)>,
+    open: BTreeMap<PartitionKey, Arc<dyn WalBackend>>,
+    storage: Storage,
+    tier: Arc<Tier>,
+    store: Arc<dyn ObjectStore>,
+}
+
+/// Whether objects are corrupt or missing. That must not keep the other partitions from being recovered.
+fn is_loss(error: &WalError) -> bool {
+    match error {
+        WalError::Store(error) => {
+            matches!(error.failure, Failure::NotFound | Failure::Damaged | Failure::Short)
+        }
+        WalError::Tier(error) => matches!(**error, TierError::Damaged { .. }),
+        WalError::Read(error) => {
+            matches!(error, FetchError::History { .. } | FetchError::CorruptHistory { .. })
+        }
+        other => matches!(other, WalError::Missing { .. }),
+    }
+}
+
+impl Partitions {
+    pub(super) async fn open(
+        log: &Log,
+        store: Arc<dyn ObjectStore>,
+        tier: Arc<Tier>,
+        tier_config: TierConfig,
+        wanted: Vec<Wanted>,
+        is_cluster: bool,
+    ) -> Result<Partitions, TierError> {
+        let mut config = StorageConfig::new(store.clone());
+        (config.disk, config.disk_tier) = (Some(log.clone()), Some(tier.clone()));
+        (config.tier, config.engine.limits) = (tier_config, log.limits().clone());
+        config.roles = is_cluster.then(|| Arc::new(LeadsAll) as _);
+        let (tails, unreadable, open) = Default::default();
+        let mut partitions =
+            Partitions { tails, unreadable, open, storage: Storage::new(config), tier, store };
+        for mode in [StorageMode::Hybrid, StorageMode::Diskless] {
+            let of_mode = wanted.iter().filter(|it| it.in_store.is_some_and(|(own, _)| own == mode));
+            partitions.take_over(mode, Vec::from_iter(of_mode)).await?;
+        }
+        for local in wanted.iter().filter(|it| it.in_store.is_none()) {
+            partitions.open.extend(log.partition(&local.name).map(|it| (local.key, Arc::new(it) as _)));
+        }
+        let opened = Vec::from_iter(wanted.iter().filter(|it| partitions.open.contains_key(&it.key)));
+        let scans = Vec::from_iter(opened.iter().map(|it| partitions.scan(it)));
+        let scans: Vec<_> = stream::iter(scans).buffered(SCANS_AT_ONCE).collect().await;
+        for (wanted, scanned) in opened.into_iter().zip(scans) {
+            match scanned {
+                Ok(tail) => _ = partitions.tails.insert(wanted.key, tail),
+                Err(error) => partitions.skip(wanted, error).await?,
+            }
+        }
+        Ok(partitions)
+    }
+
+    async fn take_over(&mut self, mode: StorageMode, wanted: Vec<&Wanted>) -> Result<(), TierError> {
+        let (storage, options) = (&self.storage, &PartitionOptions::new(mode));
+        if wanted.is_empty() && !storage.has_writers(mode).await.map_err(|it| self.failed(it))? {
+            return Ok(());
+        }
+        let started = &storage.start(mode).await;
+        if let Some(error) = started.clone().err().filter(|error| !is_loss(error)) {
+            return Err(self.failed(error));
+        }
+        let attaching = wanted.iter().map(|wanted| async move {
+            started.clone()?;
+            storage.register(&wanted.name, options);
+            storage.attach(&wanted.name, options, wanted.in_store.map(|(_, epoch)| epoch)).await
+        });
+        let attached = join_all(attaching).await;
+        for (wanted, attached) in wanted.into_iter().zip(attached) {
+            match attached {
+                Ok(partition) => _ = self.open.insert(wanted.key, Arc::new(partition)),
+                Err(error) => self.skip(wanted, error).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn scan(&self, wanted: &Wanted) -> Result<Tail, WalError> {
+        let partition = self.open[&wanted.key].partition();
+        let end = partition.watermarks().await.ok_or(WalError::Closed)?.log_end();
+        let mut next = wanted.stable_to.min(end);
+        let (is_complete, has_all_markers) = (wanted.in_store.is_some(), next == Offset(0));
+        let mut tail = Tail { end: end.0.cast_signed(), is_complete, has_all_markers, ..Tail::default() };
+        let (mut failed_at, mut failures) = (next, 0);
+        while let Err(error) = tail.scan(partition, &mut next).await {
+            // A failed read does not tell an outage from a missing object.
+            has_manifest(&*self.store).await?;
+            (failed_at, failures) = (next, if failed_at == next { failures + 1 } else { 1 });
+            if failures == READS_MAX {
+                return Err(error.into());
+            }
+        }
+        Ok(tail)
+    }
+
+    /// Leaves a partition as it is if it has lost objects, and fails otherwise.
+    async fn skip(&mut self, wanted: &Wanted, error: WalError) -> Result<(), TierError> {
+        if !is_loss(&error) {
+            return Err(self.failed(error));
+        }
+        let end = match self.open.get(&wanted.key) {
+            Some(open) => {
+                open.partition().describe().await.ok_or(TierError::Stopped)?.log_end.0.cast_signed()
+            }
+            None => i64::MAX,
+        };
+        self.tails.insert(wanted.key, Tail { end, ..Tail::default() });
+        self.unreadable.push((wanted.name.clone(), error.to_string()));
+        Ok(())
+    }
+
+    /// Appends markers, and waits until the store has them.
+    pub(super) async fn write_markers(&self, markers: &Markers, is_commit: bool) -> Result<(), TierError> {
+        self.append(markers, is_commit).await.map_err(|error| self.failed(error))
+    }
+
+    async fn append(&self, markers: &Markers, is_commit: bool) -> Result<(), WalError> {
+        // Compaction removes a marker whose records are not on the disk. So it is off until the marker, too,
+        // is only in the store.
+        let mut compacted = Vec::new();
+        for (key, _) in markers {
+            let partition = self.open[key].partition();
+            let config = partition.describe().await.ok_or(WalError::Closed)?.config;
+            if config.compact {
+                partition.configure(PartitionConfig { compact: false, ..config }).await?;
+                compacted.push((partition, config));
+            }
+        }
+        let now = now_ms();
+        let appending = try_join_all(markers.iter().map(|(key, producer)| {
+            let bytes = batch::marker((producer.id, producer.epoch), is_commit, 0, now);
+            let marker = Batch::Opaque { count: 1, max_timestamp_ms: now, bytes };
+            self.open[key].append(marker, Durability::Committed)
+        }));
+        timeout(MARKERS_TIMEOUT, appending).await.unwrap_or(Err(WalError::Timeout))?;
+        self.tier.flush().await?;
+        for (partition, config) in compacted {
+            if let Some(stored) = self.tier.remote_range(partition.id()) {
+                partition.trim(stored.end).await?;
+            }
+            partition.configure(config).await?;
+        }
+        Ok(())
+    }
+
+    /// The released error types cannot gain a variant for the object WAL.
+    fn failed(&self, error: WalError) -> TierError {
+        match error {
+            WalError::Store(error) => error.into(),
+            other => TierError::Damaged {
+                store: self.store.url().to_owned(),
+                name: "the topics' partitions".to_owned(),
+                reason: other.to_string(),
+            },
+        }
+    }
+}

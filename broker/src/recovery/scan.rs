@@ -1,0 +1,67 @@
+//! Reads the end of a recovered partition, to find the transactions that are open there.
+
+use std::collections::BTreeMap;
+
+use thalweg::{FetchError, Offset, OpaqueTransaction, Partition, ReadFrom};
+use thalweg_cluster::image::PartitionKey;
+
+use crate::batch::{BatchHeader, transaction_part};
+
+/// Those of the partitions that the store has.
+pub(super) type Tails = BTreeMap<PartitionKey, Tail>;
+
+/// A producer's last marker in a partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastMarker {
+    pub epoch: i16,
+    /// The epoch of the records that it has committed, if any.
+    pub committed: Option<i16>,
+}
+
+/// How a partition ends in the store.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    /// `i64::MAX` if it is not known.
+    pub end: i64,
+    /// Whether it has every committed batch, as hybrid and diskless partitions do, and could be read.
+    pub is_complete: bool,
+    /// Whether it was read from offset 0, so that `markers` lacks no producer.
+    pub has_all_markers: bool,
+    /// The epoch of each open transaction, by producer id.
+    pub open: BTreeMap<i64, i16>,
+    pub markers: BTreeMap<i64, LastMarker>,
+}
+
+impl Tail {
+    pub(super) fn has_transactions(&self) -> bool {
+        !self.open.is_empty() || !self.markers.is_empty()
+    }
+
+    /// Applies the batches from `next` on, and advances that.
+    pub(super) async fn scan(&mut self, partition: &Partition, next: &mut Offset) -> Result<(), FetchError> {
+        let mut reader = partition.read(ReadFrom::Offset(*next)).to_end();
+        while let Some(batch) = reader.next_batch().await {
+            let batch = batch?;
+            self.has_all_markers &= batch.base_offset() == *next;
+            if let Some((part, header)) =
+                transaction_part(batch.body()).zip(BatchHeader::read(batch.body()).ok())
+            {
+                self.apply(part, header.producer_epoch);
+            }
+            *next = batch.end_offset();
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply(&mut self, part: OpaqueTransaction, epoch: i16) {
+        use OpaqueTransaction::{Abort, Commit, Records};
+        match part {
+            Records { producer } => _ = self.open.entry(producer).or_insert(epoch),
+            Commit { producer } | Abort { producer } => {
+                let committed = self.open.remove(&producer).filter(|_| matches!(part, Commit { .. }));
+                self.markers.insert(producer, LastMarker { epoch, committed });
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Uploads the metadata log ahead of its schedule.
+
+use std::sync::Arc;
+
+use thalweg::{Log, Offset};
+use thalweg_remote::tier::catalog::Conflict;
+use thalweg_remote::tier::{Tier, TierError};
+use tokio::sync::Mutex;
+
+use crate::metadata::PARTITION;
+use crate::tiering::History;
+
+pub(crate) struct MetadataUploads {
+    log: Log,
+    tier: Arc<Tier>,
+    /// The partitions of a topic share one upload.
+    turn: Mutex<()>,
+}
+
+impl MetadataUploads {
+    pub(crate) fn new(log: &Log, history: &History) -> MetadataUploads {
+        MetadataUploads { log: log.clone(), tier: history.tier.clone(), turn: Mutex::default() }
+    }
+
+    /// An offset after all changes that this broker has applied.
+    pub(crate) async fn end(&self) -> Option<Offset> {
+        Some(self.log.partition(PARTITION).ok()?.watermarks().await?.high_watermark())
+    }
+
+    /// Uploads the metadata unless the store has it up to `end`. Returns whether it has that now. Any node
+    /// may do this, so it does not depend on the controller or its version.
+    pub(crate) async fn upload_to(&self, end: Offset) -> Result<bool, TierError> {
+        let Ok(partition) = self.log.partition(PARTITION) else { return Ok(false) };
+        let is_stored = || self.tier.remote_range(partition.id()).is_some_and(|range| range.end >= end);
+        if is_stored() {
+            return Ok(true);
+        }
+        let _turn = self.turn.lock().await;
+        if is_stored() {
+            return Ok(true);
+        }
+        match self.tier.flush_partition(partition.id()).await {
+            // A rebuilt quorum's log can differ from the store's. Tiered storage reports that, and no wait
+            // would cure it.
+            Err(TierError::Conflict(Conflict::Seam { .. })) => Ok(true),
+            flushed => flushed.map(|()| is_stored()),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Keeps a broker off a store that belongs to another kind of broker. The remote manifest does that among
+//! those with a data directory.
+
+use std::sync::Arc;
+
+use thalweg_remote::store::{ObjectStore, StoreError};
+use thalweg_remote::tier::{StartError, TierError};
+
+use crate::config::{BrokerConfig, ConfigError};
+use crate::tiering::{HistoryError, copy, open_raw_store, with_retries};
+
+/// The folder of a stateless broker.
+pub(crate) const STATELESS: &str = "stateless";
+/// An object in the local copy of the manifest, from the start of a recovery to its end.
+pub(crate) const UNFINISHED_RECOVERY: &str = "unfinished-recovery";
+const CLAIMS: &str = "wal/claim/";
+
+async fn has(store: &dyn ObjectStore, prefix: &str) -> Result<bool, StoreError> {
+    Ok(!store.list(prefix, "", 1).await?.is_empty())
+}
+
+pub(crate) async fn has_manifest(store: &dyn ObjectStore) -> Result<bool, StoreError> {
+    has(store, "catalog/").await
+}
+
+/// Whether a stateless broker has started on a store.
+///
+/// # Errors
+/// [`StoreError`].
+pub async fn has_stateless_broker(store: &dyn ObjectStore) -> Result<bool, StoreError> {
+    has(store, &format!("{STATELESS}/{CLAIMS}")).await
+}
+
+/// Checks that a data directory may start on `store`, or else on `store.url`. One that has a copy of a
+/// manifest has passed before, and needs no request.
+pub(crate) async fn check_start(
+    config: &BrokerConfig,
+    store: Option<Arc<dyn ObjectStore>>,
+) -> Result<(), HistoryError> {
+    // A client of its own: connections stay on the threads that have opened them.
+    let Some(store) = store.map_or_else(|| open_raw_store(config), |store| Ok(Some(store)))? else {
+        return Ok(());
+    };
+    let (store, copy) = (with_retries(config, store)?, copy(&config.engine.data_dir)?);
+    let refusal =
+        refusal(config, &*store, &*copy).await.map_err(|it| StartError::from(TierError::from(it)))?;
+    refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+}
+
+async fn refusal(
+    config: &BrokerConfig,
+    store: &dyn ObjectStore,
+    copy: &dyn ObjectStore,
+) -> Result<Option<ConfigError>, StoreError> {
+    if copy.info(UNFINISHED_RECOVERY).await?.is_some() {
+        let rule = "was left incomplete by `thalweg recover`: remove it, and run that command again";
+        return Ok(Some(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule)));
+    }
+    let rule = if has_manifest(copy).await? {
+        return Ok(None);
+    } else if has_stateless_broker(store).await? {
+        "belongs to a stateless broker: add --stateless, or give this broker its own bucket or prefix"
+    } else if has(store, CLAIMS).await? {
+        "is the folder of a stateless broker or of diskless topics: give the root of the store"
+    } else {
+        return Ok(None);
+    };
+    // A manifest names its owner, which may be the cluster that this node is joining.
+    Ok((!has_manifest(store).await?).then(|| ConfigError::new("store.url", store.url(), rule)))
+}

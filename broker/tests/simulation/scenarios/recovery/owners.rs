@@ -1,0 +1,114 @@
+//! A bucket has one owner.
+
+use tokio::task::spawn_local;
+
+use super::*;
+use crate::client::Producer;
+use crate::world::{network, store};
+
+async fn assert_fenced(sim: &Sim) {
+    for node in sim.nodes() {
+        let error = sim.exited(node).await.unwrap_err();
+        assert!(error.contains("fenced"), "{error}");
+    }
+}
+
+#[test]
+fn a_running_owner_exits_and_its_successor_has_all_that_it_committed() {
+    single_and_cluster(async |old| {
+        create_topics(&old).await;
+        let writers = ["hybrid", "diskless"].map(|topic| {
+            let client = old.new_client();
+            spawn_local(async move {
+                let (leader, mut sent) = (client.leader(topic, 0).await, Vec::new());
+                loop {
+                    let record = sent.len().to_string();
+                    match client.send_to(leader, &Producer::plain(&client).batch(topic, 0, &[&record])).await
+                    {
+                        Ok(_) => sent.push(record),
+                        Err(_) => return (topic, sent),
+                    }
+                }
+            })
+        });
+        pass(1000).await;
+        let new = old.recover().await;
+        for node in old.nodes() {
+            assert!(old.send_to(node, &Producer::plain(&old).batch("tiered", 0, &["lost"])).await.is_err());
+        }
+        assert_fenced(&old).await;
+        for writer in writers {
+            let (topic, sent) = writer.await.unwrap();
+            assert!(sent.len() > 3 && new.read(topic, 0, Committed).await.starts_with(&sent), "{topic}");
+        }
+        old.nodes().for_each(|node| old.launch(node));
+        assert_fenced(&old).await;
+    });
+}
+
+#[test]
+fn an_owner_that_was_cut_off_commits_and_deletes_nothing() {
+    for (setup, restarts) in [(single(), false), (single(), true), (cluster(), false), (cluster(), true)] {
+        let setup = setup.with(|it| {
+            (it.broker.tier.check_interval_ms, it.broker.tier.linger_ms) = (500, 0);
+            (it.broker.store.requests.answer_ms, it.broker.store.requests.deadline_ms) = (2000, 5000);
+        });
+        simulate(setup, async move |old| {
+            old.create_topic("known", 3, DISKLESS).await;
+            old.produce("known", 0, &["before"]).await;
+            pass(2000).await;
+            old.cut_store();
+            let new = old.recover().await;
+            new.create_topic("later", 1, DISKLESS).await;
+            new.produce("later", 0, &["after"]).await;
+            if restarts {
+                restart_all(&old).await;
+            }
+            for (topic, settings) in [("hybrid", HYBRID), ("diskless", DISKLESS)] {
+                let _ = old.create_topic_at(1, topic, 1, settings).await;
+            }
+            upload().await;
+            let writes = ["known", "hybrid", "diskless"].map(|topic| {
+                let mut producer = Producer::plain(&old.new_client());
+                spawn_local(async move { producer.send(topic, 0, &["stale"]).await.unwrap_err() })
+            });
+            network::heal();
+            assert_fenced(&old).await;
+            writes.iter().for_each(|write| write.abort());
+            restart_all(&new).await;
+            assert_eq!([visible(&new, "known").await, visible(&new, "later").await], ["before", "after"]);
+        });
+    }
+}
+
+#[test]
+fn each_kind_of_broker_refuses_the_bucket_of_another() {
+    for (owner, others) in [
+        (Setup::stateless(), vec![(single(), "stateless"), (cluster(), "stateless")]),
+        (single(), vec![(Setup::stateless(), "data directory"), (single(), "fenced"), (cluster(), "fenced")]),
+        (
+            cluster(),
+            vec![(Setup::stateless(), "data directory"), (single(), "fenced"), (cluster(), "fenced")],
+        ),
+    ] {
+        simulate(owner, async |sim| {
+            sim.create_topic("t", 1, DISKLESS).await;
+            sim.produce("t", 0, &["kept"]).await;
+            kill_all(&sim);
+            pass(1000).await;
+            let objects = store::objects("");
+            for (setup, reason) in others {
+                let other = Sim::new(setup.with(|it| it.broker.store.requests.deadline_ms = 60_000));
+                other.init().await;
+                other.cut_store();
+                assert!(other.try_start(1).await.is_err(), "it cannot know whose the bucket is");
+                network::heal();
+                let error = other.try_start(1).await.unwrap_err();
+                assert!(error.contains(reason), "{error}");
+            }
+            assert_eq!(store::objects(""), objects);
+            restart_all(&sim).await;
+            assert_eq!(visible(&sim, "t").await, "kept");
+        });
+    }
+}
