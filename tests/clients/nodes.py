@@ -63,6 +63,8 @@ class Cluster:
     def __init__(self, thalweg, folder, settings=()):
         self.thalweg, self.folder, self.running = thalweg, Path(folder), {}
         self.disks = self.folder
+        #: For the nodes of a cluster that run another version.
+        self.binaries = {}
         #: For clients, for replication and for Raft: where each node listens, and where the others connect.
         self.addresses = {node: [free_address() for _ in range(3)] for node in (1, 2, 3, 4)}
         self.advertised = dict(self.addresses)
@@ -119,7 +121,7 @@ class Cluster:
     def start(self, node):
         """Does not wait until the node is ready."""
         with open(self.log(node), "ab") as log:
-            command = [self.thalweg, "serve", *self.settings(node)]
+            command = [self.binaries.get(node, self.thalweg), "serve", *self.settings(node)]
             self.running[node] = spawn(command, stdout=log, stderr=log, cwd=self.folder)
         self.starters[node], self.is_cluster = partial(self.start, node), True
 

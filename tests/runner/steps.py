@@ -104,6 +104,7 @@ class Steps:
 
         yield from (replace(step(*suite), is_heavy=True) for suite in HEAVY_CLIENT_SUITES)
         yield from (step(*suite) for suite in CLIENT_SUITES)
+        yield replace(step("a rolling upgrade", "operations", "upgrade.py"), tier="full", is_heavy=True)
         yield step("the admin page in a browser", "broker", "page.py", "chromium")
 
     def bench(self, name: str, *arguments: str) -> Step:
