@@ -169,6 +169,7 @@ impl Controller {
             let is_member = |id: &NodeId| *id == node || (!is_unclean && assignment.isr.contains(id));
             assignment.isr = assignment.replicas.iter().copied().filter(is_member).collect();
             set_leader(&mut assignment, Some(node));
+            self.settle(&mut assignment);
             if is_unclean {
                 assignment.unclean_epoch = Some(assignment.epoch);
             }

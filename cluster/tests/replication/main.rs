@@ -61,8 +61,8 @@ fn committed_records_survive_and_replicas_converge() {
 
 #[test]
 fn runs_that_have_found_a_bug_pass() {
-    // An in-sync follower was reset. Replicas of a compacted topic differed after an unclean election.
-    [752, 5866].into_iter().for_each(|seed| drop(run(seed)));
+    // A reassignment never completed, because its last replica joined the ISR as a candidate's successor.
+    run(1745);
 }
 
 #[test]
@@ -88,23 +88,24 @@ fn planted_bugs_are_caught() {
     use thalweg_cluster::planted::{Planted::*, plant};
     // Each search starts at a seed that is known to work, because some bugs show in few runs.
     let bugs = [
-        (IsrWithoutCompare, 7),
-        (JoinerCountsLate, 7),
-        (LeaverLeavesEarly, 1),
+        (IsrWithoutCompare, 8),
+        (JoinerCountsLate, 12),
+        (LeaverLeavesEarly, 2),
         (JoinerBehindWatermark, 0),
-        (JoinerBehindEpoch, 4),
-        (IsrBelowMinimum, 41),
-        (RestartKeepsEpoch, 180),
+        (JoinerBehindEpoch, 8),
+        (IsrBelowMinimum, 47),
+        (RestartKeepsEpoch, 265),
         (NewDirectoryStaysInSync, 0),
-        (ActsBeforeRegistration, 12),
+        (ActsBeforeRegistration, 16),
         (AckBeforeFlush, 2),
-        (LeaderFlushIgnored, 2),
+        (LeaderFlushIgnored, 6),
         (DivergenceKept, 0),
-        (GapDropsPrefix, 1716),
         (RestoredReplicaTrusted, 0),
     ];
     plant(Some(MissedTombstonesIgnored));
     assert!(std::panic::catch_unwind(|| proofs::miss_a_tombstone(false)).is_err());
+    plant(Some(GapDropsPrefix));
+    assert!(std::panic::catch_unwind(proofs::return_inside_a_gap).is_err());
     for (bug, first) in bugs {
         plant(Some(bug));
         let found = (first..first + 500).find(|seed| std::panic::catch_unwind(|| drop(run(*seed))).is_err());

@@ -1,6 +1,6 @@
 //! Scripted runs in which a replica comes back with less than it had, or with corrupt or outdated records.
 
-use thalweg::{FetchOptions, Offset, Record};
+use thalweg::{FetchOptions, Offset, PartitionId, Record};
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::{Assignment, NodeId, PartitionKey};
 use thalweg_cluster::replication::Leadership;
@@ -71,6 +71,12 @@ impl Script {
 
     fn start(&mut self, node: NodeId) {
         self.world.hosts[node as usize].start(&mut self.world.random);
+    }
+
+    /// It changes when the replica is copied again.
+    fn replica_id(&mut self, node: NodeId) -> PartitionId {
+        let key = self.key;
+        self.host(node).replica(key).unwrap().0.partition().id()
     }
 
     fn has_all(&mut self, node: NodeId) -> bool {
@@ -281,4 +287,53 @@ pub(crate) fn miss_a_tombstone(is_restored: bool) {
 #[test]
 fn a_replica_that_has_missed_a_tombstone_is_copied_again() {
     [false, true].into_iter().for_each(miss_a_tombstone);
+}
+
+/// Node 1 copies a long gap and then leads. The log of node 2, which was shut down, ends inside that gap.
+pub(crate) fn return_inside_a_gap() {
+    let mut script = Script::new(COMPACTED, &[0, 1, 2], 1);
+    let (key, before) = (script.key, script.replica_id(2));
+    for node in [1, 2] {
+        script.host(node).close();
+        script.fail(node);
+        script.write(5);
+    }
+    let end = script.world.history.committed_end(key);
+    script.until(|it| {
+        it.write(5);
+        it.host(0).read(key, u64::MAX).unwrap().1.range(..end).next().is_none()
+    });
+    script.start(1);
+    script.until(|it| it.assignment().isr.contains(&1));
+    script.fail(0);
+    script.world.recover();
+    assert_eq!(script.replica_id(2), before);
+}
+
+#[test]
+fn a_replica_that_was_shut_down_continues_behind_compacted_records() {
+    return_inside_a_gap();
+}
+
+#[test]
+fn a_compacted_replica_is_copied_again_after_an_unclean_election() {
+    let mut script = Script::new(COMPACTED, &[0, 1, 2], 1);
+    let before = script.replica_id(2);
+    [2, 1, 0].into_iter().for_each(|node| script.fail(node));
+    script.start(1);
+    script.until(|it| it.world.decide(Request::ElectUnclean(it.key)));
+    script.world.recover();
+    assert_ne!(script.replica_id(2), before);
+}
+
+#[test]
+fn an_in_sync_follower_is_not_reset_when_its_leader_has_trimmed_everything() {
+    let mut script = Script::new(1, &[0, 1], 2);
+    let (key, leader) = (script.key, script.leadership().unwrap());
+    drop(leader.partition().trim(leader.high_watermark().unwrap()));
+    script.wait(10);
+    script.host(0).close();
+    script.start(0);
+    script.write(1);
+    assert_eq!(script.host(1).replica(key).unwrap().1.log_start, Offset(0));
 }
