@@ -59,7 +59,7 @@ ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/api/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
     "engine/src/api/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
 }
-EXAMPLE_PATHS = {"quarantine/", "FORMATTING/", "broker/metadata"}  # in a data directory
+EXAMPLE_PATHS = {"quarantine/", "FORMATTING/", "broker/metadata", "broker/producers"}  # in a data directory
 MACHINE = "|".join([  # paths, addresses and registries of one place
     r"(?<![\w.~-])/root/|/home/[a-z]|/Users/[A-Za-z]", r"\bindex-url\b|\breplace-with\b",
     r"\[(?:source|registries)\b|\bregistry\+(?!https://github\.com/rust-lang/crates\.io-index\b)|\bsparse\+http",

@@ -62,8 +62,8 @@ pub fn of_control(error: &ControlError) -> ResponseError {
         ControlError::NoSuchPartition(_) => ResponseError::UnknownTopicOrPartition,
         ControlError::BeyondEnd { .. } => ResponseError::OffsetOutOfRange,
         ControlError::TooMany(_) | ControlError::NoIdsLeft => ResponseError::PolicyViolation,
-        // Nothing of it was uploaded yet.
-        ControlError::HistoryUnknown(_) => ResponseError::KafkaStorageError,
+        // Both pass soon after a start.
+        ControlError::HistoryUnknown(_) | ControlError::StateNotSaved(_) => ResponseError::KafkaStorageError,
         ControlError::Append(error) => of_append(error),
         _ => ResponseError::UnknownServerError,
     }

@@ -10,7 +10,8 @@ pub enum Planted {
     /// A node looks up what to delete in its own copy of the metadata, without catching up first.
     DecidedFromOwnCopy,
     // Producer state.
-
+    /// A replica that starts from a snapshot ignores the producers of the batches after it.
+    TailNotReplayed,
     // Recovery from a bucket.
     /// A transaction that is open in a hybrid or diskless partition gets the outcome of the one before it.
     RecoveryTrustsEarlierCommit,

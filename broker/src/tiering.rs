@@ -219,6 +219,10 @@ impl History {
         self.tier.fenced().await
     }
 
+    pub(crate) fn tier(&self) -> &Arc<Tier> {
+        &self.tier
+    }
+
     /// See [`Tier::attach`].
     pub(crate) async fn attach(&self, replica: &Partition) -> Offset {
         self.tier.attach(replica).await

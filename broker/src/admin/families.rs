@@ -30,6 +30,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(traffic(metrics));
     families.extend(topics(&survey.topics));
     families.extend(groups(&survey.groups));
+    families.extend(transactions::producers(survey.producers));
     families.extend(transactions::families(&survey.transactions));
     families.extend(survey.history.as_ref().map(history).into_iter().flatten());
     families.extend(survey.remote.iter().flat_map(remote::families));

@@ -32,6 +32,8 @@ pub(super) struct Survey {
     pub topics: Vec<TopicFigures>,
     pub groups: Vec<GroupFigures>,
     pub transactions: TransactionFigures,
+    /// The producers in all replicas, and those that were evicted.
+    pub producers: (u64, u64),
     pub history: Option<TierStatus>,
     pub remote: Option<RemoteStats>,
     pub modes: Vec<ModeStats>,
@@ -143,7 +145,8 @@ impl Survey {
         let remote = broker.history.as_ref().map(|history| history.remote_stats());
         let cluster = ClusterFigures::of(broker, deadline).await;
         let modes = broker.modes.as_ref().map(|modes| modes.storage.stats()).unwrap_or_default();
-        Survey { shards, topics, groups, transactions, history, remote, modes, cluster }
+        let producers = (broker.topics.producers.count() as u64, broker.topics.producers.evicted());
+        Survey { shards, topics, groups, transactions, producers, history, remote, modes, cluster }
     }
 }
 
@@ -168,7 +171,7 @@ async fn topics(topics: &[Arc<Topic>], deadline: Instant) -> Vec<TopicFigures> {
                 index: partition.index,
                 log_start: partition.log_start(),
                 log_end: partition.high_watermark(),
-                bytes: info.map(|info| if partition.is_in_memory() { 0 } else { info.bytes }),
+                bytes: info.map(|info| partition.disk_bytes(&info)),
             });
         }
         figures.push(TopicFigures { name: topic.name.clone(), mode: topic.settings.mode(), partitions });

@@ -1,4 +1,4 @@
-//! Metrics of transactions.
+//! Metrics of idempotent producers and transactions.
 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
@@ -6,6 +6,18 @@ use prometheus_client::registry::Unit;
 use crate::admin::exposition::{Family, Value};
 use crate::admin::families::{counter, gauge, one};
 use crate::transactions::TransactionFigures;
+
+pub(super) fn producers((known, evicted): (u64, u64)) -> [Family; 2] {
+    [
+        gauge("producers", "Idempotent producers, counted once for each replica.", None, one(known)),
+        counter(
+            "producers_evicted",
+            "Producers that were forgotten before they expired.",
+            None,
+            one(evicted),
+        ),
+    ]
+}
 
 pub(super) fn families(figures: &TransactionFigures) -> Vec<Family> {
     let label = |key, value: &str| vec![(key, value.to_owned())];

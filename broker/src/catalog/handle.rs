@@ -11,6 +11,7 @@ use crate::catalog::registry::Registry;
 use crate::catalog::{EPOCHS, KEYS, PRODUCERS, Prepared, Scope, Topic, TopicError, TopicPolicy};
 use crate::groups::Groups;
 use crate::metadata::{Found, Journal, JournalError};
+use crate::partition::ProducerStates;
 use crate::settings::{Settings, check_name};
 use crate::tiering::History;
 
@@ -19,6 +20,7 @@ use crate::tiering::History;
 pub struct Catalog {
     pub(crate) registry: Arc<Registry>,
     pub(crate) policy: TopicPolicy,
+    pub(crate) producers: Arc<ProducerStates>,
     pub(super) journal: Journal,
     /// Unset in a cluster, where the node opens the partitions.
     pub(super) local: Arc<OnceLock<Arc<LocalPartitions>>>,
@@ -38,7 +40,7 @@ impl Catalog {
         partitions_max: u32,
     ) -> Result<Catalog, TopicError> {
         let policy = TopicPolicy::new(partitions_max, log.limits().batch_bytes_max);
-        let catalog = Catalog::load(journal, found, policy)?;
+        let catalog = Catalog::load(journal, found, policy, block_on(ProducerStates::open(log)))?;
         block_on(catalog.lead_all(log, None, None, None))?;
         Ok(catalog)
     }
@@ -48,11 +50,19 @@ impl Catalog {
         journal: Journal,
         found: &mut Found,
         policy: TopicPolicy,
+        producers: Arc<ProducerStates>,
     ) -> Result<Catalog, JournalError> {
         let registry = Arc::new(Registry::new(policy.defaults.clone()));
         let prefixes = [Scope::Cluster.key(), Scope::Broker.key(), KEYS, EPOCHS, PRODUCERS];
         registry.follow(&journal.adopt(found, &prefixes), Prepared::new())?;
-        Ok(Catalog { registry, policy, journal, local: Arc::default(), configuring: Arc::default() })
+        Ok(Catalog {
+            registry,
+            policy,
+            producers,
+            journal,
+            local: Arc::default(),
+            configuring: Arc::default(),
+        })
     }
 
     /// Opens the partitions of all present and future topics, as a single broker does.
@@ -81,6 +91,7 @@ impl Catalog {
     /// [`TopicError::NoStore`] if there is none, and a topic has a part of its records there.
     pub fn with_history(mut self, history: Option<Arc<History>>) -> Result<Catalog, TopicError> {
         if let Some((local, history)) = self.local.get().zip(history) {
+            self.producers.tier.connect(history.tier());
             local.use_history(history);
             self.policy.has_store = true;
         }

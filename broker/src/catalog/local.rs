@@ -17,7 +17,7 @@ use crate::catalog::registry::Registry;
 use crate::catalog::{Catalog, EPOCHS, Followed, KEYS, PRODUCERS, Prepared, Topic, TopicRecord, key_of};
 use crate::groups::Groups;
 use crate::metadata::{Change, Journal, JournalError, View, partition_record_key};
-use crate::partition::{Commit, LeaderEpochs, TopicPartition};
+use crate::partition::{Commit, Contents, Deployment, Leader, LeaderEpochs, ProducerStates, TopicPartition};
 use crate::settings::{Settings, name_in_engine, of_replica};
 use crate::tiering::History;
 
@@ -26,6 +26,7 @@ pub(super) struct LocalPartitions {
     journal: Journal,
     registry: Arc<Registry>,
     pub history: OnceLock<Arc<History>>,
+    producers: Arc<ProducerStates>,
     pub modes: Option<Arc<Modes>>,
     groups: Option<Groups>,
     /// Topics that had no partition left when the broker started.
@@ -53,6 +54,7 @@ impl LocalPartitions {
             log: log.clone(),
             journal: catalog.journal.clone(),
             registry: catalog.registry.clone(),
+            producers: catalog.producers.clone(),
             history: history.map(OnceLock::from).unwrap_or_default(),
             modes,
             groups,
@@ -97,11 +99,12 @@ impl LocalPartitions {
     /// Shows hybrid and diskless partitions to requests while they are open.
     fn serve_modes(&self) {
         let Some(modes) = &self.modes else { return };
-        let journal = self.journal.clone();
+        let (journal, producers) = (self.journal.clone(), self.producers.clone());
         modes.serve(&self.registry, move |key, open| {
-            let (wal, noted) = (open?, journal.get(&partition_record_key(PRODUCERS, key)));
-            let (commit, marks) = (Commit::Store(wal.clone()), wal.watermarks().clone());
-            Some(TopicPartition::leading(key.index.cast_signed(), commit, marks, noted.as_ref()))
+            let (commit, marks) = (Commit::Store(open?.clone()), open?.watermarks().clone());
+            let contents = Contents::Batches { seed: journal.get(&partition_record_key(PRODUCERS, key)) };
+            let (index, deployment) = (key.index.cast_signed(), Deployment::Single(LeaderEpochs::default()));
+            Some(TopicPartition::led_by(Leader::new(index, commit, marks, deployment, contents, &producers)))
         });
     }
 
@@ -135,10 +138,10 @@ impl LocalPartitions {
                 Err(_) => self.log.start_create(&name, config).await?,
             };
             let marks = log.watermarks().await.ok_or(AppendError::Closed)?;
-            let noted = self.journal.get(&format!("{PRODUCERS}{id}/{index}"));
-            let mut partition = TopicPartition::found(index, log, marks, noted.as_ref());
-            partition.epochs = epochs.get(index as usize).cloned().unwrap_or_default();
-            Ok(partition)
+            let contents = Contents::Batches { seed: self.journal.get(&format!("{PRODUCERS}{id}/{index}")) };
+            let deployment = Deployment::Single(epochs.get(index as usize).cloned().unwrap_or_default());
+            let leader = Leader::new(index, Commit::Local(log), marks, deployment, contents, &self.producers);
+            Ok(TopicPartition::led_by(leader))
         };
         join_all(indexes.map(open)).await.into_iter().collect()
     }

@@ -23,7 +23,7 @@ pub use error::TopicError;
 pub use handle::Catalog;
 pub(crate) use placement::NewPartitions;
 pub(crate) use policy::{NO_STORE, TopicPolicy};
-pub(crate) use producers::NoteProducers;
+pub(crate) use producers::DeleteSeeds;
 pub(crate) use record::{EPOCHS, KEYS, PRODUCERS, Scope, TopicRecord, stored_defaults};
 pub(crate) use registry::{Followed, Prepared};
 pub(crate) use topic::key_of;

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::catalog::{Catalog, Topic, TopicError};
 use crate::metadata::PARTITION;
-use crate::partition::TopicPartition;
+use crate::partition::{Commit, Contents, Deployment, Leader, LeaderEpochs, TopicPartition};
 use crate::refusal::Refusal;
 use crate::settings::Settings;
 use crate::topology::GROUPS;
@@ -32,7 +32,9 @@ impl Catalog {
         let closed = || ControlError::from(AppendError::Closed);
         let partition = log.partition(PARTITION).map_err(|_| closed())?;
         let marks = partition.watermarks().await.ok_or_else(closed)?;
-        self.set_offsets_topic(vec![TopicPartition::found(0, partition, marks, None).into_view()]);
+        let (commit, deployment) = (Commit::Local(partition), Deployment::Single(LeaderEpochs::default()));
+        let leader = Leader::new(0, commit, marks, deployment, Contents::Groups, &self.producers);
+        self.set_offsets_topic(vec![TopicPartition::led_by(leader)]);
         self.registry.write().lists_offsets_topic = has_groups;
         if self.topic(OFFSETS_TOPIC).is_some() {
             tracing::warn!(
@@ -60,7 +62,7 @@ impl Catalog {
         let Some(topic) = &mut self.registry.write().offsets_topic else { return };
         let mut changed = topic.with_settings(topic.settings.clone());
         if let Some(place) = changed.partitions.get_mut(partition.index as usize) {
-            *place = Arc::new(partition.into_view());
+            *place = Arc::new(partition);
         }
         *topic = Arc::new(changed);
     }

@@ -1,81 +1,63 @@
 //! The idempotent producers of all partitions together.
 
+use std::time::{Duration, Instant};
+
 use serde::{Deserialize, Serialize};
 use thalweg_cluster::image::PartitionKey;
 
-use crate::catalog::{Catalog, PRODUCERS, commands, key_of};
+use crate::catalog::{Catalog, PRODUCERS, key_of};
 use crate::metadata::{Change, Command, Draft, JournalError, partition_record_key};
-use crate::producers::{ProducersSnapshot, Silent};
 
-/// Snapshots in one command, bytes.
-const NOTES_BYTES: usize = 512 << 10;
+/// Followers have this long to take a seed after their leader has.
+const SEED_GRACE: Duration = Duration::from_secs(15);
+const SEEDS_PER_COMMAND: usize = 1000;
 
-/// Stores snapshots, each with its topic's name.
+/// Deletes the producer snapshots that earlier releases kept in the metadata log.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct NoteProducers(Vec<(String, PartitionKey, ProducersSnapshot)>);
+pub(crate) struct DeleteSeeds(Vec<PartitionKey>);
 
-impl Command for NoteProducers {
-    const NAME: &'static str = "note-producers";
+impl Command for DeleteSeeds {
+    const NAME: &'static str = "delete-producer-seeds";
     type Output = ();
 
     fn validate(&self, draft: &mut Draft<'_>) {
-        for (name, key, snapshot) in &self.0 {
-            if commands::topic(draft, name).is_ok_and(|topic| topic.id.as_u128() == key.topic) {
-                draft.write(Change::put(partition_record_key(PRODUCERS, *key), snapshot));
-            }
-        }
+        self.0.iter().for_each(|key| draft.write(Change::delete(partition_record_key(PRODUCERS, *key))));
     }
 }
 
 impl Catalog {
-    /// Snapshots the state of idempotent producers where that is due, or `everywhere`.
+    /// Snapshots the state of idempotent producers where that is due, or `everywhere`. A running broker does
+    /// so itself. Retention and compaction wait for these snapshots.
     ///
     /// # Errors
-    /// [`JournalError`]: then a start takes longer, and nothing is lost.
+    /// [`JournalError`]: then a start takes longer.
     pub async fn note_producers(&self, everywhere: bool) -> Result<(), JournalError> {
-        let (mut notes, mut bytes) = (Vec::new(), 0);
-        for topic in self.topics() {
-            for partition in &topic.partitions {
-                let Some(snapshot) = partition.take_note(everywhere) else { continue };
-                let note = (topic.name.to_string(), key_of(&topic, partition.index), snapshot);
-                bytes += serde_json::to_vec(&note).map_or(0, |json| json.len());
-                notes.push(note);
-                if bytes >= NOTES_BYTES {
-                    self.journal.execute(NoteProducers(std::mem::take(&mut notes))).await?;
-                    bytes = 0;
-                }
-            }
-        }
-        if !notes.is_empty() {
-            self.journal.execute(NoteProducers(notes)).await?;
-        }
-        Ok(())
+        self.producers.catch_up().await;
+        Ok(self.producers.save(everywhere).await?)
     }
 
-    /// Forgets the producers that were silent longest, if partitions remember more than `most` in all. To be
-    /// called again and again: what comes in between is on top.
+    /// Forgets the producers that were silent longest, if partitions remember more than `most` in all. A
+    /// running broker does so itself.
     pub async fn bound_producers(&self, most: usize) {
-        let topics = self.topics();
-        let partitions = || topics.iter().flat_map(|topic| &topic.partitions);
-        let (now_ms, mut known) = (crate::clock::now_ms(), 0);
-        for partition in partitions() {
-            let mut producers = partition.producers();
-            producers.expire_fences(now_ms);
-            known += producers.count();
-        }
-        if known <= most {
-            return;
-        }
-        let mut seen_ms = Vec::with_capacity(known);
-        for partition in partitions() {
-            seen_ms.extend(partition.producers().seen_ms());
-            // Clients want the core too.
-            tokio::task::yield_now().await;
-        }
-        let Some(mut silent) = Silent::among(seen_ms, most) else { return };
-        for partition in partitions() {
-            partition.producers().forget(&mut silent);
-            tokio::task::yield_now().await;
+        self.producers.bound(most).await;
+    }
+
+    /// Deletes each seed once the replicas' own snapshots have replaced it. Runs until it is dropped.
+    pub(crate) async fn delete_seeds(&self) {
+        loop {
+            let (since, mut obsolete) = (Instant::now(), Vec::new());
+            tokio::time::sleep(SEED_GRACE).await;
+            for topic in self.topics() {
+                let leaders = topic.partitions.iter().filter_map(|partition| partition.leader().ok());
+                let leaders = leaders.filter(|it| it.was_published_before(since) && it.has_obsolete_seed());
+                obsolete.extend(leaders.map(|leader| (key_of(&topic, leader.index), leader.clone())));
+            }
+            for some in obsolete.chunks(SEEDS_PER_COMMAND) {
+                if self.journal.execute(DeleteSeeds(some.iter().map(|(key, _)| *key).collect())).await.is_ok()
+                {
+                    some.iter().for_each(|(_, leader)| leader.seed_deleted());
+                }
+            }
         }
     }
 }
@@ -101,10 +83,10 @@ mod tests {
             let partition = &topic.partitions[producer_id as usize % 2];
             partition.append_later(&header, &bytes, Ack::Flushed).await.unwrap();
         }
-        let known = || topic.partitions.iter().map(|partition| partition.producers().count()).sum::<usize>();
+        let known = || (catalog.producers.count(), catalog.producers.evicted());
         catalog.bound_producers(6).await;
-        assert_eq!(known(), 6);
+        assert_eq!(known(), (6, 0));
         catalog.bound_producers(4).await;
-        assert_eq!(known(), 4);
+        assert_eq!(known(), (4, 2));
     }
 }

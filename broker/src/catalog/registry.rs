@@ -66,6 +66,7 @@ impl Known {
         let Some(TopicRecord { id, partitions: count, settings, named_by_id, .. }) = record else { return };
         for index in partitions.len() as u32..count {
             let partition = prepared.remove(&PartitionKey::new(id.as_u128(), index));
+            partition.iter().for_each(TopicPartition::publish);
             partitions
                 .push(Arc::new(partition.unwrap_or_else(|| TopicPartition::elsewhere(index.cast_signed()))));
         }
@@ -138,6 +139,7 @@ impl Registry {
             let mut partitions = topic.partitions.clone();
             for partition in replacements {
                 if let Some(place) = partitions.get_mut(partition.index as usize) {
+                    partition.publish();
                     *place = Arc::new(partition);
                 }
             }

@@ -4,10 +4,7 @@ use thalweg::Ack;
 
 use crate::batch::BatchHeader;
 use crate::batch::tests::{batch, record};
-use crate::catalog::PRODUCERS;
 use crate::catalog::fixture::{open_catalog, open_engine};
-use crate::metadata::Journal;
-use crate::producers::ProducersSnapshot;
 use crate::settings::{Settings, name};
 
 #[tokio::test]
@@ -24,26 +21,17 @@ async fn a_topic_whose_records_are_gone_begins_anew_and_says_so() {
 }
 
 #[tokio::test]
-async fn of_a_deleted_topic_no_note_of_producers_is_left() {
+async fn a_new_topic_does_not_inherit_the_producers_of_a_deleted_one() {
     let (_dir, engine) = open_engine();
-    let catalog = open_catalog(&engine);
     let bytes = batch(&[record(0, None, Some("value"))]);
     let header = BatchHeader::read(&bytes).unwrap();
-    for note_first in [false, true] {
-        let topic = catalog.create("orders", 1, Settings::default()).await.unwrap();
-        topic.partitions[0].append_later(&header, &bytes, Ack::Flushed).await.unwrap();
-        let (note, delete) = (catalog.note_producers(true), catalog.delete("orders"));
-        // Both are under way at once, the first by a step.
-        let (noted, deleted) = if note_first {
-            tokio::join!(biased; note, delete)
-        } else {
-            let (deleted, noted) = tokio::join!(biased; delete, note);
-            (noted, deleted)
-        };
-        noted.unwrap();
-        deleted.unwrap();
-        let (_, mut found) = Journal::open(&engine).unwrap();
-        let left: Vec<(String, ProducersSnapshot)> = found.take(PRODUCERS).unwrap();
-        assert!(left.is_empty(), "{left:?}");
+    for _ in 0..2 {
+        open_catalog(&engine).create("orders", 1, Settings::default()).await.unwrap();
+        let catalog = open_catalog(&engine);
+        let partition = catalog.topic("orders").unwrap().partitions[0].clone();
+        partition.append_later(&header, &bytes, Ack::Flushed).await.unwrap();
+        assert_eq!(partition.high_watermark(), 1);
+        catalog.note_producers(true).await.unwrap();
+        catalog.delete("orders").await.unwrap();
     }
 }

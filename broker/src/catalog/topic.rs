@@ -7,7 +7,7 @@ use thalweg_cluster::image::PartitionKey;
 use uuid::Uuid;
 
 use crate::batch::{BatchLimits, Policy};
-use crate::partition::TopicPartition;
+use crate::partition::{Leader, TopicPartition};
 use crate::settings::{Settings, TimestampType};
 
 /// A topic.
@@ -68,14 +68,8 @@ impl Topic {
     }
 
     /// The partition of this index, if this broker leads it.
-    pub(crate) fn led(&self, index: i32) -> Result<&Arc<TopicPartition>, ResponseError> {
-        let partition = self.partition(index).ok_or(ResponseError::UnknownTopicOrPartition)?;
-        let is_isolated = partition.leader.as_ref().is_some_and(|leader| leader.node.is_isolated());
-        if partition.is_led() && !is_isolated {
-            Ok(partition)
-        } else {
-            Err(ResponseError::NotLeaderOrFollower)
-        }
+    pub(crate) fn led(&self, index: i32) -> Result<&Arc<Leader>, ResponseError> {
+        self.partition(index).ok_or(ResponseError::UnknownTopicOrPartition)?.leader()
     }
 
     /// The partition of this index.

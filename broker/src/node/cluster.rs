@@ -13,6 +13,7 @@ use crate::metadata::{Found, Journal};
 use crate::node::host::BrokerHost;
 use crate::node::roles::Led;
 use crate::node::{BrokerError, Parts, Ports, Running, blocking, open_engine};
+use crate::partition::ProducerStates;
 use crate::settings::Settings;
 use crate::tiering::{History, MetadataUploads, check_start};
 use crate::topology::GROUP_PARTITIONS;
@@ -78,6 +79,7 @@ async fn open(
     node: &Node,
 ) -> Result<BrokerHost, BrokerError> {
     let led = Arc::new(Led::default());
+    let producers = ProducerStates::open(log).await;
     let history = History::start_shared(log, &config, node.founder(), led.clone()).await?;
     let modes = history.as_ref().map(|history| {
         Modes::new(history.storage(&config, log, Some(led.clone())), Some(MetadataUploads::new(log, history)))
@@ -92,6 +94,7 @@ async fn open(
         policy,
         log: log.clone(),
         metadata: Journal::of_cluster(node.clone()),
+        producers,
         history,
         modes,
     };
@@ -100,9 +103,15 @@ async fn open(
     broker.topics.add_replicated_offsets_topic(GROUP_PARTITIONS);
     led.broker.get_or_init(|| Arc::downgrade(&broker));
     let transactions = Arc::downgrade(&broker.transactions);
+    let producers = Arc::downgrade(&broker.topics.producers);
     node.serve(move |request| {
-        let transactions = transactions.upgrade();
-        Box::pin(async move { respond_to_peer(&transactions?, &request).await })
+        let (transactions, producers) = (transactions.upgrade(), producers.upgrade());
+        Box::pin(async move {
+            match ProducerStates::takes(&request) {
+                true => producers?.respond(request).await,
+                false => respond_to_peer(&transactions?, &request).await,
+            }
+        })
     });
     Ok(BrokerHost::new(broker, node.clone(), led))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use thalweg_cluster::image::Image;
 use thalweg_cluster::node::Proposal;
 
-use crate::catalog::NoteProducers;
+use crate::catalog::DeleteSeeds;
 use crate::catalog::commands::{ConfigureDefaults, ConfigureTopic, CreateTopic, DeleteTopic, GrowTopic};
 use crate::metadata::{Initialize, SetLogStart, TakeProducerIds, validate_encoded};
 use crate::quotas::AlterQuotas;
@@ -30,7 +30,7 @@ pub(super) fn validate(
         validate_encoded::<AlterUsers>,
         validate_encoded::<AlterQuotas>,
         validate_encoded::<TakeProducerIds>,
-        validate_encoded::<NoteProducers>,
+        validate_encoded::<DeleteSeeds>,
         validate_encoded::<Initialize>,
     ];
     kinds.into_iter().find_map(|validate| validate(command, values, image))

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use thalweg::{CompactionTrigger, Offset, PartitionConfig, Replica, Watermarks};
-use thalweg_cluster::image::{Image, PartitionKey};
+use thalweg::{CompactionTrigger, LeaderEpoch, Offset, PartitionConfig, Replica};
+use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Host, METADATA, Node, NodeError, Proposal, Record};
 use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};
 use uuid::Uuid;
@@ -19,7 +19,8 @@ use crate::metadata::{Change, Journal, JournalError, LOG_STARTS, partition_recor
 use crate::node::commands;
 use crate::node::replicas::{Open, OpenReplicas, Wanted};
 use crate::node::roles::Led;
-use crate::partition::{Commit, Leader, TopicPartition};
+use crate::partition::{Commit, Contents, Deployment, Leader, TopicPartition};
+use crate::producers::ProducersSnapshot;
 use crate::services::Broker;
 use crate::settings::of_replica;
 use crate::topology::{GROUPS, GROUPS_PREFIX};
@@ -34,20 +35,22 @@ pub(super) struct BrokerHost {
     is_registered: Arc<AtomicBool>,
 }
 
-/// A partition that this node has started to lead, with the last snapshot of its producers.
-fn leading(leader: Leader, commit: Commit, marks: Watermarks) -> TopicPartition {
-    let noted = leader.node.metadata().get(&partition_record_key(PRODUCERS, leader.key));
-    TopicPartition::leading(leader.key.index.cast_signed(), commit, marks, noted.as_ref()).in_cluster(leader)
+/// The producer snapshot that an earlier release has left in the metadata log.
+fn seed(node: &Node, key: PartitionKey) -> Option<ProducersSnapshot> {
+    node.metadata().get(&partition_record_key(PRODUCERS, key))
 }
 
 impl BrokerHost {
     pub(super) fn new(broker: Arc<Broker>, node: Node, led: Arc<Led>) -> BrokerHost {
         if let Some(modes) = &broker.modes {
-            let (node, led) = (node.clone(), led.clone());
+            let (node, led, producers) = (node.clone(), led.clone(), broker.topics.producers.clone());
             modes.serve(&broker.topics.registry, move |key, open| {
                 led.set(key, open.map(|wal| wal.partition().name().into()));
-                let leader = Leader { key, node: node.clone(), refreshes_min: None };
-                open.map(|wal| leading(leader, Commit::Store(wal.clone()), wal.watermarks().clone()))
+                let (commit, marks) = (Commit::Store(open?.clone()), open?.watermarks().clone());
+                let (index, deployment) = (key.index.cast_signed(), Deployment::cluster(&node, key, 0));
+                let contents = Contents::Batches { seed: seed(&node, key) };
+                let leader = Leader::new(index, commit, marks, deployment, contents, &producers);
+                Some(TopicPartition::led_by(leader))
             });
         }
         BrokerHost { broker, node, replicas: Arc::default(), led, is_registered: Arc::default() }
@@ -94,12 +97,14 @@ impl BrokerHost {
         }
         // The refresh in progress may have begun before this replica was reset to its leader's start.
         let history = self.broker.history.as_ref().filter(|_| is_tiered);
-        let refreshes_min = history.map(|it| (Arc::downgrade(it), it.refreshes() + 2));
-        Some(leading(
-            Leader { key, node: self.node.clone(), refreshes_min },
-            Commit::Replicas(leadership),
-            marks,
-        ))
+        let deployment = Deployment::cluster(&self.node, key, history.map_or(0, |it| it.refreshes() + 2));
+        let contents = match key.topic {
+            GROUPS => Contents::Groups,
+            _ => Contents::Batches { seed: seed(&self.node, key) },
+        };
+        let (index, commit) = (key.index.cast_signed(), Commit::Replicas(leadership));
+        let leader = Leader::new(index, commit, marks, deployment, contents, &self.broker.topics.producers);
+        Some(TopicPartition::led_by(leader))
     }
 
     /// Tells a hybrid or diskless partition this node's role and its settings. Replication ignores those.
@@ -166,9 +171,27 @@ impl Replicas for BrokerHost {
                 replicas.lock().insert(key, Open { partition: partition.clone(), marks, config, trigger });
                 host.configure(key);
             }
+            if let Some(open) = replicas.lock().get(&key).filter(|_| of_replica(partition.name()).is_some()) {
+                host.broker.topics.producers.prepare(&partition, &open.marks);
+            }
             let deleted_to = Offset(host.log_start(key).unwrap_or(0));
             let Some(history) = &host.broker.history else { return deleted_to };
             history.attach(&partition).await.max(deleted_to)
+        })
+    }
+
+    fn restore(
+        &self,
+        key: PartitionKey,
+        replica: &Replica,
+        leader: NodeId,
+        epoch: LeaderEpoch,
+    ) -> BoxFuture<'static, bool> {
+        let (log, node, producers) =
+            (replica.partition().clone(), self.node.clone(), self.broker.topics.producers.clone());
+        Box::pin(async move {
+            of_replica(log.name()).is_none()
+                || producers.follow(&log, &node, (leader, epoch), seed(&node, key)).await
         })
     }
 }

@@ -13,6 +13,7 @@ use crate::config::{BrokerConfig, engine_config};
 use crate::groups::Groups;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::node::BrokerError;
+use crate::partition::ProducerStates;
 use crate::quotas::Quotas;
 use crate::security::Security;
 use crate::services::Broker;
@@ -26,6 +27,7 @@ pub(super) struct Parts {
     pub policy: TopicPolicy,
     pub log: Log,
     pub metadata: Journal,
+    pub producers: Arc<ProducerStates>,
     pub history: Option<Arc<History>>,
     pub modes: Option<Arc<Modes>>,
 }
@@ -40,8 +42,9 @@ impl Parts {
         group_partitions: usize,
         found: &mut Found,
     ) -> Result<Arc<Broker>, BrokerError> {
-        let Parts { config, policy, log, metadata, history, modes } = self;
-        let topics = Catalog::load(metadata.clone(), found, policy)?;
+        let Parts { config, policy, log, metadata, producers, history, modes } = self;
+        history.iter().for_each(|history| producers.tier.connect(history.tier()));
+        let topics = Catalog::load(metadata.clone(), found, policy, producers)?;
         let groups = Groups::with_partitions(config.groups, group_partitions);
         groups.use_topics(Box::new(topics.registry.clone()));
         let producer_ids = ProducerIds::open(metadata.clone(), found)?;

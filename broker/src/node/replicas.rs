@@ -101,7 +101,8 @@ impl OpenReplicas {
         if let Some(Open { partition, marks, .. }) = self.lock().get(&key) {
             let start = marks.high_watermark().min(thalweg::Offset(start));
             if start > marks.local_start() {
-                tokio::spawn(partition.trim(start));
+                let partition = partition.clone();
+                tokio::spawn(async move { partition.save_and_trim(start).await });
             }
         }
     }

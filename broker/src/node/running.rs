@@ -16,14 +16,13 @@ use crate::catalog::{NO_STORE, TopicError, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::ConsumerGroupsConfig;
 use crate::node::{BrokerError, stateless};
-use crate::producers::PRODUCERS_IN_ALL_MAX;
 use crate::server::{Bound, Stop};
 use crate::services::Broker;
 use crate::settings::Settings;
 use crate::transactions::{self, TransactionsConfig};
 
-/// How often it is looked whether there is something to note of idempotent producers.
-const NOTE_EVERY: Duration = Duration::from_secs(1);
+/// How often the upload backlog is checked.
+const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// How long connections have to take their last answers.
 const GOODBYE_MAX: Duration = Duration::from_secs(10);
 
@@ -140,7 +139,7 @@ impl Running {
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
         let Running { broker, engine, listeners, mut admin, node } = self;
         let (stopping, stopped) = watch::channel(false);
-        let (mut tasks, noting) = spawn_tasks(&broker, listeners, &Stop(stopped));
+        let (mut tasks, background) = spawn_tasks(&broker, listeners, &Stop(stopped));
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
@@ -154,8 +153,6 @@ impl Running {
             admin.stopping();
         }
         if let Some(node) = node.as_ref().filter(|_| !has_failed) {
-            // The next leaders then have less to read.
-            let _ = tokio::time::timeout(NOTE_EVERY, broker.topics.note_producers(true)).await;
             node.hand_over().await;
         }
         let _ = stopping.send(true);
@@ -166,12 +163,13 @@ impl Running {
             );
         }
         tasks.shutdown().await;
-        noting.abort();
+        background.abort();
         broker.transactions.close();
         let is_last_owner = node.is_none() && !has_failed;
         if let Some(node) = node {
             node.stop().await;
-        } else if is_last_owner && let Err(error) = broker.topics.note_producers(true).await {
+        }
+        if !has_failed && let Err(error) = broker.topics.producers.save(true).await {
             tracing::warn!(%error, "could not snapshot the producer state; the next startup will rebuild it");
         }
         if let Some(modes) = &broker.modes {
@@ -205,7 +203,7 @@ fn spawn_tasks(broker: &Arc<Broker>, listeners: Vec<Bound>, stop: &Stop) -> (Joi
     for listener in listeners {
         tasks.spawn(listener.serve(broker.clone(), places.clone(), Stop(stop.0.clone())));
     }
-    let background = join(note_producers(broker.clone()), transactions::sweep(broker.transactions.clone()));
+    let background = join(maintain(broker.clone()), transactions::sweep(broker.transactions.clone()));
     (tasks, tokio::spawn(background.map(drop)))
 }
 
@@ -217,15 +215,12 @@ fn gave_up(ended: tokio::task::JoinError) -> BrokerError {
     }
 }
 
-async fn note_producers(broker: Arc<Broker>) {
-    loop {
-        tokio::time::sleep(NOTE_EVERY).await;
-        if let Some(history) = &broker.history {
+async fn maintain(broker: Arc<Broker>) {
+    let watching = async {
+        while let Some(history) = &broker.history {
+            tokio::time::sleep(WATCH_EVERY).await;
             history.watch();
         }
-        if let Err(error) = broker.topics.note_producers(false).await {
-            tracing::warn!(%error, "could not snapshot the producer state; will retry");
-        }
-        broker.topics.bound_producers(PRODUCERS_IN_ALL_MAX).await;
-    }
+    };
+    tokio::join!(watching, broker.topics.producers.maintain(), broker.topics.delete_seeds());
 }

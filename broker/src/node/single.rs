@@ -11,6 +11,7 @@ use crate::config::{BrokerConfig, ConfigError};
 use crate::groups::group_of_key;
 use crate::metadata::{Found, Journal, JournalError};
 use crate::node::{BrokerError, Parts, Ports, Running, blocking, cluster_id, open_engine};
+use crate::partition::ProducerStates;
 use crate::recovery::heal_metadata;
 use crate::services::Broker;
 use crate::settings::Settings;
@@ -66,13 +67,14 @@ impl Running {
         check_start(&config, store.clone()).await?;
         let store =
             if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
+        let producers = ProducerStates::open(&engine).await;
         let history = History::start_on(&engine, &config, store).await?;
         let modes = history.as_ref().map(|history| {
             Modes::new(history.storage(&config, &engine, None), Some(MetadataUploads::new(&engine, history)))
         });
         let (policy, log) = (TopicPolicy::of(&config, defaults), engine.log().clone());
         let (metadata, found) = Journal::load(&log).await?;
-        let broker = open(Parts { config, policy, log, metadata, history, modes }, found).await?;
+        let broker = open(Parts { config, policy, log, metadata, producers, history, modes }, found).await?;
         Ok(Running::new(broker, engine, ports, None))
     }
 }

@@ -10,6 +10,7 @@ use crate::catalog::{TopicError, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::metadata::{Journal, PARTITION};
 use crate::node::{BrokerError, Parts, Ports, Running, blocking, single};
+use crate::partition::ProducerStates;
 use crate::services::Broker;
 use crate::settings::{MODE, Settings};
 use crate::tiering::{STATELESS, has_manifest, has_stateless_broker, open_raw_store, storage_config};
@@ -60,7 +61,8 @@ impl Running {
         let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
         let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, defaults) };
         let (log, (metadata, found)) = (engine.log().clone(), Journal::of_table(table));
-        let parts = Parts { config, policy, log, metadata, history: None, modes: Some(modes) };
+        let producers = ProducerStates::open(&log).await;
+        let parts = Parts { config, policy, log, metadata, producers, history: None, modes: Some(modes) };
         Ok(Running::new(single::open(parts, found).await?, engine, ports, None))
     }
 }

@@ -2,17 +2,25 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{Ack, AppendOptions, AppendResult, Batch, Offset, WriteResult};
+use thalweg::{Ack, Batch, Offset};
 
-use crate::errors;
-use crate::partition::{Placed, TopicPartition};
+use crate::partition::Leader;
+use crate::partition::commit::Write;
 
-impl TopicPartition {
+/// Where a batch went.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Placed {
+    /// Offset of its first record.
+    pub base_offset: u64,
+    /// When it was appended, ms since the Unix epoch.
+    pub appended_ms: i64,
+}
+
+impl Leader {
     /// Hands a batch to the engine. The caller holds the lock of the producers.
     pub(super) fn submit(
         self: &Arc<Self>,
@@ -21,14 +29,9 @@ impl TopicPartition {
         (count, max_timestamp_ms): (u32, i64),
         ack: Ack,
     ) -> Guarded {
-        let (len, batch) = (bytes.len() as u64, Batch::Opaque { count, max_timestamp_ms, bytes });
-        let ticket = match (&self.commit, place.expected_offset().map(Offset)) {
-            (Some(commit), at) => commit.append(batch, at).map_or_else(Ticket::Refused, Ticket::Replica),
-            (None, expected_offset) => {
-                Ticket::Plain(self.log().append_with(batch, AppendOptions { ack, expected_offset }))
-            }
-        };
-        Guarded(Some(UnderWay { partition: self.clone(), ticket, place, bytes: len }))
+        let batch = Batch::Opaque { count, max_timestamp_ms, bytes };
+        let ticket = self.commit.append(batch, place.expected_offset().map(Offset), ack);
+        Guarded(Some(UnderWay { partition: self.clone(), ticket, place }))
     }
 }
 
@@ -38,7 +41,7 @@ pub enum Appending {
     UnderWay(Guarded),
     /// Answered already.
     Done(Result<Placed, ResponseError>),
-    /// It has to wait for others first: see [`TopicPartition::append_later`].
+    /// It has to wait for others first: see [`append_later`](crate::topics::TopicPartition::append_later).
     Waiting,
 }
 
@@ -48,36 +51,9 @@ pub enum Appending {
 pub struct Guarded(Option<UnderWay>);
 
 struct UnderWay {
-    partition: Arc<TopicPartition>,
-    ticket: Ticket,
+    partition: Arc<Leader>,
+    ticket: Write,
     place: crate::producers::Ticket,
-    bytes: u64,
-}
-
-enum Ticket {
-    Plain(thalweg::Ticket<AppendResult>),
-    Replica(thalweg::Ticket<WriteResult>),
-    Refused(ResponseError),
-}
-
-/// Resolves to the base offset.
-impl Future for Ticket {
-    type Output = Result<Offset, ResponseError>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let failed = |error: &dyn std::error::Error| tracing::debug!(%error, "an append failed");
-        match self.get_mut() {
-            Ticket::Plain(ticket) => Pin::new(ticket).poll(context).map(|result| {
-                let result = result.inspect_err(|error| failed(error));
-                result.map(|appended| appended.base_offset).map_err(|error| errors::of_append(&error))
-            }),
-            Ticket::Replica(ticket) => Pin::new(ticket).poll(context).map(|result| {
-                let result = result.inspect_err(|error| failed(error));
-                result.map(|offsets| offsets[0].start).map_err(|error| errors::of_replica(&error))
-            }),
-            Ticket::Refused(error) => Poll::Ready(Err(*error)),
-        }
-    }
 }
 
 impl Future for Guarded {
@@ -93,19 +69,20 @@ impl Future for Guarded {
 
 impl UnderWay {
     fn end(self, answer: Result<Offset, ResponseError>) -> Result<Placed, ResponseError> {
-        let UnderWay { partition, place, bytes, .. } = self;
+        let UnderWay { partition, place, .. } = self;
         let appended_ms = place.appended_ms();
+        let mut producers = partition.producers()?;
         let placed = match answer {
             Ok(Offset(base_offset)) => {
-                partition.producers().appended(place, base_offset);
-                partition.unnoted_bytes.fetch_add(bytes, Ordering::Relaxed);
+                producers.appended(place, base_offset);
                 Ok(Placed { base_offset, appended_ms })
             }
             Err(error) => {
-                partition.producers().failed(place);
+                producers.failed(place);
                 Err(error)
             }
         };
+        drop(producers);
         partition.ended.notify_waiters();
         placed
     }

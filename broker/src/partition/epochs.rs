@@ -2,7 +2,6 @@
 //! from the object store. A consumer that had read further then learns where the log diverged, instead of
 //! skipping the new records that reuse those offsets.
 
-use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 
 /// The offsets at which epochs 1, 2, … start. Epoch 0 starts at offset 0.
@@ -26,15 +25,6 @@ impl LeaderEpochs {
         Some(self.0.get(index).copied().unwrap_or(log_end))
     }
 
-    /// Fences a client whose metadata has another epoch. A negative one means that it does not know any.
-    pub(crate) fn check(&self, client_epoch: i32) -> Result<(), ResponseError> {
-        match client_epoch {
-            epoch if epoch < 0 || epoch == self.current() => Ok(()),
-            epoch if epoch < self.current() => Err(ResponseError::FencedLeaderEpoch),
-            _ => Err(ResponseError::UnknownLeaderEpoch),
-        }
-    }
-
     /// Starts a new epoch at `log_end`. Earlier ones end there at the latest.
     pub(crate) fn raise(&mut self, log_end: i64) {
         self.0.iter_mut().for_each(|start| *start = log_end.min(*start));
@@ -54,13 +44,5 @@ mod tests {
         assert_eq!([9, 10, 19, 20].map(|offset| epochs.of_offset(offset)), [0, 1, 1, 3]);
         let ends = [-1, 0, 1, 2, 3, 4].map(|epoch| epochs.end_of(epoch, 50));
         assert_eq!(ends, [None, Some(10), Some(20), Some(20), Some(50), None]);
-    }
-
-    #[test]
-    fn a_client_with_another_epoch_is_fenced() {
-        let epochs = LeaderEpochs(vec![5]);
-        assert_eq!([-1, 1].map(|epoch| epochs.check(epoch)), [Ok(()); 2]);
-        assert_eq!(epochs.check(0), Err(ResponseError::FencedLeaderEpoch));
-        assert_eq!(epochs.check(2), Err(ResponseError::UnknownLeaderEpoch));
     }
 }

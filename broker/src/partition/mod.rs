@@ -1,16 +1,36 @@
 //! A partition as requests see it, whatever commits its records.
+//!
+//! Requests use a [`Leader`]. Only this module looks at its [`Commit`] and its [`Deployment`].
 
+mod append;
 mod appending;
 mod commit;
+mod deployment;
 mod epochs;
 mod handle;
 mod leader;
+mod offsets;
 mod offsets_records;
+mod read;
+mod state;
+mod tier_link;
 mod transactions;
 
-pub use appending::{Appending, Guarded};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub(crate) use append::Confirmation;
+pub use appending::{Appending, Guarded, Placed};
 pub(crate) use commit::Commit;
+pub(crate) use deployment::Deployment;
 pub(crate) use epochs::LeaderEpochs;
-pub use handle::{Placed, TopicPartition};
-pub(crate) use leader::Leader;
+pub use handle::TopicPartition;
+pub(crate) use leader::{Contents, Leader};
+pub(crate) use offsets::OffsetQuery;
+pub(crate) use read::Isolation;
+pub(crate) use state::ProducerStates;
+use tier_link::TierLink;
 pub(crate) use transactions::AbortedTransaction;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

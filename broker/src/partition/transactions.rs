@@ -9,59 +9,48 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::batch::{self, BatchHeader, transaction_part};
 use crate::clock::now_ms;
-use crate::partition::TopicPartition;
+use crate::partition::Leader;
 use crate::producers::{ActiveProducer, Marker, ProducerEpoch, Search};
 use crate::protocol::StoredBatch;
 
 /// The producer and the first offset of an aborted transaction, as a fetch response lists it.
 pub(crate) type AbortedTransaction = (i64, i64);
 
-impl TopicPartition {
+impl Leader {
     /// The end of what `read_committed` consumers see. If the log may have transactions from before this
-    /// leader, call [`know`](Self::know) first.
-    pub(crate) fn stable_offset(&self) -> i64 {
+    /// leader, call [`load`](Self::load) first.
+    pub(super) fn stable_offset(&self) -> i64 {
         // Read first: a batch below it has then opened its transaction.
         let end = self.high_watermark();
-        if !self.is_known() {
-            return end;
-        }
-        (self.producers().stable_offset(end as u64) as i64).max(self.log_start().min(end))
+        let Ok(mut producers) = self.producers() else { return end };
+        (producers.stable_offset(end as u64) as i64).max(self.log_start().min(end))
     }
 
     /// Resolves when no open transaction holds back the record at `next`. It has no timeout.
-    pub(crate) async fn stable(&self, next: Offset) -> Result<(), ResponseError> {
+    pub(super) async fn stable(&self, next: Offset) -> Result<(), ResponseError> {
         loop {
             let (appended, end) = (self.ended.notified(), self.high_watermark() as u64);
             if end <= next.0 || self.stable_offset() as u64 > next.0 {
                 return Ok(());
             }
-            let advanced = async {
-                if self.commits_later() {
-                    return self.committed(end + 1).await;
-                }
-                let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
-                self.log().fetch(Offset(end), options).await.map(drop).map_err(|it| self.fetch_failed(&it))
-            };
-            tokio::select! { () = appended => {}, advanced = advanced => advanced? }
+            tokio::select! { () = appended => {}, advanced = self.committed(end + 1) => advanced? }
         }
     }
 
     /// Whether a batch has to be verified by its transaction's coordinator.
     pub(crate) fn needs_verification(&self, header: &BatchHeader) -> bool {
-        header.is_transactional() && !(self.is_known() && self.producers().is_in_transaction(header))
+        header.is_transactional() && !self.producers().is_ok_and(|it| it.is_in_transaction(header))
     }
 
     /// Appends a marker, and waits for its commit. It has no timeout.
     pub(crate) async fn write_marker(self: &Arc<Self>, marker: &Marker) -> Result<(), ResponseError> {
-        self.know().await?;
-        self.check_replicas()?;
-        if let Some(wal) = self.in_store() {
-            wal.room().await;
-        }
+        self.load().await?;
+        self.check_can_commit()?;
+        self.commit.room().await;
         let (Marker { producer, is_commit, stamp }, now) = (*marker, now_ms());
         let bytes = batch::marker((producer.id, producer.epoch), is_commit, stamp.coordinator_epoch, now);
         let appending = {
-            let mut producers = self.producers();
+            let mut producers = self.producers()?;
             // Only consumers would otherwise drop the transactions that have ended.
             producers.stable_offset(self.high_watermark() as u64);
             self.submit(producers.begin_marker(marker, now)?, bytes, (1, now), Ack::Flushed)
@@ -71,19 +60,19 @@ impl TopicPartition {
 
     /// Aborts a transaction that no coordinator will end (KIP-664).
     pub(crate) async fn force_abort(self: &Arc<Self>, producer: ProducerEpoch) -> Result<(), ResponseError> {
-        self.know().await?;
-        let marker = self.producers().forced_abort(producer)?;
+        self.load().await?;
+        let marker = self.producers()?.forced_abort(producer)?;
         self.write_marker(&marker).await
     }
 
     pub(crate) async fn active_producers(&self) -> Result<Vec<ActiveProducer>, ResponseError> {
-        self.know().await?;
-        Ok(self.producers().active())
+        self.load().await?;
+        Ok(self.producers()?.active())
     }
 
     /// When the oldest open transaction began, ms since the Unix epoch.
     pub(crate) fn oldest_open_ms(&self) -> Option<i64> {
-        self.producers().oldest_open_ms()
+        self.producers().ok()?.oldest_open_ms()
     }
 
     /// The aborted transactions among stable batches that follow each other in the log. If the search for
@@ -122,13 +111,15 @@ impl TopicPartition {
     /// Finds the outcomes of transactions in memory, or else in the log.
     async fn search(&self, searches: &mut [Search]) -> Result<(), ResponseError> {
         loop {
-            let undecided = searches.iter_mut().filter(|it| it.is_aborted.is_none());
-            undecided.for_each(|search| self.producers().recall(search));
+            for search in searches.iter_mut().filter(|it| it.is_aborted.is_none()) {
+                self.producers()?.recall(search);
+            }
             let undecided = searches.iter_mut().filter(|it| it.is_aborted.is_none());
             let undecided = Vec::from_iter(undecided);
             let Some(from) = undecided.iter().map(|it| it.to).min() else { return Ok(()) };
-            let reading = self.log().fetch(Offset(from), FetchOptions { wait: true, ..Default::default() });
-            let fetched = reading.await.map_err(|error| self.fetch_failed(&error))?;
+            let reading =
+                self.commit.log().fetch(Offset(from), FetchOptions { wait: true, ..Default::default() });
+            let fetched = reading.await.map_err(|error| self.read_failed(&error))?;
             let parts = fetched.batches.iter().map(|it| (it.base_offset().0, transaction_part(it.body())));
             let markers = Vec::from_iter(parts.filter_map(|(offset, part)| match part? {
                 OpaqueTransaction::Commit { producer } => Some((producer, offset, false)),
@@ -141,7 +132,7 @@ impl TopicPartition {
                         Some((_, offset, is_aborted)) => (*offset, Some(*is_aborted)),
                         None => (search.to.max(fetched.next.0), None),
                     };
-                self.producers().remember(*search);
+                self.producers()?.remember(*search);
             }
         }
     }

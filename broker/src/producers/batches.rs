@@ -45,37 +45,25 @@ pub(super) struct Batches {
     /// Sequence of the next record.
     next: i32,
     /// Whether the next batch may leave some out.
-    may_skip: bool,
-    /// Whether the batch with sequence `next` has failed, and has not been sent again.
-    has_failed: bool,
+    pub may_skip: bool,
 }
 
 impl Batches {
     /// None yet; the first has this sequence.
     pub(super) fn new(next: i32) -> Batches {
-        Batches { sent: VecDeque::new(), next, may_skip: false, has_failed: false }
+        Batches { sent: VecDeque::new(), next, may_skip: false }
     }
 
     /// Those that a log or a snapshot has.
     pub(super) fn push_appended(&mut self, first: i32, count: i32, appended: Appended) {
         self.sent.push_back(Sent { first, count, state: State::Appended(appended) });
-        self.next = after(first, count);
+        (self.next, self.may_skip) = (after(first, count), false);
         self.settle();
-    }
-
-    /// The log may have lost the last batches to compaction.
-    pub(super) fn allow_skip(&mut self) {
-        self.may_skip = true;
     }
 
     /// Whether appends are under way.
     pub(super) fn in_flight(&self) -> bool {
         self.sent.iter().any(|sent| matches!(sent.state, State::InFlight(_)))
-    }
-
-    /// Whether a batch follows one that has failed and is yet to be sent again.
-    pub(super) fn is_behind_failure(&self, first: i32) -> bool {
-        self.has_failed && (1..=i32::MAX / 2).contains(&(first.wrapping_sub(self.next) & i32::MAX))
     }
 
     /// Those in the log: first sequence, count, and where.
@@ -105,7 +93,7 @@ impl Batches {
         if first != self.next && !(self.may_skip && ahead) {
             return Err(Verdict::OutOfOrder { expected: self.next });
         }
-        (self.may_skip, self.has_failed) = (false, false);
+        self.may_skip = false;
         self.sent.push_back(Sent { first, count, state: State::InFlight(ticket) });
         self.next = after(first, count);
         Ok(())
@@ -133,7 +121,7 @@ impl Batches {
         let in_log = |sent: &Sent| matches!(sent.state, State::Appended(_));
         let behind = self.sent.iter().rposition(in_log).map_or(0, |last| last + 1);
         if let Some(failed) = self.sent.get(behind) {
-            (self.next, self.has_failed) = (failed.first, true);
+            self.next = failed.first;
         }
         self.sent.retain(in_log);
     }

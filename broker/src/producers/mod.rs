@@ -2,6 +2,8 @@
 //! producer stand there in the order it gave them.
 
 mod batches;
+mod committed;
+mod encoding;
 mod fences;
 mod partition;
 mod silence;

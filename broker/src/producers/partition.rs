@@ -15,8 +15,8 @@ pub const BATCHES_KEPT: usize = 5;
 /// (`producer.id.expiration.ms`). It may go on with any sequence then.
 pub const IDLE_MS_MAX: i64 = 86_400_000;
 
-/// Producers remembered for one partition; beyond that the one that was silent longest is forgotten. About
-/// half a megabyte. Only those with appends under way may take it over that.
+/// The limit for one partition in earlier releases. Only
+/// [`PRODUCERS_IN_ALL_MAX`](crate::producers::PRODUCERS_IN_ALL_MAX) applies now.
 pub const PRODUCERS_MAX: usize = 2_000;
 
 /// What becomes of a batch.
@@ -151,8 +151,7 @@ impl Producers {
             }
             // A new epoch starts to count anew.
             Some(_) if first != 0 => return Err(Verdict::OutOfOrder { expected: 0 }),
-            Some(_) => {}
-            None => self.make_room(),
+            _ => {}
         }
         let mut batches = Batches::new(first);
         batches.begin(first, count, ticket)?;
@@ -160,20 +159,15 @@ impl Producers {
         Ok(())
     }
 
-    /// Whether a batch is out of order only because an earlier one of its producer has failed.
-    pub(crate) fn follows_failure(&self, header: &BatchHeader) -> bool {
-        let known = self.producers.get(&header.producer_id).filter(|it| it.epoch == header.producer_epoch);
-        known.is_some_and(|known| known.batches.is_behind_failure(header.base_sequence))
-    }
-
     /// The batch is in the log, from this offset on.
     pub fn appended(&mut self, ticket: Ticket, base_offset: u64) {
+        debug_assert!(ticket.number < self.tickets, "the ticket belongs to this partition");
         self.log_end = self.log_end.max(base_offset + ticket.count);
         if let Some(transactions) = &mut self.transactions {
             transactions.appended(&ticket, base_offset);
         }
         let appended = Appended { base_offset, appended_ms: ticket.appended_ms };
-        self.end(&ticket, Some(appended));
+        self.finish(&ticket, Some(appended));
     }
 
     /// The batch is not in the log, and will not come there.
@@ -183,10 +177,10 @@ impl Producers {
     /// does, this batch is refused from then on, and its sender told so, rather than put behind it.
     pub fn failed(&mut self, ticket: Ticket) {
         self.expected_end = None;
-        self.end(&ticket, None);
+        self.finish(&ticket, None);
     }
 
-    fn end(&mut self, ticket: &Ticket, appended: Option<Appended>) {
+    fn finish(&mut self, ticket: &Ticket, appended: Option<Appended>) {
         // Numbers ascend, and they end nearly in that order.
         if let Ok(at) = self.under_way.binary_search_by_key(&ticket.number, |(number, _)| *number) {
             self.under_way.remove(at);
@@ -202,19 +196,18 @@ impl Producers {
     ///
     /// Batches that are known already change nothing, so a replay may begin too early.
     pub fn replay(&mut self, header: &BatchHeader, base_offset: u64, now_ms: i64) {
-        let end = base_offset + u64::from(header.count.unsigned_abs());
-        if header.is_transactional() && base_offset >= self.log_end {
+        // Compaction lowers the count, but a retry has all records.
+        let count = header.count.max(header.last_offset_delta.saturating_add(1));
+        let end = base_offset + u64::from(count.unsigned_abs());
+        if header.is_transactional() && end > self.log_end {
             self.transactions().replay(header, base_offset);
         }
         self.log_end = self.log_end.max(end);
         if !header.is_idempotent() || header.is_control() {
             return;
         }
-        let BatchHeader { producer_epoch: epoch, base_sequence: first, count, .. } = *header;
+        let BatchHeader { producer_epoch: epoch, base_sequence: first, .. } = *header;
         let appended_ms = if header.has_append_time() { header.max_timestamp_ms } else { now_ms };
-        if !self.producers.contains_key(&header.producer_id) {
-            self.make_room();
-        }
         let fresh = || Producer { epoch, batches: Batches::new(first), seen_ms: now_ms };
         let known = self.producers.entry(header.producer_id).or_insert_with(fresh);
         let last = known.batches.appended().last().map(|(_, _, appended)| appended.base_offset);
@@ -236,13 +229,14 @@ impl Producers {
     /// To be called after a replay that may have missed a producer's last batches, because they were
     /// compacted or deleted: each may go on ahead of what was found, once.
     pub fn allow_skips(&mut self) {
-        self.producers.values_mut().for_each(|known| known.batches.allow_skip());
+        self.producers.values_mut().for_each(|known| known.batches.may_skip = true);
     }
 
-    /// Forgets producers that were silent for [`IDLE_MS_MAX`].
+    /// Forgets producers that were silent for [`IDLE_MS_MAX`], unless they have an open transaction.
     pub fn expire(&mut self, now_ms: i64) {
-        self.producers.retain(|_, known| {
-            known.batches.in_flight() || now_ms.saturating_sub(known.seen_ms) < IDLE_MS_MAX
+        self.producers.retain(|id, known| {
+            let is_open = self.transactions.as_ref().is_some_and(|it| it.open.contains_key(id));
+            is_open || known.batches.in_flight() || now_ms.saturating_sub(known.seen_ms) < IDLE_MS_MAX
         });
     }
 
@@ -250,15 +244,5 @@ impl Producers {
     pub(super) fn complete_to(&self) -> u64 {
         // The oldest append under way has the lowest bound.
         self.under_way.front().map_or(self.log_end, |(_, log_end)| *log_end)
-    }
-
-    fn make_room(&mut self) {
-        if self.producers.len() < PRODUCERS_MAX {
-            return;
-        }
-        let idle = self.producers.iter().filter(|(_, known)| !known.batches.in_flight());
-        if let Some(id) = idle.min_by_key(|(_, known)| known.seen_ms).map(|(id, _)| *id) {
-            self.producers.remove(&id);
-        }
     }
 }

@@ -3,8 +3,7 @@
 
 use crate::producers::partition::Producers;
 
-/// Producers remembered in all partitions together, about 400 MB. Each partition may have
-/// [`PRODUCERS_MAX`](crate::producers::PRODUCERS_MAX), but not all of them at once.
+/// Producers remembered in all replicas of a broker together: about 400 MB, and twice that if it leads all.
 pub const PRODUCERS_IN_ALL_MAX: usize = 1_000_000;
 
 /// Who was silent for too long.

@@ -1,4 +1,5 @@
-//! What is kept of a partition's producers, so that a start need not read the whole log.
+//! The snapshots that earlier releases kept in the metadata log. They end at the last stable offset, and so
+//! have no transactions.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::producers::partition::{Producer, Producers};
 pub struct ProducersSnapshot {
     /// Batches below it are accounted for: replay those from here on.
     pub end_offset: u64,
-    /// At most [`PRODUCERS_MAX`](crate::producers::PRODUCERS_MAX), unless more were busy.
+    /// In order of their ids.
     pub producers: Vec<ProducerSnapshot>,
 }
 
@@ -31,6 +32,9 @@ pub struct ProducerSnapshot {
 
 impl ProducersSnapshot {
     /// The same for a log that ends here. What was behind it may not have survived, or was cut by a repair.
+    ///
+    /// A producer whose remembered batches are all cut is left out, although it may have earlier ones. For an
+    /// exact state, cut at the log's start and replay the log.
     #[must_use]
     pub fn cut(mut self, log_end: u64) -> ProducersSnapshot {
         if log_end < self.end_offset {
@@ -71,7 +75,8 @@ impl Producers {
         let mut producers = Producers { log_end: snapshot.end_offset, ..Producers::default() };
         for kept in &snapshot.producers {
             let mut batches = Batches::new(0);
-            for &(first, count, base_offset, appended_ms) in &kept.batches {
+            let before_end = kept.batches.iter().filter(|(_, _, offset, _)| *offset < snapshot.end_offset);
+            for &(first, count, base_offset, appended_ms) in before_end {
                 batches.push_appended(first, count, Appended { base_offset, appended_ms });
             }
             let known = Producer { epoch: kept.epoch, batches, seen_ms: kept.seen_ms };

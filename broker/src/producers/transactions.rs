@@ -1,7 +1,7 @@
 //! The transactions in one partition: which are open, and which were aborted.
 //!
-//! None of this is stored. Producer snapshots end at the last stable offset, so the replay finds every open
-//! transaction. The outcome of an older one is in its marker, for which a fetch searches the log.
+//! Snapshots have the open ones. The outcome of an older one is in its marker, for which a fetch searches the
+//! log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,15 +13,22 @@ use crate::producers::{Fences, Marker, ProducerEpoch, Producers, Stamp, Ticket};
 /// Aborted transactions, and searches, that a partition remembers.
 const REMEMBERED_MAX: usize = 256;
 
-#[derive(Debug)]
-struct Open {
-    epoch: i16,
+#[derive(Clone, Debug)]
+pub(super) struct Open {
+    pub epoch: i16,
     /// A lower bound, until the append with the number `ticket` has completed.
-    first: u64,
+    pub first: u64,
     ticket: Option<u64>,
-    started_ms: i64,
+    pub started_ms: i64,
     /// Its marker is being appended.
     is_closed: bool,
+}
+
+impl Open {
+    /// One whose first batch is in the log.
+    pub(super) fn stored(epoch: i16, first: u64, started_ms: i64) -> Open {
+        Open { epoch, first, ticket: None, started_ms, is_closed: false }
+    }
 }
 
 #[derive(Debug)]
@@ -60,9 +67,9 @@ pub(crate) struct ActiveProducer {
 
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
-    open: BTreeMap<i64, Open>,
+    pub open: BTreeMap<i64, Open>,
     /// The first offset and the marker of those whose markers may not be committed yet.
-    ending: Vec<(u64, u64)>,
+    pub ending: Vec<(u64, u64)>,
     fences: Fences<i64>,
     /// Every aborted transaction whose marker is at `aborted_from` or later.
     aborted: VecDeque<Aborted>,
@@ -97,10 +104,10 @@ impl Transactions {
 
     pub(super) fn replay(&mut self, header: &BatchHeader, offset: u64) {
         if !header.is_control() {
-            let (epoch, started_ms) = (header.producer_epoch, header.max_timestamp_ms);
-            let open = Open { epoch, first: offset, ticket: None, started_ms, is_closed: false };
+            let open = Open::stored(header.producer_epoch, offset, header.max_timestamp_ms);
             self.open.entry(header.producer_id).or_insert(open);
         } else if let Some(open) = self.open.remove(&header.producer_id) {
+            assert!(open.first <= offset, "a marker follows the records of its transaction");
             self.ending.push((open.first, offset));
         }
         // The replay may have started inside a transaction, so its aborts are left to the search.

@@ -44,7 +44,7 @@ pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> Desc
             });
             let Some(replica) = replica else { continue };
             let Some(info) = replica.describe().await else { continue };
-            let bytes = if partition.is_in_memory() { 0 } else { info.bytes };
+            let bytes = partition.disk_bytes(&info);
             partitions.push(
                 DescribeLogDirsPartition::default()
                     .with_partition_index(partition.index)

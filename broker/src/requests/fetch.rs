@@ -11,14 +11,14 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::protocol::StrBytes;
-use thalweg::{BatchView, FetchError, FetchOptions, Fetched, Offset};
+use thalweg::{FetchOptions, Fetched, Offset};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::batch::{Compression, filler, transaction_part};
 use crate::catalog::Topic;
 use crate::metrics::Load;
-use crate::partition::{AbortedTransaction, TopicPartition};
+use crate::partition::{AbortedTransaction, Isolation, Leader};
 use crate::protocol::{AbortedTransactions, FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch};
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
@@ -38,9 +38,6 @@ const ANY: Duration = Duration::from_secs(10);
 
 /// The first version in which a consumer can read zstd (KIP-110).
 const ZSTD_SINCE: i16 = 10;
-
-/// The isolation level that hides open and aborted transactions.
-pub(super) const READ_COMMITTED: i8 = 1;
 
 /// How long a fetch searches for markers. The next one continues the search.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,11 +72,11 @@ impl Budget {
 /// A partition that was asked for.
 struct Place {
     answer: FetchedPartition,
-    partition: Option<Arc<TopicPartition>>,
+    partition: Option<Arc<Leader>>,
     next: Offset,
     bytes_max: u32,
     load: Load,
-    read_committed: bool,
+    isolation: Isolation,
     aborted: Vec<AbortedTransaction>,
     /// The last offset of a stable range without batches, which starts at the requested offset.
     skipped: Option<i64>,
@@ -111,12 +108,12 @@ pub(crate) async fn answer(
     // Who asks for nothing gets one batch all the same, or would never get further (KIP-74).
     let most = request.max_bytes.clamp(1, call.broker.config.limits.fetch_bytes_max as i32) as usize;
     let least = usize::try_from(request.min_bytes).unwrap_or(0).min(most);
-    let read_committed = request.isolation_level == READ_COMMITTED;
-    let (topics, mut places) = look_up(call, &request.topics, read_committed);
+    let isolation = Isolation::of_level(request.isolation_level);
+    let (topics, mut places) = look_up(call, &request.topics, isolation);
     // Decoded it is several times as large as it came, and what follows may take long.
     drop(request);
-    if read_committed && call.broker.transactions.is_in_use() {
-        Box::pin(know_transactions(call, &mut places)).await;
+    if isolation == Isolation::ReadCommitted && call.broker.transactions.is_in_use() {
+        Box::pin(load_transactions(call, &mut places)).await;
     }
     let mut held = Held::default();
     let mut budget = Budget { bytes_max: most, taken: 0, is_full: false, is_cut: false };
@@ -143,17 +140,17 @@ pub(crate) async fn answer(
     (FetchAnswer { topics: topics.collect(), ..FetchAnswer::default() }, aborted, held)
 }
 
-async fn know_transactions(call: &Call, places: &mut [Place]) {
-    let unknown = places.iter_mut().filter(|it| it.partition.as_ref().is_some_and(|it| !it.is_known()));
-    let knowing =
+async fn load_transactions(call: &Call, places: &mut [Place]) {
+    let unknown = places.iter_mut().filter(|it| it.partition.as_ref().is_some_and(|it| !it.is_loaded()));
+    let loading =
         futures_util::stream::iter(Vec::from_iter(unknown)).for_each_concurrent(AT_ONCE, |place| async {
             let Some(partition) = &place.partition else { return };
             place.answer.error =
-                call.know_transactions(partition).await.err().map_or(0, |error| error.code());
+                call.load_transactions(partition).await.err().map_or(0, |error| error.code());
         });
-    let _ = tokio::time::timeout(ANY, knowing).await;
+    let _ = tokio::time::timeout(ANY, loading).await;
     for place in places.iter_mut().filter(|it| it.answer.error == 0) {
-        if place.partition.as_ref().is_some_and(|partition| !partition.is_known()) {
+        if place.partition.as_ref().is_some_and(|partition| !partition.is_loaded()) {
             place.answer.error = ResponseError::NotLeaderOrFollower.code();
         }
     }
@@ -197,16 +194,14 @@ fn refuse(request: FetchRequest) -> FetchAnswer {
 fn look_up(
     call: &Call,
     asked: &[FetchTopic],
-    read_committed: bool,
+    isolation: Isolation,
 ) -> (Vec<(StrBytes, Uuid, usize)>, Vec<Place>) {
     let (mut topics, mut places, mut named) = (Vec::new(), Vec::new(), HashSet::new());
     for asked in asked {
         let (topic, before) = (find(call, &asked.topic, asked.topic_id), places.len());
         // Who names a partition a thousand times would wait there a thousand times.
         let is_new = |one: &&FetchPartition| named.insert((&asked.topic, asked.topic_id, one.partition));
-        places.extend(
-            asked.partitions.iter().filter(is_new).map(|one| Place::new(&topic, one, read_committed)),
-        );
+        places.extend(asked.partitions.iter().filter(is_new).map(|one| Place::new(&topic, one, isolation)));
         topics.push((asked.topic.0.clone(), asked.topic_id, places.len() - before));
     }
     (topics, places)
@@ -244,15 +239,15 @@ async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &
     // Without any there is still one batch, or a client would never get further.
     let most = memory.bytes().max(1);
     // What is on disk does not wait for an object store.
-    ready.sort_by_key(|place| place.is_away());
+    ready.sort_by_key(|place| place.is_cold());
     let (mut bytes, mut begun) = (0, None);
     'all: while !ready.is_empty() && bytes < most && budget.left() > 0 {
-        let away = ready[0].is_away();
-        let alike = ready.iter().take_while(|place| place.is_away() == away).count();
+        let cold = ready[0].is_cold();
+        let alike = ready.iter().take_while(|place| place.is_cold() == cold).count();
         let now: Vec<_> = ready.drain(..alike.min(AT_ONCE).min(most - bytes)).collect();
         let share = ((most - bytes) / now.len()).max(1);
         let reads = now.into_iter().map(|place| place.read(share, false));
-        if !away {
+        if !cold {
             // In the order of the request: clients rotate it, so that each partition gets to be first.
             let mut reads: FuturesOrdered<_> = reads.collect();
             while let Some((place, read)) = reads.next().await {
@@ -289,15 +284,11 @@ async fn grow(places: &mut [Place], budget: &mut Budget, deadline: Instant) -> u
 }
 
 impl Place {
-    fn new(topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition, read_committed: bool) -> Place {
+    fn new(topic: &Result<Arc<Topic>, ResponseError>, asked: &FetchPartition, isolation: Isolation) -> Place {
         let found = topic.as_ref().map_err(|error| *error).and_then(|topic| {
             let partition = topic.led(asked.partition)?;
             partition.check_epoch(asked.current_leader_epoch)?;
-            match (partition.log_start()..=partition.fetch_end()).contains(&asked.fetch_offset) {
-                true => Ok(partition.clone()),
-                false if !partition.knows_log_start() => Err(ResponseError::NotLeaderOrFollower),
-                false => Err(ResponseError::OffsetOutOfRange),
-            }
+            partition.check_fetch_offset(asked.fetch_offset).map(|()| partition.clone())
         });
         let error = found.as_ref().err().map_or(0, ResponseError::code);
         Place {
@@ -306,88 +297,64 @@ impl Place {
             next: Offset(u64::try_from(asked.fetch_offset).unwrap_or(0)),
             bytes_max: u32::try_from(asked.partition_max_bytes).unwrap_or(0).max(1),
             load: Load::default(),
-            read_committed,
+            isolation,
             aborted: Vec::new(),
             skipped: None,
         }
     }
 
-    /// The end of what this consumer may see.
-    fn end(&self, partition: &TopicPartition) -> i64 {
-        if self.read_committed { partition.stable_offset() } else { partition.high_watermark() }
-    }
-
     fn has_transactions(&self) -> bool {
-        self.read_committed
+        self.isolation == Isolation::ReadCommitted
             && self.answer.batches.iter().any(|batch| transaction_part(&batch.bytes).is_some())
     }
 
     fn has_more(&self) -> bool {
-        let more = |partition: &Arc<TopicPartition>| self.end(partition) > self.next.0 as i64;
+        let more = |partition: &Arc<Leader>| partition.visible_end(self.isolation) > self.next.0 as i64;
         self.answer.error == 0 && self.bytes_max > 0 && self.partition.as_ref().is_some_and(more)
     }
 
-    /// Whether the next records are in an object store only.
-    fn is_away(&self) -> bool {
-        self.partition.as_ref().is_some_and(|partition| (self.next.0 as i64) < partition.local_start())
+    fn is_cold(&self) -> bool {
+        self.partition.as_ref().is_some_and(|partition| partition.is_cold(self.next))
     }
 
     /// Reads about `most` bytes, and one batch at least. None if the partition has an error.
-    async fn read(&mut self, most: usize, wait: bool) -> (&mut Place, Option<Result<Fetched, FetchError>>) {
+    async fn read(
+        &mut self,
+        most: usize,
+        wait: bool,
+    ) -> (&mut Place, Option<Result<Fetched, ResponseError>>) {
         let Some(partition) = &self.partition else { return (self, None) };
         let bytes_max = self.bytes_max.min(u32::try_from(most).unwrap_or(u32::MAX)).max(1);
         let options = FetchOptions { bytes_max, wait, ..FetchOptions::default() };
-        if wait
-            && self.read_committed
-            && let Err(error) = Box::pin(partition.stable(self.next)).await
-        {
-            self.answer.error = error.code();
-            return (self, None);
-        }
-        if !(wait && partition.commits_later()) {
-            let read = partition.log().fetch(self.next, options).await;
-            return (self, Some(read));
-        }
-        // A consumer may be ahead of a new leader's high watermark, and must not wait for a former leader.
-        if let Err(error) = partition.committed(self.next.0 + 1).await {
-            self.answer.error = error.code();
-            return (self, None);
-        }
-        let read = partition.log().fetch(self.next, options).await;
+        let read = partition.read(self.next, options, self.isolation).await;
         (self, Some(read))
     }
 
     /// Adds the batches that fit to the response; returns how many bytes they have.
-    fn take(&mut self, read: Option<Result<Fetched, FetchError>>, budget: &mut Budget) -> usize {
+    fn take(&mut self, read: Option<Result<Fetched, ResponseError>>, budget: &mut Budget) -> usize {
         let (fetched, partition) = match read.zip(self.partition.as_ref()) {
             Some((Ok(fetched), partition)) => (fetched, partition),
             // Clients discard the batches that come with an error. The next request reports the corruption.
-            Some((Err(FetchError::CorruptHistory { .. }), _)) if !self.answer.batches.is_empty() => {
+            Some((Err(ResponseError::CorruptMessage), _)) if !self.answer.batches.is_empty() => {
                 (self.bytes_max, budget.is_cut) = (0, true);
                 return 0;
             }
-            Some((Err(error), partition)) => {
-                self.answer.error = partition.fetch_failed(&error).code();
+            Some((Err(error), _)) => {
+                self.answer.error = error.code();
                 return 0;
             }
             None => return 0,
         };
-        if let Some(wal) = partition.in_store().filter(|_| !fetched.batches.is_empty()) {
-            wal.count_read(!self.is_away());
-        }
-        // Taken after the read. Without an open transaction it is the high watermark, which covers the read.
-        let end = if self.read_committed { Offset(partition.stable_offset() as u64) } else { fetched.next };
-        let next = fetched.next.min(end);
+        let next = fetched.next;
         let is_first = self.answer.batches.is_empty() && self.bytes_max > 0;
         // A replica stores a range that its leader has compacted away as an empty batch.
-        let is_unsent = |batch: &BatchView| batch.base_offset() >= end || batch.body().is_empty();
-        let is_gap = self.next < next && fetched.batches.iter().all(is_unsent);
-        if self.read_committed && is_first && is_gap {
+        let is_gap = self.next < next && fetched.batches.iter().all(|batch| batch.body().is_empty());
+        if self.isolation == Isolation::ReadCommitted && is_first && is_gap {
             self.skipped = Some(next.0 as i64 - 1);
         }
         self.next = next.max(self.next);
         let before = budget.taken;
-        for batch in fetched.batches.iter().filter(|batch| batch.base_offset() < end) {
+        for batch in &fetched.batches {
             let Some(served) = partition.kafka_batch(batch) else { continue };
             let bytes = served.len();
             if !budget.take(bytes, self.bytes_max) {
@@ -412,10 +379,12 @@ impl Place {
         {
             self.answer.batches.push(StoredBatch { base_offset: last, leader_epoch: -1, bytes: filler() });
         }
-        let (log_start_offset, last_stable_offset, high_watermark) = match &self.partition {
-            Some(partition) => (partition.log_start(), partition.stable_offset(), partition.high_watermark()),
-            None => (-1, -1, -1),
-        };
+        let has_records = !self.answer.batches.is_empty();
+        let offsets = self.partition.map_or(Ok([-1; 3]), |partition| partition.fetch_offsets(has_records));
+        if let Err(error) = offsets {
+            (self.answer.error, self.answer.batches) = (error.code(), Vec::new());
+        }
+        let [log_start_offset, last_stable_offset, high_watermark] = offsets.unwrap_or([-1; 3]);
         FetchedPartition { high_watermark, last_stable_offset, log_start_offset, ..self.answer }
     }
 }

@@ -7,20 +7,10 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
-use crate::partition::TopicPartition;
+use crate::partition::{Isolation, OffsetQuery};
 use crate::refusal::duplicates;
 use crate::requests::Call;
-use crate::requests::fetch::READ_COMMITTED;
 use crate::security::{Operation, Resource};
-
-/// Times that stand for places: the end, the start, the latest time there is (KIP-734), and the start of what
-/// is on local disks (KIP-405).
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const MAX_TIMESTAMP: i64 = -3;
-const EARLIEST_LOCAL: i64 = -4;
-/// The last one that the object store has (KIP-1005).
-const LATEST_TIERED: i64 = -5;
 
 pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let mut named = Vec::new();
@@ -34,7 +24,7 @@ pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffs
         for asked in &topic.partitions {
             let found = match repeated.contains(&(&topic.name, asked.partition_index)) {
                 true => Err(ResponseError::InvalidRequest),
-                false => find(call, &topic.name, asked, request.isolation_level == READ_COMMITTED).await,
+                false => find(call, &topic.name, asked, Isolation::of_level(request.isolation_level)).await,
             };
             let (offset, timestamp, epoch) = found.unwrap_or(None).unwrap_or((-1, -1, -1));
             let result = ListOffsetsPartitionResponse::default()
@@ -56,59 +46,27 @@ async fn find(
     call: &Call,
     topic: &str,
     asked: &ListOffsetsPartition,
-    read_committed: bool,
+    isolation: Isolation,
 ) -> Result<Option<(i64, i64, i32)>, ResponseError> {
     if !call.access.allows(Operation::Describe, Resource::Topic(topic)) {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
     let partition = call.readable_partition(topic, asked.partition_index)?;
     partition.check_epoch(asked.current_leader_epoch)?;
-    let has_start = asked.timestamp == LATEST || partition.knows_log_start();
-    let needs_end = !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL);
-    if !has_start || (needs_end && !partition.has_watermark().await?) {
-        return Err(if call.version >= 5 {
-            ResponseError::OffsetNotAvailable
-        } else {
-            ResponseError::LeaderNotAvailable
-        });
-    }
-    if read_committed && needs_end {
-        call.know_transactions(&partition).await?;
-    }
-    let stable_offset = read_committed.then(|| partition.stable_offset());
-    let is_stable = |(offset, _): &(i64, i64)| stable_offset.is_none_or(|end| *offset < end);
-    let found = match asked.timestamp {
-        LATEST => Ok(Some((stable_offset.unwrap_or_else(|| partition.high_watermark()), -1))),
-        EARLIEST => Ok(Some((partition.log_start(), -1))),
-        EARLIEST_LOCAL => Ok(Some((partition.local_start(), -1))),
-        LATEST_TIERED => {
-            let end = match partition.in_store() {
-                Some(wal) => wal.merged_end(),
-                None => call.broker.history.as_ref().and_then(|history| history.end(partition.log().id())),
-            };
-            Ok(end.filter(|end| end.0 > 0).map(|end| (end.0 as i64 - 1, -1)))
-        }
-        MAX_TIMESTAMP => latest_time(&partition).await.map(|it| it.filter(is_stable)),
-        timestamp if timestamp >= 0 => {
-            partition.first_at_or_after(timestamp).await.map(|it| it.filter(is_stable))
-        }
-        _ => Err(ResponseError::UnsupportedVersion),
+    let query = match asked.timestamp {
+        0.. => OffsetQuery::Timestamp(asked.timestamp),
+        -1 => OffsetQuery::Latest,
+        -2 => OffsetQuery::Earliest,
+        -3 => OffsetQuery::MaxTimestamp,
+        -4 => OffsetQuery::EarliestLocal,
+        -5 => OffsetQuery::LatestTiered,
+        _ => return Err(ResponseError::UnsupportedVersion),
     };
-    let Some((offset, timestamp)) = found? else { return Ok(None) };
-    Ok(Some((offset, timestamp, partition.epoch_of(offset).await)))
-}
-
-/// The first record with the latest time of all. Looking for a time is cheap, so the latest one that there is
-/// anything at or behind is halved down to: 63 look-ups.
-async fn latest_time(partition: &TopicPartition) -> Result<Option<(i64, i64)>, ResponseError> {
-    let Some(mut found) = partition.first_at_or_after(0).await? else { return Ok(None) };
-    let mut beyond = i64::MAX;
-    while found.1 < beyond - 1 {
-        let middle = found.1 + (beyond - found.1) / 2;
-        match partition.first_at_or_after(middle).await? {
-            Some(later) => found = later,
-            None => beyond = middle,
-        }
+    if isolation == Isolation::ReadCommitted && query.needs_end() {
+        call.load_transactions(&partition).await?;
     }
-    Ok(Some(found))
+    partition.find_offset(query, isolation).await.map_err(|error| match error {
+        ResponseError::OffsetNotAvailable if call.version < 5 => ResponseError::LeaderNotAvailable,
+        error => error,
+    })
 }

@@ -132,7 +132,7 @@ fn known(call: &Call, topic: &Topic, with_operations: bool) -> MetadataResponseT
         MetadataResponsePartition::default()
             .with_partition_index(partition.index)
             .with_leader_id(BrokerId(replicas.leader.unwrap_or(-1)))
-            .with_leader_epoch(replicas.epoch.map_or_else(|| partition.epochs.current(), u32::cast_signed))
+            .with_leader_epoch(replicas.epoch.map_or_else(|| partition.leader_epoch(), u32::cast_signed))
             .with_replica_nodes(ids(replicas.all))
             .with_isr_nodes(ids(replicas.in_sync))
             .with_offline_replicas(ids(replicas.offline))

@@ -36,7 +36,7 @@ use kafka_protocol::ResponseError;
 
 pub(crate) use client::{Client, Prepared};
 
-use crate::partition::TopicPartition;
+use crate::partition::Leader;
 use crate::quotas::Meter;
 use crate::refusal::Refusal;
 use crate::requests::refused_batches::RefusedBatches;
@@ -86,28 +86,24 @@ impl Deref for Call {
 
 impl Call {
     /// A partition that may be changed, if this broker leads it.
-    pub(crate) fn partition(&self, topic: &str, index: i32) -> Result<Arc<TopicPartition>, ResponseError> {
+    pub(crate) fn partition(&self, topic: &str, index: i32) -> Result<Arc<Leader>, ResponseError> {
         self.broker.topics.writable(topic).map_err(|refusal| refusal.error())?.led(index).cloned()
     }
 
     /// A partition that may be read, if this broker leads it.
-    pub(crate) fn readable_partition(
-        &self,
-        topic: &str,
-        index: i32,
-    ) -> Result<Arc<TopicPartition>, ResponseError> {
+    pub(crate) fn readable_partition(&self, topic: &str, index: i32) -> Result<Arc<Leader>, ResponseError> {
         self.broker.topics.readable(topic).ok_or(ResponseError::UnknownTopicOrPartition)?.led(index).cloned()
     }
 
     /// Makes sure that a partition's last stable offset accounts for the transactions in its log.
-    async fn know_transactions(&self, partition: &TopicPartition) -> Result<(), ResponseError> {
+    async fn load_transactions(&self, partition: &Leader) -> Result<(), ResponseError> {
         const TIMEOUT: Duration = Duration::from_secs(10);
-        if partition.is_known() || !self.broker.transactions.is_in_use() {
+        if partition.is_loaded() || !self.broker.transactions.is_in_use() {
             return Ok(());
         }
         // The retry continues the replay.
-        let knowing = tokio::time::timeout(TIMEOUT, Box::pin(partition.know()));
-        knowing.await.unwrap_or(Err(ResponseError::NotLeaderOrFollower))
+        let loading = tokio::time::timeout(TIMEOUT, Box::pin(partition.load()));
+        loading.await.unwrap_or(Err(ResponseError::NotLeaderOrFollower))
     }
 
     /// Call this before authorizing a change of the metadata: see [`Access::refresh`].

@@ -15,7 +15,7 @@ use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, validat
 use crate::catalog::Topic;
 use crate::clock::now_ms;
 use crate::metrics::Load;
-use crate::partition::{Appending, Guarded, Placed, TopicPartition};
+use crate::partition::{Appending, Confirmation, Guarded, Leader, Placed};
 use crate::producers::{ProducerEpoch, Stamp};
 use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
 use crate::refusal::Refusal;
@@ -45,7 +45,7 @@ const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A response names the invalid records of at most this many batches.
 const NAMED_BATCHES_MAX: usize = 32;
 /// Partitions whose producer state one request loads at once.
-const KNOWING_MAX: usize = 16;
+const LOADING_MAX: usize = 16;
 
 /// A request whose batches are being appended.
 pub(crate) struct Producing {
@@ -73,8 +73,7 @@ struct Pending {
     load: Load,
     sequences: Option<Sequences>,
     state: State,
-    /// The partition, if the response has to wait for its commit.
-    committing: Option<Arc<TopicPartition>>,
+    confirmation: Option<Confirmation>,
 }
 
 /// The rare states are boxed, to keep the common ones small.
@@ -83,9 +82,9 @@ enum State {
     Done(Result<Placed, ResponseError>),
     /// It has to wait for the partition's producer state, for an earlier batch of its producer, for
     /// room in the write buffer, or for its transaction's coordinator.
-    Blocked(Box<(Arc<TopicPartition>, Validated)>),
+    Blocked(Box<(Arc<Leader>, Validated)>),
     /// It is over the request's `INLINE_BUDGET`.
-    Unvalidated(Box<(Arc<TopicPartition>, Bytes, Policy)>),
+    Unvalidated(Box<(Arc<Leader>, Bytes, Policy)>),
 }
 
 impl State {
@@ -99,7 +98,7 @@ impl State {
     }
 
     /// The partition and the batch, if that is blocked and is in a transaction.
-    fn blocked_in_transaction(&self) -> Option<&(Arc<TopicPartition>, Validated)> {
+    fn blocked_in_transaction(&self) -> Option<&(Arc<Leader>, Validated)> {
         let State::Blocked(blocked) = self else { return None };
         Some(&**blocked).filter(|(_, batch)| batch.header.is_transactional())
     }
@@ -146,7 +145,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
             let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
                 let partition = topic.led(part.index).map_err(Refusal::of)?;
                 if request.acks == -1 {
-                    partition.check_replicas().map_err(Refusal::of)?;
+                    partition.check_can_commit().map_err(Refusal::of)?;
                 }
                 Ok((partition, topic.policy()))
             });
@@ -212,7 +211,7 @@ impl Producing {
     fn add(
         &mut self,
         place: (usize, usize),
-        partition: &Arc<TopicPartition>,
+        partition: &Arc<Leader>,
         bytes: Bytes,
         policy: Policy,
         budget: &mut Option<usize>,
@@ -232,19 +231,13 @@ impl Producing {
                     load: Load::default(),
                     sequences,
                     state,
-                    committing: None,
+                    confirmation: None,
                 });
             }
         }
     }
 
-    fn submit(
-        &mut self,
-        place: (usize, usize),
-        partition: &Arc<TopicPartition>,
-        batch: Validated,
-        policy: &Policy,
-    ) {
+    fn submit(&mut self, place: (usize, usize), partition: &Arc<Leader>, batch: Validated, policy: &Policy) {
         let Validated { header, bytes } = &batch;
         let load = Load {
             records: header.count.unsigned_abs().into(),
@@ -253,15 +246,15 @@ impl Producing {
         };
         let now = if policy.append_time { header.max_timestamp_ms } else { now_ms() };
         let (sequences, append_time) = (Sequences::of(header), policy.append_time);
-        let may_overtake = sequences.is_some() && partition.opened_at > self.drained_at;
+        let may_overtake = sequences.is_some() && !partition.was_published_before(self.drained_at);
         let appending = match may_overtake || partition.needs_verification(header) {
             true => Appending::Waiting,
-            false => partition.append(header, bytes.clone(), self.ack, now),
+            false => partition.append(header, bytes.clone(), self.ack, now, None),
         };
         let state =
             State::of(appending).unwrap_or_else(|| State::Blocked(Box::new((partition.clone(), batch))));
-        let committing = partition.waits_for_commit(self.acks).then(|| partition.clone());
-        self.pending.push(Pending { place, append_time, load, sequences, state, committing });
+        let confirmation = partition.confirmation(self.acks);
+        self.pending.push(Pending { place, append_time, load, sequences, state, confirmation });
     }
 
     fn produced(&mut self, place: (usize, usize)) -> &mut ProducedPartition {
@@ -358,7 +351,7 @@ impl Producing {
             let now = if one.append_time { header.max_timestamp_ms } else { now_ms() };
             let appending = match verified {
                 _ if producer_of(header) != producer => Appending::Done(Err(ResponseError::InvalidRecord)),
-                Ok(stamp) => partition.append_verified(header, bytes.clone(), self.ack, now, Some(stamp)),
+                Ok(stamp) => partition.append(header, bytes.clone(), self.ack, now, Some(stamp)),
                 Err(error) => Appending::Done(Err(error)),
             };
             if let Some(state) = State::of(appending) {
@@ -375,9 +368,9 @@ impl Producing {
             _ => None,
         });
         // Each may have to read from the object store. The append below reports a failure.
-        let knowing = futures_util::stream::iter(Vec::from_iter(unknown))
-            .for_each_concurrent(KNOWING_MAX, |partition| async move { _ = partition.know().await });
-        call.alarm.until(self.deadline, Box::pin(knowing)).await;
+        let loading = futures_util::stream::iter(Vec::from_iter(unknown))
+            .for_each_concurrent(LOADING_MAX, |partition| async move { _ = partition.load().await });
+        call.alarm.until(self.deadline, Box::pin(loading)).await;
         let verified = self.verify(call).await;
         for one in &mut self.pending {
             let placed = match &mut one.state {
@@ -385,8 +378,7 @@ impl Producing {
                 State::InFlight(append) => call.alarm.until(self.deadline, append).await,
                 State::Blocked(blocked) => {
                     let (partition, Validated { header, bytes }) = &**blocked;
-                    let appending =
-                        Box::pin(partition.append_verified_later(header, bytes, self.ack, verified));
+                    let appending = Box::pin(partition.append_later(header, bytes, self.ack, verified));
                     call.alarm.until(self.deadline, appending).await
                 }
                 _ => continue,
@@ -411,8 +403,8 @@ impl Producing {
             };
             let mut placed = placed.unwrap_or(Err(ResponseError::RequestTimedOut));
             // A duplicate waits too: its original may not be committed yet.
-            if let (Ok(at), Some(partition)) = (placed, &one.committing) {
-                let committing = Box::pin(partition.committed(at.base_offset + one.load.records));
+            if let (Ok(at), Some(confirmation)) = (placed, &one.confirmation) {
+                let committing = Box::pin(confirmation.wait(at.base_offset + one.load.records));
                 let committed = call.alarm.until(self.commit_by, committing).await;
                 placed = committed.unwrap_or(Err(ResponseError::RequestTimedOut)).map(|()| at);
             }

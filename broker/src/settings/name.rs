@@ -2,10 +2,10 @@
 
 use uuid::Uuid;
 
+use crate::config::TOPICS_PREFIX;
+
 /// Longest name of a topic, bytes, as in Kafka.
 const TOPIC_BYTES_MAX: usize = 249;
-/// What the engine's names of topics' partitions begin with: `topics/orders/0`.
-const PREFIX: &str = "topics/";
 
 /// Says what is wrong with a topic's name. Kafka's rule: letters, digits, `.`, `_`, `-`.
 pub(crate) fn check(name: &str) -> Result<(), String> {
@@ -25,18 +25,18 @@ pub(crate) fn check(name: &str) -> Result<(), String> {
 
 /// The engine's name of a topic's partition.
 pub(crate) fn in_engine(topic: &str, index: i32) -> String {
-    format!("{PREFIX}{topic}/{index}")
+    format!("{TOPICS_PREFIX}{topic}/{index}")
 }
 
 /// The engine's name of a replica in a cluster. Topics from before `cluster init` have no id in it.
 pub(crate) fn replica_name(topic: &str, index: u32, id: Option<Uuid>) -> String {
     let id = id.map(|id| format!(".{}", id.simple())).unwrap_or_default();
-    format!("{PREFIX}{topic}/{index}{id}")
+    format!("{TOPICS_PREFIX}{topic}/{index}{id}")
 }
 
 /// The inverse of [`replica_name`].
 pub(crate) fn of_replica(name: &str) -> Option<(&str, u32, Option<Uuid>)> {
-    let (topic, rest) = name.strip_prefix(PREFIX)?.rsplit_once('/')?;
+    let (topic, rest) = name.strip_prefix(TOPICS_PREFIX)?.rsplit_once('/')?;
     match rest.split_once('.') {
         Some((index, id)) => Some((topic, index.parse().ok()?, Some(id.parse().ok()?))),
         None => Some((topic, rest.parse().ok()?, None)),

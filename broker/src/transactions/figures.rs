@@ -29,7 +29,7 @@ impl TransactionFigures {
             entry.lock().record.as_ref().filter(|it| it.state.is_open()).map(|it| it.started_ms)
         });
         let topics = transactions.services.topics.topics();
-        let led = topics.iter().flat_map(|topic| topic.partitions.iter()).filter(|it| it.is_led());
+        let led = topics.iter().flat_map(|topic| topic.partitions.iter()).filter_map(|it| it.leader().ok());
         let age =
             |since: Option<i64>| since.map_or(0, |ms| now_ms().saturating_sub(ms).max(0).cast_unsigned());
         let [ids, open, bytes] = transactions.usage.used();

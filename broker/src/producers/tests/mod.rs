@@ -3,7 +3,7 @@ mod world;
 
 use crate::batch::BatchHeader;
 use crate::batch::tests::{batch, record};
-use crate::producers::{IDLE_MS_MAX, PRODUCERS_MAX, Producers, Silent, Ticket, Verdict};
+use crate::producers::{IDLE_MS_MAX, Producers, Silent, Ticket, Verdict};
 
 /// The header of a batch of producer `id`.
 fn sent(id: i64, epoch: i16, first: i32, count: i32) -> BatchHeader {
@@ -145,14 +145,28 @@ fn idle_producers_are_forgotten_and_may_go_on() {
 }
 
 #[test]
-fn the_number_of_producers_is_bounded() {
+fn a_snapshot_has_the_golden_bytes_and_no_prefix_of_it_decodes() {
+    const GOLDEN: &[u8] = include_bytes!("../../../tests/golden/producer-snapshot");
     let mut producers = Producers::default();
-    for id in 0..=PRODUCERS_MAX as i64 {
-        let Verdict::Append(ticket) = producers.begin(&sent(id, 0, 0, 1), 1000 - id) else { panic!() };
-        producers.appended(ticket, id as u64);
+    producers.replay(&sent(7, 1, 0, 3), 0, 1000);
+    producers.replay(&BatchHeader { attributes: 1 << 4, max_timestamp_ms: 50, ..sent(9, 0, 4, 1) }, 3, 1001);
+    producers.replay(&sent(7, 1, 3, 2), 4, 1002);
+    let mut snapshot = producers.encode();
+    assert_eq!((snapshot.end.0, &snapshot.bytes[..]), (6, GOLDEN));
+    let mut decoded = Producers::decode(&snapshot).unwrap();
+    assert_eq!((decoded.snapshot(), decoded.stable_offset(6)), (producers.snapshot(), 3));
+    for len in (0..GOLDEN.len()).rev() {
+        snapshot.bytes.truncate(len);
+        assert!(Producers::decode(&snapshot).is_err());
     }
-    assert_eq!(producers.producers.len(), PRODUCERS_MAX);
-    assert!(!producers.producers.contains_key(&(PRODUCERS_MAX as i64 - 1)), "the one silent longest goes");
+}
+
+#[test]
+fn a_retry_matches_a_batch_that_compaction_has_shortened() {
+    let mut producers = Producers::default();
+    producers.replay(&BatchHeader { count: 1, ..sent(1, 0, 0, 3) }, 0, 0);
+    assert_eq!(producers.begin(&sent(1, 0, 0, 3), 0), Verdict::Duplicate { base_offset: 0, appended_ms: 0 });
+    append(&mut producers, sent(1, 0, 3, 1), 3);
 }
 
 #[test]

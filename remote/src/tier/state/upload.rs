@@ -12,7 +12,8 @@ use crate::tier::error::TierError;
 use crate::tier::manifest::edit::TieredPartition;
 use crate::tier::worker::Worker;
 
-/// Upload rounds leave out snapshots that would exceed this rate. Maintenance writes them later.
+/// Upload rounds leave out snapshots that would exceed these rates. Maintenance writes them later.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 const BYTES_PER_MS: u64 = 1000;
 
 /// Snapshots that wait for the upload of their records.
@@ -94,8 +95,10 @@ impl Worker {
             }
         }
         let bytes: u64 = bundle.values().map(|entry| entry.snapshot.bytes.len() as u64).sum();
-        let paused_until = Instant::now() + Duration::from_millis(bytes / BYTES_PER_MS);
-        self.staged.paused_until = self.staged.paused_until.max(Some(paused_until));
+        if bytes > 0 {
+            let pause = PAUSE_MIN.max(Duration::from_millis(bytes / BYTES_PER_MS));
+            self.staged.paused_until = Some(Instant::now() + pause);
+        }
         Ok(self.archive.write(bundle).await?)
     }
 

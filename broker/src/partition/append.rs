@@ -1,0 +1,113 @@
+//! Produce: admits a batch, appends it once, and decides when it is acknowledged.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use thalweg::Ack;
+
+use crate::batch::BatchHeader;
+use crate::clock::now_ms;
+use crate::partition::{Appending, Commit, Leader, Placed};
+use crate::producers::{Stamp, Verdict};
+
+/// An append that waits looks again after this long: the buffer that was full may have room by now.
+const RECHECK_AFTER: Duration = Duration::from_millis(100);
+
+/// What an acknowledgement needs beyond the append.
+pub(crate) struct Confirmation {
+    leader: Arc<Leader>,
+    needs_commit: bool,
+}
+
+impl Confirmation {
+    /// Resolves when the appended records before `end` may be acknowledged. It has no timeout.
+    pub(crate) async fn wait(&self, end: u64) -> Result<(), ResponseError> {
+        if self.needs_commit { self.leader.committed(end).await } else { self.leader.check_leadership() }
+    }
+}
+
+impl Leader {
+    /// Refuses a write with `acks=all` that could not be committed.
+    pub(crate) fn check_can_commit(&self) -> Result<(), ResponseError> {
+        match &self.commit {
+            Commit::Replicas(leadership) if !leadership.has_enough_replicas() => {
+                Err(ResponseError::NotEnoughReplicas)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// None if the append is enough for these `acks`. Memory alone is not worth an acknowledgement.
+    pub(crate) fn confirmation(self: &Arc<Self>, acks: i16) -> Option<Confirmation> {
+        let needs_commit = acks == -1 || !self.commit.is_on_disk();
+        let is_needed = acks != 0 && !matches!(self.commit, Commit::Local(_));
+        is_needed.then(|| Confirmation { leader: self.clone(), needs_commit })
+    }
+
+    /// Begins to append a validated batch. To open a transaction, it must be `verified` by the coordinator.
+    pub(crate) fn append(
+        self: &Arc<Self>,
+        header: &BatchHeader,
+        bytes: Bytes,
+        ack: Ack,
+        now_ms: i64,
+        verified: Option<Stamp>,
+    ) -> Appending {
+        if self.commit.should_wait() {
+            return Appending::Waiting;
+        }
+        // The engine gives offsets in the order in which appends arrive: the lock makes it that of sequences.
+        let Ok(mut producers) = self.producers() else { return Appending::Waiting };
+        if let Err(error) = producers.check_transaction(header, verified) {
+            return Appending::Done(Err(error));
+        }
+        match producers.begin(header, now_ms) {
+            Verdict::Append(place) => {
+                if header.is_transactional() {
+                    producers.open_transaction(header, &place, self.high_watermark() as u64);
+                }
+                let max_timestamp_ms =
+                    if header.max_timestamp_ms < 0 { now_ms } else { header.max_timestamp_ms };
+                let contents = (header.count.unsigned_abs(), max_timestamp_ms);
+                Appending::UnderWay(self.submit(place, bytes, contents, ack))
+            }
+            Verdict::Duplicate { base_offset, appended_ms } => {
+                Appending::Done(Ok(Placed { base_offset, appended_ms }))
+            }
+            Verdict::InFlight => Appending::Waiting,
+            // A full buffer refuses every new batch alike, and may have refused this one's predecessor.
+            Verdict::OutOfOrder { .. } if self.commit.is_full() => {
+                Appending::Done(Err(ResponseError::KafkaStorageError))
+            }
+            refused @ (Verdict::OutOfOrder { .. } | Verdict::Fenced { .. }) => {
+                Appending::Done(Err(refused.code().unwrap_or(ResponseError::UnknownServerError)))
+            }
+        }
+    }
+
+    /// As [`append`](Self::append), however long the batch has to wait.
+    pub(crate) async fn append_later(
+        self: &Arc<Self>,
+        header: &BatchHeader,
+        bytes: &Bytes,
+        ack: Ack,
+        verified: Option<Stamp>,
+    ) -> Result<Placed, ResponseError> {
+        self.load().await?;
+        loop {
+            self.commit.room().await;
+            // Asked for before the look, so that an end in between is not missed.
+            let ended = self.ended.notified();
+            // The response must carry the time that the batch was stamped with.
+            let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
+            match self.append(header, bytes.clone(), ack, now, verified) {
+                Appending::UnderWay(under_way) => return under_way.await,
+                Appending::Done(done) => return done,
+                Appending::Waiting if self.commit.should_wait() => {}
+                Appending::Waiting => drop(tokio::time::timeout(RECHECK_AFTER, ended).await),
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! What differs between a single broker and a node of a cluster: leader epochs, and losing the leadership.
+
+use std::cmp::Ordering;
+
+use kafka_protocol::ResponseError;
+use thalweg::{BatchView, FetchError, LeaderEpoch, Offset};
+use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::node::Node;
+use thalweg_cluster::replication::is_corrupt;
+
+use crate::errors;
+use crate::metadata::{LOG_STARTS, partition_record_key};
+use crate::partition::state::FEATURE_LEVEL;
+use crate::partition::{Commit, Leader, LeaderEpochs};
+
+pub(crate) enum Deployment {
+    /// The epochs are kept apart from the batches.
+    Single(LeaderEpochs),
+    Cluster {
+        node: Node,
+        key: PartitionKey,
+        /// DeleteRecords had come this far when the epoch began. The replica may not be trimmed yet.
+        deleted_to: Offset,
+        /// After this many refreshes of the remote manifest, the node knows what the object store has.
+        refreshes_min: u64,
+    },
+}
+
+impl Deployment {
+    pub(crate) fn cluster(node: &Node, key: PartitionKey, refreshes_min: u64) -> Deployment {
+        let deleted_to = Offset(node.metadata().get(&partition_record_key(LOG_STARTS, key)).unwrap_or(0));
+        Deployment::Cluster { node: node.clone(), key, deleted_to, refreshes_min }
+    }
+
+    pub(super) fn is_isolated(&self) -> bool {
+        matches!(self, Deployment::Cluster { node, .. } if node.is_isolated())
+    }
+
+    pub(super) async fn isolated(&self) {
+        match self {
+            Deployment::Single(_) => std::future::pending().await,
+            Deployment::Cluster { node, .. } => node.isolated().await,
+        }
+    }
+
+    /// Whether every node that could lead next has producer state of its own.
+    pub(super) fn keeps_state_in_replicas(&self) -> bool {
+        let Deployment::Cluster { node, key, .. } = self else { return true };
+        node.feature_level() >= FEATURE_LEVEL
+            && node.assignment(*key).is_some_and(|it| it.is_external || it.isr.len() == it.replicas.len())
+    }
+}
+
+impl Leader {
+    pub(super) fn epoch(&self) -> i32 {
+        match &self.deployment {
+            Deployment::Single(epochs) => epochs.current(),
+            Deployment::Cluster { .. } => self.commit.epoch().0.0.cast_signed(),
+        }
+    }
+
+    /// Fences a client whose metadata has another epoch. A negative one means that it does not know any.
+    pub(crate) fn check_epoch(&self, client_epoch: i32) -> Result<(), ResponseError> {
+        match client_epoch.cmp(&self.epoch()) {
+            Ordering::Less if client_epoch >= 0 => Err(ResponseError::FencedLeaderEpoch),
+            Ordering::Greater => Err(ResponseError::UnknownLeaderEpoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// The epoch in which a batch was appended.
+    pub(crate) fn epoch_of_batch(&self, batch: &BatchView) -> i32 {
+        match &self.deployment {
+            Deployment::Single(epochs) => epochs.of_offset(batch.base_offset().0 as i64),
+            Deployment::Cluster { .. } => batch.header().leader_epoch.0.cast_signed(),
+        }
+    }
+
+    /// The epoch in which the record at `offset` was appended, or will be.
+    pub(super) async fn epoch_of(&self, offset: i64) -> i32 {
+        let (_, epoch_start) = self.commit.epoch();
+        if let Deployment::Single(epochs) = &self.deployment {
+            return epochs.of_offset(offset);
+        } else if offset >= epoch_start.0 as i64 {
+            return self.epoch();
+        }
+        let epochs = self.commit.describe_replica().await.map(|info| info.epochs).unwrap_or_default();
+        let found = epochs.iter().rfind(|(_, start)| start.0 as i64 <= offset);
+        found.map_or(0, |(epoch, _)| epoch.0.cast_signed())
+    }
+
+    /// The latest epoch in the log that is not after `epoch`, and its end. None if `epoch` has not begun.
+    pub(crate) async fn end_of_epoch(&self, epoch: i32) -> Result<Option<(i32, i64)>, ResponseError> {
+        if let Deployment::Single(epochs) = &self.deployment {
+            return Ok(epochs.end_of(epoch, self.high_watermark()).map(|end| (epoch, end)));
+        }
+        let info = self.commit.describe_replica().await.ok_or(ResponseError::NotLeaderOrFollower)?;
+        self.check_leadership()?;
+        if epoch == self.epoch() {
+            return Ok(Some((epoch, info.log_end.0 as i64)));
+        }
+        let found =
+            (0..self.epoch()).contains(&epoch).then(|| info.end_of_epoch(LeaderEpoch(epoch.cast_unsigned())));
+        Ok(found.map(|(found, end)| (found.0.cast_signed(), end.0 as i64)))
+    }
+
+    /// What a client is told when a read has failed. A corrupt replica is replaced, if there is another.
+    pub(super) fn read_failed(&self, error: &FetchError) -> ResponseError {
+        let Deployment::Cluster { key, node, .. } = &self.deployment else { return errors::of_fetch(error) };
+        match error {
+            _ if self.commit.has_ended() => ResponseError::NotLeaderOrFollower,
+            // The partition has moved, or this node has truncated it as a follower since.
+            FetchError::NoSuchPartition(_) | FetchError::BeyondEnd { .. } => {
+                ResponseError::NotLeaderOrFollower
+            }
+            _ if matches!(self.commit, Commit::Store(_)) => errors::of_fetch(error),
+            _ if is_corrupt(error) && node.assignment(*key).is_some_and(|it| it.isr.len() > 1) => {
+                tracing::error!(%error, "a replica is corrupt; it will be copied again from another node");
+                node.report_corrupt(*key);
+                ResponseError::NotLeaderOrFollower
+            }
+            error => errors::of_fetch(error),
+        }
+    }
+}

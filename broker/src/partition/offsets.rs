@@ -1,0 +1,180 @@
+//! Where a partition starts and ends: ListOffsets and DeleteRecords.
+
+use std::time::Duration;
+
+use kafka_protocol::ResponseError;
+use thalweg::{Offset, ReadFrom};
+use tokio::time::timeout;
+
+use crate::batch::find_by_time;
+use crate::errors;
+use crate::metadata::set_log_start;
+use crate::partition::{Commit, Deployment, Isolation, Leader};
+
+/// How long a request waits for a new leader to learn the high watermark.
+const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long DeleteRecords waits for the producer state.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OffsetQuery {
+    Latest,
+    Earliest,
+    /// The start of what is on this node (KIP-405).
+    EarliestLocal,
+    /// The last offset that the object store has (KIP-1005).
+    LatestTiered,
+    /// The first record with the latest time (KIP-734).
+    MaxTimestamp,
+    /// The first record with this time or a later one.
+    Timestamp(i64),
+}
+
+impl OffsetQuery {
+    pub(crate) fn needs_end(self) -> bool {
+        !matches!(self, OffsetQuery::Earliest | OffsetQuery::EarliestLocal)
+    }
+}
+
+impl Leader {
+    fn deleted_to(&self) -> Offset {
+        if let Deployment::Cluster { deleted_to, .. } = self.deployment { deleted_to } else { Offset(0) }
+    }
+
+    pub(crate) fn log_start(&self) -> i64 {
+        self.marks.log_start().max(self.deleted_to()).0 as i64
+    }
+
+    pub(super) fn local_start(&self) -> i64 {
+        self.marks.local_start().max(self.deleted_to()).0 as i64
+    }
+
+    pub(crate) fn high_watermark(&self) -> i64 {
+        self.marks.high_watermark().max(self.commit.confirmed().unwrap_or_default()).0 as i64
+    }
+
+    /// Whether the log start is certain. With an old remote manifest, a new leader does not know that the
+    /// object store has the records before its disk's, and a consumer that was told so would skip them.
+    pub(super) fn knows_log_start(&self) -> bool {
+        let Deployment::Cluster { refreshes_min, .. } = self.deployment else { return true };
+        self.marks.log_start() < self.marks.local_start().max(Offset(1))
+            || self.tier.get().is_none_or(|tier| tier.refreshes() >= refreshes_min)
+    }
+
+    /// Waits until the high watermark is no lower than what an earlier leader has reported (KIP-207).
+    async fn has_watermark(&self) -> Result<bool, ResponseError> {
+        if self.commit.confirmed().is_some() {
+            return Ok(true);
+        }
+        let (_, epoch_start) = self.commit.epoch();
+        timeout(WATERMARK_TIMEOUT, self.committed(epoch_start.0))
+            .await
+            .map_or(Ok(false), |it| it.map(|()| true))
+    }
+
+    /// An offset, the time of its record if the query is about time, and its leader epoch.
+    pub(crate) async fn find_offset(
+        &self,
+        query: OffsetQuery,
+        isolation: Isolation,
+    ) -> Result<Option<(i64, i64, i32)>, ResponseError> {
+        let has_start = query == OffsetQuery::Latest || self.knows_log_start();
+        if !has_start || (query.needs_end() && !self.has_watermark().await?) {
+            return Err(ResponseError::OffsetNotAvailable);
+        }
+        let is_visible = |(offset, _): &(i64, i64)| *offset < self.visible_end(isolation);
+        let found = match query {
+            OffsetQuery::Latest => Some((self.visible_end(isolation), -1)),
+            OffsetQuery::Earliest => Some((self.log_start(), -1)),
+            OffsetQuery::EarliestLocal => Some((self.local_start(), -1)),
+            OffsetQuery::LatestTiered => {
+                let range = self.tier.get().and_then(|tier| tier.remote_range(self.commit.log().id()));
+                range.filter(|range| range.end.0 > 0).map(|range| (range.end.0 as i64 - 1, -1))
+            }
+            OffsetQuery::MaxTimestamp => self.latest_time().await?.filter(is_visible),
+            OffsetQuery::Timestamp(time) => self.first_at_or_after(time).await?.filter(is_visible),
+        };
+        self.check_leadership()?;
+        let Some((offset, timestamp)) = found else { return Ok(None) };
+        Ok(Some((offset, timestamp, self.epoch_of(offset).await)))
+    }
+
+    /// Offset and time of the first record with this time or a later one.
+    pub(super) async fn first_at_or_after(
+        &self,
+        timestamp_ms: i64,
+    ) -> Result<Option<(i64, i64)>, ResponseError> {
+        let mut reader = self.commit.log().read(ReadFrom::Timestamp(timestamp_ms)).to_end();
+        while let Some(found) = reader.next_batch().await {
+            let found = found.map_err(|error| self.read_failed(&error))?;
+            let (base_offset, newest_ms) = (found.base_offset().0 as i64, found.header().max_timestamp_ms);
+            if (0..timestamp_ms).contains(&newest_ms) {
+                continue;
+            }
+            let Some(bytes) = self.kafka_batch(&found) else { continue };
+            // A record before the log start offset is gone, though its batch is there.
+            let first = find_by_time(&bytes, timestamp_ms, self.log_start() - base_offset, newest_ms);
+            if let Some((delta, time)) = first.map_err(|_| ResponseError::CorruptMessage)? {
+                return Ok(Some((base_offset + i64::from(delta), time)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first record with the latest time, by a binary search of at most 63 look-ups.
+    async fn latest_time(&self) -> Result<Option<(i64, i64)>, ResponseError> {
+        let Some(mut found) = self.first_at_or_after(0).await? else { return Ok(None) };
+        let mut beyond = i64::MAX;
+        while found.1 < beyond - 1 {
+            let middle = found.1 + (beyond - found.1) / 2;
+            match self.first_at_or_after(middle).await? {
+                Some(later) => found = later,
+                None => beyond = middle,
+            }
+        }
+        Ok(Some(found))
+    }
+
+    /// Removes the records before `to`, or all that are committed. Returns the log start.
+    pub(crate) async fn delete_records(&self, to: Option<i64>) -> Result<i64, ResponseError> {
+        if !self.has_watermark().await? {
+            return Err(ResponseError::LeaderNotAvailable);
+        }
+        let end = self.high_watermark();
+        self.check_leadership()?;
+        let to = Some(to.unwrap_or(end)).filter(|to| (0..=end).contains(to));
+        let to = Offset(to.ok_or(ResponseError::OffsetOutOfRange)? as u64);
+        if to > self.marks.log_start() || !self.knows_log_start() {
+            let loaded =
+                timeout(LOAD_TIMEOUT, self.load()).await.map_err(|_| ResponseError::RequestTimedOut)?;
+            // A replica on disk refuses the trim itself, unless the records to delete are corrupt.
+            if matches!(self.commit, Commit::Store(_)) {
+                loaded?;
+            }
+            self.trim(to).await?;
+        }
+        Ok(self.log_start())
+    }
+
+    /// Once a step may have taken effect, the outcome of a failure is unknown, and is reported as a timeout.
+    async fn trim(&self, to: Offset) -> Result<(), ResponseError> {
+        let log = self.commit.log();
+        let unknown = |error: &dyn std::error::Error| {
+            tracing::warn!(partition = log.name(), %error, "could not finish deleting records");
+            ResponseError::RequestTimedOut
+        };
+        if let Commit::Store(wal) = &self.commit {
+            return wal.trim(to).await.map_err(|error| unknown(&error));
+        }
+        if let Deployment::Cluster { node, key, .. } = &self.deployment {
+            set_log_start(node, *key, to.0).await.map_err(|refusal| refusal.error())?;
+        }
+        let tier = self.tier.holding(log).await;
+        if let Some(tier) = &tier {
+            tier.trim(log.id(), to).await.map_err(|error| unknown(&error))?;
+        }
+        let is_only_step = tier.is_none() && matches!(self.deployment, Deployment::Single(_));
+        let trimmed = log.save_and_trim(to).await.map(drop);
+        trimmed.map_err(|error| if is_only_step { errors::of_control(&error) } else { unknown(&error) })
+    }
+}

@@ -1,0 +1,207 @@
+//! Brings a replica's producer state to the end of its log.
+//!
+//! That normally means reading what was appended since the last snapshot, once after a start. Every step
+//! continues from where the state is, so loads may overlap or be cancelled.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use thalweg::{ControlError, FetchError, FetchOptions, Fetched, Offset};
+use thalweg_cluster::replication::is_corrupt;
+use thalweg_remote::tier::TierError;
+use tokio::time::Instant;
+
+use crate::partition::state::replica::{Committed, ReplicaState, Role, decode};
+use crate::planted::{Planted, planted};
+use crate::producers::Producers;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error("the replica lacks batches that no snapshot covers")]
+    Missing,
+    #[error(transparent)]
+    Read(#[from] FetchError),
+    #[error(transparent)]
+    Store(#[from] TierError),
+    #[error("cannot store a producer snapshot: {0}")]
+    Save(#[from] ControlError),
+}
+
+/// Which batches a read may do without.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// It stops at the first that is not on this node.
+    Local,
+    /// It reads the object store too, and skips those that exist nowhere.
+    Anywhere,
+}
+
+impl Committed {
+    /// Whether no leader will make up for missing batches.
+    fn is_unaided(&self) -> bool {
+        matches!(self.role, Role::Leader(_) | Role::UnaidedFollower(_))
+    }
+}
+
+impl ReplicaState {
+    /// A replica without a snapshot waits for its role, whose seed saves reading the whole log.
+    pub(super) fn may_read(&self) -> bool {
+        let committed = self.committed();
+        !matches!(committed.role, Role::Unassigned) || committed.table.end() > 0
+    }
+
+    /// Accounts for every batch that is flushed now.
+    pub(in crate::partition) async fn load(&self) -> Result<(), LoadError> {
+        self.rewind().await?;
+        match self.read_local().await {
+            Err(LoadError::Missing) => {}
+            read => return read,
+        }
+        let (Role::Leader(tier) | Role::UnaidedFollower(tier)) = self.committed().role.clone() else {
+            return Err(LoadError::Missing);
+        };
+        let seed = self.committed().seed.as_ref().map(Producers::restore);
+        self.advance_to(seed)?;
+        let local_start = self.marks.local_start();
+        if self.tail().end() < local_start.0
+            && let Some(tier) = tier.holding(&self.log).await
+        {
+            let snapshot = tier.state_snapshot(&self.log, local_start).await?;
+            self.advance_to(snapshot.and_then(|snapshot| decode(&self.log, &snapshot)))?;
+        }
+        self.read(Reach::Anywhere).await?;
+        let mut committed = self.committed();
+        committed.seed = None;
+        self.wanted.fetch_max(committed.table.end(), Relaxed);
+        Ok(())
+    }
+
+    /// Starts over if the log has lost committed batches, in a repair or an unclean election.
+    pub(super) async fn rewind(&self) -> Result<(), LoadError> {
+        let is_stale = {
+            let mut committed = self.committed();
+            if committed.is_unaided() && self.is_ahead(&committed) {
+                tracing::warn!(
+                    partition = self.log.name(),
+                    "rebuilding the producer state of a shortened log"
+                );
+                let table = committed.table.rewound(self.marks.log_start().0);
+                self.replace(&mut committed, table);
+                committed.revision += 1;
+            }
+            self.has_stale_snapshot(&committed)
+        };
+        if is_stale {
+            ReplicaState::save_all(&[self]).await?;
+        }
+        Ok(())
+    }
+
+    /// Continues from a table that reaches further. A follower waits until its log does too.
+    fn advance_to(&self, table: Option<Producers>) -> Result<(), LoadError> {
+        let mut committed = self.committed();
+        let Some(table) = table.filter(|table| table.end() > self.tail().end()) else { return Ok(()) };
+        if committed.is_unaided() && table.end() <= self.marks.flushed().0 {
+            self.replace(&mut committed, table);
+        } else if !matches!(committed.role, Role::Leader(_)) {
+            return Err(LoadError::Missing);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_local(&self) -> Result<(), LoadError> {
+        self.read(Reach::Local).await
+    }
+
+    async fn read(&self, reach: Reach) -> Result<(), LoadError> {
+        let end = self.marks.flushed();
+        loop {
+            let (from, generation) = {
+                let tail = self.tail();
+                (Offset(tail.end()), tail.generation)
+            };
+            if from >= end.min(self.marks.flushed()) {
+                return Ok(());
+            } else if reach == Reach::Local && from < self.marks.local_start() {
+                return Err(LoadError::Missing);
+            }
+            let fetched = self.log.fetch_uncommitted(from, FetchOptions::default()).await;
+            let mut committed = self.committed();
+            let may_skip = reach == Reach::Anywhere && committed.is_unaided();
+            match fetched {
+                Ok(fetched) => self.take(&mut committed.table, &fetched, generation, may_skip)?,
+                Err(_) if self.tail().generation != generation => {}
+                Err(FetchError::BelowLogStart { .. }) if !may_skip => return Err(LoadError::Missing),
+                Err(FetchError::BelowLogStart { log_start, .. }) => {
+                    self.skip(&mut committed.table, log_start)
+                }
+                Err(FetchError::CorruptHistory { .. }) if may_skip => {
+                    self.skip(&mut committed.table, self.marks.local_start());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Adds the batches of a read to the tail. The gaps between them are what compaction has removed.
+    fn take(
+        &self,
+        table: &mut Producers,
+        fetched: &Fetched,
+        generation: u64,
+        may_skip: bool,
+    ) -> Result<(), LoadError> {
+        let batches = fetched.batches.iter().filter(|batch| batch.header().record_count > 0);
+        let batches = batches.map(|batch| (batch.base_offset().0..batch.end_offset().0, batch.body()));
+        let mut skipped_to = None;
+        for (offsets, body) in batches.chain([(fetched.next.0..fetched.next.0, &[][..])]) {
+            let mut tail = self.tail();
+            if tail.generation != generation {
+                break;
+            } else if offsets.start > tail.end() {
+                if !may_skip {
+                    return Err(LoadError::Missing);
+                }
+                tail.skip_to(*skipped_to.insert(offsets.start));
+            }
+            tail.push(offsets, if planted(Planted::TailNotReplayed) { &[] } else { body });
+        }
+        if let Some(end) = skipped_to {
+            // Only committed batches are ever removed.
+            self.commit(table, end);
+            table.allow_skips();
+        }
+        Ok(())
+    }
+
+    /// Gives up on batches that are deleted or corrupt.
+    fn skip(&self, table: &mut Producers, to: Offset) {
+        let from = self.tail().end();
+        if from >= to.0 {
+            return;
+        }
+        tracing::warn!(
+            partition = self.log.name(),
+            from,
+            to = to.0,
+            "no producer snapshot covers these unreadable offsets, so retries of them are not recognized"
+        );
+        self.tail().skip_to(to.0);
+        self.commit(table, to.0);
+        table.allow_skips();
+        if to <= self.marks.log_start() {
+            table.forget_transactions();
+        }
+    }
+
+    /// Keeps corrupt records from preventing their own removal, once reads have failed for `patience`.
+    pub(super) fn skip_if_corrupt(&self, read: &Result<(), LoadError>, patience: Duration) {
+        let mut committed = self.committed();
+        if !matches!(read, Err(LoadError::Read(error)) if is_corrupt(error)) {
+            committed.corrupt_since = None;
+        } else if committed.corrupt_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+            let to = self.marks.high_watermark().min(Offset(self.wanted.load(Relaxed)));
+            self.skip(&mut committed.table, to);
+        }
+    }
+}

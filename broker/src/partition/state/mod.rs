@@ -1,0 +1,26 @@
+//! Producer and transaction state, which every replica derives from the batches that it stores.
+//!
+//! | file | job |
+//! |---|---|
+//! | `replica` | One replica's state: a table of its committed batches, and the tail after them. |
+//! | `tail` | The batches that the engine has reported, until they are committed. |
+//! | `load` | Catches up with batches that were not reported, as after a start. |
+//! | `transfer` | Gives the leader's snapshot to a follower that cannot get every batch. |
+//! | `snapshots` | Stores the snapshots on this node's disk. |
+//! | `registry` | All replicas of a broker, and their background task. |
+
+mod load;
+mod registry;
+mod replica;
+mod snapshots;
+mod tail;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+pub(crate) use load::LoadError;
+pub(crate) use registry::ProducerStates;
+pub(super) use replica::{ReplicaState, Role};
+
+/// From this level on, every node of a cluster keeps producer state in its replicas.
+pub(super) const FEATURE_LEVEL: u32 = 2;

@@ -1,0 +1,191 @@
+//! The producer states of all replicas of a broker, and the task that loads, stores and bounds them.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use thalweg::{ControlError, Log, Partition, Watermarks};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock::now_ms;
+use crate::partition::state::replica::{ReplicaState, Role};
+use crate::partition::state::snapshots::Snapshots;
+use crate::partition::{TierLink, lock};
+use crate::producers::{PRODUCERS_IN_ALL_MAX, Producers, Silent};
+use crate::settings::of_replica;
+
+/// The pause between two passes over the replicas. It is the shorter one while retention waits.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often producers expire, and slow partitions get a snapshot.
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+/// Loads in the background, and how long one may keep the others waiting.
+const LOADS_MAX: usize = 16;
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// A read error that lasts this long is not transient.
+const CORRUPT_AFTER: Duration = Duration::from_secs(60);
+/// Replicas that a pass handles before it lets clients have the thread.
+const REPLICAS_PER_STEP: usize = 256;
+
+pub(crate) struct ProducerStates {
+    /// By name, because the engines on disk and in memory use the same ids.
+    replicas: Mutex<BTreeMap<String, Arc<ReplicaState>>>,
+    snapshots: Arc<Snapshots>,
+    /// The tiered storage of the engine on disk.
+    pub tier: TierLink,
+    evicted: AtomicU64,
+}
+
+impl ProducerStates {
+    /// Gives each replica its stored snapshot. It must precede tiered storage, which may trim replicas.
+    pub(crate) async fn open(log: &Log) -> Arc<ProducerStates> {
+        let (snapshots, stored) = Snapshots::open(log).await;
+        let (snapshots, mut replicas, mut all) = (Arc::new(snapshots), BTreeMap::new(), log.partitions());
+        all.retain(|partition| of_replica(partition.name()).is_some());
+        let marks = join_all(all.iter().map(Partition::watermarks)).await;
+        for (partition, marks) in all.iter().zip(marks) {
+            let stored = stored.get(&partition.id()).map(|(_, snapshot)| snapshot);
+            let state = marks.map(|it| ReplicaState::attach(partition, &it, Some(snapshots.clone()), stored));
+            replicas.extend(state.map(|state| (partition.name().to_owned(), state)));
+        }
+        let (tier, evicted) = Default::default();
+        Arc::new(ProducerStates { replicas: Mutex::new(replicas), snapshots, tier, evicted })
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<Arc<ReplicaState>> {
+        lock(&self.replicas).get(name).cloned()
+    }
+
+    /// The state of a replica, which is empty if the replica is new.
+    pub(in crate::partition) fn of(
+        &self,
+        log: &Partition,
+        marks: &Watermarks,
+        is_on_disk: bool,
+    ) -> Arc<ReplicaState> {
+        let mut replicas = lock(&self.replicas);
+        if let Some(known) = replicas.get(log.name()).filter(|known| known.log.id() == log.id()) {
+            return known.clone();
+        }
+        let state = ReplicaState::attach(log, marks, is_on_disk.then(|| self.snapshots.clone()), None);
+        replicas.insert(log.name().to_owned(), state.clone());
+        state
+    }
+
+    /// Ends a replica's role, before replication truncates or resets it for the next one.
+    pub(crate) fn prepare(&self, log: &Partition, marks: &Watermarks) {
+        self.of(log, marks, true).assign(Role::Unassigned, None);
+    }
+
+    fn all(&self) -> Vec<Arc<ReplicaState>> {
+        let mut replicas = lock(&self.replicas);
+        replicas.retain(|_, state| !state.is_deleted.load(Relaxed));
+        replicas.values().cloned().collect()
+    }
+
+    /// The producers in all replicas.
+    pub(crate) fn count(&self) -> usize {
+        self.all().iter().map(|state| state.committed().table.count()).sum()
+    }
+
+    /// The producers that were forgotten before they expired.
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evicted.load(Relaxed)
+    }
+
+    /// Reads the batches that were appended before the start, for a caller without the background task.
+    pub(crate) async fn catch_up(&self) {
+        for state in self.all().into_iter().filter(|state| state.may_read()) {
+            // A request that needs the state reports a failure.
+            let _ = state.read_local().await;
+        }
+    }
+
+    /// Stores the snapshots that are due, or with `is_eager` all that have changed.
+    pub(crate) async fn save(&self, is_eager: bool) -> Result<(), ControlError> {
+        let (all, mut due, mut outcome) = (self.all(), Vec::new(), Ok(()));
+        for some in all.chunks(REPLICAS_PER_STEP) {
+            due.extend(some.iter().map(Arc::as_ref).filter(|state| state.is_due(is_eager)));
+            yield_now().await;
+        }
+        for some in due.chunks(REPLICAS_PER_STEP) {
+            outcome = outcome.and(ReplicaState::save_all(some).await);
+        }
+        outcome
+    }
+
+    /// Forgets the producers that were silent longest, if there are more than `most`.
+    pub(crate) async fn bound(&self, most: usize) {
+        if self.count() <= most {
+            return;
+        }
+        let mut seen_ms = Vec::new();
+        self.shrink(|table| seen_ms.extend(table.seen_ms())).await;
+        let Some(mut silent) = Silent::among(seen_ms, most) else { return };
+        let evicted = self.shrink(|table| table.forget(&mut silent)).await;
+        self.evicted.fetch_add(evicted as u64, Relaxed);
+        tracing::warn!(evicted, limit = most, "too many producers; retries of the oldest are not recognized");
+    }
+
+    /// Expires producers, and lets `forget` remove more from each table. Returns how many that has removed.
+    async fn shrink(&self, mut forget: impl FnMut(&mut Producers)) -> usize {
+        let mut forgotten = 0;
+        for state in self.all() {
+            yield_now().await;
+            let (mut committed, now_ms) = (state.committed(), now_ms());
+            committed.table.expire(now_ms);
+            let before = committed.table.count();
+            forget(&mut committed.table);
+            forgotten += before - committed.table.count();
+            committed.outgoing = None;
+            for fork in committed.forks.iter().filter_map(Weak::upgrade) {
+                let mut fork = lock(&fork);
+                fork.expire_fences(now_ms);
+                if fork.count() > committed.table.count() {
+                    fork.forget_like(&committed.table);
+                }
+            }
+        }
+        forgotten
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn maintain(&self) {
+        let (mut loads, slots) = (JoinSet::new(), Arc::new(Semaphore::new(LOADS_MAX)));
+        let (mut swept_at, mut is_failing) = (Instant::now(), false);
+        loop {
+            while loads.try_join_next().is_some() {}
+            for state in self.all() {
+                if state.is_behind() && state.may_read() && !state.is_loading.swap(true, Relaxed) {
+                    loads.spawn(load(state, slots.clone()));
+                }
+            }
+            let sweeps = swept_at.elapsed() >= SWEEP_EVERY;
+            if sweeps {
+                self.shrink(|_| {}).await;
+                swept_at = Instant::now();
+            }
+            self.bound(PRODUCERS_IN_ALL_MAX).await;
+            let saved = self.save(sweeps).await;
+            if let (false, Err(error)) = (std::mem::replace(&mut is_failing, saved.is_err()), saved) {
+                tracing::warn!(%error, "cannot store producer snapshots; retrying");
+            }
+            sleep(PAUSE_MIN).await;
+            let _ = timeout(PAUSE_MAX - PAUSE_MIN, self.snapshots.wanted.notified()).await;
+        }
+    }
+}
+
+/// A request that needs the state reports a failure.
+async fn load(state: Arc<ReplicaState>, slots: Arc<Semaphore>) {
+    let _slot = slots.acquire().await;
+    if let Ok(loaded) = timeout(LOAD_TIMEOUT, state.load()).await {
+        state.skip_if_corrupt(&loaded, CORRUPT_AFTER);
+    }
+    state.is_loading.store(false, Relaxed);
+}

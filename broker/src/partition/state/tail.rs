@@ -1,0 +1,64 @@
+//! The batches of a replica after its committed table. A truncation can still remove them.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use crate::batch::BatchHeader;
+
+#[derive(Default)]
+pub(super) struct Tail {
+    /// Every batch in this range is accounted for. It starts where the table ends.
+    offsets: Range<u64>,
+    /// Those that have a producer, by base offset.
+    pub batches: VecDeque<(u64, BatchHeader)>,
+    /// Rises when a read that is in flight may no longer continue the tail.
+    pub generation: u64,
+    /// Bytes of all batches since the last snapshot.
+    pub unsaved_bytes: u64,
+}
+
+impl Tail {
+    pub(super) fn end(&self) -> u64 {
+        self.offsets.end
+    }
+
+    pub(super) fn restart_at(&mut self, offset: u64) {
+        *self = Tail { offsets: offset..offset, generation: self.generation + 1, ..Tail::default() };
+    }
+
+    /// Ignores a batch that does not continue the tail.
+    pub(super) fn push(&mut self, offsets: Range<u64>, body: &[u8]) {
+        if !offsets.contains(&self.offsets.end) {
+            return;
+        }
+        // Any program can append to the engine's partition, so the body may be no Kafka batch.
+        let span = i32::try_from(offsets.end - offsets.start).unwrap_or(0);
+        let fits = |it: &BatchHeader| it.last_offset_delta == span - 1 && (1..=span).contains(&it.count);
+        let header = BatchHeader::read(body).ok().filter(|it| it.is_idempotent() && fits(it));
+        self.batches.extend(header.map(|header| (offsets.start, header)));
+        self.unsaved_bytes += body.len() as u64;
+        self.offsets.end = offsets.end;
+    }
+
+    /// Gives up on the batches before `offset` that are not accounted for.
+    pub(super) fn skip_to(&mut self, offset: u64) {
+        self.offsets.end = self.offsets.end.max(offset);
+    }
+
+    pub(super) fn truncate(&mut self, end: u64) {
+        self.offsets.end = end.clamp(self.offsets.start, self.offsets.end);
+        self.batches.truncate(self.batches.partition_point(|(offset, _)| *offset < end));
+        self.generation += 1;
+    }
+
+    /// Passes on and removes the batches that begin before `end`. Returns the new start.
+    pub(super) fn drain(&mut self, end: u64, mut each: impl FnMut(u64, &BatchHeader)) -> u64 {
+        let mut start = end.clamp(self.offsets.start, self.offsets.end);
+        while let Some((offset, header)) = self.batches.pop_front_if(|(offset, _)| *offset < start) {
+            each(offset, &header);
+            start = start.max(offset + u64::from(header.last_offset_delta.unsigned_abs()) + 1);
+        }
+        self.offsets = start..self.offsets.end.max(start);
+        start
+    }
+}

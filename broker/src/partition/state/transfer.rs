@@ -1,0 +1,110 @@
+//! Gives the leader's snapshot to a follower that cannot get every batch. The follower acknowledges nothing
+//! until it has stored that, so it cannot join the ISR without it.
+//!
+//! Source: `docs/format.md`, "Producer snapshots".
+
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use thalweg::{LeaderEpoch, Offset, Partition, StateSnapshot};
+use thalweg_cluster::image::NodeId;
+use thalweg_cluster::node::Node;
+use tokio::time::timeout;
+
+use crate::partition::state::replica::{ReplicaState, Role, decode};
+use crate::partition::state::{FEATURE_LEVEL, ProducerStates};
+use crate::producers::ProducersSnapshot;
+
+/// The first byte of a request. The other requests between brokers are JSON.
+const TAG: u8 = 0;
+const PART_BYTES: usize = 1 << 20;
+const PART_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl ProducerStates {
+    /// Completes the state of a follower. Returns whether it may acknowledge its log.
+    pub(crate) async fn follow(
+        &self,
+        log: &Partition,
+        node: &Node,
+        (leader, epoch): (NodeId, LeaderEpoch),
+        seed: Option<ProducersSnapshot>,
+    ) -> bool {
+        // No wait comes before the role is set, or it could replace a later one.
+        let Some(state) = self.find(log.name()).filter(|it| it.log.id() == log.id()) else { return false };
+        if node.feature_level() < FEATURE_LEVEL {
+            state.assign(Role::UnaidedFollower(self.tier.clone()), seed);
+            return state.rewind().await.is_ok();
+        }
+        state.assign(Role::Follower, seed);
+        state.complete(epoch, |request| node.request(leader, request)).await
+    }
+
+    /// Whether another node's request is for [`respond`](Self::respond).
+    pub(crate) fn takes(request: &[u8]) -> bool {
+        request.first() == Some(&TAG)
+    }
+
+    /// A part of the snapshot of a partition that this node leads.
+    pub(crate) async fn respond(&self, request: Bytes) -> Option<Bytes> {
+        let mut request = request.strip_prefix(&[TAG])?;
+        let position = usize::try_from(request.try_get_u64_le().ok()?).ok()?;
+        let state = self.find(str::from_utf8(request).ok()?)?;
+        timeout(PART_TIMEOUT, state.load()).await.ok()?.ok()?;
+        let mut committed = state.committed();
+        let Role::Leader(_) = committed.role else { return None };
+        let snapshot =
+            committed.outgoing.take().or_else(|| (position == 0).then(|| committed.table.encode()))?;
+        let (rest, mut response) = (snapshot.bytes.get(position..)?, Vec::new());
+        response.put_u64_le(snapshot.end.0);
+        response.put_u64_le(snapshot.bytes.len() as u64);
+        response.put_u32_le(crc32c::crc32c(&snapshot.bytes));
+        response.put_slice(&rest[..rest.len().min(PART_BYTES)]);
+        committed.outgoing = (rest.len() > PART_BYTES).then_some(snapshot);
+        Some(response.into())
+    }
+}
+
+impl ReplicaState {
+    /// Loads the state from this node's log if that is enough, and otherwise from the leader of `epoch`.
+    pub(super) async fn complete<F>(&self, epoch: LeaderEpoch, send: impl Fn(Bytes) -> F) -> bool
+    where
+        F: Future<Output = Option<Bytes>>,
+    {
+        let (may_diverge, assignments) = {
+            let committed = self.committed();
+            (self.is_ahead(&committed) && committed.received_in != Some(epoch), committed.assignments)
+        };
+        if !may_diverge && self.load().await.is_ok() {
+            return true;
+        }
+        let snapshot = download(self.log.name(), send).await;
+        let Some(table) = snapshot.and_then(|snapshot| decode(&self.log, &snapshot)) else { return false };
+        {
+            let mut committed = self.committed();
+            if committed.assignments != assignments {
+                return false;
+            }
+            self.replace(&mut committed, table);
+            (committed.received_in, committed.revision) = (Some(epoch), committed.revision + 1);
+        }
+        self.load().await.is_ok()
+    }
+}
+
+/// None if a request fails, or if the leader has gone on to another snapshot.
+async fn download<F: Future<Output = Option<Bytes>>>(
+    name: &str,
+    send: impl Fn(Bytes) -> F,
+) -> Option<StateSnapshot> {
+    let mut bytes = Vec::new();
+    loop {
+        let request = [&[TAG][..], &(bytes.len() as u64).to_le_bytes(), name.as_bytes()].concat();
+        let mut part = timeout(PART_TIMEOUT, send(request.into())).await.ok()??;
+        let (end, len) = (part.try_get_u64_le().ok()?, part.try_get_u64_le().ok()?);
+        let crc = part.try_get_u32_le().ok()?;
+        bytes.extend_from_slice(&part);
+        if part.is_empty() || bytes.len() as u64 >= len {
+            return (crc32c::crc32c(&bytes) == crc).then(|| StateSnapshot::new(Offset(end), bytes.into()));
+        }
+    }
+}
