@@ -27,7 +27,7 @@ pub use handle::TopicPartition;
 pub(crate) use leader::{Contents, Leader};
 pub(crate) use offsets::OffsetQuery;
 pub(crate) use read::Isolation;
-pub(crate) use state::ProducerStates;
+pub(crate) use state::{LoadError, ProducerStates};
 use tier_link::TierLink;
 pub(crate) use transactions::AbortedTransaction;
 

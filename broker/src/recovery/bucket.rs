@@ -113,6 +113,8 @@ async fn reconcile(
     let is_cluster = journals.is_cluster;
     journals.store(&tier).await?;
     partitions.write_markers(&outcomes.aborts, false).await?;
+    // The first write to a tiered partition then does not need the store.
+    partitions.producers.save(true).await?;
     Ok(Recovery {
         recovered: Recovered::default(),
         is_cluster,

@@ -83,7 +83,7 @@ impl Journals {
                     key,
                     name: replica_name(name, key.index, topic.named_by_id.then_some(topic.id)),
                     in_store: epoch.filter(|_| topic.in_store).map(|epoch| (topic.settings.mode(), epoch)),
-                    stable_to: Offset(snapshot.map_or(0, |it| it.end_offset)),
+                    seed: snapshot.cloned(),
                 });
             }
         }

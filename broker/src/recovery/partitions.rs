@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use futures_util::{StreamExt, stream};
-use thalweg::{Batch, FetchError, LeaderEpoch, Log, Offset, PartitionConfig, Retention};
+use thalweg::{Batch, FetchError, LeaderEpoch, Log, Offset, PartitionConfig, Retention, Watermarks};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::{
     Durability, PartitionOptions, Storage, StorageConfig, StorageMode, WalBackend, WalError,
@@ -17,11 +17,15 @@ use tokio::time::timeout;
 
 use crate::batch;
 use crate::clock::now_ms;
+use crate::partition::{LoadError, ProducerStates};
+use crate::producers::ProducersSnapshot;
 use crate::recovery::outcomes::Markers;
 use crate::recovery::scan::{Tail, Tails};
 use crate::tiering::has_manifest;
 
 const SCANS_AT_ONCE: usize = 16;
+/// The offsets at the end of each partition that are searched for markers, which may prove a commit.
+const SCAN_OFFSETS: u64 = 10_000;
 /// Failed reads of one offset, while the store responds, after which its object counts as lost.
 const READS_MAX: u32 = 3;
 /// The object WAL retries for ever.
@@ -34,8 +38,8 @@ pub(super) struct Wanted {
     pub name: String,
     /// If it is hybrid or diskless, which of them, and the epoch with which to take it over.
     pub in_store: Option<(StorageMode, LeaderEpoch)>,
-    /// No transaction that begins before this offset is open.
-    pub stable_to: Offset,
+    /// The producer snapshot of an earlier release, if no transaction that began before it is open.
+    pub seed: Option<ProducersSnapshot>,
 }
 
 /// A cluster's nodes respect only claims on single partitions, so the recovery acts as one more node.
@@ -64,6 +68,9 @@ pub(super) struct Partitions {
     /// Names and errors.
     pub unreadable: Vec<(String, String)>,
     open: BTreeMap<PartitionKey, Arc<dyn WalBackend>>,
+    /// Where each hybrid or diskless partition is merged.
+    wal_tiers: BTreeMap<PartitionKey, Arc<Tier>>,
+    pub producers: Arc<ProducerStates>,
     storage: Storage,
     tier: Arc<Tier>,
     store: Arc<dyn ObjectStore>,
@@ -96,9 +103,18 @@ impl Partitions {
         (config.disk, config.disk_tier) = (Some(log.clone()), Some(tier.clone()));
         (config.tier, config.engine.limits) = (tier_config, log.limits().clone());
         config.roles = is_cluster.then(|| Arc::new(LeadsAll) as _);
-        let (tails, unreadable, open) = Default::default();
-        let mut partitions =
-            Partitions { tails, unreadable, open, storage: Storage::new(config), tier, store };
+        let (tails, unreadable, open, wal_tiers) = Default::default();
+        let producers = ProducerStates::open(log).await;
+        let mut partitions = Partitions {
+            tails,
+            unreadable,
+            open,
+            wal_tiers,
+            producers,
+            storage: Storage::new(config),
+            tier,
+            store,
+        };
         for mode in [StorageMode::Hybrid, StorageMode::Diskless] {
             let of_mode = wanted.iter().filter(|it| it.in_store.is_some_and(|(own, _)| own == mode));
             partitions.take_over(mode, Vec::from_iter(of_mode)).await?;
@@ -135,7 +151,10 @@ impl Partitions {
         let attached = join_all(attaching).await;
         for (wanted, attached) in wanted.into_iter().zip(attached) {
             match attached {
-                Ok(partition) => _ = self.open.insert(wanted.key, Arc::new(partition)),
+                Ok(partition) => {
+                    self.wal_tiers.insert(wanted.key, partition.tier().clone());
+                    self.open.insert(wanted.key, Arc::new(partition));
+                }
                 Err(error) => self.skip(wanted, error).await?,
             }
         }
@@ -144,8 +163,9 @@ impl Partitions {
 
     async fn scan(&self, wanted: &Wanted) -> Result<Tail, WalError> {
         let partition = self.open[&wanted.key].partition();
-        let end = partition.watermarks().await.ok_or(WalError::Closed)?.log_end();
-        let mut next = wanted.stable_to.min(end);
+        let marks = partition.watermarks().await.ok_or(WalError::Closed)?;
+        let (open, end) = (self.open_transactions(wanted, &marks).await?, marks.log_end());
+        let mut next = marks.log_start().max(Offset(end.0.saturating_sub(SCAN_OFFSETS)));
         let (is_complete, has_all_markers) = (wanted.in_store.is_some(), next == Offset(0));
         let mut tail = Tail { end: end.0.cast_signed(), is_complete, has_all_markers, ..Tail::default() };
         let (mut failed_at, mut failures) = (next, 0);
@@ -157,7 +177,33 @@ impl Partitions {
                 return Err(error.into());
             }
         }
-        Ok(tail)
+        Ok(Tail { open, ..tail })
+    }
+
+    /// Loads a partition's producer state from its snapshot in the store and the batches after that.
+    async fn open_transactions(
+        &self,
+        wanted: &Wanted,
+        marks: &Watermarks,
+    ) -> Result<BTreeMap<i64, i16>, WalError> {
+        let (log, tier) =
+            (self.open[&wanted.key].partition(), self.wal_tiers.get(&wanted.key).unwrap_or(&self.tier));
+        let (is_on_disk, mut reads) = (!matches!(wanted.in_store, Some((StorageMode::Diskless, _))), 0);
+        let producers = loop {
+            reads += 1;
+            match self.producers.recover((log, marks), is_on_disk, tier, wanted.seed.clone()).await {
+                Ok(producers) => break producers,
+                Err(LoadError::Read(error)) => {
+                    has_manifest(&*self.store).await?;
+                    if reads == READS_MAX {
+                        return Err(error.into());
+                    }
+                }
+                Err(error) => return Err(WalError::Invalid(error.to_string())),
+            }
+        };
+        let open = producers.into_iter().filter(|it| it.open_from.is_some());
+        Ok(open.map(|it| (it.producer.id, it.producer.epoch)).collect())
     }
 
     /// Leaves a partition as it is if it has lost objects, and fails otherwise.

@@ -1,4 +1,4 @@
-//! Reads the end of a recovered partition, to find the transactions that are open there.
+//! Reads the end of a recovered partition, to find its producers' last markers.
 
 use std::collections::BTreeMap;
 

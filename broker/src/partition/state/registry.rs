@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use thalweg::{ControlError, Log, Partition, Watermarks};
+use thalweg_remote::tier::Tier;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::now_ms;
+use crate::partition::state::LoadError;
 use crate::partition::state::replica::{ReplicaState, Role};
 use crate::partition::state::snapshots::Snapshots;
 use crate::partition::{TierLink, lock};
-use crate::producers::{PRODUCERS_IN_ALL_MAX, Producers, Silent};
+use crate::producers::{ActiveProducer, PRODUCERS_IN_ALL_MAX, Producers, ProducersSnapshot, Silent};
 use crate::settings::of_replica;
 
 /// The pause between two passes over the replicas. It is the shorter one while retention waits.
@@ -80,6 +82,20 @@ impl ProducerStates {
     /// Ends a replica's role, before replication truncates or resets it for the next one.
     pub(crate) fn prepare(&self, log: &Partition, marks: &Watermarks) {
         self.of(log, marks, true).assign(Role::Unassigned, None);
+    }
+
+    /// Loads the state of a partition that was rebuilt from `tier`, and returns its producers.
+    pub(crate) async fn recover(
+        &self,
+        (log, marks): (&Partition, &Watermarks),
+        is_on_disk: bool,
+        tier: &Arc<Tier>,
+        seed: Option<ProducersSnapshot>,
+    ) -> Result<Vec<ActiveProducer>, LoadError> {
+        let state = self.of(log, marks, is_on_disk);
+        state.assign(Role::Leader(TierLink::to(tier)), seed);
+        state.load().await?;
+        state.fork().map(|table| lock(&table).active()).ok_or(LoadError::Missing)
     }
 
     fn all(&self) -> Vec<Arc<ReplicaState>> {

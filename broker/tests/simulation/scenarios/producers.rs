@@ -156,6 +156,9 @@ fn a_recovered_broker_recognizes_retries_of_removed_batches() {
         pass(2000).await;
         sim.kill(1);
         let sim = sim.recover().await;
+        sim.cut_store();
+        all[0].send(&sim).await;
+        network::heal();
         for written in all {
             written.retry_and_continue(&sim).await;
         }
