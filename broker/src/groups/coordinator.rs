@@ -1,12 +1,16 @@
 //! Which groups this broker coordinates: in a cluster, those of the group partitions that it leads.
 
+use std::collections::BTreeSet;
 use std::sync::{PoisonError, RwLockReadGuard};
 
 use kafka_protocol::ResponseError;
+use uuid::Uuid;
 
-use super::store::load;
+use super::offsets::Committed;
+use super::pending::{self, PENDING};
+use super::store::{OFFSET, load, parse_offset_key, write_all};
 use super::table::{Groups, Shared};
-use crate::metadata::{Found, Journal, JournalError};
+use crate::metadata::{Change, Found, Journal, JournalError};
 use crate::topology::partition_of;
 
 #[derive(Clone)]
@@ -49,12 +53,49 @@ impl Shared {
         Partition::of(&self.partitions(), group).cloned()
     }
 
+    /// The topic id that a group's offsets are stored with, if any.
+    pub(super) fn id_to_store(&self, group: &str, topic: &str) -> Option<Uuid> {
+        let level = Partition::of(&self.partitions(), group).ok()?.feature_level()?;
+        (level >= 2).then(|| self.topics().find(topic))?.map(|(id, _)| id)
+    }
+
     pub(super) fn is_loading(&self) -> bool {
         self.partitions().iter().any(|partition| matches!(partition, Partition::Loading))
     }
 }
 
 impl Groups {
+    /// Deletes from a partition that is about to be loaded the offsets of topics that were created again
+    /// while it had no coordinator.
+    pub(crate) async fn drop_replaced(&self, metadata: &Journal, journal: &Journal, found: &mut Found) -> Result<(), JournalError> {
+        while !self.offsets_of_replaced_topics(found)?.is_empty() {
+            // It may be this node that has the older id.
+            metadata.sync().await?;
+            let keys = self.offsets_of_replaced_topics(found)?;
+            found.take_where(|key| keys.contains(key));
+            write_all(journal, keys.into_iter().map(Change::delete).collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// The keys of the offsets, committed or pending, whose topic's name now belongs to another topic.
+    fn offsets_of_replaced_topics(&self, found: &Found) -> Result<BTreeSet<String>, JournalError> {
+        let mut keys = BTreeSet::new();
+        for prefix in [OFFSET, PENDING] {
+            for (key, committed) in found.read::<Committed>(prefix)? {
+                let place = match prefix {
+                    OFFSET => parse_offset_key(&key).map(|(place, _)| place),
+                    _ => pending::parse_key(&key).map(|(_, place, _)| place),
+                };
+                let topic = place.and_then(|(topic, _)| self.shared.topics().find(&topic));
+                if topic.is_some_and(|(id, _)| !committed.is_of(id)) {
+                    keys.insert(format!("{prefix}{key}"));
+                }
+            }
+        }
+        Ok(keys)
+    }
+
     /// Takes over the groups of a partition, unless its leadership has ended meanwhile.
     pub(crate) fn load(&self, index: usize, journal: Journal, found: &mut Found) -> Result<(), JournalError> {
         let shared = &self.shared;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::memory::{Memory, Share};
 
@@ -29,6 +30,17 @@ pub(super) struct Committed {
     /// When it shall go, if its client said so, ms since 1970. Old clients can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expires_ms: Option<u64>,
+    /// In a cluster, from feature level 2 on. Its topics are in another log, so a coordinator can miss that
+    /// one was deleted and created again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) topic_id: Option<Uuid>,
+}
+
+impl Committed {
+    /// Whether it may have been committed for the topic with this id.
+    pub(super) fn is_of(&self, topic: Uuid) -> bool {
+        self.topic_id.is_none_or(|id| id == topic)
+    }
 }
 
 /// A partition, by the names that clients use.
@@ -142,7 +154,17 @@ mod tests {
     use super::*;
 
     fn committed_at(committed_ms: u64) -> Committed {
-        Committed { offset: 5, leader_epoch: -1, metadata: String::new(), committed_ms, expires_ms: None }
+        Committed { offset: 5, leader_epoch: -1, metadata: String::new(), committed_ms, expires_ms: None, topic_id: None }
+    }
+
+    #[test]
+    fn the_stored_forms_are_stable() {
+        for more in ["", r#","topic_id":"00000000-0000-0000-0000-000000000009""#] {
+            let stored = format!(r#"{{"offset":5,"leader_epoch":2,"committed_ms":9{more}}}"#);
+            let committed: Committed = serde_json::from_str(&stored).unwrap();
+            assert_eq!([8, 9].map(|id| committed.is_of(Uuid::from_u128(id))), [more.is_empty(), true]);
+            assert_eq!(serde_json::to_string(&committed).unwrap(), stored);
+        }
     }
 
     #[test]

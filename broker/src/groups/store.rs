@@ -195,7 +195,7 @@ impl MemberChanges {
     }
 }
 
-async fn write_all(journal: &Journal, changes: Vec<Change>) -> Result<(), JournalError> {
+pub(super) async fn write_all(journal: &Journal, changes: Vec<Change>) -> Result<(), JournalError> {
     let (mut part, mut bytes) = (Vec::new(), 0);
     for change in changes {
         let more = change.key.len() + change.value.as_ref().map_or(0, |value| value.len());

@@ -119,6 +119,11 @@ impl Journal {
         if let Target::Led(leadership, _) = &self.target { leadership.epoch().0 } else { 0 }
     }
 
+    /// That of the cluster, if this is a partition that a node leads.
+    pub(crate) fn feature_level(&self) -> Option<u32> {
+        if let Target::Led(_, node) = &self.target { Some(node.feature_level()) } else { None }
+    }
+
     /// Whether this node has stopped leading the partition.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(&self.target, Target::Led(leadership, _) if leadership.has_ended())

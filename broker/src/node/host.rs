@@ -147,6 +147,7 @@ impl BrokerHost {
         leadership.replica().set_high_watermark(leadership.epoch_start()).await;
         let (_, mut found) = Journal::open_partition(leadership.partition().clone()).await?;
         let journal = Journal::led(leadership.clone(), self.node.clone());
+        self.broker.groups.drop_replaced(&self.broker.metadata, &journal, &mut found).await?;
         self.broker.transactions.load(key.index as usize, journal.clone(), &mut found)?;
         self.broker.groups.load(key.index as usize, journal, &mut found)?;
         self.broker.groups.forget_gone(|topic| self.broker.topics.readable(topic).is_some()).await;

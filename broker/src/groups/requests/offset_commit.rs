@@ -86,7 +86,7 @@ impl Groups {
             let (mut commits, mut coming) = (Vec::new(), kept.offsets.coming());
             let topics = request.topics.iter().map(|topic| {
                 let check = partition_check(access, exists, &topic.name);
-                let mut counted = false;
+                let (topic_id, mut counted) = (self.shared.id_to_store(&request.group_id, &topic.name), false);
                 answer(topic, |partition| {
                     // Asked under the group's lock, so that nothing comes after a deleted topic's
                     // offsets are forgotten.
@@ -98,7 +98,7 @@ impl Groups {
                         return Err(ResponseError::OffsetMetadataTooLarge);
                     }
                     let place = (topic.name.as_str().into(), partition.partition_index);
-                    let committed = committed(partition, now_ms, retention_ms);
+                    let committed = Committed { topic_id, ..committed(partition, now_ms, retention_ms) };
                     if !coming.grow(kept.offsets.growth(&place, &committed, counted)) {
                         return Err(ResponseError::InvalidCommitOffsetSize);
                     }
@@ -125,6 +125,7 @@ fn committed(partition: &OffsetCommitRequestPartition, now_ms: u64, retention_ms
         committed_ms: now_ms,
         // Up to version 4 a client may say it; -1 leaves it to the broker.
         expires_ms: retention_ms.map(|kept_ms| now_ms.saturating_add(kept_ms)),
+        topic_id: None,
     }
 }
 

@@ -65,6 +65,7 @@ impl Groups {
         let (producer, mut added) = (request.producer_id.0, Vec::new());
         let topics = request.topics.iter().map(|topic| {
             let check = partition_check(access, exists, &topic.name);
+            let topic_id = self.shared.id_to_store(&request.group_id, &topic.name);
             respond(topic, |partition| {
                 check(partition.partition_index)?;
                 let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
@@ -78,6 +79,7 @@ impl Groups {
                     metadata: metadata.to_owned(),
                     committed_ms: now_ms,
                     expires_ms: None,
+topic_id,
                 };
                 let pending = kept.pending.of(producer, &kept.offsets);
                 if !pending.coming().grow(pending.growth(&place, &committed, false)) {

@@ -62,6 +62,11 @@ impl Member {
         }
     }
 
+    /// The same member, after its bootstrap address has been given to another deployment.
+    pub(crate) fn moved_to(self, client: &Client) -> Member {
+        Member { client: client.new_with_timeout(2 * TIMEOUT_MS as u64), ..self }
+    }
+
     /// Joins or stays in the group, and updates the assignment.
     pub(crate) async fn heartbeat(&mut self) -> Result<()> {
         let (client, to) = (self.client.clone(), To::Group(self.group));

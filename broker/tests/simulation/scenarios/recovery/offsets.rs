@@ -1,6 +1,10 @@
 //! No stored offset lies beyond the end of its recovered partition.
 
+use kafka_protocol::ResponseError::UnknownMemberId;
+
 use super::*;
+use crate::client::Member;
+use crate::world::until;
 
 #[test]
 fn committed_offsets_are_limited_to_the_end_for_good() {
@@ -38,5 +42,54 @@ fn an_earlier_delete_records_spares_the_records_that_reuse_its_offsets() {
         assert_eq!(new.produce("local", 0, &["a", "b"]).await, 0);
         restart_all(&new).await;
         assert_eq!(visible(&new, "local").await, "a b");
+    });
+}
+
+async fn commit_as(member: &Member, sim: &Sim, offset: i64) -> crate::client::Result<()> {
+    sim.commit_offset_at(1, (member.group, &member.id, member.generation), ("tiered", 0), offset).await
+}
+
+async fn join(member: &mut Member) {
+    until("the member has its partition", async || member.heartbeat().await.is_ok() && member.assigned == [0]).await;
+}
+
+#[test]
+fn a_member_that_runs_on_cannot_commit_its_old_position() {
+    for is_classic in [true, false] {
+        simulate(single(), async move |old| {
+            create_topics(&old).await;
+            old.produce("tiered", 0, &["kept"]).await;
+            upload().await;
+            let mut member = Member::new(&old, "group", is_classic, ("tiered", 1));
+            join(&mut member).await;
+            old.produce("tiered", 0, &["lost"; 4]).await;
+            commit_as(&member, &old, 5).await.unwrap();
+            upload_metadata(&old, "diskless").await;
+
+            let new = lose_disks(&old).await;
+            let mut member = member.moved_to(&new);
+            assert_eq!(commit_as(&member, &new, 5).await, Err(UnknownMemberId));
+            join(&mut member).await;
+            assert_eq!(new.committed_offset("group", "tiered", 0).await, Ok(1));
+        });
+    }
+}
+
+/// The group's partition is loaded as it was before the deletion, as after a failover that lost that write.
+#[test]
+fn a_recreated_topic_does_not_inherit_committed_offsets() {
+    simulate(cluster(), async |old| {
+        for topic in ["kept", "recreated"] {
+            old.create_topic(topic, 1, DISKLESS).await;
+            old.produce(topic, 0, &["old"; 3]).await;
+            old.commit_offset("group", topic, 0, 2).await.unwrap();
+        }
+        upload().await;
+        delete(&old, "recreated").await;
+        old.create_topic("recreated", 1, DISKLESS).await;
+        old.produce("recreated", 0, &["new"; 3]).await;
+        let new = lose_disks(&old).await;
+        assert_eq!(new.committed_offset("group", "recreated", 0).await, Ok(-1));
+        assert_eq!(new.committed_offset("group", "kept", 0).await, Ok(2));
     });
 }
