@@ -37,7 +37,7 @@ DEFAULT = [
     ("single", PROTOCOL),
     ("single", [TIMEOUT, COMPACTION]),
     ("single", [txn_storage.aborted_records_stay_hidden_after_a_lost_disk]),
-    ("single", [txn_admin.an_operator_aborts_a_transaction_that_hangs_after_a_lost_disk]),
+    ("single", [txn_admin.an_operator_aborts_a_transaction_that_hangs_after_a_restored_backup]),
 ]
 FULL = [
     ("single", [bank]),

@@ -2,6 +2,8 @@
 
 import contextlib
 import re
+import shutil
+import signal
 import time
 from http.client import HTTPConnection
 
@@ -126,16 +128,25 @@ def an_operator_finds_and_aborts_a_transaction(rig):
     assert metric(rig, aborts) == aborted + 1
 
 
-def an_operator_aborts_a_transaction_that_hangs_after_a_lost_disk(rig):
+def an_operator_aborts_a_transaction_that_hangs_after_a_restored_backup(rig):
     """The records come back from the store, and the coordinator's state does not."""
-    topic = "hanging"
+    topic, backup = "hanging", rig.folder / "backup"
+    # A backup that is older than the store's metadata would be refused.
+    no_uploads = "--set=tier.upload_age_max_ms=1h", "--set=tier.check_interval_ms=1h"
+    rig.stop(1)
+    rig.single(*no_uploads)
+    started(rig, "earlier")
     rig.create(topic, "storage.mode=diskless")
+    rig.running[1].send_signal(signal.SIGSTOP)
+    shutil.copytree(rig.data(1), backup)
+    rig.running[1].send_signal(signal.SIGCONT)
     writer = started(rig, topic)
     write(writer, [topic], "a")
     assert writer.end(True) == 0
     write(writer, [topic], "hanging")
     rig.stop(1)
-    rig.recover()
+    shutil.rmtree(rig.data(1))
+    shutil.move(backup, rig.data(1))
     rig.single()
     Writer(rig, "behind", [topic]).send("b").commit()
     rig.expect(topic, ["a"])

@@ -67,7 +67,12 @@ impl Shared {
 impl Groups {
     /// Deletes from a partition that is about to be loaded the offsets of topics that were created again
     /// while it had no coordinator.
-    pub(crate) async fn drop_replaced(&self, metadata: &Journal, journal: &Journal, found: &mut Found) -> Result<(), JournalError> {
+    pub(crate) async fn drop_replaced(
+        &self,
+        metadata: &Journal,
+        journal: &Journal,
+        found: &mut Found,
+    ) -> Result<(), JournalError> {
         while !self.offsets_of_replaced_topics(found)?.is_empty() {
             // It may be this node that has the older id.
             metadata.sync().await?;

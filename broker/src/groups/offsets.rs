@@ -154,7 +154,14 @@ mod tests {
     use super::*;
 
     fn committed_at(committed_ms: u64) -> Committed {
-        Committed { offset: 5, leader_epoch: -1, metadata: String::new(), committed_ms, expires_ms: None, topic_id: None }
+        Committed {
+            offset: 5,
+            leader_epoch: -1,
+            metadata: String::new(),
+            committed_ms,
+            expires_ms: None,
+            topic_id: None,
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod reading;
 mod recreated;
 #[cfg(feature = "remote")]
 mod remote;
+mod replaced;
 mod sending;
 mod shared;
 mod single;

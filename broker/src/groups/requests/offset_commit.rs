@@ -86,7 +86,8 @@ impl Groups {
             let (mut commits, mut coming) = (Vec::new(), kept.offsets.coming());
             let topics = request.topics.iter().map(|topic| {
                 let check = partition_check(access, exists, &topic.name);
-                let (topic_id, mut counted) = (self.shared.id_to_store(&request.group_id, &topic.name), false);
+                let (topic_id, mut counted) =
+                    (self.shared.id_to_store(&request.group_id, &topic.name), false);
                 answer(topic, |partition| {
                     // Asked under the group's lock, so that nothing comes after a deleted topic's
                     // offsets are forgotten.

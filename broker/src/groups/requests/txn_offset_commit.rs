@@ -79,7 +79,7 @@ impl Groups {
                     metadata: metadata.to_owned(),
                     committed_ms: now_ms,
                     expires_ms: None,
-topic_id,
+                    topic_id,
                 };
                 let pending = kept.pending.of(producer, &kept.offsets);
                 if !pending.coming().grow(pending.growth(&place, &committed, false)) {

@@ -50,7 +50,10 @@ async fn commit_as(member: &Member, sim: &Sim, offset: i64) -> crate::client::Re
 }
 
 async fn join(member: &mut Member) {
-    until("the member has its partition", async || member.heartbeat().await.is_ok() && member.assigned == [0]).await;
+    until("the member has its partition", async || {
+        member.heartbeat().await.is_ok() && member.assigned == [0]
+    })
+    .await;
 }
 
 #[test]
