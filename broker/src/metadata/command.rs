@@ -22,6 +22,11 @@ pub(crate) trait Command: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Checks the command, and drafts the changes for as much of it as is valid. It has no other effect. The
     /// controller does nothing else meanwhile, so the work must be bounded.
     fn validate(&self, draft: &mut Draft<'_>) -> Self::Output;
+
+    /// The result, given which of the drafted [assignments](Draft::assign) the controller has refused.
+    fn finish(output: Self::Output, refusals: Refusals) -> Result<Self::Output, Refusal> {
+        refusals.into_values().next().map_or(Ok(output), Err)
+    }
 }
 
 /// The items of a command that were refused, by index.

@@ -4,14 +4,15 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 
 use kafka_protocol::ResponseError;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use thalweg::AppendError;
 use thalweg_cluster::node::{ChangeError, Node, Proposal};
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::metadata::command::{encode, names, to_json, validate};
 use crate::metadata::journal::Target;
-use crate::metadata::{Change, Command, Journal, JournalError, REPLICATION_TIMEOUT, Refusals};
+use crate::metadata::{Change, Command, Draft, Journal, JournalError, REPLICATION_TIMEOUT, Refusals};
 use crate::planted::{Planted, planted};
 use crate::refusal::Refusal;
 
@@ -74,6 +75,17 @@ impl From<CommitError> for JournalError {
     }
 }
 
+/// Its output shows that a single broker's metadata is current.
+#[derive(Serialize, Deserialize)]
+struct Nothing;
+
+impl Command for Nothing {
+    const NAME: &'static str = "nothing";
+    type Output = ();
+
+    fn validate(&self, _: &mut Draft<'_>) {}
+}
+
 impl Journal {
     /// Runs a command at most once. What it commits is applied even if the caller has stopped waiting.
     pub(crate) async fn execute<C: Command>(&self, command: C) -> Result<C::Output, CommitError> {
@@ -129,23 +141,14 @@ impl Journal {
         match &self.target {
             Target::Cluster(_) if planted(Planted::DecidedFromOwnCopy) => Ok(()),
             Target::Cluster(node) => Ok(node.sync(REPLICATION_TIMEOUT).await?),
-            Target::Table(_) => {
-                let barrier = async {
-                    let _turn = self.applied.turn.lock().await;
-                    self.commit(vec![Change::delete(BARRIER)]).await
-                };
-                self.unless_stalled(barrier).await
-            }
-            _ => {
-                drop(self.applied.turn.lock().await);
-                Ok(())
-            }
+            _ => self.execute(Nothing).await,
         }
     }
 
     async fn execute_here<C: Command>(&self, command: C) -> Result<C::Output, CommitError> {
+        let commits_before = self.commits();
         let turn = self.applied.turn.clone().lock_owned().await;
-        let (changes, output) = {
+        let (mut changes, output) = {
             let state = self.applied.lock();
             let (Proposal { delete_prefixes, records, .. }, output) =
                 validate(&command, &state.values, &state.image);
@@ -154,15 +157,30 @@ impl Journal {
             });
             (Vec::from_iter(deleted.chain(records.into_iter().map(Change::from))), output)
         };
-        if !changes.is_empty() {
-            let journal = self.clone();
-            let committing = tokio::spawn(async move {
-                let _turn = turn;
-                journal.commit(changes).await
-            });
-            committing.await.map_err(|_| CommitError::Unknown("the broker is shutting down".into()))??;
+        // Another stateless broker may have taken over. The second commit from here on has begun after this
+        // call, and disproves that as well as a barrier does.
+        if changes.is_empty()
+            && matches!(self.target, Target::Table(_))
+            && self.commits() < commits_before + 2
+        {
+            changes.push(Change::delete(BARRIER));
+        } else if changes.is_empty() {
+            return Ok(output);
         }
-        Ok(output)
+        let journal = self.clone();
+        let committing = async move {
+            let _turn = turn;
+            journal.commit(changes).await.map(|()| output)
+        };
+        let Ok(runtime) = Handle::try_current() else { return committing.await };
+        runtime
+            .spawn(committing)
+            .await
+            .map_err(|_| CommitError::Unknown("the broker is shutting down".into()))?
+    }
+
+    fn commits(&self) -> u64 {
+        self.applied.commits.load(Ordering::Relaxed)
     }
 
     /// Writes and applies a single broker's changes. The caller has the turn.
@@ -191,12 +209,12 @@ impl Journal {
         &self,
         work: impl Future<Output = Result<T, CommitError>>,
     ) -> Result<T, CommitError> {
-        let (mut work, commits) = (pin!(work), || self.applied.commits.load(Ordering::Relaxed));
+        let mut work = pin!(work);
         loop {
-            let before = commits();
+            let before = self.commits();
             match timeout(REPLICATION_TIMEOUT, &mut work).await {
                 Ok(result) => return result,
-                Err(_) if commits() > before => {}
+                Err(_) if self.commits() > before => {}
                 Err(_) => return Err(CommitError::Unknown("the object store does not respond".into())),
             }
         }
@@ -222,5 +240,6 @@ async fn execute_in_cluster<C: Command>(
         };
         node.change(REPLICATION_TIMEOUT, propose).await?
     };
-    outcome.refusals.values().next().map_or(Ok(output), |refusal| Err(CommitError::Refused(refusal.into())))
+    let refusals = outcome.refusals.iter().map(|(index, refusal)| (*index, refusal.into()));
+    C::finish(output, refusals.collect()).map_err(CommitError::Refused)
 }

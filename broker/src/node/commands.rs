@@ -11,6 +11,7 @@ use crate::catalog::commands::{ConfigureDefaults, ConfigureTopic, CreateTopic, D
 use crate::metadata::{Initialize, SetLogStart, TakeProducerIds, validate_encoded};
 use crate::quotas::AlterQuotas;
 use crate::security::commands::{AlterUsers, CreateAcls, DeleteAcls};
+use crate::topology::Assign;
 
 /// None if the command is unknown or malformed.
 pub(super) fn validate(
@@ -25,6 +26,7 @@ pub(super) fn validate(
         validate_encoded::<ConfigureTopic>,
         validate_encoded::<ConfigureDefaults>,
         validate_encoded::<SetLogStart>,
+        validate_encoded::<Assign>,
         validate_encoded::<CreateAcls>,
         validate_encoded::<DeleteAcls>,
         validate_encoded::<AlterUsers>,

@@ -8,13 +8,11 @@ use kafka_protocol::messages::{
 
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::config_resource::ConfigResource;
+use crate::requests::parts::run_all;
 use crate::requests::{Call, cluster_operations};
 use crate::security::Operation;
 use crate::settings::{DEFINITIONS, Definition, Edit, Edits, SettingsError};
 use crate::topology::{OPERATION_KEY, RESOURCE_TYPE};
-
-/// Edits of one resource. Each may have to read a long list.
-const EDITS_MAX: usize = 256;
 
 /// One change of one setting, as the request has it.
 struct Given<'a> {
@@ -105,7 +103,7 @@ async fn alter_all(
             }
         });
     }
-    call.run_all(parts).await
+    run_all(parts).await
 }
 
 fn invalid_request(why: impl Into<String>) -> Refusal {
@@ -121,12 +119,6 @@ async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Re
     let resource = ConfigResource::authorized(call, Operation::AlterConfigs, *resource_type, name)?;
     if let Some(edit) = edits.iter().find(|edit| edit.operation != Edit::DELETE && edit.value.is_none()) {
         return Err(invalid_request(format!("{}: the value must not be null", edit.key)));
-    }
-    if edits.len() > EDITS_MAX {
-        return Err(invalid_request(format!(
-            "the resource has {} edits; the limit is {EDITS_MAX}",
-            edits.len()
-        )));
     }
     let edits = edits.iter().map(|given| {
         let key = match resource {

@@ -10,25 +10,31 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 use crate::catalog::NewPartitions;
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::Call;
+use crate::requests::parts::run_all;
 use crate::security::{Operation, Resource};
 
 pub(crate) async fn answer(call: &Call, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let refreshed = call.refresh_access().await;
     let repeated = duplicates(request.topics.iter().map(|topic| &topic.name));
-    let (mut results, mut reported) = (Vec::new(), HashSet::new());
-    for topic in request.topics.iter().filter(|topic| reported.insert(&topic.name)) {
-        let (code, message) = outcome(match repeated.contains(&topic.name) {
-            true => Err(Refusal::new(
-                ResponseError::InvalidRequest,
-                "the topic appears more than once in the request",
-            )),
-            false if refreshed.is_err() => refreshed.clone(),
-            false => grow(call, topic, request.validate_only).await,
+    let (mut reported, mut parts) = (HashSet::new(), Vec::new());
+    let topics = Vec::from_iter(request.topics.iter().filter(|topic| reported.insert(&topic.name)));
+    for &topic in &topics {
+        let why = "the topic appears more than once in the request";
+        let allowed = match repeated.contains(&topic.name) {
+            true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
+            false => refreshed.clone(),
+        };
+        parts.push(async move {
+            allowed?;
+            grow(call, topic, request.validate_only).await
         });
-        let result = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
-        results.push(result.with_error_code(code).with_error_message(message));
     }
-    CreatePartitionsResponse::default().with_results(results)
+    let results = topics.into_iter().zip(run_all(parts).await).map(|(topic, result)| {
+        let (code, message) = outcome(result);
+        let result = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
+        result.with_error_code(code).with_error_message(message)
+    });
+    CreatePartitionsResponse::default().with_results(results.collect())
 }
 
 async fn grow(call: &Call, topic: &CreatePartitionsTopic, only_check: bool) -> Result<(), Refusal> {

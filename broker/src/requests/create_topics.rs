@@ -10,6 +10,7 @@ use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use crate::catalog::NewPartitions;
 use crate::refusal::{Refusal, duplicates};
 use crate::requests::Call;
+use crate::requests::parts::run_all;
 use crate::security::{Operation, Resource};
 use crate::settings::{DEFINITIONS, Definition, Settings};
 
@@ -20,7 +21,8 @@ pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateT
     let refreshed = call.refresh_access().await;
     let repeated = duplicates(request.topics.iter().map(|topic| &topic.name));
     let (mut reported, mut creations, mut partitions) = (HashSet::new(), Vec::new(), 0);
-    for topic in request.topics.iter().filter(|topic| reported.insert(&topic.name)) {
+    let topics = Vec::from_iter(request.topics.iter().filter(|topic| reported.insert(&topic.name)));
+    for &topic in &topics {
         let why = "the topic appears more than once in the request";
         let allowed = match repeated.contains(&topic.name) {
             true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
@@ -28,14 +30,13 @@ pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateT
         };
         let allowed = allowed.and_then(|()| count_partitions(call, topic, &mut partitions));
         creations.push(async move {
-            let creating = async {
-                allowed?;
-                create(call, topic, request.validate_only).await
-            };
-            creating.await.unwrap_or_else(refused).with_name(topic.name.clone())
+            allowed?;
+            create(call, topic, request.validate_only).await
         });
     }
-    CreateTopicsResponse::default().with_topics(call.run_all(creations).await)
+    let results = topics.into_iter().zip(run_all(creations).await);
+    let results = results.map(|(topic, result)| result.unwrap_or_else(refused).with_name(topic.name.clone()));
+    CreateTopicsResponse::default().with_topics(results.collect())
 }
 
 pub(super) fn authorize(call: &Call, topic: &str) -> Result<(), Refusal> {

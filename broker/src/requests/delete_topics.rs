@@ -11,6 +11,7 @@ use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicN
 use crate::catalog::{Rejection, Topic, TopicError};
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::Call;
+use crate::requests::parts::run_all;
 use crate::security::{Operation, Resource};
 
 pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
@@ -20,37 +21,37 @@ pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteT
     let repeated = duplicates(requested.iter().map(|topic| (&topic.name, topic.topic_id)));
     // Names and ids are resolved here, because the permission depends on the name.
     let synced = call.broker.metadata.sync().await.map_err(Refusal::from);
-    let (mut deletions, mut reported) = (Vec::new(), HashSet::new());
+    let (mut results, mut deletions, mut reported) = (Vec::new(), Vec::new(), HashSet::new());
     for asked in requested.iter().filter(|topic| reported.insert((&topic.name, topic.topic_id))) {
         let why = "the topic appears more than once in the request";
         let found = match repeated.contains(&(&asked.name, asked.topic_id)) {
             true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
             false => synced.clone().and_then(|()| find(call, asked)),
         };
+        let (name, id) = match &found {
+            Ok(topic) => (Some(TopicName(topic.name.to_string().into())), topic.id),
+            Err(_) => (asked.name.clone(), asked.topic_id),
+        };
+        results.push(DeletableTopicResult::default().with_name(name).with_topic_id(id));
         deletions.push(delete(call, asked, found));
     }
-    DeleteTopicsResponse::default().with_responses(call.run_all(deletions).await)
+    for (result, deleted) in results.iter_mut().zip(run_all(deletions).await) {
+        (result.error_code, result.error_message) = outcome(deleted);
+    }
+    DeleteTopicsResponse::default().with_responses(results)
 }
 
 async fn delete(
     call: &Call,
     asked: &DeleteTopicState,
     found: Result<Arc<Topic>, Refusal>,
-) -> DeletableTopicResult {
-    let mut result =
-        DeletableTopicResult::default().with_name(asked.name.clone()).with_topic_id(asked.topic_id);
-    let deleting = async {
-        let topic = found?;
-        (result.name, result.topic_id) = (Some(TopicName(topic.name.to_string().into())), topic.id);
-        match call.broker.topics.delete_topic(&topic).await {
-            Err(Rejection::Topic(TopicError::Unknown(_))) if asked.name.is_none() => {
-                Err(Refusal::of(ResponseError::UnknownTopicId))
-            }
-            deleted => Ok(deleted?),
+) -> Result<(), Refusal> {
+    match call.broker.topics.delete_topic(&*found?).await {
+        Err(Rejection::Topic(TopicError::Unknown(_))) if asked.name.is_none() => {
+            Err(Refusal::of(ResponseError::UnknownTopicId))
         }
-    };
-    let (code, message) = outcome(deleting.await);
-    result.with_error_code(code).with_error_message(message)
+        deleted => Ok(deleted?),
+    }
 }
 
 fn find(call: &Call, asked: &DeleteTopicState) -> Result<Arc<Topic>, Refusal> {

@@ -32,10 +32,13 @@ pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataRes
             );
         }
         Some(asked) => {
-            let may_create = call.version < 4 || request.allow_auto_topic_creation;
+            let mut may_create = call.version < 4 || request.allow_auto_topic_creation;
             let (mut told, mut found) = (HashSet::new(), Vec::new());
             for topic in asked.iter().filter(|topic| told.insert((&topic.name, topic.topic_id))) {
-                found.push((topic, find(call, topic, may_create).await));
+                let result = find(call, topic, may_create).await;
+                // Each further topic would wait as long. The client asks for them again.
+                may_create &= !matches!(result, Err(ResponseError::LeaderNotAvailable));
+                found.push((topic, result));
             }
             // Described when all are there: while one is made, the others' partitions need not be in memory.
             topics.extend(found.into_iter().map(|(asked, found)| {

@@ -21,6 +21,7 @@ mod init_producer_id;
 mod list_offsets;
 mod metadata;
 mod offset_for_leader_epoch;
+mod parts;
 mod produce;
 mod reassignments;
 mod refused_batches;
@@ -109,13 +110,6 @@ impl Call {
     /// Call this before authorizing a change of the metadata: see [`Access::refresh`].
     async fn refresh_access(&self) -> Result<(), Refusal> {
         self.access.refresh(&self.broker.metadata).await
-    }
-
-    /// Runs the parts of an admin request, and returns their outcomes in order. Many run at once, so that
-    /// they can share their commits.
-    async fn run_all<F: Future>(&self, parts: Vec<F>) -> Vec<F::Output> {
-        const AT_ONCE: usize = 256;
-        futures_util::stream::iter(parts).buffered(AT_ONCE).collect().await
     }
 
     /// The live brokers as this client reaches them, and the id of the one that it should take for the

@@ -45,7 +45,16 @@ pub(super) async fn alter(
     request: &AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let response = AlterPartitionReassignmentsResponse::default().with_error_message(None);
-    if let Err(refusal) = call.broker.metadata.sync().await.map_err(Refusal::from) {
+    // The controller refuses the id of a deleted topic, but only this node can tell that it lacks a new one.
+    let knows_all = request
+        .topics
+        .iter()
+        .all(|topic| topic.partitions.iter().all(|it| find(call, &topic.name, it.partition_index).is_ok()));
+    let refreshed = match knows_all {
+        true => call.refresh_access().await,
+        false => call.broker.metadata.sync().await.map_err(Refusal::from),
+    };
+    if let Err(refusal) = refreshed {
         return response.with_error_code(refusal.code()).with_error_message(refusal.message());
     }
     if !call.access.allows(Operation::Alter, Resource::Cluster) {

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::{DEFINITIONS, Definition, Kind, Settings, SettingsError};
 
+/// Bounds the work of edits, each of which may rewrite a long list.
+const VALUES_BYTES_MAX: usize = 1 << 20;
+
 /// One change of one setting.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Edit {
@@ -36,7 +39,16 @@ impl Edits {
 
     pub(crate) fn apply(&self, before: &Settings) -> Result<Settings, SettingsError> {
         let mut settings = if self.replaces { Settings::default() } else { before.clone() };
-        self.edits.iter().try_for_each(|edit| edit.apply(&mut settings)).map(|()| settings)
+        let mut bytes = 0;
+        for edit in &self.edits {
+            edit.apply(&mut settings)?;
+            bytes += Definition::find(&edit.key).map_or(0, |it| settings.value(it.name).len());
+            if bytes > VALUES_BYTES_MAX {
+                let rule = format!("the edited values may take at most {VALUES_BYTES_MAX} B together");
+                return Err(SettingsError::new(&edit.key, "...", rule));
+            }
+        }
+        Ok(settings)
     }
 }
 
@@ -76,4 +88,14 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
 fn difference<'a>(list: &'a str, other: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let other: HashSet<_> = items(other).map(str::to_ascii_lowercase).collect();
     items(list).filter(move |item| !other.contains(&item.to_ascii_lowercase()))
+}
+
+#[test]
+fn edits_rewrite_a_long_list_only_a_few_times() {
+    let key = "leader.replication.throttled.replicas";
+    let before = Settings::new([(key.to_owned(), "0:1,".repeat(100_000))]).unwrap();
+    let append = Edit { operation: Edit::APPEND, key: key.into(), value: "0:2".into() };
+    let apply = |count| Edits { replaces: false, edits: vec![append.clone(); count] }.apply(&before);
+    assert!(apply(2).unwrap().value(key).ends_with("0:1,0:2"));
+    assert!(apply(1000).unwrap_err().rule.contains("at most 1048576 B"));
 }

@@ -4,19 +4,38 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::{Assignment, NodeId, PartitionKey};
-use thalweg_cluster::node::{Node, Proposal};
+use thalweg_cluster::node::Node;
 use tokio::time::sleep;
 
-use crate::metadata::{REPLICATION_TIMEOUT, Refusals};
+use crate::metadata::{Command, Draft, Journal, Refusals};
 use crate::refusal::Refusal;
 use crate::topology::{Endpoint, Leader, Listener, Replicas, Topology, default_replication_factor};
 
-/// Requests to the controller in one proposal.
+/// Requests to the controller in one command.
 const REQUESTS_AT_ONCE: usize = 2000;
 /// How often a request to a peer checks whether the peer has been fenced.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// Elections and reassignments, each of which the controller decides by itself.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Assign(Vec<Request>);
+
+impl Command for Assign {
+    const NAME: &'static str = "assign";
+    type Output = Refusals;
+
+    fn validate(&self, draft: &mut Draft<'_>) -> Refusals {
+        self.0.iter().for_each(|request| draft.assign(request.clone()));
+        Refusals::new()
+    }
+
+    fn finish(_: Refusals, refusals: Refusals) -> Result<Refusals, Refusal> {
+        Ok(refusals)
+    }
+}
 
 impl Topology for Node {
     fn id(&self) -> NodeId {
@@ -77,9 +96,8 @@ impl Topology for Node {
         Box::pin(async move {
             let mut refusals = Refusals::new();
             for (first, some) in (0..).step_by(REQUESTS_AT_ONCE).zip(requests.chunks(REQUESTS_AT_ONCE)) {
-                let build = || Ok::<_, Refusal>((Proposal::of_requests(some.to_vec()), ()));
-                let (outcome, ()) = self.change(REPLICATION_TIMEOUT, build).await?;
-                refusals.extend(outcome.refusals.iter().map(|(index, why)| (first + index, why.into())));
+                let refused = Journal::of_cluster(self.clone()).execute(Assign(some.to_vec())).await?;
+                refusals.extend(refused.into_iter().map(|(index, why)| (first + index, why)));
             }
             Ok(refusals)
         })

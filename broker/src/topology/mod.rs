@@ -11,6 +11,7 @@ use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::{Assignment, Image, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
 
+pub(crate) use self::cluster::Assign;
 pub(crate) use self::operation::shown;
 pub use self::operation::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
 pub(crate) use self::single::Single;

@@ -7,7 +7,7 @@
 //! change, the controller returns a command whose keys were written since it was sent. Only a sender that
 //! still waits sends it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -17,17 +17,18 @@ use thalweg::Offset;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
-use crate::controller::Refusal;
+use crate::controller::{Refusal, Request};
 use crate::image::NodeId;
 use crate::node::messages::{Call, Reply};
-use crate::node::{ChangeError, Node, Outcome, Record};
+use crate::node::{ChangeError, Node, Outcome, Proposal, Record};
 
 /// The feature level from which the controller knows commands.
 const FEATURE_LEVEL: u32 = 2;
 /// Commands that one node has in flight.
 const SESSIONS: usize = 256;
-/// A longer response is not stored, so the sender of a repeated command gets a timeout.
+/// A larger result is not stored, so the sender of a repeated command gets a timeout.
 const RESPONSE_BYTES_MAX: usize = 4096;
+const REFUSALS_MAX: usize = 64;
 const RECEIPTS: &str = "replication/receipt/";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,7 +77,8 @@ impl Submission {
     }
 
     pub(super) fn receipt(&self, result: &Executed) -> Record {
-        let result = (result.1.len() <= RESPONSE_BYTES_MAX).then(|| result.clone());
+        let result =
+            (result.0.len() <= REFUSALS_MAX && result.1.len() <= RESPONSE_BYTES_MAX).then(|| result.clone());
         Record::json(
             self.key(),
             Some(&Receipt { incarnation: self.incarnation, number: self.number, result }),
@@ -84,19 +86,36 @@ impl Submission {
     }
 }
 
-/// For each key, an offset of the metadata log from which on no command has written it. Keys share entries,
-/// which bounds the memory and at worst returns a command needlessly.
-pub(super) struct LastWrites(Vec<Offset>);
+/// For each key, an offset of the metadata log from which on no command has written it.
+pub(super) struct LastWrites {
+    /// By the key's checksum. A collision only returns a command needlessly.
+    recent: HashMap<u32, Offset>,
+    others: Offset,
+}
 
 impl LastWrites {
-    const ENTRIES: usize = 1 << 16;
+    const KEYS_MAX: usize = 100_000;
 
     pub(super) fn new(log_end: Offset) -> LastWrites {
-        LastWrites(vec![log_end; LastWrites::ENTRIES])
+        LastWrites { recent: HashMap::new(), others: log_end }
     }
 
-    pub(super) fn of(&mut self, record: &Record) -> &mut Offset {
-        &mut self.0[crc32c::crc32c(record.key.as_bytes()) as usize % LastWrites::ENTRIES]
+    /// Notes that a proposal is written at `offset`, unless one of its keys was written since `sent_after`.
+    pub(super) fn admit(&mut self, proposal: &Proposal, sent_after: Offset, offset: Offset) -> bool {
+        let entry = |key: &str| crc32c::crc32c(key.as_bytes());
+        let moved = proposal.requests.iter().filter_map(|request| match request {
+            Request::Reassign(key, _) | Request::CancelReassignment(key) => Some(entry(&key.to_string())),
+            _ => None,
+        });
+        let entries = Vec::from_iter(proposal.records.iter().map(|record| entry(&record.key)).chain(moved));
+        if entries.iter().any(|entry| *self.recent.get(entry).unwrap_or(&self.others) > sent_after) {
+            return false;
+        }
+        if self.recent.len() > LastWrites::KEYS_MAX {
+            *self = LastWrites::new(offset);
+        }
+        self.recent.extend(entries.into_iter().map(|entry| (entry, offset.plus(1))));
+        true
     }
 }
 

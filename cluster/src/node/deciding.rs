@@ -72,6 +72,8 @@ impl Deciding {
             Seen::Executed(result) => (Vec::new(), result),
             Seen::Never => match self.validate(submission, host) {
                 Ok(validated) => validated,
+                // The sender may only learn of offsets that a successor has too.
+                Err(Reply::Decided(conflict)) => return self.commit(Vec::new(), conflict, Reply::Decided),
                 Err(reply) => return async { reply }.boxed(),
             },
         };
@@ -89,10 +91,9 @@ impl Deciding {
         let unknown = || Reply::Refused("the controller does not understand the command".into());
         let (proposal, response) = validated.ok_or_else(unknown)?;
         self.check_size(&proposal).map_err(Reply::Refused)?;
-        if proposal.records.iter().any(|record| *self.last_writes.of(record) > submission.sent_after) {
-            return Err(Reply::Decided(Outcome { end: self.next, is_conflict: true, ..Outcome::default() }));
+        if !self.last_writes.admit(&proposal, submission.sent_after, self.next) {
+            return Err(Reply::Decided(Outcome { is_conflict: true, ..Outcome::default() }));
         }
-        proposal.records.iter().for_each(|record| *self.last_writes.of(record) = self.next.plus(1));
         let mut outcome = Outcome::default();
         let mut records = self.records_of(proposal, &mut outcome);
         let result = (outcome.refusals, response);

@@ -161,3 +161,25 @@ fn a_command_that_arrives_after_its_timeout_undoes_no_later_change() {
         assert_eq!(sim.credential(controller, SHA256).await, Ok(None));
     });
 }
+
+#[test]
+fn a_replaced_stateless_broker_refuses_nothing_from_its_copy() {
+    simulate(Setup::stateless(), async |sim| {
+        sim.pause(1);
+        sim.cut_store();
+        sim.recover().await.set_credential(1, SHA256, Some(4096)).await.unwrap();
+        sim.resume(1);
+        assert_eq!(sim.set_credential(1, SHA256, None).await, Err(RequestTimedOut));
+    });
+}
+
+#[test]
+fn a_large_request_ends_with_its_first_timeout() {
+    simulate(Setup::cluster(3), async |sim| {
+        sim.isolate(&[2]);
+        let topic = CreatableTopic::default().with_num_partitions(1).with_replication_factor(1);
+        let topics = (0..2000).map(|number| topic.clone().with_name(text(&format!("t{number}"))));
+        let response = sim.call(2, &CreateTopicsRequest::default().with_topics(topics.collect()), 7).await;
+        assert!(response.unwrap().topics.iter().all(|it| check(it.error_code) == Err(RequestTimedOut)));
+    });
+}
