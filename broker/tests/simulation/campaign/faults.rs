@@ -88,7 +88,7 @@ pub(super) async fn settle(run: &Run) {
 fn revive(sim: &Sim) {
     for node in sim.nodes() {
         match sim.state(node) {
-            State::Starting | State::Serving => {}
+            State::Starting | State::Serving | State::Stopping => {}
             State::Down => sim.launch(node),
             State::Failed(error) => promise!(false, "node {node} has exited: {error}"),
         }
@@ -120,7 +120,7 @@ impl Injector<'_> {
             Kill => self.take_down(|| sim.kill(node)).await,
             PowerCut => self.take_down(|| sim.cut_power(node)).await,
             KillAll => self.take_down(|| sim.nodes().for_each(|node| sim.kill(node))).await,
-            Stop => self.take_down(|| sim.terminate(node)).await,
+            Stop => self.stop(node).await,
             Pause => during(|| sim.pause(node), || sim.resume(node)).await,
             Isolate => during(|| sim.isolate(&[node]), network::heal).await,
             CutLink => {
@@ -145,6 +145,12 @@ impl Injector<'_> {
 
     async fn take_down(&self, begin: impl FnOnce()) {
         during(begin, || revive(self.sim)).await;
+    }
+
+    async fn stop(&self, node: i32) {
+        self.sim.terminate(node);
+        until("the node has stopped", async || self.sim.state(node) != State::Stopping).await;
+        self.take_down(|| ()).await;
     }
 
     async fn flaky_network(&self) {

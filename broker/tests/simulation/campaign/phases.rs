@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use kafka_protocol::ResponseError;
+use thalweg_broker::cluster::ClusterOperation;
 use tokio::task::JoinSet;
 
 use super::history::{History, Time, now};
 use super::plan::Plan;
 use super::{audit, chance, faults, workloads};
-use crate::client::Client;
+use crate::client::{Client, retry};
 use crate::world::{Kind, Sim, pass, until};
 
 /// What an upload may take beyond `tier.upload_age_max_ms` without faults, ms.
@@ -78,6 +79,10 @@ impl Run {
 
     /// Hands over to a successor, while this deployment's clients go on.
     async fn recover(&self, uploaded: Time) -> Rc<Run> {
+        // Of two stateless brokers that start together, either may fence the other.
+        if self.plan.kind == Kind::Stateless {
+            faults::settle(self).await;
+        }
         tracing::info!("recover from the bucket");
         self.phase.set(Phase::Superseded);
         let (is_dead, is_paused) = (chance(30), chance(30));
@@ -90,6 +95,10 @@ impl Run {
         // A stateless broker loses nothing, so its history just continues.
         if self.plan.kind != Kind::Stateless {
             audit::after_recovery(&successor, uploaded).await;
+        }
+        if self.plan.kind == Kind::Cluster {
+            let replicate = ClusterOperation::Rebalance { replication_factor: Some(3), topic: None };
+            retry(async || successor.sim.operate(1, &replicate).await).await.unwrap();
         }
         successor
     }

@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use thalweg_broker::planted as broker;
+use thalweg_cluster::planted as cluster;
 
 use super::faults::Fault;
 use super::history::now;
-use super::plan::Plan;
+use super::plan::{Plan, Topic};
 use super::{VIOLATION, phases};
 use crate::world::{self, Kind, network, number_from_env};
 
@@ -24,11 +25,32 @@ struct Bug {
     can_show: fn(&Plan) -> bool,
 }
 
-const BUGS: &[Bug] = &[Bug {
-    name: "DecidedFromOwnCopy",
-    plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
-    can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
-}];
+const BUGS: &[Bug] = &[
+    Bug {
+        name: "DecidedFromOwnCopy",
+        plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
+        can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
+    },
+    Bug {
+        name: "TailNotReplayed",
+        plant: || broker::plant(Some(broker::Planted::TailNotReplayed)),
+        can_show: |plan| plan.kind == Kind::Single && plan.count(Fault::Kill) > 1,
+    },
+    Bug {
+        name: "RestoredReplicaTrusted",
+        plant: || cluster::plant(Some(cluster::Planted::RestoredReplicaTrusted)),
+        can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::RestoreDisk) > 2,
+    },
+    Bug {
+        name: "RecoveryTrustsEarlierCommit",
+        plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
+        can_show: |plan| {
+            plan.kind == Kind::Single
+                && plan.recovers_after == Some(0)
+                && plan.has_topic(Topic::commits_to_store)
+        },
+    },
+];
 
 /// The other tests start this one as a process.
 #[test]

@@ -28,6 +28,7 @@ pub(crate) enum State {
     Down,
     Starting,
     Serving,
+    Stopping,
     /// It has exited with this error.
     Failed(String),
 }
@@ -155,7 +156,10 @@ impl Sim {
     pub(crate) fn terminate(&self, node: i32) {
         tracing::info!("stop {}", self.name(node));
         self.machine(node).sigterm.borrow().notify_one();
-        self.program(node).inspect(|program| program.wake());
+        if let Some(program) = self.program(node) {
+            self.machine(node).state.replace(State::Stopping);
+            program.wake();
+        }
     }
 
     /// Sends SIGTERM, and waits for a clean exit.
@@ -230,8 +234,9 @@ impl Machine {
     /// What `thalweg serve` does.
     async fn serve(&self, setup: Setup, sigterm: &Notify) -> Result<(), String> {
         let running = tokio::select! {
-            started = Box::pin(setup.start()) => started?,
+            biased;
             () = sigterm.notified() => return Ok(()),
+            started = Box::pin(setup.start()) => started?,
         };
         self.state.replace(State::Serving);
         let node = running.node().cloned();
