@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::node::{FEATURE_LEVEL_MAX, NodeError};
 use crate::replication::ReplicationConfig;
 
+/// The partition that has the checkpoints of the metadata log.
+pub(crate) const METADATA_CHECKPOINTS: &str = "replication/checkpoints/metadata";
+
 /// The table `cluster` of the broker's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -114,7 +117,7 @@ impl ClusterConfig {
     /// Its reports go through Raft, so they are rare.
     pub(crate) fn metadata_replication(&self) -> ReplicationConfig {
         ReplicationConfig {
-            checkpoints_name: "replication/checkpoints/metadata",
+            checkpoints_name: METADATA_CHECKPOINTS,
             report_interval: Duration::from_secs(60),
             ..self.replication()
         }

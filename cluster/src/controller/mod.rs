@@ -369,6 +369,10 @@ impl Controller {
         let alive = assignment.replicas.iter().filter(|node| self.image.is_alive(**node));
         let alive = alive.min_by_key(|node| assignment.adding.contains(node));
         assignment.isr = vec![*alive.ok_or(Refusal::NoCandidate(key))?];
+        // Completing this reassignment would delete the other logs before they have been compared.
+        if assignment.target.take_if(|target| *target == assignment.isr).is_some() {
+            assignment.adding.clear();
+        }
         self.settle(&mut assignment);
         assignment.unclean_epoch = Some(assignment.epoch);
         Ok(vec![next_version(key, assignment)])

@@ -65,6 +65,8 @@ pub(super) struct Driver {
     metadata: Replicator,
     data: Replicator,
     role: Role,
+    /// When this node last became the controller.
+    controls_since: Instant,
     /// The work of the present role.
     commits: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     /// The replicators' requests on their way.
@@ -89,6 +91,7 @@ impl Driver {
             host,
             events,
             role: Role::Follower,
+            controls_since: Instant::now(),
             commits: FuturesUnordered::new(),
             requests: FuturesUnordered::new(),
             unsettled: VecDeque::new(),
@@ -180,7 +183,7 @@ impl Driver {
             Event::Tick(count) => match &self.role {
                 Role::Failed => self.change_role(self.metadata.leadership(METADATA)),
                 Role::Controller(deciding) => {
-                    duties::of_controller(&self.node, deciding, count)
+                    duties::of_controller(&self.node, deciding, self.controls_since, count)
                         .into_iter()
                         .for_each(|proposal| self.decide(|it, _| it.decide(proposal), None));
                 }
@@ -298,6 +301,7 @@ impl Driver {
         {
             tracing::info!(epoch = leadership.epoch().0, "this node is now the controller");
             let (metadata, limit) = (self.node.metadata().clone(), self.node.0.log.limits().batch_bytes_max);
+            self.controls_since = Instant::now();
             self.role = Role::Controller(Box::new(Deciding::new(leadership.clone(), metadata, limit)));
         }
     }

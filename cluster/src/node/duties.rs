@@ -25,8 +25,9 @@ const PREFER_EVERY_TICKS: u64 = 50;
 const PREFER_AFTER: Duration = Duration::from_secs(10);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The requests that fence the nodes that have failed, and unfence those that are back.
-fn fencing(node: &Node, image: &Image, knows_it: fn(&Heartbeat) -> bool) -> Vec<Request> {
+/// The requests that fence the nodes that have failed, and unfence those that are back. No node could
+/// register before this one took its role, at `since`.
+fn fencing(node: &Node, image: &Image, since: Instant, knows_it: fn(&Heartbeat) -> bool) -> Vec<Request> {
     let decide = |(id, known): (&NodeId, &crate::image::Node)| {
         let is_current = |beat: &Heartbeat| beat.incarnation == known.registration.incarnation;
         match (node.health(*id), known.is_fenced) {
@@ -36,7 +37,7 @@ fn fencing(node: &Node, image: &Image, knows_it: fn(&Heartbeat) -> bool) -> Vec<
             }
             // Its process has ended, and the next one is slow to register.
             (Health::Alive(beat, alive), false)
-                if !is_current(&beat) && alive >= node.0.config.failure_timeout() =>
+                if !is_current(&beat) && alive.min(since.elapsed()) >= node.0.config.failure_timeout() =>
             {
                 Some(Request::Fence(*id))
             }
@@ -50,9 +51,9 @@ fn fencing(node: &Node, image: &Image, knows_it: fn(&Heartbeat) -> bool) -> Vec<
 }
 
 /// The proposals that the controller makes at a tick.
-pub(super) fn of_controller(node: &Node, deciding: &Deciding, tick: u64) -> Vec<Proposal> {
+pub(super) fn of_controller(node: &Node, deciding: &Deciding, since: Instant, tick: u64) -> Vec<Proposal> {
     let (image, state) = (deciding.image(), node.0.quorum.state());
-    let mut requests = fencing(node, image, |beat| beat.is_fenced);
+    let mut requests = fencing(node, image, since, |beat| beat.is_fenced);
     requests.iter().for_each(|request| tracing::info!(?request, "the state of a node has changed"));
     let mut records = Vec::new();
     if records::feature_level(&deciding.values) < node.feature_level() {
@@ -185,10 +186,15 @@ fn report(node: &Node, peer: NodeId, event: &LinkEvent<'_>) {
 
 /// On the Raft leader, fences failed nodes in the quorum, which elects another controller if need be.
 pub(super) async fn watch_controller(node: Node) -> Result<(), NodeError> {
+    let mut since = Instant::now();
     loop {
         sleep(TICK).await;
-        if node.0.quorum.is_leader() {
-            for request in fencing(&node, &node.0.quorum.state().image, |beat| beat.is_fenced_in_quorum) {
+        if !node.0.quorum.is_leader() {
+            since = Instant::now();
+        } else {
+            for request in
+                fencing(&node, &node.0.quorum.state().image, since, |beat| beat.is_fenced_in_quorum)
+            {
                 let _ = node.command(Command::Decide(request), Instant::now() + STEP_TIMEOUT).await;
             }
         }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thalweg::{LeaderEpoch, Log};
 
+use crate::config::METADATA_CHECKPOINTS;
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
 use crate::node::deciding::batches;
 use crate::node::identity::{ClusterId, Identity, Stage, unusable};
@@ -122,10 +123,11 @@ pub fn recover_quorum(
     Ok(members)
 }
 
-/// Deletes the Raft log, and on request the metadata log.
+/// Deletes the Raft log and the checkpoints that were reported to it, and on request the metadata log.
 pub(super) async fn forget_quorum(log: &Log, with_metadata: bool) -> Result<(), NodeError> {
     for partition in log.partitions() {
         if partition.name().starts_with(quorum::PARTITIONS)
+            || partition.name() == METADATA_CHECKPOINTS
             || (with_metadata && partition.name() == METADATA_NAME)
         {
             log.start_delete(partition.name())

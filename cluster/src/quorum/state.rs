@@ -15,6 +15,8 @@ use crate::image::{Assignment, Image, Node, NodeId, Registration};
 use crate::node::{METADATA, Member};
 use crate::quorum::VOTERS_MAX;
 
+const EPOCHS_SKIPPED_MAX: u32 = 1024;
+
 /// What a cluster's first node starts the quorum with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seed {
@@ -109,7 +111,17 @@ impl QuorumState {
 
     fn decide(&mut self, request: Request) -> Result<(), String> {
         let changes = Controller::new(self.image.clone()).decide(request).map_err(|it| it.to_string())?;
+        let epoch = self.metadata().map(|it| it.epoch);
         changes.iter().for_each(|change| self.image.apply(change));
+        // A restored voter and one that lags may have forgotten an epoch. If they gave it out again, the
+        // third node would take their metadata log for its own. So each new epoch skips a random number.
+        let random =
+            self.controller().and_then(|id| self.image.incarnation(id)).filter(|_| self.feature_level() >= 2);
+        if let Some(assignment) =
+            self.image.partitions.get_mut(&METADATA).filter(|it| Some(it.epoch) != epoch)
+        {
+            assignment.epoch.0 += random.map_or(0, |random| random as u32 % EPOCHS_SKIPPED_MAX);
+        }
         Ok(())
     }
 

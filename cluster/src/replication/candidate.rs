@@ -32,14 +32,14 @@ pub(super) struct Candidate {
     /// None until the replica is open.
     pub own: Option<Position>,
     probes: BTreeMap<Address, Probe>,
-    /// When it first asked, and whether the ISR had other members then.
-    started: Option<(Duration, bool)>,
+    /// When it first asked.
+    since: Option<Duration>,
     resignation: Pending,
 }
 
 impl Candidate {
     pub(super) fn new(key: PartitionKey) -> Candidate {
-        Candidate { key, own: None, probes: BTreeMap::new(), started: None, resignation: Pending::default() }
+        Candidate { key, own: None, probes: BTreeMap::new(), since: None, resignation: Pending::default() }
     }
 
     pub(super) fn answered(&mut self, from: Address, position: Position) {
@@ -53,7 +53,7 @@ impl Candidate {
 
     /// Returns whether the replica may lead.
     pub(super) fn advance(&mut self, context: &mut Context, assignment: &Assignment) -> bool {
-        self.started.get_or_insert((context.now, assignment.isr.len() > 1));
+        self.since.get_or_insert(context.now);
         self.probe(context, assignment);
         // The successor would lack what this replica commits while its resignation is on the way.
         if self.resignation.advance(context, assignment) {
@@ -103,7 +103,7 @@ impl Candidate {
             return Verdict::Resign(Request::Disqualify { key, version, node });
         }
         let has_second_member = self.answers().any(|(peer, _)| assignment.isr.contains(&peer.node));
-        if self.must_wait(context, assignment, has_second_member) {
+        if self.must_wait(context, assignment, has_second_member, is_unclean) {
             return Verdict::Wait;
         }
         let is_eligible = |(peer, position): &(Address, &Position)| {
@@ -121,16 +121,23 @@ impl Candidate {
 
     /// The wait is bounded, because a peer may be gone for good. If it returns with committed records that
     /// the leader lacks, it still refuses to drop them.
-    fn must_wait(&self, context: &Context, assignment: &Assignment, has_second_member: bool) -> bool {
-        let (since, had_other_members) = self.started.unwrap_or_default();
+    fn must_wait(
+        &self,
+        context: &Context,
+        assignment: &Assignment,
+        has_second_member: bool,
+        is_unclean: bool,
+    ) -> bool {
         let mut silent = self.probes.iter().filter(|(_, probe)| matches!(probe, Probe::Sent(_)));
         let lacks_answers = match has_second_member {
             true => silent.any(|(peer, _)| assignment.isr.contains(&peer.node)),
-            false if had_other_members => self.answers().count() + 1 < assignment.replicas.len(),
-            false => silent.next().is_some(),
+            false if is_unclean => silent.next().is_some(),
+            // A complete replica may have been fenced out of the ISR while this node was starting.
+            false => self.answers().count() + 1 < assignment.replicas.len(),
         };
         let is_writable = self.answers().count() + 1 >= assignment.isr_len_min();
         let factor = if is_writable { 1 } else { UNWRITABLE_WAIT_FACTOR };
-        lacks_answers && context.now < since + context.config.compare_timeout * factor
+        lacks_answers
+            && context.now < self.since.unwrap_or(context.now) + context.config.compare_timeout * factor
     }
 }

@@ -118,6 +118,11 @@ impl Context {
         self.image.partitions.get(&key).is_some_and(|it| it.isr.contains(&self.own.node))
     }
 
+    pub(super) fn disqualify_self(&mut self, key: PartitionKey) {
+        let (node, version) = (self.own.node, self.image.partitions[&key].version);
+        self.requests.push(Request::Disqualify { key, version, node });
+    }
+
     /// Whether another node could lead the partition.
     pub(super) fn has_successor(&self, key: PartitionKey) -> bool {
         let can_lead = |node: &NodeId| *node != self.own.node && self.image.is_alive(*node);

@@ -4,7 +4,6 @@ use thalweg::{
     BatchView, LeaderEpoch, Offset, Replica, ReplicaError, ReplicaInfo, ReplicaWrite, WriteResult,
 };
 
-use crate::controller::Request;
 use crate::image::PartitionKey;
 use crate::planted::{Planted, planted};
 use crate::replication::context::{Completion, Context};
@@ -54,9 +53,10 @@ pub(super) struct Follower {
     key: PartitionKey,
     epoch: LeaderEpoch,
     leader: Option<Address>,
-    /// The number of the latest handshake, and where the leader's log ended at the first.
+    /// The number of the latest handshake.
     handshake: u64,
-    first_leader_end: Option<Offset>,
+    /// Where the leader's log ended when this replica began to follow it.
+    catch_up_to: Offset,
     /// Whether the leader has verified its copy for the rebuild that is needed.
     is_leader_verified: bool,
     leader_high_watermark: Offset,
@@ -76,7 +76,7 @@ impl Follower {
             epoch,
             leader: None,
             handshake: 0,
-            first_leader_end: None,
+            catch_up_to: Offset(0),
             is_leader_verified: false,
             leader_high_watermark,
             copy: None,
@@ -100,7 +100,10 @@ impl Follower {
                 self.leader = Some(from);
                 self.is_probed = true;
             }
-            Body::Verified(is_intact) => self.is_leader_verified |= is_intact && self.needs_rebuild(),
+            Body::Verified(true) => self.is_leader_verified = self.needs_rebuild(),
+            Body::Verified(false) => {
+                tracing::error!(partition = %self.key, "cannot copy the replica: its leader is corrupt");
+            }
             // The missing records may include the tombstone of a key that this replica still has.
             body if may_be_outdated
                 && self.continues_compacted(&body)
@@ -120,7 +123,9 @@ impl Follower {
             return;
         }
         (self.leader, self.handshake, self.owes_ack) = (Some(from), handshake.number, true);
-        self.first_leader_end.get_or_insert(handshake.log_end);
+        if self.copy.is_none() {
+            self.catch_up_to = handshake.log_end;
+        }
         if let Some(copy) = self.copy.as_mut().filter(|copy| copy.restore == Restore::Failed) {
             copy.restore = Restore::Due;
         }
@@ -234,7 +239,7 @@ impl Follower {
     /// Whether it has all that the leader had when it learned of this process, and so all that an earlier
     /// process has acknowledged.
     pub(super) fn has_caught_up(&self) -> bool {
-        self.copy.as_ref().zip(self.first_leader_end).is_some_and(|(copy, end)| copy.flushed >= end)
+        self.copy.as_ref().is_some_and(|copy| copy.flushed >= self.catch_up_to)
     }
 
     pub(super) fn restored(&mut self, generation: u64, end: Option<Offset>) {
@@ -300,8 +305,7 @@ impl Follower {
     /// This takes the place of an acknowledgement, so the leader's handshakes repeat it.
     fn ask_to_rebuild(&self, context: &mut Context) {
         if context.is_in_sync(self.key) {
-            let (key, version) = (self.key, context.image.partitions[&self.key].version);
-            context.requests.push(Request::Disqualify { key, version, node: context.own.node });
+            context.disqualify_self(self.key);
         }
         if !self.is_leader_verified {
             self.send(context, Body::Verify);

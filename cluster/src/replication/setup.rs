@@ -22,6 +22,8 @@ pub(super) enum Prepared {
     Diverged,
     /// The replica has committed records that its leader lacks.
     Refused,
+    /// The replica ends before its own stored high watermark.
+    Incomplete,
     Deleted,
 }
 
@@ -115,8 +117,11 @@ impl Local {
 
     /// Opens the replica of a leader. After an unclean election it may end before the object store does, and
     /// must not give out those offsets again.
-    pub(super) async fn lead(self) -> Result<Prepared, ReplicaError> {
+    pub(super) async fn lead(self, committed: Offset) -> Result<Prepared, ReplicaError> {
         let Opened { replica, mut info, remote_end, .. } = self.open().await?;
+        if info.log_end.max(remote_end) < committed {
+            return Ok(Prepared::Incomplete);
+        }
         while info.log_end < remote_end {
             let span = u32::try_from(remote_end.0 - info.log_end.0).unwrap_or(u32::MAX);
             // Compaction needs all of a partition on disk.

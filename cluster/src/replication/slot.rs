@@ -88,7 +88,8 @@ impl Slot {
             leader.close_streams(context, None);
         }
         // The node may have missed that it was removed from the partition, and still have its old replica.
-        if context.is_moving(self.key, own) {
+        // And a new leader may have removed the tombstone of a value that was copied from the last one.
+        if context.is_moving(self.key, own) || self.proof == Proof::StartedEmpty {
             self.proof = Proof::Missing;
         }
         if matches!(self.repair, Some(Repair::Verifying)) {
@@ -121,7 +122,9 @@ impl Slot {
                 (follower.need, self.repair) = (None, Some(Repair::Abandoned(context.now)));
             }
             (Role::Follower(follower), body) => {
-                follower.receive(context, from, body, self.proof == Proof::Missing)
+                // At feature level 1 not even a clean restart is proven, and no leader verifies its copy.
+                let is_checked = context.has_proofs() || context.is_moving(self.key, context.own.node);
+                follower.receive(context, from, body, self.proof == Proof::Missing && is_checked);
             }
             _ => {}
         }
@@ -189,6 +192,11 @@ impl Slot {
             (Prepared::Position(position), Role::Candidate(candidate)) => candidate.own = Some(position),
             (Prepared::Position(position), Role::Follower(follower)) => {
                 follower.send(context, Body::Position(position))
+            }
+            (Prepared::Incomplete, Role::Elected) => {
+                tracing::error!(partition = %self.key, "leaving the ISR: the replica has lost records");
+                context.disqualify_self(self.key);
+                (self.proof, self.failed_at) = (Proof::Missing, Some(context.now));
             }
             (Prepared::Diverged, Role::Follower(follower)) => follower.rebuild(None),
             (Prepared::Refused, Role::Follower(follower)) => follower.refuse(context),
@@ -269,11 +277,24 @@ impl Slot {
         let local = || Local::locate(context, key, epoch);
         let work = match &mut self.role {
             Role::Candidate(candidate) if candidate.own.is_none() => local().position().boxed(),
-            Role::Elected => local().lead().boxed(),
+            Role::Elected => {
+                let unclean_epoch = context.image.partitions[&key].unclean_epoch;
+                let binding = context
+                    .checkpoints
+                    .get(key)
+                    .filter(|it| context.has_proofs() && Some(it.epoch) >= unclean_epoch);
+                local().lead(binding.map(|it| it.high_watermark).unwrap_or_default()).boxed()
+            }
             Role::Follower(follower) => match follower.take_need(context) {
                 None => return false,
                 Some(Need::Position) => local().position().boxed(),
-                Some(Need::Rebuild(first)) => local().rebuild(first).boxed(),
+                Some(Need::Rebuild(first)) => {
+                    // With a first batch it continues a copy that has just been reset.
+                    if first.is_none() {
+                        self.proof = Proof::Missing;
+                    }
+                    local().rebuild(first).boxed()
+                }
                 Some(Need::Reconcile(leader)) => {
                     let unclean_epoch = context.image.partitions[&key].unclean_epoch;
                     let trust = Trust { is_in_sync: context.is_in_sync(key), unclean_epoch };

@@ -158,3 +158,20 @@ fn a_plan_fills_new_nodes_within_their_racks_and_empties_a_draining_one() {
     (1..4).for_each(|node| drop(c.decide(Request::SetDraining(node, true)).unwrap()));
     assert!(matches!(plan_moves(c.image(), |_| Some(3)), Err(PlanError { wanted: 3, nodes: 2, .. })));
 }
+
+#[test]
+fn a_successor_completes_a_reassignment_but_an_unclean_candidate_does_not() {
+    let c = &mut cluster(3, 1);
+    c.decide(Request::SetMinIsr(1, 1)).unwrap();
+    for request in [Request::Fence(0), Request::Reassign(key(), vec![0]), Request::Unfence(0)] {
+        c.decide(request).unwrap();
+    }
+    let (unclean, version) = (&mut c.clone(), c.image().partitions[&key()].version);
+    c.decide(Request::HandOver { key: key(), version, node: 0, incarnation: 1, is_unclean: false }).unwrap();
+    assert_eq!(c.image().partitions[&key()].replicas, [0]);
+
+    for request in [Request::Fence(1), Request::Fence(2), Request::ElectUnclean(key()), Request::Unfence(2)] {
+        unclean.decide(request).unwrap();
+    }
+    assert_eq!(unclean.image().partitions[&key()].replicas, [0, 1, 2]);
+}

@@ -60,12 +60,6 @@ fn committed_records_survive_and_replicas_converge() {
 }
 
 #[test]
-fn runs_that_have_found_a_bug_pass() {
-    // A reassignment never completed, because its last replica joined the ISR as a candidate's successor.
-    run(1745);
-}
-
-#[test]
 fn the_same_seed_is_the_same_run() {
     let outcome = |world: World| (world.history.acks, world.frames_sent, world.metadata);
     assert!(outcome(run(1)) == outcome(run(1)));

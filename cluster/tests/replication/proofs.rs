@@ -337,3 +337,31 @@ fn an_in_sync_follower_is_not_reset_when_its_leader_has_trimmed_everything() {
     script.write(1);
     assert_eq!(script.host(1).replica(key).unwrap().1.log_start, Offset(0));
 }
+
+#[test]
+fn a_restored_node_waits_for_a_replica_that_was_fenced_before_it_registered() {
+    let mut script = Script::new(1, &[0, 1], 1);
+    script.host(0).take_snapshot();
+    script.world.request_noise.loss = 1.0;
+    script.write(1);
+    script.host(0).restore();
+    script.fail(1);
+    script.world.request_noise.loss = 0.0;
+    script.start(0);
+    script.wait(20);
+    assert!(script.leadership().is_none());
+    script.world.recover();
+}
+
+#[test]
+fn a_replica_that_was_deleted_by_hand_does_not_lead() {
+    let mut script = Script::new(1, &[0], 1);
+    let name = script.key.to_string();
+    let shard = &mut script.host(0).running.as_mut().unwrap().shard;
+    shard.block_on(shard.log().start_delete(&name).unwrap()).unwrap();
+    script.world.history.of(script.key).is_void = true;
+    script.host(0).close();
+    script.start(0);
+    script.until(|it| it.world.decide(Request::ElectUnclean(it.key)));
+    script.world.recover();
+}

@@ -1,7 +1,7 @@
 //! Nodes that come back with less than they had, that are fenced or replaced, or that hold back an upgrade.
 
 use kafka_protocol::messages::ElectLeadersRequest;
-use thalweg_broker::cluster::ClusterOperation;
+use thalweg_broker::cluster::{ClusterOperation, recover_quorum};
 
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, check, retry};
@@ -94,6 +94,33 @@ fn a_restored_voter_and_one_that_lags_wait_for_the_third() {
         others(1).into_iter().for_each(|node| sim.launch(node));
         pass(6000).await;
         sim.launch(1);
+        check_nothing_is_lost(&sim).await;
+    });
+}
+
+#[test]
+fn the_third_node_keeps_what_a_restored_voter_and_one_that_lags_have_forgotten() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_on(&sim, &[2, 3, 1], &[]).await;
+        write_everywhere(&sim, 1, "old", Some(4096)).await;
+        let snapshot = sim.disk(2).snapshot();
+        sim.kill(3);
+        write_everywhere(&sim, 1, "new", None).await;
+        pass(5000).await;
+        sim.nodes().for_each(|node| sim.kill(node));
+        sim.restore(2, &snapshot);
+        sim.launch(2);
+        sim.start(3).await;
+        sim.launch(1);
+        pass(5000).await;
+
+        sim.nodes().for_each(|node| sim.kill(node));
+        sim.offline(1, async |setup| recover_quorum(&setup.broker)).await.unwrap();
+        sim.start(1).await;
+        for node in others(1) {
+            assert!(sim.try_start(node).await.unwrap_err().contains("start this node again"));
+            sim.start(node).await;
+        }
         check_nothing_is_lost(&sim).await;
     });
 }
