@@ -87,7 +87,7 @@ fn planted_bugs_are_caught() {
         (LeaverLeavesEarly, 2),
         (JoinerBehindWatermark, 0),
         (JoinerBehindEpoch, 8),
-        (IsrBelowMinimum, 47),
+        (IsrBelowMinimum, 49),
         (RestartKeepsEpoch, 265),
         (NewDirectoryStaysInSync, 0),
         (ActsBeforeRegistration, 16),
