@@ -3,6 +3,7 @@
 
 mod metadata;
 mod ownership;
+mod standing;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -131,6 +132,7 @@ pub struct History {
     store: Arc<RetryingStore>,
     #[cfg(feature = "etcd")]
     etcd: Option<Etcd>,
+    standing: tokio::sync::watch::Sender<standing::Standing>,
     warned: std::sync::atomic::AtomicBool,
 }
 
@@ -149,6 +151,7 @@ impl History {
             store,
             #[cfg(feature = "etcd")]
             etcd: None,
+            standing: Default::default(),
             warned: false.into(),
         }
     }
@@ -212,11 +215,6 @@ impl History {
     /// See [`Tier::flush`].
     pub(crate) async fn flush(&self) -> Result<(), TierError> {
         self.tier.flush().await
-    }
-
-    /// See [`Tier::fenced`].
-    pub(crate) async fn fenced(&self) -> TierError {
-        self.tier.fenced().await
     }
 
     pub(crate) fn tier(&self) -> &Arc<Tier> {

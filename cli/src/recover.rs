@@ -73,7 +73,9 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
             format!("{} is incomplete: remove it and run the command again", data_dir.display())
         })?;
     for (name, error) in &unreadable {
-        remark(format_args!("{name} cannot be read to its end, so its transactions may stay open: {error}"));
+        remark(format_args!(
+            "{name} has lost records, so transactions may hang or offsets be older: {error}"
+        ));
     }
     if is_cluster {
         remark(format_args!("this is the data of a cluster: run `thalweg cluster init` next"));

@@ -9,16 +9,14 @@ use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
 
 use crate::catalog::{EPOCHS, KEYS, TopicRecord, stored_defaults};
 use crate::config::BrokerConfig;
-use crate::groups::group_of_key;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::node::cluster::with_cluster_defaults;
 use crate::node::{BrokerError, ClusterError, cluster_id, open_engine};
 use crate::partition::LeaderEpochs;
-use crate::recovery::heal_metadata;
+use crate::recovery::{coordinator_of, heal_metadata};
 use crate::security::secret_if_missing;
 use crate::settings::Settings;
-use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX, partition_of, shown};
-use crate::transactions::transactional_id_of_key;
+use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX, shown};
 
 /// Changes in one append.
 const CHANGES_BYTES: usize = 512 << 10;
@@ -56,11 +54,6 @@ pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result
 
 fn close(engine: Engine) -> Result<(), ClusterError> {
     Ok(engine.close().map_err(BrokerError::from)?)
-}
-
-/// The partition that stores a key, if the key belongs to a group or a transactional id.
-fn coordinator_of(key: &str) -> Option<usize> {
-    group_of_key(key).or_else(|| transactional_id_of_key(key)).map(partition_of)
 }
 
 /// Copies the groups and transactions to their partitions, and returns the changes that delete them from the

@@ -29,7 +29,7 @@ pub struct Recovery {
     pub is_cluster: bool,
     /// Transactions that were open in a partition, and were aborted there.
     pub aborted_transactions: usize,
-    /// Partitions with corrupt or missing objects, each with its error. Their transactions stay open.
+    /// Partitions with corrupt or missing objects, each with its error. Transactions there may hang.
     pub unreadable: Vec<(String, String)>,
 }
 
@@ -102,15 +102,17 @@ async fn reconcile(
     // Retention may depend on the broker's configuration, which is not known here.
     let config = TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() };
     let tier = Arc::new(Tier::start_within(log, store.clone(), copy, config.clone(), false).await?);
-    let mut journals = Journals::read(log).await?;
+    let mut journals = Journals::read(log, (&*store, &tier)).await?;
     let wanted = journals.partitions(&tier).await?;
-    let partitions = Partitions::open(log, store, tier.clone(), config, wanted, journals.is_cluster).await?;
+    let partitions =
+        Partitions::open(log, store, tier.clone(), config, wanted, journals.has_assignments).await?;
     let outcomes = Outcomes::decide(&partitions.tails, journals.decisions()?);
     // In this order, a repeated recovery finds a decision to commit until it is carried out, and never finds
     // one whose transaction was aborted here.
     partitions.write_markers(&outcomes.commits, true).await?;
     journals.reconcile(&partitions.tails, &outcomes.completed)?;
-    let is_cluster = journals.is_cluster;
+    let (is_cluster, unreadable) =
+        (journals.is_cluster(), [&journals.unreadable[..], &partitions.unreadable].concat());
     journals.store(&tier).await?;
     partitions.write_markers(&outcomes.aborts, false).await?;
     // The first write to a tiered partition then does not need the store.
@@ -119,6 +121,6 @@ async fn reconcile(
         recovered: Recovered::default(),
         is_cluster,
         aborted_transactions: outcomes.aborted_transactions(),
-        unreadable: partitions.unreadable,
+        unreadable,
     })
 }

@@ -2,26 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::{LeaderEpoch, Log, Offset, Partition, PartitionConfig};
+use bytes::Bytes;
+use thalweg::{FetchError, LeaderEpoch, Log, Offset, Partition, PartitionConfig};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{self, skip_lost_epochs};
+use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::Tier;
 
 use crate::catalog::{EPOCHS, KEYS, PRODUCERS, TopicRecord};
 use crate::clock::now_ms;
-use crate::groups;
+use crate::groups::{self, group_of_key};
 use crate::metadata::{
     Change, Found, IN_USE, Journal, JournalError, LOG_STARTS, PARTITION, ProducerIds, partition_record_key,
 };
 use crate::partition::LeaderEpochs;
 use crate::producers::{ProducerEpoch, ProducersSnapshot};
 use crate::recovery::partitions::Wanted;
+use crate::recovery::reading::read;
 use crate::recovery::scan::Tails;
-use crate::settings::replica_name;
+use crate::settings::{of_replica, replica_name};
 use crate::tiering::HistoryError;
-use crate::topology::GROUPS_PREFIX;
-use crate::transactions::TRANSACTIONAL_IDS;
+use crate::topology::{GROUPS_PREFIX, partition_of};
 use crate::transactions::record::Record;
+use crate::transactions::{TRANSACTIONAL_IDS, transactional_id_of_key};
 
 struct Restored {
     partition: Partition,
@@ -33,7 +36,10 @@ pub(super) struct Journals {
     /// The metadata log comes first.
     all: Vec<Restored>,
     topics: BTreeMap<String, TopicRecord>,
-    pub is_cluster: bool,
+    /// Whether the metadata is from after `cluster init`.
+    pub has_assignments: bool,
+    /// The names and errors of the group partitions that have lost objects.
+    pub unreadable: Vec<(String, String)>,
 }
 
 fn keys_of(topic: &TopicRecord) -> impl Iterator<Item = PartitionKey> {
@@ -44,25 +50,95 @@ fn group_partitions(log: &Log) -> impl Iterator<Item = Partition> {
     log.partitions().into_iter().filter(|it| it.name().starts_with(GROUPS_PREFIX))
 }
 
+/// The partition of a cluster that stores a key, if the key belongs to a group or a transactional id.
+pub(crate) fn coordinator_of(key: &str) -> Option<usize> {
+    group_of_key(key).or_else(|| transactional_id_of_key(key)).map(partition_of)
+}
+
+/// The last value of each key, and the error if objects are lost.
+async fn read_values(
+    log: &Log,
+    remote: (&dyn ObjectStore, &Tier),
+    partition: &Partition,
+) -> Result<(Found, Option<FetchError>), HistoryError> {
+    // `cluster init` moves groups out of the metadata log, which may be uploaded before their new partitions.
+    let is_lost = |index| log.partition(&format!("{GROUPS_PREFIX}{index}")).is_err();
+    let (mut values, mut is_cluster, mut malformed) = (BTreeMap::new(), false, None);
+    let reading = read(remote, partition, Offset(0), |batch| {
+        for record in batch.records() {
+            let parsed =
+                record.as_ref().ok().and_then(|it| Some((str::from_utf8(it.key()?).ok()?, it.value())));
+            match parsed {
+                Some((key, Some(value))) => {
+                    is_cluster |= node::Record::is_of_cluster(key);
+                    values.insert(key.to_owned(), Bytes::copy_from_slice(value));
+                }
+                Some((key, None)) if is_cluster && coordinator_of(key).is_some_and(is_lost) => {}
+                Some((key, None)) => _ = values.remove(key),
+                None => malformed = Some(format!("at offset {}", batch.base_offset())),
+            }
+        }
+    });
+    let loss = reading.await?;
+    if let Some(key) = malformed {
+        return Err(
+            JournalError::Malformed { key, reason: "the key is missing or is not UTF-8".into() }.into()
+        );
+    }
+    Ok((values.into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect(), loss))
+}
+
 impl Journals {
     /// Whether the log is a broker's, and not that of another program.
     pub(super) fn exist(log: &Log) -> bool {
-        log.partition(PARTITION).is_ok() || group_partitions(log).next().is_some()
+        let has_id = |it: &Partition| of_replica(it.name()).is_some_and(|(.., id)| id.is_some());
+        log.partition(PARTITION).is_ok()
+            || group_partitions(log).next().is_some()
+            || log.partitions().iter().any(has_id)
     }
 
-    pub(super) async fn read(log: &Log) -> Result<Journals, JournalError> {
+    pub(super) async fn read(log: &Log, remote: (&dyn ObjectStore, &Tier)) -> Result<Journals, HistoryError> {
         let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
         let metadata = match log.partition(PARTITION) {
             Ok(partition) => partition,
             Err(_) => log.start_create(PARTITION, config).await?,
         };
-        let mut all = Vec::new();
+        let (mut all, mut unreadable) = (Vec::new(), Vec::new());
         for partition in Vec::from_iter([metadata].into_iter().chain(group_partitions(log))) {
-            let (journal, values) = Journal::open_partition(partition.clone()).await?;
-            all.push(Restored { partition, journal, values });
+            let (values, loss) = read_values(log, remote, &partition).await?;
+            match loss {
+                // A broker deletes the topics that its metadata lacks.
+                Some(error) if partition.name() == PARTITION => return Err(JournalError::from(error).into()),
+                loss => unreadable.extend(loss.map(|error| (partition.name().to_owned(), error.to_string()))),
+            }
+            all.push(Restored { journal: Journal::on(partition.clone()), partition, values });
         }
-        let is_cluster = all.len() > 1 || all[0].values.has_key(node::Record::is_of_cluster);
-        Ok(Journals { topics: all[0].values.read(KEYS)?.into_iter().collect(), all, is_cluster })
+        let has_assignments = all[0].values.has_key(node::Record::is_of_cluster);
+        let topics = all[0].values.read(KEYS)?.into_iter().collect();
+        let mut journals = Journals { all, topics, has_assignments, unreadable };
+        if has_assignments {
+            journals.grow_topics(log);
+        }
+        Ok(journals)
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.has_assignments || self.all.len() > 1
+    }
+
+    /// A new partition's leader may have uploaded it before the controller uploaded the topic's new size.
+    fn grow_topics(&mut self, log: &Log) {
+        for partition in log.partitions() {
+            if let Some((name, index, id)) = of_replica(partition.name())
+                && let Some(topic) = self.topics.get_mut(name)
+                && id == topic.named_by_id.then_some(topic.id)
+                && index >= topic.partitions
+                && !topic.in_store
+            {
+                topic.partitions = index + 1;
+                self.all[0].values.put(Change::put(format!("{KEYS}{name}"), topic));
+            }
+        }
     }
 
     /// The partitions of all topics. Those of a cluster get new leader epochs, which are uploaded first, so
@@ -78,7 +154,8 @@ impl Journals {
                 // lost their markers.
                 let snapshot = snapshots.get(&partition_record_key("", key));
                 let snapshot = snapshot.filter(|_| topic.in_store || !has_transactions);
-                let epoch = if self.is_cluster { epochs.get(&key).copied() } else { Some(LeaderEpoch(0)) };
+                let epoch =
+                    if self.has_assignments { epochs.get(&key).copied() } else { Some(LeaderEpoch(0)) };
                 all.push(Wanted {
                     key,
                     name: replica_name(name, key.index, topic.named_by_id.then_some(topic.id)),
@@ -124,9 +201,9 @@ impl Journals {
     /// Brings the values in line with the partitions. The stored decisions of the producers in `completed`
     /// have been carried out in all of those.
     pub(super) fn reconcile(&mut self, tails: &Tails, completed: &BTreeSet<i64>) -> Result<(), JournalError> {
-        let Journals { all, topics, is_cluster } = self;
+        let Journals { all, topics, .. } = self;
         let mut next_id = ProducerIds::first_after_loss(&mut all[0].values)?;
-        let mut has_transactions = tails.values().any(|tail| tail.has_transactions());
+        let mut has_transactions = tails.values().any(|tail| tail.may_have_transactions());
         let kept = topics.iter().filter(|(_, it)| keys_of(it).any(|key| tails.contains_key(&key)));
         let kept = BTreeMap::from_iter(kept.map(|(name, topic)| (name.as_str(), topic)));
         let end_of = |topic: &str, index: i32| {
@@ -152,7 +229,7 @@ impl Journals {
             metadata.put(Change::put(IN_USE, &true));
         }
         limit_to_ends(metadata, topics, tails)?;
-        if *is_cluster { Ok(()) } else { raise_leader_epochs(metadata, topics, tails) }
+        raise_leader_epochs(metadata, topics, tails)
     }
 
     /// Writes all values to the disk, because a broker must start during an outage of the store. Then uploads
@@ -194,8 +271,7 @@ fn limit_to_ends(
     Ok(())
 }
 
-/// Starts a new leader epoch in each local partition of a single broker. The store has all that consumers
-/// have seen of the others.
+/// Starts a new leader epoch in each local partition. The others have lost nothing that consumers saw.
 pub(super) fn raise_leader_epochs(
     metadata: &mut Found,
     topics: &BTreeMap<String, TopicRecord>,

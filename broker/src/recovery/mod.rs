@@ -9,7 +9,9 @@ mod heal;
 mod journals;
 mod outcomes;
 mod partitions;
+mod reading;
 mod scan;
 
 pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
 pub use heal::heal_metadata;
+pub(crate) use journals::coordinator_of;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use futures_util::{StreamExt, stream};
-use thalweg::{Batch, FetchError, LeaderEpoch, Log, Offset, PartitionConfig, Retention, Watermarks};
+use thalweg::{Batch, FetchError, LeaderEpoch, Log, Offset, PartitionConfig, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::{
     Durability, PartitionOptions, Storage, StorageConfig, StorageMode, WalBackend, WalError,
@@ -20,14 +20,12 @@ use crate::clock::now_ms;
 use crate::partition::{LoadError, ProducerStates};
 use crate::producers::ProducersSnapshot;
 use crate::recovery::outcomes::Markers;
+use crate::recovery::reading::{Failures, read};
 use crate::recovery::scan::{Tail, Tails};
-use crate::tiering::has_manifest;
 
 const SCANS_AT_ONCE: usize = 16;
 /// The offsets at the end of each partition that are searched for markers, which may prove a commit.
 const SCAN_OFFSETS: u64 = 10_000;
-/// Failed reads of one offset, while the store responds, after which its object counts as lost.
-const READS_MAX: u32 = 3;
 /// The object WAL retries for ever.
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -83,9 +81,6 @@ fn is_loss(error: &WalError) -> bool {
             matches!(error.failure, Failure::NotFound | Failure::Damaged | Failure::Short)
         }
         WalError::Tier(error) => matches!(**error, TierError::Damaged { .. }),
-        WalError::Read(error) => {
-            matches!(error, FetchError::History { .. } | FetchError::CorruptHistory { .. })
-        }
         other => matches!(other, WalError::Missing { .. }),
     }
 }
@@ -126,10 +121,9 @@ impl Partitions {
         let scans = Vec::from_iter(opened.iter().map(|it| partitions.scan(it)));
         let scans: Vec<_> = stream::iter(scans).buffered(SCANS_AT_ONCE).collect().await;
         for (wanted, scanned) in opened.into_iter().zip(scans) {
-            match scanned {
-                Ok(tail) => _ = partitions.tails.insert(wanted.key, tail),
-                Err(error) => partitions.skip(wanted, error).await?,
-            }
+            let (tail, loss) = scanned?;
+            partitions.tails.insert(wanted.key, tail);
+            partitions.unreadable.extend(loss.map(|error| (wanted.name.clone(), error.to_string())));
         }
         Ok(partitions)
     }
@@ -155,71 +149,44 @@ impl Partitions {
                     self.wal_tiers.insert(wanted.key, partition.tier().clone());
                     self.open.insert(wanted.key, Arc::new(partition));
                 }
-                Err(error) => self.skip(wanted, error).await?,
+                Err(error) if is_loss(&error) => {
+                    self.tails.insert(wanted.key, Tail { end: i64::MAX, ..Tail::default() });
+                    self.unreadable.push((wanted.name.clone(), error.to_string()));
+                }
+                Err(error) => return Err(self.failed(error)),
             }
         }
         Ok(())
     }
 
-    async fn scan(&self, wanted: &Wanted) -> Result<Tail, WalError> {
-        let partition = self.open[&wanted.key].partition();
-        let marks = partition.watermarks().await.ok_or(WalError::Closed)?;
-        let (open, end) = (self.open_transactions(wanted, &marks).await?, marks.log_end());
-        let mut next = marks.log_start().max(Offset(end.0.saturating_sub(SCAN_OFFSETS)));
-        let (is_complete, has_all_markers) = (wanted.in_store.is_some(), next == Offset(0));
-        let mut tail = Tail { end: end.0.cast_signed(), is_complete, has_all_markers, ..Tail::default() };
-        let (mut failed_at, mut failures) = (next, 0);
-        while let Err(error) = tail.scan(partition, &mut next).await {
-            // A failed read does not tell an outage from a missing object.
-            has_manifest(&*self.store).await?;
-            (failed_at, failures) = (next, if failed_at == next { failures + 1 } else { 1 });
-            if failures == READS_MAX {
-                return Err(error.into());
-            }
-        }
-        Ok(Tail { open, ..tail })
-    }
-
-    /// Loads a partition's producer state from its snapshot in the store and the batches after that.
-    async fn open_transactions(
-        &self,
-        wanted: &Wanted,
-        marks: &Watermarks,
-    ) -> Result<BTreeMap<i64, i16>, WalError> {
+    /// How a partition ends, and the error if it has lost an object.
+    async fn scan(&self, wanted: &Wanted) -> Result<(Tail, Option<FetchError>), TierError> {
         let (log, tier) =
             (self.open[&wanted.key].partition(), self.wal_tiers.get(&wanted.key).unwrap_or(&self.tier));
-        let (is_on_disk, mut reads) = (!matches!(wanted.in_store, Some((StorageMode::Diskless, _))), 0);
+        let marks = log.watermarks().await.ok_or(TierError::Stopped)?;
+        let from = marks.log_start().max(Offset(marks.log_end().0.saturating_sub(SCAN_OFFSETS)));
+        let mut tail = Tail { end: marks.log_end().0.cast_signed(), ..Tail::default() };
+        let mut loss = read((&*self.store, tier), log, from, |batch| tail.visit(batch)).await?;
+        let is_on_disk = !matches!(wanted.in_store, Some((StorageMode::Diskless, _)));
+        let mut failures = Failures::default();
+        // Their snapshot in the store knows the transactions that began earlier.
         let producers = loop {
-            reads += 1;
-            match self.producers.recover((log, marks), is_on_disk, tier, wanted.seed.clone()).await {
+            match self.producers.recover((log, &marks), is_on_disk, tier, wanted.seed.clone()).await {
                 Ok(producers) => break producers,
                 Err(LoadError::Read(error)) => {
-                    has_manifest(&*self.store).await?;
-                    if reads == READS_MAX {
-                        return Err(error.into());
+                    if failures.lost(&*self.store, &error).await?.is_some() {
+                        loss = Some(error);
+                        break Vec::new();
                     }
                 }
-                Err(error) => return Err(WalError::Invalid(error.to_string())),
+                Err(error) => return Err(self.failed(WalError::Invalid(error.to_string()))),
             }
         };
         let open = producers.into_iter().filter(|it| it.open_from.is_some());
-        Ok(open.map(|it| (it.producer.id, it.producer.epoch)).collect())
-    }
-
-    /// Leaves a partition as it is if it has lost objects, and fails otherwise.
-    async fn skip(&mut self, wanted: &Wanted, error: WalError) -> Result<(), TierError> {
-        if !is_loss(&error) {
-            return Err(self.failed(error));
-        }
-        let end = match self.open.get(&wanted.key) {
-            Some(open) => {
-                open.partition().describe().await.ok_or(TierError::Stopped)?.log_end.0.cast_signed()
-            }
-            None => i64::MAX,
-        };
-        self.tails.insert(wanted.key, Tail { end, ..Tail::default() });
-        self.unreadable.push((wanted.name.clone(), error.to_string()));
-        Ok(())
+        tail.open.extend(open.map(|it| (it.producer.id, it.producer.epoch)));
+        tail.is_complete = wanted.in_store.is_some() && loss.is_none();
+        tail.has_all_markers = from == Offset(0) && loss.is_none();
+        Ok((tail, loss))
     }
 
     /// Appends markers, and waits until the store has them.
@@ -228,8 +195,7 @@ impl Partitions {
     }
 
     async fn append(&self, markers: &Markers, is_commit: bool) -> Result<(), WalError> {
-        // Compaction removes a marker whose records are not on the disk. So it is off until the marker, too,
-        // is only in the store.
+        // The caller's log may not know Kafka's batch format, and then refuses it in a compacted partition.
         let mut compacted = Vec::new();
         for (key, _) in markers {
             let partition = self.open[key].partition();
@@ -248,9 +214,6 @@ impl Partitions {
         timeout(MARKERS_TIMEOUT, appending).await.unwrap_or(Err(WalError::Timeout))?;
         self.tier.flush().await?;
         for (partition, config) in compacted {
-            if let Some(stored) = self.tier.remote_range(partition.id()) {
-                partition.trim(stored.end).await?;
-            }
             partition.configure(config).await?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{FetchError, Offset, OpaqueTransaction, Partition, ReadFrom};
+use thalweg::{BatchView, OpaqueTransaction};
 use thalweg_cluster::image::PartitionKey;
 
 use crate::batch::{BatchHeader, transaction_part};
@@ -33,24 +33,15 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    pub(super) fn has_transactions(&self) -> bool {
-        !self.open.is_empty() || !self.markers.is_empty()
+    pub(super) fn may_have_transactions(&self) -> bool {
+        !self.has_all_markers || !self.open.is_empty() || !self.markers.is_empty()
     }
 
-    /// Applies the batches from `next` on, and advances that.
-    pub(super) async fn scan(&mut self, partition: &Partition, next: &mut Offset) -> Result<(), FetchError> {
-        let mut reader = partition.read(ReadFrom::Offset(*next)).to_end();
-        while let Some(batch) = reader.next_batch().await {
-            let batch = batch?;
-            self.has_all_markers &= batch.base_offset() == *next;
-            if let Some((part, header)) =
-                transaction_part(batch.body()).zip(BatchHeader::read(batch.body()).ok())
-            {
-                self.apply(part, header.producer_epoch);
-            }
-            *next = batch.end_offset();
+    pub(super) fn visit(&mut self, batch: &BatchView) {
+        if let Some((part, header)) = transaction_part(batch.body()).zip(BatchHeader::read(batch.body()).ok())
+        {
+            self.apply(part, header.producer_epoch);
         }
-        Ok(())
     }
 
     pub(super) fn apply(&mut self, part: OpaqueTransaction, epoch: i16) {

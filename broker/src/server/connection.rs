@@ -201,6 +201,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     async fn write(&mut self, answer: Answer) -> Result<(), End> {
         self.last = Instant::now();
+        if let Some(history) = &self.broker.history
+            && !history.may_respond(self.last.into()).await
+        {
+            return Err(End::Stopping);
+        }
         let bytes = answer.pieces.iter().map(Bytes::len).sum();
         let patience = self.patience(bytes, &answer.room);
         self.broker.metrics.traffic.sent_bytes.add(bytes as u64);

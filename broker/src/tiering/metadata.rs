@@ -40,9 +40,11 @@ impl MetadataUploads {
             return Ok(true);
         }
         match self.tier.flush_partition(partition.id()).await {
-            // A rebuilt quorum's log can differ from the store's. Tiered storage reports that, and no wait
-            // would cure it.
-            Err(TierError::Conflict(Conflict::Seam { .. })) => Ok(true),
+            // A rebuilt quorum's log can differ from the store's, and no wait would cure that.
+            Err(error @ TierError::Conflict(Conflict::Seam { .. })) => {
+                tracing::error!(%error, "cannot upload the metadata: a recovery would lack all newer topics");
+                Ok(true)
+            }
             flushed => flushed.map(|()| is_stored()),
         }
     }

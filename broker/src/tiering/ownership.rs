@@ -13,6 +13,8 @@ use crate::tiering::{HistoryError, copy, open_raw_store, with_retries};
 pub(crate) const STATELESS: &str = "stateless";
 /// An object in the local copy of the manifest, from the start of a recovery to its end.
 pub(crate) const UNFINISHED_RECOVERY: &str = "unfinished-recovery";
+/// The object in that copy that names its store.
+const STORE_URL: &str = "store";
 const CLAIMS: &str = "wal/claim/";
 
 async fn has(store: &dyn ObjectStore, prefix: &str) -> Result<bool, StoreError> {
@@ -31,8 +33,8 @@ pub async fn has_stateless_broker(store: &dyn ObjectStore) -> Result<bool, Store
     has(store, &format!("{STATELESS}/{CLAIMS}")).await
 }
 
-/// Checks that a data directory may start on `store`, or else on `store.url`. One that has a copy of a
-/// manifest has passed before, and needs no request.
+/// Checks that a data directory may start on `store`, or else on `store.url`. One that has started there
+/// before needs no request.
 pub(crate) async fn check_start(
     config: &BrokerConfig,
     store: Option<Arc<dyn ObjectStore>>,
@@ -56,7 +58,8 @@ async fn refusal(
         let rule = "was left incomplete by `thalweg recover`: remove it, and run that command again";
         return Ok(Some(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule)));
     }
-    let rule = if has_manifest(copy).await? {
+    let has_started_here = copy.get(STORE_URL).await.is_ok_and(|url| url == store.url().as_bytes());
+    let rule = if has_started_here || has_manifest(copy).await? {
         return Ok(None);
     } else if has_stateless_broker(store).await? {
         "belongs to a stateless broker: add --stateless, or give this broker its own bucket or prefix"
@@ -65,6 +68,6 @@ async fn refusal(
     } else {
         return Ok(None);
     };
-    // A manifest names its owner, which may be the cluster that this node is joining.
+    // A manifest names its owner, which may be this directory or the cluster that it is joining.
     Ok((!has_manifest(store).await?).then(|| ConfigError::new("store.url", store.url(), rule)))
 }

@@ -145,6 +145,7 @@ impl WalPartition {
     /// # Errors
     /// [`WalError`]. The records may still be there.
     pub async fn trim(&self, to: Offset) -> Result<(), WalError> {
+        self.check_root().await?;
         SegmentBackend::trim(&**self.tier(), self.partition(), to).await
     }
 }

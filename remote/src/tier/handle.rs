@@ -298,10 +298,27 @@ impl Tier {
     /// Resolves when another owner has taken over the store. While it is polled, it sends one small request
     /// every [`OWNER_CHECK_INTERVAL`](super::OWNER_CHECK_INTERVAL).
     pub async fn fenced(&self) -> TierError {
-        // Connections stay on the threads that open them, and later carry uploads.
-        let (owner, mut task) = (self.owner(), JoinSet::new());
-        task.spawn_on(async move { owner.replaced().await }, self.reader.runtime());
-        task.join_next().await.and_then(Result::ok).unwrap_or(TierError::Stopped)
+        let owner = self.owner();
+        self.on_own_threads(async move { owner.replaced().await }).await.unwrap_or(TierError::Stopped)
+    }
+
+    /// Checks that no other owner has taken over the store. It does not wait for uploads.
+    ///
+    /// # Errors
+    /// [`TierError::Fenced`], and others.
+    pub async fn check_owner(&self) -> Result<(), TierError> {
+        let owner = self.owner();
+        self.on_own_threads(async move { owner.check().await }).await.unwrap_or(Err(TierError::Stopped))
+    }
+
+    /// Connections stay on the threads that open them, and later carry uploads.
+    async fn on_own_threads<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let mut task = JoinSet::new();
+        task.spawn_on(work, self.reader.runtime());
+        task.join_next().await?.ok()
     }
 
     /// Names the partition in which the caller records what its other partitions are. That one is then

@@ -12,6 +12,7 @@ use super::WalError;
 use super::fence::{download, until_consistent};
 use super::format::{CLAIMS, Claimed, StreamId, decode_claim, encode_claim};
 use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
+use crate::tier::Owner;
 
 /// No partition has this name. An exclusive owner claims it, for all of them.
 const ALL: &str = "";
@@ -90,8 +91,16 @@ impl Claims {
     }
 
     /// Claims all partitions in the next generation, and returns that.
-    pub(super) async fn claim_all(&mut self, store: &dyn ObjectStore) -> Result<LeaderEpoch, WalError> {
+    pub(super) async fn claim_all(
+        &mut self,
+        store: &dyn ObjectStore,
+        root: Option<&Owner>,
+    ) -> Result<LeaderEpoch, WalError> {
         self.refresh(store).await?;
+        // A process that has been replaced must not outbid a successor whose claim it has just read.
+        if let Some(root) = root {
+            root.check().await?;
+        }
         let generation = LeaderEpoch(self.on(ALL).map(|(_, epoch)| epoch.0).max().unwrap_or(0) + 1);
         self.claim(store, Claimed::from([(ALL.to_owned(), generation)])).await?;
         self.generation = Some(generation);

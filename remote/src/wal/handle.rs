@@ -176,7 +176,7 @@ impl Wal {
         let (mut claims, fenced_streams) = (Claims::new(stream), FencedStreams::default());
         let mut generation = LeaderEpoch(0);
         if ownership == Ownership::Exclusive {
-            generation = claims.claim_all(&*store).await?;
+            generation = claims.claim_all(&*store, root.as_ref()).await?;
             may_own.await?;
             fenced_streams.fence_all(&*store, claims.other_streams()).await?;
         }

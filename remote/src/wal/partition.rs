@@ -284,6 +284,11 @@ impl WalPartition {
         self.state().ended().is_some()
     }
 
+    /// Fails if the store has been recovered into another directory.
+    pub(crate) async fn check_root(&self) -> Result<(), WalError> {
+        self.wal().check_root().await
+    }
+
     /// Resolves when the partition takes no more appends, with the reason.
     pub async fn ended(&self) -> WalError {
         self.committed(Offset(u64::MAX)).await.err().unwrap_or(WalError::Closed)

@@ -96,3 +96,20 @@ fn a_recreated_topic_does_not_inherit_committed_offsets() {
         assert_eq!(new.committed_offset("group", "kept", 0).await, Ok(2));
     });
 }
+
+#[test]
+fn offsets_survive_a_loss_right_after_cluster_init() {
+    simulate(single(), async |old| {
+        old.create_topic("t", 1, DISKLESS).await;
+        old.produce("t", 0, &["a"]).await;
+        old.commit_offset("group", "t", 0, 1).await.unwrap();
+        upload().await;
+        old.stop(1).await;
+        old.setup.replace(Setup::cluster(1).with_store());
+        old.bring_up().await;
+        old.produce("t", 0, &["b"]).await;
+        let new = lose_disks(&lose_disks(&old).await).await;
+        assert_eq!(new.committed_offset("group", "t", 0).await, Ok(1));
+        assert_eq!(visible(&new, "t").await, "a b");
+    });
+}

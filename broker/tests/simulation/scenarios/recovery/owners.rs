@@ -112,3 +112,24 @@ fn each_kind_of_broker_refuses_the_bucket_of_another() {
         });
     }
 }
+
+#[test]
+fn a_paused_owner_acknowledges_nothing_when_it_resumes() {
+    simulate(single(), async |old| {
+        create_topics(&old).await;
+        old.pause(1);
+        let _new = old.recover().await;
+        let writes = TOPICS.map(|(topic, _)| {
+            let client = old.new_client();
+            spawn_local(async move {
+                client.send_to(1, &Producer::plain(&client).batch(topic, 0, &["a=1"])).await
+            })
+        });
+        pass(100).await;
+        old.resume(1);
+        for write in writes {
+            write.await.unwrap().unwrap_err();
+        }
+        assert_fenced(&old).await;
+    });
+}

@@ -63,10 +63,15 @@ fn a_corrupt_object_does_not_keep_the_other_topics_from_being_recovered() {
         upload().await;
         Producer::plain(&old).send("tiered", 0, &["in a segment"]).await.unwrap();
         upload().await;
+        Producer::transactional(&old, "id").await.send("tiered", 0, &["open"]).await.unwrap();
+        upload().await;
         old.produce("diskless", 0, &["in a WAL object"]).await;
         old.produce("hybrid", 0, &["intact"]).await;
         kill_all(&old);
         assert_eq!([store::corrupt("in a segment"), store::corrupt("in a WAL object")], [1, 1]);
-        assert_eq!(visible(&old.recover().await, "hybrid").await, "intact");
+        let new = old.recover().await;
+        assert_eq!(visible(&new, "hybrid").await, "intact");
+        let fetched = new.fetch(1, ("tiered", 0), 1, Committed, 500).await.unwrap();
+        assert!(fetched.records.is_empty() && fetched.next > 1 && fetched.last_stable == 3, "{fetched:?}");
     });
 }
