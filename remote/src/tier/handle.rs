@@ -374,7 +374,7 @@ impl Tier {
         if self.archive.end(name) < wanted {
             self.archive.refresh().await?;
         }
-        if self.shared.roles.is_some() && self.archive.end(name) < wanted {
+        if self.shared.roles.is_some() {
             self.attach(partition).await;
         }
         Ok(self.archive.snapshot(name))

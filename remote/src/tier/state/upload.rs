@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::{Offset, Partition, PartitionId, StateSnapshot, UploadBacklog};
+use thalweg::{FetchError, Offset, Partition, PartitionId, StateSnapshot, UploadBacklog};
 use tokio::time::Instant;
 
 use super::bundle::{Bundle, Entry};
@@ -110,12 +110,17 @@ impl Worker {
             return Ok(());
         };
         self.staged.snapshots.remove(&id);
-        self.stage(vec![partition]).await;
+        self.stage(vec![partition.clone()]).await;
         let Some((_, snapshot)) = self.staged.snapshots.get(&id) else { return Ok(()) };
         match self.flush_to([(id, snapshot.end)].into()).await {
             // Corrupt records must not prevent their own deletion.
-            Ok(()) | Err(TierError::Unread(_)) => self.upload_states().await,
-            Err(error) => Err(error),
+            Ok(()) | Err(TierError::Unread(_)) => self.upload_states().await?,
+            Err(error) => return Err(error),
+        }
+        // A node that has lost the partition meanwhile has uploaded nothing.
+        match self.shared.uploads(partition.name()) {
+            true => Ok(()),
+            false => Err(TierError::Unread(FetchError::NoSuchPartition(id))),
         }
     }
 
