@@ -462,12 +462,8 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, u16)> {
 }
 
 pub(crate) fn engine_config(config: &BrokerConfig) -> thalweg::Config {
-    let format = thalweg::OpaqueFormat::new(KafkaRecords).with_derived_state(TOPICS_PREFIX);
-    thalweg::Config { opaque: Some(format), ..fit_batch_limit(config.engine.clone()) }
+    thalweg::Config { opaque: Some(KafkaRecords::of_broker()), ..fit_batch_limit(config.engine.clone()) }
 }
-
-/// What the engine's names of topics' partitions begin with: `topics/orders/0`.
-pub(crate) const TOPICS_PREFIX: &str = "topics/";
 
 #[cfg(test)]
 mod tests {

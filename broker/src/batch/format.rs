@@ -1,13 +1,25 @@
 //! Kafka's batches as the engine sees them, which compacts topics without knowing what is in them.
 
-use thalweg::{OpaqueBatch, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
+use thalweg::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
 
 use crate::batch::compact::{retain, visit};
 use crate::batch::transaction_part;
 
+/// What the engine's names of topics' partitions begin with: `topics/orders/0`.
+pub(crate) const TOPICS_PREFIX: &str = "topics/";
+
 /// The format of what producers send; for [`thalweg::Config::opaque`].
 #[derive(Clone, Copy, Debug)]
 pub struct KafkaRecords;
+
+impl KafkaRecords {
+    /// The format for a broker's data directory. While no broker runs there, retention and compaction skip
+    /// its topics, because nothing would snapshot their producers.
+    #[must_use]
+    pub fn of_broker() -> OpaqueFormat {
+        OpaqueFormat::new(KafkaRecords).with_derived_state(TOPICS_PREFIX)
+    }
+}
 
 impl OpaqueRecords for KafkaRecords {
     fn visit(&self, batch: &OpaqueBatch<'_>, each: &mut dyn FnMut(OpaqueRecord<'_>)) -> Result<(), String> {

@@ -145,12 +145,7 @@ impl Leader {
         let to = Some(to.unwrap_or(end)).filter(|to| (0..=end).contains(to));
         let to = Offset(to.ok_or(ResponseError::OffsetOutOfRange)? as u64);
         if to > self.marks.log_start() || !self.knows_log_start() {
-            let loaded =
-                timeout(LOAD_TIMEOUT, self.load()).await.map_err(|_| ResponseError::RequestTimedOut)?;
-            // A replica on disk refuses the trim itself, unless the records to delete are corrupt.
-            if matches!(self.commit, Commit::Store(_)) {
-                loaded?;
-            }
+            timeout(LOAD_TIMEOUT, self.load()).await.map_err(|_| ResponseError::RequestTimedOut)??;
             self.trim(to).await?;
         }
         Ok(self.log_start())

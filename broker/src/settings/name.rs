@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use crate::config::TOPICS_PREFIX;
+use crate::batch::TOPICS_PREFIX;
 
 /// Longest name of a topic, bytes, as in Kafka.
 const TOPIC_BYTES_MAX: usize = 249;

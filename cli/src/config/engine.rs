@@ -4,7 +4,7 @@
 //! below `engine`, or the engine's own, with them at the top.
 
 use anyhow::anyhow;
-use thalweg::{Config, OpaqueFormat};
+use thalweg::Config;
 use thalweg_broker::batch::KafkaRecords;
 use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
 
@@ -26,7 +26,7 @@ pub(crate) fn for_data_dir(global: &Global) -> anyhow::Result<Config> {
         config.cache.bytes = config.cache_bytes_min().max(COMMAND_CACHE_BYTES);
     }
     // An open log is also compacted, and the directory may be a broker's.
-    config.opaque = Some(OpaqueFormat::new(KafkaRecords));
+    config.opaque = Some(KafkaRecords::of_broker());
     validated(config, &layers)
 }
 

@@ -347,6 +347,26 @@ impl Tier {
         self.catalog.read().of_id(partition).map(|kept| kept.meta.start..kept.end())
     }
 
+    /// If the object with the record at `offset` no longer exists, the end of the partition's records in it.
+    /// This tells a lost object from an outage.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub async fn end_of_lost_run(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+    ) -> Result<Option<Offset>, TierError> {
+        let locate = || self.catalog.read().locate(partition, thalweg::RemoteFrom::Offset(offset));
+        let Some(placed) = locate() else { return Ok(None) };
+        if self.store.info(&super::manifest::edit::object_name(placed.file)).await?.is_some() {
+            return Ok(None);
+        }
+        // A merge may have replaced the object.
+        self.refresh().await?;
+        Ok((locate() == Some(placed)).then_some(placed.run.end_offset))
+    }
+
     /// Whether the store is known to have a snapshot of a partition's derived state.
     #[must_use]
     pub fn has_state_snapshot(&self, partition: &Partition) -> bool {

@@ -6,14 +6,17 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use thalweg::{ControlError, FetchError, FetchOptions, Fetched, Offset};
-use thalweg_cluster::replication::is_corrupt;
+use thalweg::{ControlError, FetchError, Fetched, Offset};
 use thalweg_remote::tier::TierError;
 use tokio::time::Instant;
 
+use crate::partition::state::corruption::{end_of_corruption, fetch, is_corrupt};
 use crate::partition::state::replica::{Committed, ReplicaState, Role, decode};
 use crate::planted::{Planted, planted};
 use crate::producers::Producers;
+
+/// An error of the disk that lasts this long is not transient.
+const CORRUPT_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
@@ -48,6 +51,11 @@ impl ReplicaState {
     pub(super) fn may_read(&self) -> bool {
         let committed = self.committed();
         !matches!(committed.role, Role::Unassigned) || committed.table.end() > 0
+    }
+
+    pub(super) fn needs_load(&self) -> bool {
+        let is_shortened = |committed: &Committed| committed.is_unaided() && self.is_ahead(committed);
+        if self.is_behind() { self.may_read() } else { is_shortened(&self.committed()) }
     }
 
     /// Accounts for every batch that is flushed now.
@@ -121,26 +129,50 @@ impl ReplicaState {
                 (Offset(tail.end()), tail.generation)
             };
             if from >= end.min(self.marks.flushed()) {
+                self.committed().corrupt_since = None;
                 return Ok(());
             } else if reach == Reach::Local && from < self.marks.local_start() {
                 return Err(LoadError::Missing);
             }
-            let fetched = self.log.fetch_uncommitted(from, FetchOptions::default()).await;
-            let mut committed = self.committed();
-            let may_skip = reach == Reach::Anywhere && committed.is_unaided();
-            match fetched {
-                Ok(fetched) => self.take(&mut committed.table, &fetched, generation, may_skip)?,
+            match fetch(&self.log, from).await {
+                Ok(fetched) => {
+                    let mut committed = self.committed();
+                    let may_skip = reach == Reach::Anywhere && committed.is_unaided();
+                    self.take(&mut committed.table, &fetched, generation, may_skip)?;
+                }
                 Err(_) if self.tail().generation != generation => {}
-                Err(FetchError::BelowLogStart { .. }) if !may_skip => return Err(LoadError::Missing),
-                Err(FetchError::BelowLogStart { log_start, .. }) => {
-                    self.skip(&mut committed.table, log_start)
+                Err(FetchError::BelowLogStart { .. }) if reach == Reach::Local => {
+                    return Err(LoadError::Missing);
                 }
-                Err(FetchError::CorruptHistory { .. }) if may_skip => {
-                    self.skip(&mut committed.table, self.marks.local_start());
+                Err(error) => {
+                    let to = self.end_of_loss(from, &error).await?.filter(|to| *to > from).ok_or(error)?;
+                    let mut committed = self.committed();
+                    if committed.is_unaided() && self.tail().generation == generation {
+                        self.skip(&mut committed.table, to);
+                    }
                 }
-                Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    /// If a read has failed because records are lost for good, and no leader can help, where those end.
+    async fn end_of_loss(&self, from: Offset, error: &FetchError) -> Result<Option<Offset>, LoadError> {
+        let (Role::Leader(tier) | Role::UnaidedFollower(tier)) = self.committed().role.clone() else {
+            return Ok(None);
+        };
+        let has_lasted =
+            || self.committed().corrupt_since.get_or_insert_with(Instant::now).elapsed() >= CORRUPT_AFTER;
+        let limit = match (error, tier.get()) {
+            (FetchError::BelowLogStart { log_start, .. }, _) => return Ok(Some(*log_start)),
+            (FetchError::History { .. }, Some(tier)) => {
+                let end = tier.end_of_lost_run(self.log.id(), from).await?;
+                return Ok(end.map(|end| end.min(self.marks.local_start())));
+            }
+            (FetchError::CorruptHistory { .. }, _) => self.marks.local_start(),
+            _ if is_corrupt(error) && has_lasted() => self.marks.high_watermark(),
+            _ => return Ok(None),
+        };
+        Ok(Some(end_of_corruption(&self.log, from, limit).await))
     }
 
     /// Adds the batches of a read to the tail. The gaps between them are what compaction has removed.
@@ -191,17 +223,6 @@ impl ReplicaState {
         table.allow_skips();
         if to <= self.marks.log_start() {
             table.forget_transactions();
-        }
-    }
-
-    /// Keeps corrupt records from preventing their own removal, once reads have failed for `patience`.
-    pub(super) fn skip_if_corrupt(&self, read: &Result<(), LoadError>, patience: Duration) {
-        let mut committed = self.committed();
-        if !matches!(read, Err(LoadError::Read(error)) if is_corrupt(error)) {
-            committed.corrupt_since = None;
-        } else if committed.corrupt_since.get_or_insert_with(Instant::now).elapsed() >= patience {
-            let to = self.marks.high_watermark().min(Offset(self.wanted.load(Relaxed)));
-            self.skip(&mut committed.table, to);
         }
     }
 }

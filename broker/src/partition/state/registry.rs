@@ -29,8 +29,6 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// Loads in the background, and how long one may keep the others waiting.
 const LOADS_MAX: usize = 16;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// A read error that lasts this long is not transient.
-const CORRUPT_AFTER: Duration = Duration::from_secs(60);
 /// Replicas that a pass handles before it lets clients have the thread.
 const REPLICAS_PER_STEP: usize = 256;
 
@@ -41,6 +39,8 @@ pub(crate) struct ProducerStates {
     /// The tiered storage of the engine on disk.
     pub tier: TierLink,
     evicted: AtomicU64,
+    /// Bounds the followers that read their logs at once. They never wait for the object store.
+    pub(super) follower_reads: Semaphore,
 }
 
 impl ProducerStates {
@@ -56,7 +56,13 @@ impl ProducerStates {
             replicas.extend(state.map(|state| (partition.name().to_owned(), state)));
         }
         let (tier, evicted) = Default::default();
-        Arc::new(ProducerStates { replicas: Mutex::new(replicas), snapshots, tier, evicted })
+        Arc::new(ProducerStates {
+            replicas: Mutex::new(replicas),
+            snapshots,
+            tier,
+            evicted,
+            follower_reads: Semaphore::new(LOADS_MAX),
+        })
     }
 
     pub(super) fn find(&self, name: &str) -> Option<Arc<ReplicaState>> {
@@ -154,10 +160,12 @@ impl ProducerStates {
         for state in self.all() {
             yield_now().await;
             let (mut committed, now_ms) = (state.committed(), now_ms());
+            let all = committed.table.count();
             committed.table.expire(now_ms);
             let before = committed.table.count();
             forget(&mut committed.table);
             forgotten += before - committed.table.count();
+            committed.has_shrunk |= committed.table.count() < all;
             committed.outgoing = None;
             for fork in committed.forks.iter().filter_map(Weak::upgrade) {
                 let mut fork = lock(&fork);
@@ -177,7 +185,7 @@ impl ProducerStates {
         loop {
             while loads.try_join_next().is_some() {}
             for state in self.all() {
-                if state.is_behind() && state.may_read() && !state.is_loading.swap(true, Relaxed) {
+                if state.needs_load() && !state.is_loading.swap(true, Relaxed) {
                     loads.spawn(load(state, slots.clone()));
                 }
             }
@@ -200,8 +208,6 @@ impl ProducerStates {
 /// A request that needs the state reports a failure.
 async fn load(state: Arc<ReplicaState>, slots: Arc<Semaphore>) {
     let _slot = slots.acquire().await;
-    if let Ok(loaded) = timeout(LOAD_TIMEOUT, state.load()).await {
-        state.skip_if_corrupt(&loaded, CORRUPT_AFTER);
-    }
+    let _ = timeout(LOAD_TIMEOUT, state.load()).await;
     state.is_loading.store(false, Relaxed);
 }

@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use thalweg::{ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateSnapshot, Watermarks};
@@ -53,6 +52,8 @@ pub(super) struct Committed {
     /// Rises when the stored snapshot stops being true of this log.
     pub revision: u64,
     saved: Saved,
+    /// Whether the stored snapshot has producers that were forgotten since.
+    pub has_shrunk: bool,
     /// The tables on which this node decides as the leader, one for each epoch that requests still hold.
     pub forks: Vec<Weak<Mutex<Producers>>>,
     /// A snapshot of which a follower has fetched a part.
@@ -93,7 +94,10 @@ impl ReplicaState {
         snapshots: Option<Arc<Snapshots>>,
         stored: Option<&StateSnapshot>,
     ) -> Arc<ReplicaState> {
-        let table = stored.and_then(|snapshot| decode(log, snapshot)).unwrap_or_default();
+        let mut table = stored.and_then(|snapshot| decode(log, snapshot)).unwrap_or_default();
+        let stored_count = table.count();
+        table.expire(now_ms());
+        let has_shrunk = table.count() < stored_count;
         let (end, mut tail) = (table.end(), Tail::default());
         tail.restart_at(end);
         let saved = Saved { revision: 0, end, bytes: stored.map_or(0, |it| it.bytes.len() as u64) };
@@ -101,7 +105,7 @@ impl ReplicaState {
             log: log.clone(),
             marks: marks.clone(),
             snapshots,
-            committed: Mutex::new(Committed { table, saved, ..Committed::default() }),
+            committed: Mutex::new(Committed { table, saved, has_shrunk, ..Committed::default() }),
             tail: Mutex::new(tail),
             removable: AtomicU64::new(if end <= marks.log_end().0 { end } else { 0 }),
             wanted: AtomicU64::new(0),
@@ -197,7 +201,7 @@ impl ReplicaState {
         tail.batches.shrink_to_fit();
         let has_grown = tail.unsaved_bytes >= GROWTH_BYTES_MIN.max(GROWTH_PER_SNAPSHOT * saved.bytes);
         self.snapshots.is_some()
-            && committed.table.end() > saved.end
+            && (committed.table.end() > saved.end || committed.has_shrunk)
             && (is_eager || has_grown || self.wanted.load(Relaxed) > saved.end)
     }
 
@@ -224,7 +228,7 @@ impl ReplicaState {
                 state.removable.store(saved.end, Relaxed);
             }
             if written.is_ok() {
-                (committed.saved, state.tail().unsaved_bytes) = (saved, 0);
+                (committed.saved, committed.has_shrunk, state.tail().unsaved_bytes) = (saved, false, 0);
             }
         }
         written
@@ -237,8 +241,8 @@ impl ReplicaState {
         }
         self.wanted.fetch_max(end.min(self.marks.high_watermark().0), Relaxed);
         if self.may_read() {
-            let read = self.read_local().await;
-            self.skip_if_corrupt(&read, Duration::ZERO);
+            // It is enough if the read gets to `end`.
+            let _ = self.read_local().await;
         }
         if self.committed().table.end() >= end {
             // The background task retries, and reports a failure.
@@ -256,7 +260,7 @@ pub(super) fn decode(log: &Partition, snapshot: &StateSnapshot) -> Option<Produc
 impl DerivedState for ReplicaState {
     fn appended(&self, offsets: Range<Offset>, body: &[u8]) {
         let mut tail = self.tail();
-        tail.push(offsets.start.0..offsets.end.0, body);
+        tail.report(offsets.start.0..offsets.end.0, body);
         let end = self.marks.high_watermark().0;
         let is_due = tail.batches.get(COMMIT_BATCHES - 1).is_some_and(|(offset, _)| *offset < end);
         drop(tail);

@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
 use thalweg::{
-    ControlError, FetchError, Log, Offset, Partition, PartitionConfig, PartitionId, ReadFrom, Record,
+    ControlError, FetchError, Fetched, Log, Offset, Partition, PartitionConfig, PartitionId, Record,
     StateSnapshot,
 };
 use tokio::sync::{Mutex, MutexGuard, Notify};
+
+use crate::partition::state::corruption::{end_of_corruption, fetch, is_corrupt};
 
 pub(super) const PARTITION: &str = "broker/producers";
 const PART_BYTES_MAX: u32 = 256 << 10;
@@ -103,9 +105,21 @@ fn records(replica: &Partition, snapshot: &StateSnapshot, part_bytes: usize) -> 
 
 async fn read(log: &Log, latest: &mut Latest) -> Result<(), FetchError> {
     let Ok(partition) = log.partition(PARTITION) else { return Ok(()) };
-    let (mut reader, mut bytes) = (partition.read(ReadFrom::Earliest).to_end(), Vec::new());
-    while let Some(batch) = reader.next_batch().await {
-        for record in batch?.records().flatten() {
+    let Some(marks) = partition.watermarks().await else { return Ok(()) };
+    let (mut next, mut bytes) = (marks.log_start(), Vec::new());
+    while next < marks.flushed() {
+        let fetched = match fetch(&partition, next).await {
+            Err(error) if is_corrupt(&error) => {
+                tracing::error!(%error, "skipping corrupt producer snapshots");
+                Fetched {
+                    next: end_of_corruption(&partition, next, marks.flushed()).await,
+                    ..Fetched::default()
+                }
+            }
+            fetched => fetched?,
+        };
+        next = fetched.next;
+        for record in fetched.batches.iter().flat_map(|batch| batch.records()).flatten() {
             let (key, part) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
             latest.extend(assemble(log, key, part, &mut bytes).map(|whole| (whole.0.id(), whole)));
         }

@@ -5,6 +5,9 @@ use std::ops::Range;
 
 use crate::batch::BatchHeader;
 
+/// Bounds the batches that are kept while a load is stuck.
+const LATER_BATCHES_MAX: usize = 10_000;
+
 #[derive(Default)]
 pub(super) struct Tail {
     /// Every batch in this range is accounted for. It starts where the table ends.
@@ -15,6 +18,8 @@ pub(super) struct Tail {
     pub generation: u64,
     /// Bytes of all batches since the last snapshot.
     pub unsaved_bytes: u64,
+    /// The latest reports beyond the end. Without them, a load would never catch up with constant appends.
+    later: Option<Box<Tail>>,
 }
 
 impl Tail {
@@ -24,6 +29,18 @@ impl Tail {
 
     pub(super) fn restart_at(&mut self, offset: u64) {
         *self = Tail { offsets: offset..offset, generation: self.generation + 1, ..Tail::default() };
+    }
+
+    /// Takes a batch that the engine is writing.
+    pub(super) fn report(&mut self, offsets: Range<u64>, body: &[u8]) {
+        if offsets.start <= self.end() {
+            return self.push(offsets, body);
+        }
+        let later = self.later.get_or_insert_default();
+        if later.end() != offsets.start || later.batches.len() >= LATER_BATCHES_MAX {
+            later.restart_at(offsets.start);
+        }
+        later.push(offsets, body);
     }
 
     /// Ignores a batch that does not continue the tail.
@@ -38,6 +55,10 @@ impl Tail {
         self.batches.extend(header.map(|header| (offsets.start, header)));
         self.unsaved_bytes += body.len() as u64;
         self.offsets.end = offsets.end;
+        if let Some(later) = self.later.take_if(|later| later.offsets.start <= offsets.end) {
+            self.offsets.end = offsets.end.max(later.end());
+            self.batches.extend(later.batches.into_iter().filter(|(offset, _)| *offset >= offsets.end));
+        }
     }
 
     /// Gives up on the batches before `offset` that are not accounted for.
@@ -48,7 +69,7 @@ impl Tail {
     pub(super) fn truncate(&mut self, end: u64) {
         self.offsets.end = end.clamp(self.offsets.start, self.offsets.end);
         self.batches.truncate(self.batches.partition_point(|(offset, _)| *offset < end));
-        self.generation += 1;
+        (self.generation, self.later) = (self.generation + 1, None);
     }
 
     /// Passes on and removes the batches that begin before `end`. Returns the new start.

@@ -58,7 +58,9 @@ impl Node {
     }
 
     async fn follow(&self, leader: &Node, epoch: LeaderEpoch) -> bool {
-        self.state.complete(epoch, |request| leader.states.respond(request)).await
+        self.state
+            .complete(epoch, &self.states.follower_reads, |request| leader.states.respond(request))
+            .await
     }
 }
 
@@ -157,4 +159,25 @@ async fn idle_replicas_write_nothing_and_old_snapshots_are_trimmed() {
     let stored = engine.partition(snapshots::PARTITION).unwrap().describe().await.unwrap();
     assert_eq!(stored.log_end, Offset(20));
     assert!(stored.log_start >= Offset(17), "{stored:?}");
+}
+
+#[tokio::test]
+async fn a_follower_may_start_above_the_high_watermark_of_a_new_leader() {
+    let [(_a, first), (_b, second)] = [open_engine(), open_engine()];
+    let (leader, follower) = (Node::create(&first).await, Node::create(&second).await);
+    leader.append((0..3).map(|sequence| numbered(1, sequence)), 1).await;
+    leader.lead().await;
+    follower.replica.write(EPOCH).reset(Offset(2)).submit().await.unwrap();
+    assert!(follower.follow(&leader, EPOCH).await);
+    let mut table = follower.lead().await;
+    assert_eq!([1, 2].map(|sequence| retry(&mut table, 1, sequence)), [Some(1), None]);
+}
+
+#[test]
+fn a_load_joins_the_batches_that_were_reported_meanwhile() {
+    let mut tail = super::tail::Tail::default();
+    (2..4).for_each(|offset| tail.report(offset..offset + 1, &numbered(1, 0)));
+    assert_eq!(tail.end(), 0);
+    (0..3).for_each(|offset| tail.push(offset..offset + 1, &numbered(1, 0)));
+    assert_eq!((tail.end(), Vec::from_iter(tail.batches.iter().map(|it| it.0))), (4, vec![0, 1, 2, 3]));
 }

@@ -9,11 +9,13 @@ use bytes::{Buf, BufMut, Bytes};
 use thalweg::{LeaderEpoch, Offset, Partition, StateSnapshot};
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::Node;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::clock::now_ms;
 use crate::partition::state::replica::{ReplicaState, Role, decode};
 use crate::partition::state::{FEATURE_LEVEL, ProducerStates};
-use crate::producers::ProducersSnapshot;
+use crate::producers::{Producers, ProducersSnapshot};
 
 /// The first byte of a request. The other requests between brokers are JSON.
 const TAG: u8 = 0;
@@ -36,7 +38,7 @@ impl ProducerStates {
             return state.rewind().await.is_ok();
         }
         state.assign(Role::Follower, seed);
-        state.complete(epoch, |request| node.request(leader, request)).await
+        state.complete(epoch, &self.follower_reads, |request| node.request(leader, request)).await
     }
 
     /// Whether another node's request is for [`respond`](Self::respond).
@@ -48,12 +50,15 @@ impl ProducerStates {
     pub(crate) async fn respond(&self, request: Bytes) -> Option<Bytes> {
         let mut request = request.strip_prefix(&[TAG])?;
         let position = usize::try_from(request.try_get_u64_le().ok()?).ok()?;
+        let start = request.try_get_u64_le().ok()?;
         let state = self.find(str::from_utf8(request).ok()?)?;
         timeout(PART_TIMEOUT, state.load()).await.ok()?.ok()?;
         let mut committed = state.committed();
         let Role::Leader(_) = committed.role else { return None };
-        let snapshot =
-            committed.outgoing.take().or_else(|| (position == 0).then(|| committed.table.encode()))?;
+        let snapshot = committed
+            .outgoing
+            .take()
+            .or_else(|| (position == 0).then(|| state.snapshot_from(&committed.table, start)))?;
         let (rest, mut response) = (snapshot.bytes.get(position..)?, Vec::new());
         response.put_u64_le(snapshot.end.0);
         response.put_u64_le(snapshot.bytes.len() as u64);
@@ -65,8 +70,27 @@ impl ProducerStates {
 }
 
 impl ReplicaState {
+    /// A snapshot that reaches a follower's `start`. An empty follower starts where records were uploaded or
+    /// deleted, and a new leader's high watermark may not get there without that follower.
+    fn snapshot_from(&self, table: &Producers, start: u64) -> StateSnapshot {
+        if start <= table.end() {
+            return table.encode();
+        }
+        let (mut table, tail, now_ms) = (table.fork(), self.tail(), now_ms());
+        let skipped = tail.batches.iter().take_while(|(offset, _)| *offset < start);
+        skipped.for_each(|(offset, header)| table.replay(header, *offset, now_ms));
+        table.commit_to(start.min(tail.end()));
+        drop(tail);
+        table.encode()
+    }
+
     /// Loads the state from this node's log if that is enough, and otherwise from the leader of `epoch`.
-    pub(super) async fn complete<F>(&self, epoch: LeaderEpoch, send: impl Fn(Bytes) -> F) -> bool
+    pub(super) async fn complete<F>(
+        &self,
+        epoch: LeaderEpoch,
+        reads: &Semaphore,
+        send: impl Fn(Bytes) -> F,
+    ) -> bool
     where
         F: Future<Output = Option<Bytes>>,
     {
@@ -74,10 +98,12 @@ impl ReplicaState {
             let committed = self.committed();
             (self.is_ahead(&committed) && committed.received_in != Some(epoch), committed.assignments)
         };
+        let permit = if self.is_behind() { reads.acquire().await.ok() } else { None };
         if !may_diverge && self.load().await.is_ok() {
             return true;
         }
-        let snapshot = download(self.log.name(), send).await;
+        drop(permit);
+        let snapshot = download(self.log.name(), self.marks.local_start(), send).await;
         let Some(table) = snapshot.and_then(|snapshot| decode(&self.log, &snapshot)) else { return false };
         {
             let mut committed = self.committed();
@@ -94,11 +120,14 @@ impl ReplicaState {
 /// None if a request fails, or if the leader has gone on to another snapshot.
 async fn download<F: Future<Output = Option<Bytes>>>(
     name: &str,
+    start: Offset,
     send: impl Fn(Bytes) -> F,
 ) -> Option<StateSnapshot> {
     let mut bytes = Vec::new();
     loop {
-        let request = [&[TAG][..], &(bytes.len() as u64).to_le_bytes(), name.as_bytes()].concat();
+        let request =
+            [&[TAG][..], &(bytes.len() as u64).to_le_bytes(), &start.0.to_le_bytes(), name.as_bytes()]
+                .concat();
         let mut part = timeout(PART_TIMEOUT, send(request.into())).await.ok()??;
         let (end, len) = (part.try_get_u64_le().ok()?, part.try_get_u64_le().ok()?);
         let crc = part.try_get_u32_le().ok()?;

@@ -6,6 +6,7 @@ use kafka_protocol::messages::{ElectLeadersRequest, FetchRequest};
 use thalweg::{Engine, Offset};
 use thalweg_broker::metadata::{Change, Journal};
 use thalweg_broker::producers::{ProducerSnapshot, ProducersSnapshot};
+use thalweg_remote::store::ObjectStore;
 
 use crate::client::Isolation::{Committed, Uncommitted};
 use crate::client::{Batch, Producer, retry, text};
@@ -202,6 +203,30 @@ fn a_transaction_stays_open_on_a_node_that_never_had_its_records() {
             sim.stable(topic, 0).await;
             assert_eq!(sim.read(topic, 0, Committed).await, ["plain"]);
         }
+    });
+}
+
+#[test]
+fn without_a_snapshot_only_the_batches_of_lost_objects_are_forgotten() {
+    let setup = Setup::stateless().with(|it| it.broker.tier.upload_age_max_ms = 500);
+    simulate(setup, async |sim| {
+        sim.create_topic("t", 1, DISKLESS).await;
+        let (mut producer, mut objects) = (Producer::idempotent(&sim).await, Vec::new());
+        let batches = ["missing", "flipped", "intact"].map(|record| producer.batch("t", 0, &[record]));
+        for batch in &batches {
+            pass(3000).await;
+            objects.push(store::objects("stateless/segment/"));
+            sim.send(batch).await.unwrap();
+        }
+        pass(3000).await;
+        sim.kill(1);
+        let missing = objects[1].iter().find(|name| !objects[0].contains(name)).unwrap();
+        for name in store::objects("stateless/state/").iter().chain([missing]) {
+            store::bucket().delete(name).await.unwrap();
+        }
+        assert!(store::corrupt("flipped") > 0);
+        sim.start(1).await;
+        assert_eq!(sim.send(&batches[2]).await, Ok(2));
     });
 }
 
