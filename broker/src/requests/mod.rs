@@ -32,7 +32,6 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
 
 pub(crate) use client::{Client, Prepared};
