@@ -44,7 +44,7 @@ impl Roles for Role {
 fn storage(world: &mut World, maintains: bool) -> (Storage, Arc<Role>) {
     let (mut config, role) =
         (StorageConfig::new(world.store.clone()), Arc::new(Role { maintains, verdicts: 0.into() }));
-    (config.disk_tier, config.roles) = (world.tier.take().map(Arc::new), Some(role.clone()));
+    (config.disk_tier, config.roles) = (world.tier.take().map(Arc::new), Some(role.clone() as _));
     (config.tier.check_interval_ms, config.tier.upload_age_max_ms) = (20, 100);
     (Storage::new(config), role)
 }
