@@ -4,7 +4,6 @@
 //! `scenarios/` has scripted tests, and `campaign/` seeded ones. `docs/simulation.md` explains the design.
 
 #![forbid(unsafe_code)]
-#![allow(dead_code)]
 
 mod campaign;
 mod client;

@@ -9,7 +9,7 @@ use thalweg_cluster::planted as cluster;
 
 use super::faults::Fault;
 use super::history::now;
-use super::plan::{Plan, Topic};
+use super::plan::Plan;
 use super::{VIOLATION, phases};
 use crate::world::{self, Kind, network, number_from_env};
 
@@ -47,7 +47,7 @@ const BUGS: &[Bug] = &[
         can_show: |plan| {
             plan.kind == Kind::Single
                 && plan.recovers_after == Some(0)
-                && plan.has_topic(Topic::commits_to_store)
+                && !plan.has_topic(|topic| !topic.commits_to_store())
         },
     },
 ];
@@ -110,7 +110,10 @@ fn clients_lose_nothing_under_faults() {
 #[test]
 fn a_seed_replays_identically_with_or_without_its_log() {
     for kind in [Kind::Single, Kind::Stateless, Kind::Cluster] {
-        let seed = seeds_with(|plan| plan.kind == kind && plan.recovers_after.is_some()).next().unwrap();
+        let seed =
+            seeds_with(|plan| plan.kind == kind && plan.faults.len() == 4 && plan.recovers_after.is_some())
+                .next()
+                .unwrap();
         let first = run_seed(seed, None).unwrap_or_else(|failure| panic!("{failure}"));
         assert_eq!(run_seed(seed, Some(("THALWEG_LOG", "debug"))), Ok(first));
     }

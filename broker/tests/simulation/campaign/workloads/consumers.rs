@@ -34,6 +34,7 @@ pub(super) async fn poll(
         Ok(fetched) => {
             tracing::trace!("{partition:?} from {from}, {isolation:?}: {fetched:?}");
             promise!(fetched.records.is_sorted_by(|a, b| a.0 < b.0), "{partition:?} returns {fetched:?}");
+            promise!(fetched.log_start <= start, "{partition:?} has deleted too much: {fetched:?}");
             let (covers, records) = (from..fetched.next, fetched.records.into_iter().collect());
             run.history().log(partition).saw(Read { isolation, covers, records, uploaded: None });
             fetched.next

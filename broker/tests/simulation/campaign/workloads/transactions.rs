@@ -9,7 +9,7 @@ use kafka_protocol::ResponseError::{
 use super::admin;
 use super::producers::Source;
 use crate::campaign::chance;
-use crate::campaign::history::{Key, Outcome, Time, Transaction, now};
+use crate::campaign::history::{Key, Outcome, Transaction, now};
 use crate::campaign::phases::Run;
 use crate::client::{Client, Producer, Result};
 use crate::world::pass;
@@ -24,7 +24,6 @@ struct Application<'a> {
     /// The group's offset is for the first of these partitions.
     sources: Vec<Source>,
     transaction: Transaction,
-    began: Time,
     /// The offset of a commit whose outcome is unknown, and its index in the register.
     in_doubt: Option<(i64, usize)>,
 }
@@ -34,16 +33,13 @@ pub(super) async fn run(run: &Run, name: &'static str) {
     let mut sources = Vec::from_iter(run.plan.partitions().into_iter().map(|it| Source::new(run, it)));
     fastrand::shuffle(&mut sources);
     let (client, transaction) = (run.client(), Rc::new(Outcome::Failed.into()));
-    let mut application = Application { run, client, name, sources, transaction, began: 0, in_doubt: None };
+    let mut application = Application { run, client, name, sources, transaction, in_doubt: None };
     loop {
         match application.instance().await {
             Ok(()) => return,
             // The transaction has timed out, or an InitProducerId that was given up has arrived after all.
             Err(error @ (ProducerFenced | InvalidProducerEpoch | InvalidTxnState | TransactionAbortable)) => {
-                tracing::debug!(
-                    "{name} restarts after {error:?} in the transaction of {}",
-                    application.began
-                );
+                tracing::debug!("{name} restarts after {error:?}");
             }
             Err(error) => run.fatal(&format!("the transactional producer {name}"), error).await,
         }
@@ -93,7 +89,7 @@ impl Application<'_> {
 
     /// Opens a transaction, and returns the offset that it would commit.
     async fn fill(&mut self, producer: &mut Producer) -> Result<i64> {
-        (self.transaction, self.began) = (Rc::new(Outcome::Failed.into()), now());
+        self.transaction = Rc::new(Outcome::Failed.into());
         let offset = self.write(producer, 0).await? + 1;
         for _ in 0..fastrand::u32(..3) {
             pass(fastrand::u64(0..400)).await;
