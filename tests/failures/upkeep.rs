@@ -1,5 +1,7 @@
 //! Merging, compaction and retention: what they cost, and what may hold them up.
 
+use std::sync::{Arc, Mutex};
+
 use thalweg::{
     Batch, FetchOptions, Offset, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, Partition,
     PartitionConfig, ReadFrom, Record, Retention,
@@ -243,6 +245,50 @@ impl OpaqueRecords for Letters {
     fn retain(&self, batch: &OpaqueBatch<'_>, keep: &dyn Fn(u32) -> bool) -> Result<Option<Vec<u8>>, String> {
         let kept = (0..).zip(batch.body).filter(|(delta, _)| keep(*delta)).map(|(_, letter)| *letter);
         Ok(Some(kept.collect::<Vec<_>>()).filter(|kept| !kept.is_empty()))
+    }
+}
+
+/// As [`Letters`]. In the middle of a compaction, it makes the given partition keep its tombstones.
+struct Interrupting(Arc<Mutex<Option<Partition>>>);
+
+impl OpaqueRecords for Interrupting {
+    fn visit(&self, batch: &OpaqueBatch<'_>, each: &mut dyn FnMut(OpaqueRecord<'_>)) -> Result<(), String> {
+        if let Some(partition) = self.0.lock().unwrap().take() {
+            drop(partition.configure(PartitionConfig { tombstone_age_ms: u64::MAX, ..compacted() }));
+        }
+        Letters.visit(batch, each)
+    }
+
+    fn retain(&self, batch: &OpaqueBatch<'_>, keep: &dyn Fn(u32) -> bool) -> Result<Option<Vec<u8>>, String> {
+        Letters.retain(batch, keep)
+    }
+}
+
+#[test]
+fn a_compaction_in_progress_keeps_tombstones_whose_age_limit_has_risen() {
+    for rises in [false, true] {
+        let (mut host, armed) = (host(1), Arc::new(Mutex::new(None)));
+        host.config().opaque = Some(OpaqueFormat::new(Interrupting(armed.clone())));
+        block_on(async {
+            host.open().await;
+            let config = PartitionConfig { tombstone_age_ms: 60_000, ..compacted() };
+            let p = host.create_with("p", config).await.unwrap();
+            for letter in ["a", "B"] {
+                host.append(&p, Batch::Opaque { bytes: letter.into(), count: 1, max_timestamp_ms: 1 }).await;
+            }
+            for (wait_ms, len) in [(0, 5000), (0, 10_000), (61_000, 20_000)] {
+                *armed.lock().unwrap() = (rises && wait_ms > 0).then(|| p.clone());
+                host.pause(wait_ms).await;
+                let merged = host.stats().await.segments_merged;
+                host.append(&p, Record::new(vec![b'v'; len]).with_key("other")).await;
+                host.until("compacted", |stats| stats.segments_merged > merged).await;
+                host.settled().await;
+            }
+            host.reopen().await;
+            let fetching = host.partition("p").fetch(Offset(0), FetchOptions::default());
+            let fetched = host.drive(fetching).await.unwrap();
+            assert_eq!(fetched.batches.iter().any(|batch| batch.body() == b"a"), rises);
+        });
     }
 }
 

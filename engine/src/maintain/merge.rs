@@ -44,6 +44,12 @@ impl Stretch {
         Some(self.runs.first()?.base_offset.max(self.log_start))
     }
 
+    /// Whether it may have lost tombstones that its partition now keeps, as for a replica that is copying it.
+    fn is_outdated(&self, state: &State) -> bool {
+        let keeps_longer = |it: &Partition| it.config.tombstone_age_ms > self.config.tombstone_age_ms;
+        self.compact && state.partitions.get(self.partition).is_some_and(keeps_longer)
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.runs.iter().map(|run| run.bytes).sum()
     }
@@ -148,7 +154,12 @@ async fn merge_taken<B: Backend>(core: &Rc<Core<B>>, inputs: &[FileNumber]) -> R
     let mut merged = Merged { created_ms, ..Merged::default() };
     let written = write_merged(core, &stretches, &mut merged).await;
     let Merged { built, compacted, .. } = merged;
-    let replace = |()| core.state_mut().start_replacing(inputs).then_some(()).ok_or(MaintainError::Truncated);
+    let replace = |()| {
+        let is_outdated = stretches.iter().any(|stretch| stretch.is_outdated(&core.state()));
+        (!is_outdated && core.state_mut().start_replacing(inputs))
+            .then_some(())
+            .ok_or(MaintainError::Outdated)
+    };
     if let Err(error) = written.and_then(|()| covers(&stretches, &built)).and_then(replace) {
         remove_built(core, &built).await;
         return Err(error);

@@ -60,8 +60,8 @@ pub(crate) enum MaintainError {
     Read(#[from] ReadError),
     #[error("segment {:016x}, {source}", file.0)]
     Segment { file: FileNumber, source: ReadError },
-    #[error("a truncation changed the segments that were being merged")]
-    Truncated,
+    #[error("a truncation or a change of settings has outdated the merge")]
+    Outdated,
     #[error("the log is closing")]
     Closing,
 }
@@ -257,7 +257,7 @@ async fn merge<B: Backend>(core: Rc<Core<B>>, shared: Rc<RefCell<Setbacks>>) {
             continue;
         };
         match merge_segments(&core, &inputs).await {
-            Err(MaintainError::Truncated) => {}
+            Err(MaintainError::Outdated) => {}
             Err(error) if !core.is_stopping() => {
                 let at_fault = match &error {
                     MaintainError::Segment { file, .. } => std::slice::from_ref(file),
