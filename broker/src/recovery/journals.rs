@@ -71,7 +71,10 @@ async fn read_values(
             match parsed {
                 Some((key, Some(value))) => {
                     is_cluster |= node::Record::is_of_cluster(key);
-                    values.insert(key.to_owned(), Bytes::copy_from_slice(value));
+                    values.insert(key.to_owned(), (batch.base_offset(), Bytes::copy_from_slice(value)));
+                    if let Some(start) = node::Record::rebuilt_from(key, value) {
+                        values.retain(|_, (offset, _)| *offset >= start);
+                    }
                 }
                 Some((key, None)) if is_cluster && coordinator_of(key).is_some_and(is_lost) => {}
                 Some((key, None)) => _ = values.remove(key),
@@ -85,7 +88,7 @@ async fn read_values(
             JournalError::Malformed { key, reason: "the key is missing or is not UTF-8".into() }.into()
         );
     }
-    Ok((values.into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect(), loss))
+    Ok((values.into_iter().map(|(key, (_, value))| Change { key, value: Some(value) }).collect(), loss))
 }
 
 impl Journals {

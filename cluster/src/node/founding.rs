@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use thalweg::{LeaderEpoch, Log};
+use thalweg::{LeaderEpoch, Log, Offset, Replica};
 
 use crate::config::METADATA_CHECKPOINTS;
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
 use crate::node::deciding::batches;
 use crate::node::identity::{ClusterId, Identity, Stage, unusable};
-use crate::node::records::{Metadata, Record, feature_level};
+use crate::node::records::{Metadata, REBUILT_KEY, Record, feature_level};
 use crate::node::{METADATA_NAME, Member, NodeError};
 use crate::quorum::{self, state::Seed};
 
@@ -81,11 +81,25 @@ impl Founding {
     }
 }
 
-/// Appends to the metadata log in an epoch of its own. Returns the next epoch.
-fn append(log: &Log, records: Vec<Record>) -> Result<LeaderEpoch, NodeError> {
+/// The metadata log, and an epoch in which it can be written.
+fn open(log: &Log) -> Result<(Replica, LeaderEpoch), NodeError> {
     let partition = log.partition(METADATA_NAME).map_err(NodeError::metadata)?;
     let replica = partition.to_replica().wait().map_err(NodeError::metadata)?;
     let epoch = LeaderEpoch(replica.describe().wait().map_or(0, |info| info.epoch.0) + 1);
+    Ok((replica, epoch))
+}
+
+/// Returns the log's new end.
+fn skip_offsets(log: &Log, end: Offset) -> Result<Offset, NodeError> {
+    const SPAN: u32 = 1 << 30;
+    let (replica, epoch) = open(log)?;
+    replica.write(epoch).append_gap(end, epoch, SPAN).submit().wait().map_err(NodeError::metadata)?;
+    Ok(end.plus(SPAN.into()))
+}
+
+/// Appends to the metadata log in an epoch of its own. Returns the next epoch.
+fn append(log: &Log, records: Vec<Record>) -> Result<LeaderEpoch, NodeError> {
+    let (replica, epoch) = open(log)?;
     for batch in batches(records, BATCH_BYTES) {
         replica.write(epoch).append(batch).submit().wait().map_err(NodeError::metadata)?;
     }
@@ -111,11 +125,15 @@ pub fn recover_quorum(
     {
         return Err(unusable(data_dir, "it has no complete copy of the metadata log; use another node"));
     }
-    let mut all = records(&metadata);
+    // An object store may have more of the lost log than this node. The new log continues beyond that, and
+    // repeats every key.
+    let start = skip_offsets(log, metadata.end)?;
+    let mut all = Vec::from_iter(metadata.records().chain(records(&metadata)));
     for (key, before) in metadata.image.partitions {
         let (epoch, version) = (LeaderEpoch(before.epoch.0 + EPOCH_LEAP), before.version + 1);
         all.push(Record::of(&Change::Partition(key, Some(Assignment { epoch, version, ..before }))));
     }
+    all.push(Record::json(REBUILT_KEY.into(), Some(&start)));
     let epoch = append(log, all)?;
     identity.cluster.generation += 1;
     identity.stage = Stage::Founder(Seed { members: members.clone(), epoch });

@@ -17,6 +17,7 @@ const OWN: &str = "replication/";
 const FORMAT_KEY: &str = "replication/format";
 pub(super) const BARRIER_KEY: &str = "replication/controller";
 pub(super) const THROTTLE_KEY: &str = "replication/throttle";
+pub(super) const REBUILT_KEY: &str = "replication/rebuilt";
 const MEMBERS: &str = "replication/member/";
 const NODES: &str = "replication/node/";
 const PARTITIONS: &str = "replication/partition/";
@@ -48,6 +49,13 @@ impl Record {
     #[must_use]
     pub fn is_of_cluster(key: &str) -> bool {
         key.starts_with(OWN)
+    }
+
+    /// If the record completes the rebuilding of a quorum, the offset from which on the log has every key.
+    /// Earlier records in an object store may be those of the lost quorum.
+    #[must_use]
+    pub fn rebuilt_from(key: &str, value: &[u8]) -> Option<Offset> {
+        (key == REBUILT_KEY).then(|| serde_json::from_slice(value).ok())?
     }
 
     pub(super) fn json(key: String, value: Option<&impl Serialize>) -> Record {

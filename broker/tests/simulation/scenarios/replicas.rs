@@ -126,6 +126,29 @@ fn the_third_node_keeps_what_a_restored_voter_and_one_that_lags_have_forgotten()
 }
 
 #[test]
+fn a_quorum_that_is_rebuilt_behind_its_bucket_can_be_recovered_from_it() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        sim.stop(3).await;
+        retry(async || sim.set_credential(1, USER, Some(4096)).await).await.unwrap();
+        pass(15_000).await;
+        for node in others(3) {
+            sim.kill(node);
+            sim.wipe(node);
+        }
+        sim.offline(3, async |setup| recover_quorum(&setup.broker)).await.unwrap();
+        for node in [3, 1, 2] {
+            sim.start(node).await;
+        }
+        sim.create_topic("t", 1, &[("storage.mode", "diskless")]).await;
+        sim.produce("t", 0, &["kept"]).await;
+        sim.nodes().for_each(|node| sim.kill(node));
+        let successor = sim.recover().await;
+        assert_eq!(successor.read("t", 0, Committed).await, ["kept"]);
+        assert_eq!(successor.credential(1, USER).await, Ok(None));
+    });
+}
+
+#[test]
 fn two_nodes_serve_soon_after_a_power_cut_from_which_the_controller_does_not_return() {
     simulate(Setup::cluster(3), async |sim| {
         create_on(&sim, &[1, 2, 3], &[]).await;

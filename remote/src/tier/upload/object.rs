@@ -101,6 +101,10 @@ async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) 
                 base = batch.end_offset();
                 continue;
             }
+            // Another replica has uploaded some of the offsets that this one has skipped.
+            if batch.header().record_count == 0 && batch.base_offset() < part.from {
+                continue;
+            }
             if image.batch_bytes() > 0 && image.batch_bytes() + batch.bytes().len() > OBJECT_BYTES_LIMIT {
                 at = at.max(batch.base_offset());
                 break 'all Ok(false);
