@@ -235,9 +235,9 @@ def main():
     every, last = [*RESTARTS, *PAUSES, *NETWORK_FAULTS], every_replica_has_each_record_once_and_in_order
     rounds = asked.rounds or (500 if asked.full else len(every))
     suites = [
-        Suite([*RESTARTS, last], Faults.set_up, "restarts"),
-        Suite([*PAUSES, *FINAL_STEPS, last], Faults.set_up, "pauses"),
-        Suite([*NETWORK_FAULTS, last], Faults.set_up_with_proxies, "network"),
+        Suite([*RESTARTS, *FINAL_STEPS, last], Faults.set_up, "restarts"),
+        Suite([*PAUSES, last], Faults.set_up, "pauses", full=True),
+        Suite([*NETWORK_FAULTS, last], Faults.set_up_with_proxies, "network", full=True),
         Suite([*(every[number % len(every)] for number in range(rounds)), *FINAL_STEPS, last],
               Faults.set_up_with_proxies, "all faults in turn", full=not asked.rounds),
     ]

@@ -274,7 +274,7 @@ SUITES = [
         a_new_replica_starts_where_the_store_ends,
         the_store_alone_restores_a_cluster,
     ]),
-    Suite([a_lost_quorum_is_rebuilt_from_two_survivors]),
+    Suite([a_lost_quorum_is_rebuilt_from_two_survivors], full=True),
     Suite(set_up=with_early_sealing, tests=[
         a_corrupt_segment_is_copied_again_when_the_leader_reads_it,
         a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory,

@@ -217,10 +217,12 @@ def leaders_move_under_load(rig):
 
 
 SUITES = [
-    Suite([a_batch_behind_a_refused_one_is_retried, a_batch_behind_one_lost_with_its_epoch_is_retried,
-           a_killed_leader_loses_nothing], three_nodes),
-    Suite([followers_get_no_records, a_paused_leader_commits_nothing_after_its_successor],
-          three_nodes_with_a_counted_network),
+    Suite([a_batch_behind_a_refused_one_is_retried, a_batch_behind_one_lost_with_its_epoch_is_retried],
+          three_nodes),
+    Suite([a_killed_leader_loses_nothing], three_nodes, full=True),
+    Suite([followers_get_no_records], three_nodes_with_a_counted_network),
+    Suite([a_paused_leader_commits_nothing_after_its_successor], three_nodes_with_a_counted_network,
+          full=True),
     Suite([leaders_move_under_load, deleted_records_and_topics_stay_deleted], three_nodes, "cluster",
           full=True),
 ]

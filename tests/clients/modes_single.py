@@ -273,7 +273,7 @@ def wal_objects_are_deleted_after_they_are_merged_and_not_before(rig):
 
 
 SUITES = [
-    Suite([recover_finds_every_record_that_the_store_has_acknowledged]),
+    Suite([recover_finds_every_record_that_the_store_has_acknowledged], full=True),
     Suite([a_single_broker_becomes_a_cluster_with_its_topics]),
     Suite([a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill]),
     Suite([deleted_records_and_topics_stay_deleted], variant="single"),

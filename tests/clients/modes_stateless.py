@@ -156,7 +156,7 @@ SUITES = [
     Suite([a_stateless_broker_is_killed_and_has_everything_elsewhere]),
     Suite([a_stateless_broker_recovers_the_most_unmerged_objects]),
     Suite([a_stateless_broker_recovers_the_most_unmerged_bytes], full=True),
-    Suite([a_paused_stateless_broker_commits_nothing_after_its_successor]),
+    Suite([a_paused_stateless_broker_commits_nothing_after_its_successor], full=True),
     Suite([an_idle_stateless_broker_exits_when_it_has_a_successor]),
     Suite([deleted_records_and_topics_stay_deleted], variant="stateless", full=True),
 ]

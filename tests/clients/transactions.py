@@ -30,16 +30,16 @@ STORAGE = [
 ]
 COMPACTION = txn_storage.compaction_keeps_committed_values_behind_aborted_and_open_ones
 TIMEOUT = txn_protocol.a_transaction_times_out_under_a_new_coordinator
-#: Every test, on one kind of deployment.
+#: Each on one kind of deployment. The simulation of whole brokers covers the others, and a lost disk.
 DEFAULT = [
     ("cluster", [bank]),
     ("single", STORAGE),
     ("single", PROTOCOL),
     ("single", [TIMEOUT, COMPACTION]),
-    ("single", [txn_storage.aborted_records_stay_hidden_after_a_lost_disk]),
     ("single", [txn_admin.an_operator_aborts_a_transaction_that_hangs_after_a_restored_backup]),
 ]
 FULL = [
+    ("single", [txn_storage.aborted_records_stay_hidden_after_a_lost_disk]),
     ("single", [bank]),
     ("stateless", [bank]),
     ("cluster", [*PROTOCOL, TIMEOUT, *STORAGE, COMPACTION]),
