@@ -181,6 +181,16 @@ impl Replicas for BrokerHost {
         })
     }
 
+    /// With older metadata than the store's, the cluster would delete the newer topics there.
+    fn may_skip_to_store(&self, key: PartitionKey) -> bool {
+        if key == METADATA {
+            let reason = "it is older than its copy in the object store, as after a restore from a backup; \
+                start a node that has a newer one, or run `thalweg recover`";
+            self.node.fail(NodeError::Metadata(reason.into()));
+        }
+        key != METADATA
+    }
+
     fn restore(
         &self,
         key: PartitionKey,

@@ -40,6 +40,12 @@ pub trait Replicas: Send + Sync + 'static {
         Box::pin(async { Offset(0) })
     }
 
+    /// Is called when an elected replica ends before the offset that [`opened`](Self::opened) has returned.
+    /// Returns whether it may continue from there. Otherwise it leaves the ISR.
+    fn may_skip_to_store(&self, _key: PartitionKey) -> bool {
+        true
+    }
+
     /// Lets a follower get from its leader the state that it can't derive from its own batches. It is called
     /// when the replica is ready to follow, and after it has skipped offsets. The follower acknowledges
     /// nothing until this resolves to true; after false it is called again.
@@ -122,14 +128,12 @@ impl Local {
         if info.log_end.max(remote_end) < committed {
             return Ok(Prepared::Incomplete);
         }
-        while info.log_end < remote_end {
-            let span = u32::try_from(remote_end.0 - info.log_end.0).unwrap_or(u32::MAX);
-            // Compaction needs all of a partition on disk.
-            let write = match self.config.compact {
-                true => replica.write(self.epoch).append_gap(info.log_end, self.epoch, span),
-                false => replica.write(self.epoch).reset(remote_end),
-            };
-            write.submit().await?;
+        if info.log_end < remote_end {
+            if !self.replicas.may_skip_to_store(self.key) {
+                return Ok(Prepared::Incomplete);
+            }
+            // Readers then get the earlier records from the store, which a gap would hide.
+            replica.write(self.epoch).reset(remote_end).submit().await?;
             info = describe(&replica).await?;
         }
         Ok(Prepared::Ready(replica, info))
