@@ -1,6 +1,7 @@
 //! What groups have in the metadata log: how it is written, in order, and how it is found again.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use thalweg::AppendError;
@@ -117,13 +118,13 @@ pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
             (round, changes, members)
         };
         changes.extend(members.iter().flat_map(|it| it.changes.clone()));
-        let mut written = write_all(&journal, changes).await;
+        let mut written = write_round(&journal, &entry, &mut round, changes).await;
         if let Err(JournalError::Append(AppendError::BatchTooLarge { .. })) = written {
             // Only a group with its members can be: better without them than not at all.
             round.iter_mut().for_each(|(write, _)| write.forget_members());
             let mut changes = all_changes(&entry.id, &entry.lock(), &round);
             changes.extend(members.iter().flat_map(|it| it.changes.clone()));
-            written = write_all(&journal, changes).await;
+            written = write_round(&journal, &entry, &mut round, changes).await;
         }
         let durable = match written {
             Ok(()) => true,
@@ -195,18 +196,36 @@ impl MemberChanges {
     }
 }
 
+/// Waits for the outcome, so that memory follows whatever commits. Only the clients time out.
+async fn write_round(
+    journal: &Journal,
+    entry: &Entry,
+    round: &mut [Queued],
+    changes: Vec<Change>,
+) -> Result<(), JournalError> {
+    let mut writing = pin!(write_all(journal, changes));
+    loop {
+        tokio::select! {
+            biased;
+            written = &mut writing => return written,
+            () = journal.overdue() => {}
+        }
+        round.iter_mut().chain(&mut entry.lock().queue).for_each(|(_, client)| *client = None);
+    }
+}
+
 pub(super) async fn write_all(journal: &Journal, changes: Vec<Change>) -> Result<(), JournalError> {
     let (mut part, mut bytes) = (Vec::new(), 0);
     for change in changes {
         let more = change.key.len() + change.value.as_ref().map_or(0, |value| value.len());
         if bytes + more > WRITE_BYTES_MAX {
-            journal.write(std::mem::take(&mut part)).await?;
+            journal.write_without_timeout(std::mem::take(&mut part)).await?;
             bytes = 0;
         }
         bytes += more;
         part.push(change);
     }
-    journal.write(part).await
+    journal.write_without_timeout(part).await
 }
 
 fn all_changes(group: &str, kept: &Kept, round: &[Queued]) -> Vec<Change> {

@@ -13,6 +13,7 @@ use thalweg::{
 use thalweg_cluster::node::Node;
 use thalweg_cluster::replication::Leadership;
 use thalweg_remote::modes::{Table, WalError};
+use tokio::time::{sleep, timeout};
 
 use crate::metadata::view::Applied;
 use crate::metadata::{Change, Found, JournalError};
@@ -140,16 +141,22 @@ impl Journal {
     /// # Errors
     /// [`JournalError::Append`].
     pub async fn write(&self, changes: Vec<Change>) -> Result<(), JournalError> {
+        tokio::select! {
+            biased;
+            written = self.write_without_timeout(changes) => written,
+            () = self.overdue() => Err(AppendError::Closed.into()),
+        }
+    }
+
+    /// As [`write`](Self::write), but it waits for the outcome for as long as this broker owns the log.
+    pub(crate) async fn write_without_timeout(&self, changes: Vec<Change>) -> Result<(), JournalError> {
         if changes.is_empty() {
             return Ok(());
         }
         let partition = match &self.target {
             Target::Local(partition) => partition,
             Target::Led(leadership, node) => return replicate(leadership, node, changes).await,
-            Target::Table(table) => {
-                let writing = tokio::time::timeout(REPLICATION_TIMEOUT, write_table(table, changes));
-                return writing.await.unwrap_or_else(|_| Err(not_stored(WalError::Timeout)));
-            }
+            Target::Table(table) => return write_table(table, changes).await,
             Target::Cluster(_) | Target::Closed => return Err(AppendError::Closed.into()),
         };
         match append(partition, changes.clone()).await {
@@ -160,11 +167,14 @@ impl Journal {
         Ok(())
     }
 
-    /// As [`write`](Self::write), but a stateless broker waits out an outage of its store.
-    pub(super) async fn write_without_timeout(&self, changes: Vec<Change>) -> Result<(), JournalError> {
+    /// Resolves when a client should stop waiting for a write that begins now.
+    pub(crate) async fn overdue(&self) {
         match &self.target {
-            Target::Table(table) => write_table(table, changes).await,
-            _ => self.write(changes).await,
+            Target::Led(_, node) if !node.is_isolated() => {
+                drop(timeout(REPLICATION_TIMEOUT, node.isolated()).await)
+            }
+            Target::Led(..) | Target::Table(_) => sleep(REPLICATION_TIMEOUT).await,
+            _ => std::future::pending().await,
         }
     }
 
@@ -225,7 +235,7 @@ fn not_stored(error: WalError) -> JournalError {
 }
 
 async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -> Result<(), JournalError> {
-    if !leadership.has_enough_replicas() {
+    if !leadership.has_enough_replicas() || node.is_isolated() {
         return Err(AppendError::Closed.into());
     }
     let end = match leadership.append(records(changes)).await {
@@ -233,13 +243,7 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
         Err(thalweg::ReplicaError::Append(error)) => return Err(error.into()),
         Err(_) => return Err(AppendError::Closed.into()),
     };
-    let committing = tokio::time::timeout(REPLICATION_TIMEOUT, leadership.committed(end));
-    let is_committed = tokio::select! {
-        biased;
-        committed = committing => committed == Ok(Ok(())),
-        () = node.isolated() => false,
-    };
-    if is_committed { Ok(()) } else { Err(AppendError::Closed.into()) }
+    leadership.committed(end).await.map_err(|_| AppendError::Closed.into())
 }
 
 #[cfg(test)]

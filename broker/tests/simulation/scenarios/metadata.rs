@@ -183,3 +183,18 @@ fn a_large_request_ends_with_its_first_timeout() {
         assert!(response.unwrap().topics.iter().all(|it| check(it.error_code) == Err(RequestTimedOut)));
     });
 }
+
+#[test]
+fn an_offset_that_commits_after_its_timeout_is_deleted_with_its_topic() {
+    simulate(Setup::stateless(), async |sim| {
+        let id = sim.create_topic_at(1, "t", 1, &[]).await.unwrap();
+        sim.cut_store();
+        assert!(sim.commit_offset_at(1, ("group", "", -1), ("t", 0), 5).await.unwrap_err().is_retriable());
+        network::heal();
+        until("the offset is applied", async || sim.committed_offset("group", "t", 0).await == Ok(5)).await;
+        sim.delete_topic(1, id).await.unwrap();
+        sim.create_topic("t", 1, &[]).await;
+        sim.restart(1).await;
+        assert_eq!(sim.committed_offset("group", "t", 0).await, Ok(-1));
+    });
+}
