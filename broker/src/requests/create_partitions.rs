@@ -10,19 +10,20 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 use crate::catalog::NewPartitions;
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::Call;
+use crate::requests::create_topics::count_partitions;
 use crate::requests::parts::run_all;
 use crate::security::{Operation, Resource};
 
 pub(crate) async fn answer(call: &Call, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let refreshed = call.refresh_access().await;
     let repeated = duplicates(request.topics.iter().map(|topic| &topic.name));
-    let (mut reported, mut parts) = (HashSet::new(), Vec::new());
+    let (mut reported, mut parts, mut partitions) = (HashSet::new(), Vec::new(), 0);
     let topics = Vec::from_iter(request.topics.iter().filter(|topic| reported.insert(&topic.name)));
     for &topic in &topics {
         let why = "the topic appears more than once in the request";
         let allowed = match repeated.contains(&topic.name) {
             true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
-            false => refreshed.clone(),
+            false => refreshed.clone().and_then(|()| count_partitions(call, topic.count, &mut partitions)),
         };
         parts.push(async move {
             allowed?;

@@ -28,7 +28,7 @@ pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateT
             true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
             false => refreshed.clone().and_then(|()| authorize(call, &topic.name)),
         };
-        let allowed = allowed.and_then(|()| count_partitions(call, topic, &mut partitions));
+        let allowed = allowed.and_then(|()| count_partitions(call, count_of(call, topic), &mut partitions));
         creations.push(async move {
             allowed?;
             create(call, topic, request.validate_only).await
@@ -46,15 +46,15 @@ pub(super) fn authorize(call: &Call, topic: &str) -> Result<(), Refusal> {
 }
 
 /// Adds a topic's partitions to those of its request.
-fn count_partitions(call: &Call, topic: &CreatableTopic, total: &mut u32) -> Result<(), Refusal> {
+pub(super) fn count_partitions(call: &Call, count: i32, total: &mut u32) -> Result<(), Refusal> {
     let of_topic_max = call.broker.config.topics.partitions_max;
     // An invalid count gets its own error later.
-    let count = u32::try_from(count_of(call, topic)).ok().filter(|count| (1..=of_topic_max).contains(count));
+    let count = u32::try_from(count).ok().filter(|count| (1..=of_topic_max).contains(count));
     *total = total.saturating_add(count.unwrap_or(1));
     let limit = PARTITIONS_MAX.max(of_topic_max);
     if *total > limit {
         let why =
-            format!("a request may create at most {limit} partitions: send the remaining topics in another");
+            format!("a request may ask for at most {limit} partitions: send the remaining topics in another");
         return Err(Refusal::new(ResponseError::PolicyViolation, why));
     }
     Ok(())
