@@ -10,6 +10,7 @@ use crate::metadata::{Change, Command, Draft, JournalError, partition_record_key
 
 /// Followers have this long to take a seed after their leader has.
 const SEED_GRACE: Duration = Duration::from_secs(15);
+const REPORT_EVERY: Duration = Duration::from_secs(3);
 const SEEDS_PER_COMMAND: usize = 1000;
 
 /// Deletes the producer snapshots that earlier releases kept in the metadata log.
@@ -40,6 +41,20 @@ impl Catalog {
     /// running broker does so itself.
     pub async fn bound_producers(&self, most: usize) {
         self.producers.bound(most).await;
+    }
+
+    /// Loads idle leaders that have met a corrupt batch, as a request would. That hands the partition to an
+    /// intact replica before the leader gives up on the batch. Runs until it is dropped.
+    pub(crate) async fn report_corruption(&self) {
+        loop {
+            tokio::time::sleep(REPORT_EVERY).await;
+            for topic in self.topics() {
+                let leaders = topic.partitions.iter().filter_map(|partition| partition.leader().ok());
+                for leader in Vec::from_iter(leaders.filter(|it| it.has_met_corruption())) {
+                    let _ = tokio::time::timeout(REPORT_EVERY, leader.load()).await;
+                }
+            }
+        }
     }
 
     /// Deletes each seed once the replicas' own snapshots have replaced it. Runs until it is dropped.

@@ -222,5 +222,6 @@ async fn maintain(broker: Arc<Broker>) {
             history.watch();
         }
     };
-    tokio::join!(watching, broker.topics.producers.maintain(), broker.topics.delete_seeds());
+    let topics = &broker.topics;
+    tokio::join!(watching, topics.producers.maintain(), topics.report_corruption(), topics.delete_seeds());
 }

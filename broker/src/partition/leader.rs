@@ -133,6 +133,11 @@ impl Leader {
         })
     }
 
+    /// Whether a corrupt batch keeps it from being loaded.
+    pub(crate) fn has_met_corruption(&self) -> bool {
+        self.producers.get().is_none() && self.state.as_ref().is_some_and(|state| state.has_met_corruption())
+    }
+
     /// Whether the metadata log has a seed that no later leader will need.
     pub(crate) fn has_obsolete_seed(&self) -> bool {
         let log = self.commit.log();

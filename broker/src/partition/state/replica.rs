@@ -187,6 +187,10 @@ impl ReplicaState {
         Some(table)
     }
 
+    pub(in crate::partition) fn has_met_corruption(&self) -> bool {
+        self.committed().corrupt_since.is_some()
+    }
+
     /// Whether the state no longer depends on a seed, as far as this node's disk is concerned.
     pub(in crate::partition) fn is_self_contained(&self) -> bool {
         let committed = self.committed();

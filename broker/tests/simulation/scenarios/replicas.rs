@@ -284,3 +284,51 @@ fn the_feature_level_waits_for_every_member_and_never_falls() {
         assert_eq!(level().await, 2);
     });
 }
+
+#[test]
+fn a_restored_cluster_refuses_to_start_on_its_newer_bucket() {
+    simulate(Setup::cluster(1).with_store(), async |sim| {
+        pass(15_000).await;
+        let snapshot = sim.disk(1).snapshot();
+        sim.create_topic("t", 1, &[("storage.mode", "diskless")]).await;
+        sim.produce("t", 0, &["kept"]).await;
+        sim.kill(1);
+        sim.restore(1, &snapshot);
+        assert!(sim.try_start(1).await.unwrap_err().contains("thalweg recover"));
+        assert_eq!(sim.recover().await.read("t", 0, Committed).await, ["kept"]);
+    });
+}
+
+#[test]
+fn an_unclean_leader_serves_a_compacted_topic_from_the_bucket() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        create_on(&sim, &[2], &[("cleanup.policy", "compact"), ("remote.storage.enable", "true")]).await;
+        sim.produce("t", 0, &["a=1"]).await;
+        pass(15_000).await;
+        sim.kill(2);
+        sim.wipe(2);
+        sim.start(2).await;
+        let unclean = ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
+        check(sim.call(1, &unclean, 2).await.unwrap().error_code).unwrap();
+        sim.produce("t", 0, &["b=2"]).await;
+        assert_eq!(sim.read("t", 0, Committed).await, ["a=1", "b=2"]);
+    });
+}
+
+#[test]
+fn an_idle_leader_with_a_corrupt_batch_hands_over_before_it_forgets_the_producer() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_on(&sim, &[2, 3], &[("segment.ms", "1000")]).await;
+        let mut producer = Producer::idempotent(&sim).await;
+        let batches = ["first record", "second record"].map(|record| producer.batch("t", 0, &[record]));
+        for batch in &batches {
+            sim.send(batch).await.unwrap();
+            pass(3000).await;
+        }
+        sim.nodes().for_each(|node| sim.kill(node));
+        assert!(sim.disk(2).corrupt(".log", "second record") > 0);
+        sim.nodes().for_each(|node| sim.launch(node));
+        pass(20_000).await;
+        assert_eq!(sim.send(&batches[1]).await, Ok(1));
+    });
+}
