@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::future::{BoxFuture, join_all};
-use thalweg::{AppendError, ControlError, Log, Partition};
+use thalweg::{AppendError, ControlError, Log, Offset, Partition};
 use thalweg_cluster::image::PartitionKey;
 use uuid::Uuid;
 
@@ -18,6 +18,7 @@ use crate::catalog::{Catalog, EPOCHS, Followed, KEYS, PRODUCERS, Prepared, Topic
 use crate::groups::Groups;
 use crate::metadata::{Change, Journal, JournalError, View, partition_record_key};
 use crate::partition::{Commit, Contents, Deployment, Leader, LeaderEpochs, ProducerStates, TopicPartition};
+use crate::producers::ProducersSnapshot;
 use crate::settings::{Settings, name_in_engine, of_replica};
 use crate::tiering::History;
 
@@ -138,12 +139,23 @@ impl LocalPartitions {
                 Err(_) => self.log.start_create(&name, config).await?,
             };
             let marks = log.watermarks().await.ok_or(AppendError::Closed)?;
-            let contents = Contents::Batches { seed: self.journal.get(&format!("{PRODUCERS}{id}/{index}")) };
+            let contents = Contents::Batches { seed: self.seed(id, index, marks.flushed()).await };
             let deployment = Deployment::Single(epochs.get(index as usize).cloned().unwrap_or_default());
             let leader = Leader::new(index, Commit::Local(log), marks, deployment, contents, &self.producers);
             Ok(TopicPartition::led_by(leader))
         };
         join_all(indexes.map(open)).await.into_iter().collect()
+    }
+
+    /// The producer snapshot that an earlier release has left for a partition. One that describes records
+    /// beyond the log's `end` is deleted at once, because it would seem valid when new records have taken
+    /// those offsets.
+    async fn seed(&self, topic: Uuid, index: i32, end: Offset) -> Option<ProducersSnapshot> {
+        let key = format!("{PRODUCERS}{topic}/{index}");
+        let seed: ProducersSnapshot = self.journal.get(&key)?;
+        let is_deleted =
+            seed.end_offset > end.0 && self.journal.write(vec![Change::delete(key)]).await.is_ok();
+        (!is_deleted).then_some(seed)
     }
 
     async fn remove_partitions(&self, topic: &str, indexes: Range<i32>) -> Result<(), ControlError> {

@@ -72,6 +72,12 @@ impl BrokerHost {
                 && let Some(start) = change.parse()?
             {
                 self.replicas.trim(partition, start);
+                let topic = self.broker.topics.topic_by_id(Uuid::from_u128(partition.topic));
+                if let Some(served) =
+                    topic.as_ref().and_then(|it| it.partition(partition.index.cast_signed()))
+                {
+                    served.hide_before(start);
+                }
             }
         }
         self.broker.topics.registry.follow(&changes, Prepared::new())

@@ -1,9 +1,10 @@
 //! What differs between a single broker and a node of a cluster: leader epochs, and losing the leadership.
 
 use std::cmp::Ordering;
+use std::sync::atomic::AtomicU64;
 
 use kafka_protocol::ResponseError;
-use thalweg::{BatchView, FetchError, LeaderEpoch, Offset};
+use thalweg::{BatchView, FetchError, LeaderEpoch};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::Node;
 use thalweg_cluster::replication::is_corrupt;
@@ -19,8 +20,8 @@ pub(crate) enum Deployment {
     Cluster {
         node: Node,
         key: PartitionKey,
-        /// DeleteRecords had come this far when the epoch began. The replica may not be trimmed yet.
-        deleted_to: Offset,
+        /// DeleteRecords has come this far. The replica and the store may not be trimmed yet.
+        deleted_to: AtomicU64,
         /// After this many refreshes of the remote manifest, the node knows what the object store has.
         refreshes_min: u64,
     },
@@ -28,7 +29,8 @@ pub(crate) enum Deployment {
 
 impl Deployment {
     pub(crate) fn cluster(node: &Node, key: PartitionKey, refreshes_min: u64) -> Deployment {
-        let deleted_to = Offset(node.metadata().get(&partition_record_key(LOG_STARTS, key)).unwrap_or(0));
+        let deleted_to =
+            AtomicU64::new(node.metadata().get(&partition_record_key(LOG_STARTS, key)).unwrap_or(0));
         Deployment::Cluster { node: node.clone(), key, deleted_to, refreshes_min }
     }
 

@@ -38,6 +38,11 @@ impl TopicPartition {
         leader.check_leadership().map(|()| leader)
     }
 
+    /// Applies a committed DeleteRecords to reads, even if the object store cannot be trimmed now.
+    pub(crate) fn hide_before(&self, start: u64) {
+        self.leader.iter().for_each(|leader| leader.hide_before(start));
+    }
+
     /// The epoch in which this broker leads it, or 0.
     pub(crate) fn leader_epoch(&self) -> i32 {
         self.leader.as_ref().map_or(0, |leader| leader.epoch())

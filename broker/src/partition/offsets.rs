@@ -1,5 +1,6 @@
 //! Where a partition starts and ends: ListOffsets and DeleteRecords.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -38,7 +39,14 @@ impl OffsetQuery {
 
 impl Leader {
     fn deleted_to(&self) -> Offset {
-        if let Deployment::Cluster { deleted_to, .. } = self.deployment { deleted_to } else { Offset(0) }
+        let Deployment::Cluster { deleted_to, .. } = &self.deployment else { return Offset(0) };
+        Offset(deleted_to.load(Relaxed))
+    }
+
+    pub(super) fn hide_before(&self, start: u64) {
+        if let Deployment::Cluster { deleted_to, .. } = &self.deployment {
+            deleted_to.fetch_max(start, Relaxed);
+        }
     }
 
     pub(crate) fn log_start(&self) -> i64 {

@@ -329,3 +329,39 @@ async fn lead(sim: &Sim, topic: &str, replicas: [i32; 3]) {
     })
     .await;
 }
+
+#[test]
+fn a_deletion_of_records_that_commits_in_a_store_outage_applies_at_once() {
+    simulate(with_store(Setup::cluster(3)), async |sim| {
+        sim.create_topic("t", 1, TIERED).await;
+        sim.produce("t", 0, &["deleted", "kept"]).await;
+        pass(MAINTENANCE_MS).await;
+        sim.cut_store();
+        tokio::select! {
+            deleted = sim.delete_records("t", 0, 1) => panic!("it needs the store, but got {deleted:?}"),
+            () = pass(2000) => assert_eq!(sim.start_offset("t", 0).await, 1),
+        }
+    });
+}
+
+#[test]
+fn an_old_snapshot_beyond_the_log_is_deleted_before_the_broker_serves() {
+    simulate(Setup::single(), async |sim| {
+        let key = format!("producers/{}/0", sim.create_topic_at(1, "t", 1, &[]).await.unwrap());
+        sim.stop(1).await;
+        let plant = async |setup: Setup| {
+            let engine = Engine::open(setup.broker.engine).unwrap();
+            let seed = ProducersSnapshot { end_offset: 100, producers: Vec::new() };
+            Journal::open(&engine).unwrap().0.write_now(vec![Change::put(key, &seed)]).unwrap();
+            engine.close().unwrap();
+        };
+        sim.offline(1, plant).await;
+        sim.start(1).await;
+        sim.kill(1);
+        let count = async |setup: Setup| {
+            let engine = Engine::open(setup.broker.engine).unwrap();
+            Journal::open(&engine).unwrap().1.take::<ProducersSnapshot>("producers/").unwrap().len()
+        };
+        assert_eq!(sim.offline(1, count).await, 0);
+    });
+}
