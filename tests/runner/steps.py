@@ -15,6 +15,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or "target").resolve()
 THALWEG = TARGET / "debug/thalweg"
 #: The one that has the Kafka clients.
 PYTHON = f"{TARGET}/clients/venv/bin/python3"
+BROKER_SEEDS = "test(=campaign::seeds::clients_lose_nothing_under_faults)"
 #: Name, area, and script with its arguments. Each of these runs several deployments or clients at once.
 HEAVY_CLIENT_SUITES = [
     ("storage modes", "modes", "modes.py"),
@@ -59,6 +60,7 @@ class Steps:
         """The long steps come first, so that none is left to run alone at the end."""
         if self.area.targets:
             tests = self.area.tests if self.full else f"({self.area.tests}) & {contract.DEFAULT}"
+            tests = f"({tests}) & not {BROKER_SEEDS}"
             yield replace(self.nextest("Rust tests", self.tier, tests), areas=list(AREAS), tier="quick")
         if not shutil.which("protoc"):
             notice = ["echo", "!! NOT RUN: the tests of etcd (protoc is missing)"]
@@ -68,6 +70,9 @@ class Steps:
         yield self.contract_on_xfs()
         yield from self.compatibility()
         yield from self.documentation()
+        # It runs for a fixed time, and gets through more seeds once the client suites have ended.
+        seeds = self.nextest("seeds of whole brokers", "seeds", BROKER_SEEDS)
+        yield replace(seeds, areas=["broker"], tier="quick")
 
     def last(self) -> Iterator[Step]:
         """These run one at a time, after all others."""
