@@ -121,7 +121,7 @@ impl Found {
         self.0.extend(change.value.map(|value| (change.key, value)));
     }
 
-    /// The first key that nobody took: what it is for is not known to this version.
+    /// The first key that no part of the broker has taken, which is therefore unknown to this version.
     #[must_use]
     pub fn left(&self) -> Option<&str> {
         self.0.keys().next().map(String::as_str)

@@ -119,7 +119,7 @@ impl Candidate {
         }
     }
 
-    /// The wait is bounded, because a peer may be gone for good. If it returns with committed records that
+    /// The wait is bounded, because a peer may never return. If it does return with committed records that
     /// the leader lacks, it still refuses to drop them.
     fn must_wait(
         &self,

@@ -22,7 +22,7 @@ use crate::replication::ReplicationConfig;
 const RECORD_BYTES: usize = 128;
 /// Each record delays the next write by this much, which bounds the cost of many busy partitions.
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(200);
-/// The partition is written anew once it has this many records for each replica.
+/// The partition is rewritten once it has this many records for each replica.
 const RECORDS_PER_REPLICA_MAX: usize = 32;
 
 /// What a node stores about one replica.

@@ -78,7 +78,7 @@ struct Counters {
     retentions: BTreeMap<PartitionId, Retention>,
     /// In a cluster, the remote range that each replica was last told.
     published: BTreeMap<PartitionId, Range<Offset>>,
-    /// A partition that is being uploaded, whoever leads it.
+    /// A partition that is being uploaded, whichever node leads it.
     borrowed: Option<PartitionId>,
     warnings: LogThrottle,
     /// Whether a failure was logged, and no upload has succeeded since.

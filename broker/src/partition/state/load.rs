@@ -155,7 +155,7 @@ impl ReplicaState {
         }
     }
 
-    /// If a read has failed because records are lost for good, and no leader can help, where those end.
+    /// The end of the lost records that a read has failed on, unless a retry or the leader can supply them.
     async fn end_of_loss(&self, from: Offset, error: &FetchError) -> Result<Option<Offset>, LoadError> {
         let (Role::Leader(tier) | Role::UnaidedFollower(tier)) = self.committed().role.clone() else {
             return Ok(None);

@@ -1,7 +1,7 @@
 //! Snapshots of the partitions' [derived state](thalweg::DerivedState) in the store.
 //!
 //! A snapshot is written only after the manifest has all records that it reflects. It therefore stays true
-//! whoever wrote it, and needs no fencing. Records leave the store only after a snapshot covers them.
+//! whichever node wrote it, and needs no fencing. Records leave the store only after a snapshot covers them.
 
 mod archive;
 mod bundle;

@@ -176,7 +176,7 @@ impl Log {
         }
     }
 
-    /// Starts anew from the last two reads, of all records and of the committed ones. What they lack is lost,
+    /// Restarts from the last two reads, of all records and of the committed ones. What they lack is lost,
     /// and must not come back.
     pub(crate) fn rebase(&mut self) {
         let [.., (all, _), (committed, _)] = &std::mem::take(&mut self.reads)[..] else { unreachable!() };

@@ -12,7 +12,7 @@ use crate::client::{Batch, Client, Producer, retry};
 const IN_FLIGHT_MAX: usize = 5;
 
 /// Makes the records of one producer for one partition. In a compacted topic, it writes each key a few
-/// times, and then leaves or deletes it for good.
+/// times, and then keeps or deletes it permanently.
 pub(super) struct Source {
     pub partition: Partition,
     number: i64,
