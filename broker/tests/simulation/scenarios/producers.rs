@@ -365,3 +365,45 @@ fn an_old_snapshot_beyond_the_log_is_deleted_before_the_broker_serves() {
         assert_eq!(sim.offline(1, count).await, 0);
     });
 }
+
+#[test]
+fn a_merge_of_snapshots_keeps_a_bundle_that_it_cannot_decode() {
+    simulate(with_store(Setup::single()), async |sim| {
+        sim.create_topic("t", 1, TIERED).await;
+        store::bucket().create("state/unknown", "of another format".into()).await.unwrap();
+        let mut producer = Producer::idempotent(&sim).await;
+        producer.send("t", 0, &["first"]).await.unwrap();
+        pass(MAINTENANCE_MS).await;
+        let before = store::objects("state/");
+        for _ in 0..12 {
+            producer.send("t", 0, &["more"]).await.unwrap();
+            pass(2000).await;
+        }
+        let kept = Vec::from_iter(store::objects("state/").into_iter().filter(|it| before.contains(it)));
+        assert!(before.len() > 1);
+        assert_eq!(kept, ["state/unknown"]);
+    });
+}
+
+#[test]
+fn the_stored_snapshot_of_an_idle_partition_shrinks_with_its_producers() {
+    simulate(with_store(Setup::single()), async |sim| {
+        sim.create_topic("t", 1, TIERED).await;
+        for _ in 0..150 {
+            Producer::idempotent(&sim).await.send("t", 0, &["once"]).await.unwrap();
+        }
+        pass(MAINTENANCE_MS).await;
+        sim.stop(1).await;
+        let before = store::objects("state/");
+        let forget_producers = async |setup: Setup| {
+            let running = setup.start().await.unwrap();
+            pass(2000).await;
+            running.broker().topics.bound_producers(1).await;
+            running.serve(pass(MAINTENANCE_MS)).await.unwrap();
+        };
+        sim.offline(1, forget_producers).await;
+        let mut added = store::bucket().list("state/", "", usize::MAX).await.unwrap();
+        added.retain(|object| !before.contains(&object.name));
+        assert!(matches!(&added[..], [only] if only.bytes < 100), "{added:?}");
+    });
+}

@@ -78,7 +78,7 @@ impl Setup {
         Member::new(kafka.to_string(), cluster.wal_address.to_string(), cluster.raft_address.to_string())
     }
 
-    pub(super) async fn start(self) -> Result<Running, String> {
+    pub(crate) async fn start(self) -> Result<Running, String> {
         let Setup { broker, topic_defaults, cluster, .. } = self;
         let running = match self.kind {
             Kind::Single => Running::start_with(broker, topic_defaults).await.map_err(explain),

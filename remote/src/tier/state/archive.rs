@@ -20,6 +20,8 @@ struct Known {
     latest: Bundle,
     /// The bundles that `latest` includes.
     objects: BTreeSet<String>,
+    /// The bundles that cannot be decoded. A merge keeps them, because another reader may succeed.
+    undecodable: BTreeSet<String>,
     /// How many refreshes have started.
     refreshes: u64,
 }
@@ -92,22 +94,25 @@ impl Archive {
         let listed = self.store.list(PREFIX, "", usize::MAX).await?;
         let mut new = BTreeSet::from_iter(listed.into_iter().map(|info| info.name));
         self.lock().objects.retain(|name| new.remove(name));
+        self.lock().undecodable.retain(|name| new.remove(name));
         let reading = stream::iter(new).map(|name| self.read(name)).buffer_unordered(CONCURRENT_REQUESTS);
         // All at once, or the snapshot of a deleted partition could seem to be the latest.
-        self.include(reading.try_collect().await?);
+        let bundles: Vec<_> = reading.try_collect().await?;
+        self.include(bundles.into_iter().flatten().collect());
         Ok(())
     }
 
-    async fn read(&self, object: String) -> Result<(String, Bundle), StoreError> {
+    async fn read(&self, object: String) -> Result<Option<(String, Bundle)>, StoreError> {
         let bundle = match decode(&self.store.get(&object).await?) {
             // The bytes may have been corrupted in transit.
             Err(_) => decode(&self.store.get(&object).await?),
             decoded => decoded,
         };
         if let Err(error) = &bundle {
-            tracing::error!(object, %error, "ignoring corrupt snapshots of derived state");
+            tracing::error!(object, %error, "ignoring snapshots of derived state that cannot be decoded");
+            self.lock().undecodable.insert(object.clone());
         }
-        Ok((object, bundle.unwrap_or_default()))
+        Ok(bundle.ok().map(|bundle| (object, bundle)))
     }
 
     pub(super) async fn write(&self, bundle: Bundle) -> Result<(), StoreError> {

@@ -2,6 +2,7 @@
 //!
 //! Source: `docs/format.md`, "Derived state".
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -23,8 +24,10 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Without new records a state can only shrink, so of two snapshots with one end the smaller is later.
     pub(super) fn replaces(&self, other: &Entry) -> bool {
-        (self.generation, self.snapshot.end) > (other.generation, other.snapshot.end)
+        let rank = |it: &Entry| (it.generation, it.snapshot.end, Reverse(it.snapshot.bytes.len()));
+        rank(self) > rank(other)
     }
 }
 

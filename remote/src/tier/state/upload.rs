@@ -15,6 +15,8 @@ use crate::tier::worker::Worker;
 /// Upload rounds leave out snapshots that would exceed these rates. Maintenance writes them later.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const BYTES_PER_MS: u64 = 1000;
+/// A smaller snapshot is not worth replacing when its state shrinks.
+const SHRINK_BYTES_MIN: usize = 1 << 10;
 
 /// Snapshots that wait for the upload of their records.
 #[derive(Default)]
@@ -36,6 +38,21 @@ impl Worker {
             if let Some(snapshot) = state.and_then(|state| state.snapshot()) {
                 self.staged.snapshots.insert(partition.id(), (partition, snapshot));
             }
+        }
+    }
+
+    /// Stages an idle partition's snapshot again if it has shrunk by half. Every log of the store keeps the
+    /// stored one in memory, which would otherwise hold expired state for ever.
+    async fn stage_if_shrunk(&mut self, meta: &TieredPartition) {
+        let stored = self.archive.entry(&meta.name).snapshot;
+        if stored.bytes.len() >= SHRINK_BYTES_MIN
+            && self.shared.uploads(&meta.name)
+            && let Some(partition) = self.with_derived_state(&meta.name, meta.id)
+            && partition.watermarks().await.is_some_and(|marks| marks.high_watermark() == stored.end)
+            && let Some(current) = partition.derived_state().await.and_then(|state| state.snapshot())
+            && current.bytes.len() <= stored.bytes.len() / 2
+        {
+            self.staged.snapshots.insert(meta.id, (partition, current));
         }
     }
 
@@ -132,7 +149,7 @@ impl Worker {
         }
     }
 
-    /// Writes the snapshots that upload rounds have left out, and merges the bundles.
+    /// Writes the snapshots that upload rounds have left out or that have shrunk, and merges the bundles.
     pub(crate) async fn maintain_states(&mut self) -> Result<(), TierError> {
         let (version, entries) = {
             let catalog = self.manifest.catalog().read();
@@ -146,6 +163,9 @@ impl Worker {
             entries.iter().filter(|(it, end)| self.shared.uploads(&it.name) && self.removable_to(it) < *end);
         self.stage(Vec::from_iter(behind.filter_map(|(it, _)| self.with_derived_state(&it.name, it.id))))
             .await;
+        for (meta, _) in &entries {
+            self.stage_if_shrunk(meta).await;
+        }
         self.upload_states().await?;
         let names = BTreeSet::from_iter(entries.into_iter().map(|(meta, _)| meta.name));
         // Another writer may know a newer manifest.
