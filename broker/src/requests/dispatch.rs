@@ -1,6 +1,10 @@
 //! From a decoded request to whoever answers it.
 
-use kafka_protocol::messages::{RequestKind, ResponseKind};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, OffsetDeleteResponse, RequestKind, ResponseKind,
+};
 
 use crate::groups::find_coordinator_among;
 use crate::protocol;
@@ -16,6 +20,8 @@ use crate::security::requests::{
 
 /// What FindCoordinator asks about.
 const GROUP_KEY_TYPE: i8 = 0;
+/// A coordinator that cannot bring its ACLs up to date deletes nothing. Clients retry this error.
+const ACLS_OUTDATED: ResponseError = ResponseError::CoordinatorNotAvailable;
 
 /// Whether a node that is cut off from its cluster is asked for leaders. It must close the connection:
 /// clients keep asking the same broker for as long as it responds, however outdated its response is.
@@ -123,10 +129,22 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
         RequestKind::OffsetFetch(request) => groups.offset_fetch(access, version, request).into(),
         RequestKind::DescribeGroups(request) => groups.describe_groups(access, request).into(),
         RequestKind::ListGroups(request) => groups.list_groups(access, &request).into(),
-        RequestKind::DeleteGroups(request) => groups.delete_groups(access, request).await.into(),
-        RequestKind::OffsetDelete(request) => groups.offset_delete(access, &exists, request).await.into(),
+        RequestKind::DeleteGroups(request) => delete_groups(call, request).await.into(),
+        RequestKind::OffsetDelete(request) => match call.refresh_access().await {
+            Ok(()) => groups.offset_delete(access, &exists, request).await.into(),
+            Err(_) => OffsetDeleteResponse::default().with_error_code(ACLS_OUTDATED.code()).into(),
+        },
         other => return security(call, other).await,
     })
+}
+
+async fn delete_groups(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+    if call.refresh_access().await.is_ok() {
+        return call.broker.groups.delete_groups(&call.access, request).await;
+    }
+    let refused = DeletableGroupResult::default().with_error_code(ACLS_OUTDATED.code());
+    let results = request.groups_names.into_iter().map(|group| refused.clone().with_group_id(group));
+    DeleteGroupsResponse::default().with_results(results.collect())
 }
 
 /// Requests about users, access lists and quotas.

@@ -106,7 +106,7 @@ impl Call {
         loading.await.unwrap_or(Err(ResponseError::NotLeaderOrFollower))
     }
 
-    /// Call this before authorizing a change of the metadata: see [`Access::refresh`].
+    /// Call this before authorizing an admin request that changes anything: see [`Access::refresh`].
     async fn refresh_access(&self) -> Result<(), Refusal> {
         self.access.refresh(&self.broker.metadata).await
     }

@@ -88,7 +88,7 @@ impl Access {
         Access { principal, host: host.to_canonical(), lists: Some(lists) }
     }
 
-    /// Brings the ACLs up to date, if any apply to the client. A change of the metadata is authorized after
+    /// Brings the ACLs up to date, if any apply to the client. An admin request's change is authorized after
     /// this, because a node that lags may not know yet that a permission was revoked.
     pub(crate) async fn refresh(&self, metadata: &Journal) -> Result<(), Refusal> {
         if self.lists.is_some() {

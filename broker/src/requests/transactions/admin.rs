@@ -141,6 +141,7 @@ fn producer_state(active: &ActiveProducer) -> ProducerState {
 
 /// WriteTxnMarkers. Coordinators do not use it, so it only aborts.
 pub(super) async fn abort(call: &Call, request: &WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+    let is_current = call.refresh_access().await.is_ok();
     let is_allowed = call.access.allows(Operation::Alter, Resource::Cluster);
     let (deadline, mut markers) = (Instant::now() + TIMEOUT, Vec::new());
     for marker in &request.markers {
@@ -151,6 +152,7 @@ pub(super) async fn abort(call: &Call, request: &WriteTxnMarkersRequest) -> Writ
             for &index in &topic.partition_indexes {
                 let aborting = async {
                     match (is_allowed, marker.transaction_result) {
+                        _ if !is_current => Err(ResponseError::RequestTimedOut),
                         (false, _) => Err(ResponseError::ClusterAuthorizationFailed),
                         (true, true) => Err(ResponseError::InvalidRequest),
                         (true, false) => call.partition(&topic.name, index)?.force_abort(producer).await,

@@ -1,12 +1,19 @@
 //! Admin requests at nodes that lag, and with outcomes that are not known.
 
-use kafka_protocol::ResponseError::{PolicyViolation, RequestTimedOut, UnknownTopicId};
-use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::ResponseError::{
+    ClusterAuthorizationFailed, CoordinatorNotAvailable, GroupAuthorizationFailed, PolicyViolation,
+    RequestTimedOut, UnknownTopicId,
+};
+use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
+use kafka_protocol::messages::{
+    CreateAclsRequest, CreateTopicsRequest, DeleteGroupsRequest, OffsetDeleteRequest, WriteTxnMarkersRequest,
+};
 use tokio::join;
 
 use crate::client::Isolation::Committed;
-use crate::client::{check, retry, text};
+use crate::client::{Result, check, retry, text};
 use crate::world::{Setup, Sim, network, pass, simulate, until};
 
 const SHA256: (&str, i8) = ("alice", 1);
@@ -76,6 +83,62 @@ fn a_node_that_lags_during_an_upgrade_decides_nothing_from_its_copy() {
     simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
         let (controller, other) = controller_and_other(&sim).await;
         decides_nothing_from_its_copy(&sim, other, controller).await;
+    });
+}
+
+/// Resource types with names, operations and permissions, as the protocol has them.
+const GROUP: (i8, &str) = (3, "group");
+const CLUSTER: (i8, &str) = (4, "kafka-cluster");
+const ALL: i8 = 2;
+const DELETE: i8 = 6;
+const ALTER: i8 = 7;
+const DENY: i8 = 2;
+const ALLOW: i8 = 3;
+const LITERAL: i8 = 3;
+
+async fn create_own_acls(sim: &Sim, node: i32, permission: i8, acls: [((i8, &str), i8); 2]) {
+    let acls = acls.map(|((kind, name), operation)| {
+        let acl = AclCreation::default().with_principal(text("User:ANONYMOUS")).with_host(text("*"));
+        let acl = acl.with_resource_type(kind).with_resource_name(text(name));
+        acl.with_resource_pattern_type(LITERAL).with_operation(operation).with_permission_type(permission)
+    });
+    let response = sim.call(node, &CreateAclsRequest::default().with_creations(acls.into()), 3).await;
+    response.unwrap().results.iter().for_each(|result| check(result.error_code).unwrap());
+}
+
+/// Sends DeleteGroups, OffsetDelete and WriteTxnMarkers at once.
+async fn delete_and_abort(sim: &Sim, node: i32) -> [Result<()>; 3] {
+    let groups = DeleteGroupsRequest::default().with_groups_names(vec![text(GROUP.1)]);
+    let offsets = OffsetDeleteRequest::default().with_group_id(text(GROUP.1));
+    let topic = WritableTxnMarkerTopic::default().with_name(text("t")).with_partition_indexes(vec![0]);
+    let marker = WritableTxnMarker::default().with_topics(vec![topic]);
+    let markers = WriteTxnMarkersRequest::default().with_markers(vec![marker]);
+    let (groups, offsets, markers) =
+        join!(sim.call(node, &groups, 2), sim.call(node, &offsets, 0), sim.call(node, &markers, 1));
+    let aborted = markers.unwrap().markers[0].topics[0].partitions[0].error_code;
+    [groups.unwrap().results[0].error_code, offsets.unwrap().error_code, aborted].map(check)
+}
+
+#[test]
+fn a_node_that_lags_lets_no_revoked_permission_delete_or_abort() {
+    simulate(Setup::cluster(3), async |sim| {
+        create_own_acls(&sim, 1, ALLOW, [(GROUP, ALL), (CLUSTER, ALL)]).await;
+        sim.setup.borrow_mut().broker.security.super_users = vec!["User:admin".into()];
+        for node in sim.nodes() {
+            sim.restart(node).await;
+            sim.healthy().await;
+        }
+        let (controller, other) = controller_and_other(&sim).await;
+        let revoke = create_own_acls(&sim, controller, DENY, [(GROUP, DELETE), (CLUSTER, ALTER)]);
+        assert_eq!(
+            while_lagging(&sim, other, revoke, delete_and_abort(&sim, other)).await,
+            [GroupAuthorizationFailed, GroupAuthorizationFailed, ClusterAuthorizationFailed].map(Err)
+        );
+        sim.isolate(&[other]);
+        assert_eq!(
+            delete_and_abort(&sim, other).await,
+            [CoordinatorNotAvailable, CoordinatorNotAvailable, RequestTimedOut].map(Err)
+        );
     });
 }
 
