@@ -152,11 +152,18 @@ impl Leader {
         self.check_leadership()?;
         let to = Some(to.unwrap_or(end)).filter(|to| (0..=end).contains(to));
         let to = Offset(to.ok_or(ResponseError::OffsetOutOfRange)? as u64);
-        if to > self.marks.log_start() || !self.knows_log_start() {
+        if to > self.marks.log_start() || !self.knows_log_start() || self.store_starts_before(to).await {
             timeout(LOAD_TIMEOUT, self.load()).await.map_err(|_| ResponseError::RequestTimedOut)??;
             self.trim(to).await?;
         }
         Ok(self.log_start())
+    }
+
+    /// Whether the store lacks a trim, as when an earlier attempt has reached only the replicas.
+    async fn store_starts_before(&self, to: Offset) -> bool {
+        let log = self.commit.log();
+        let tier = self.tier.holding(log).await;
+        tier.is_some_and(|tier| tier.remote_range(log.id()).map_or(Offset(0), |range| range.start) < to)
     }
 
     /// Once a step may have taken effect, the outcome of a failure is unknown, and is reported as a timeout.

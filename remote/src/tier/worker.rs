@@ -417,6 +417,10 @@ impl Worker {
     }
 
     async fn trim(&mut self, id: PartitionId, to: Offset) -> Result<(), TierError> {
+        if to > Offset(0) {
+            // Without an entry, a recovery would start the partition at 0 and reuse the trimmed offsets.
+            self.ensure_entry(id).await?;
+        }
         self.cover_with_state(id, to).await?;
         self.change(id, |meta| meta.start = meta.start.max(to)).await?;
         // The trim may have moved the remote end to that of the snapshot.

@@ -105,6 +105,31 @@ impl Worker {
         self.conclude(progressed, failure)
     }
 
+    /// Gives a tiered partition that has never been uploaded an empty entry in the manifest.
+    pub(crate) async fn ensure_entry(&mut self, id: PartitionId) -> Result<(), TierError> {
+        if self.manifest.catalog().read().of_id(id).is_some() {
+            return Ok(());
+        }
+        let Some(found) = self.log.partitions().into_iter().find(|it| it.id() == id) else { return Ok(()) };
+        if !found.describe().await.is_some_and(|info| info.config.tiered) {
+            return Ok(());
+        }
+        let (name, from, to) = (found.name().into(), Offset(0), Offset(0));
+        let planned = BTreeMap::from([(id, UploadBacklog { partition: id, name, from, to, bytes: 0 })]);
+        while !self.prepare(&planned).await? {}
+        let number = {
+            // Preparing may have read newer versions.
+            let catalog = self.manifest.catalog().read();
+            catalog.of_id(id).is_none().then(|| catalog.next_partition())
+        };
+        if let Some(number) = number
+            && let Some(meta) = self.describe(&planned[&id], None, number).await
+        {
+            self.manifest.commit(vec![Change::Partition(meta)]).await?;
+        }
+        Ok(())
+    }
+
     /// Does what must precede the planned uploads. Returns false if they have to be planned again.
     async fn prepare(&mut self, planned: &BTreeMap<PartitionId, UploadBacklog>) -> Result<bool, TierError> {
         if !self.owns {

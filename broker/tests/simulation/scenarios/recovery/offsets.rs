@@ -3,8 +3,8 @@
 use kafka_protocol::ResponseError::UnknownMemberId;
 
 use super::*;
-use crate::client::Member;
-use crate::world::until;
+use crate::client::{Member, Producer};
+use crate::world::{network, until};
 
 #[test]
 fn committed_offsets_are_limited_to_the_end_for_good() {
@@ -42,6 +42,52 @@ fn an_earlier_delete_records_spares_the_records_that_reuse_its_offsets() {
         assert_eq!(new.produce("local", 0, &["a", "b"]).await, 0);
         restart_all(&new).await;
         assert_eq!(visible(&new, "local").await, "a b");
+    });
+}
+
+#[test]
+fn offsets_that_were_deleted_before_their_first_upload_are_not_reused() {
+    single_and_cluster(async |old| {
+        let (mut producer, mut batches) = (Producer::idempotent(&old).await, Vec::new());
+        for topic in ["all", "some"] {
+            old.create_topic(topic, 1, TIERED).await;
+        }
+        upload().await;
+        for (topic, before) in [("all", 3), ("some", 2)] {
+            let batch = producer.batch(topic, 0, &["a", "b", "c"]);
+            assert_eq!(old.send(&batch).await, Ok(0));
+            old.delete_records(topic, 0, before).await.unwrap();
+            batches.push((topic, before, batch));
+        }
+        let new = lose_disks(&old).await;
+        for (topic, before, batch) in batches {
+            assert_eq!(new.start_offset(topic, 0).await, before, "{topic}");
+            assert_eq!(new.send(&batch).await, Ok(0), "{topic}");
+            assert_eq!(new.produce(topic, 0, &["d"]).await, 3, "{topic}");
+        }
+        assert_eq!([visible(&new, "all").await, visible(&new, "some").await], ["d", "c d"]);
+    });
+}
+
+#[test]
+fn a_delete_records_that_is_retried_at_a_new_leader_reaches_the_bucket() {
+    simulate(cluster(), async |old| {
+        old.create_topic("t", 1, TIERED).await;
+        old.produce("t", 0, &["uploaded"]).await;
+        upload().await;
+        old.cut_store();
+        old.produce("t", 0, &["a", "b"]).await;
+        let leader = old.leader("t", 0).await;
+        tokio::select! {
+            deleted = old.delete_records("t", 0, 3) => panic!("it needs the store, but got {deleted:?}"),
+            () = pass(2000) => old.kill(leader),
+        }
+        network::heal();
+        upload().await;
+        old.delete_records("t", 0, 3).await.unwrap();
+        let new = lose_disks(&old).await;
+        assert_eq!(new.produce("t", 0, &["c"]).await, 3);
+        assert_eq!(visible(&new, "t").await, "c");
     });
 }
 
