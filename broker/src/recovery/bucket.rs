@@ -10,10 +10,11 @@ use thalweg::Log;
 use thalweg_cluster::node::{NodeError, mark_recovered};
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{
-    self, OWNER_CHECK_INTERVAL, RecoverError, Recovered, Tier, TierConfig, TierError,
+    self, CorruptObject, OWNER_CHECK_INTERVAL, RecoverError, Recovered, Tier, TierConfig, TierError,
 };
 use tokio::time::{Instant, sleep_until};
 
+use crate::metadata::PARTITION;
 use crate::recovery::journals::Journals;
 use crate::recovery::outcomes::Outcomes;
 use crate::recovery::partitions::Partitions;
@@ -40,6 +41,14 @@ pub enum RecoveryError {
     /// The store could not be taken over.
     #[error(transparent)]
     Partitions(#[from] RecoverError),
+    /// The store has lost records of the metadata log. Nothing there was changed.
+    #[error(
+        "object {} of the metadata log is corrupt or missing: {}. Restore it from a backup. The previous \
+         owner was not fenced",
+        .0.object,
+        .0.reason
+    )]
+    MetadataLost(CorruptObject),
     /// The broker's state could not be read or stored.
     #[error("cannot restore the broker's state")]
     State(#[from] HistoryError),
@@ -67,6 +76,10 @@ pub async fn recover(
     }
     let (copy, failed) = (tiering::copy(data_dir)?, |error| HistoryError::Tier(TierError::Store(error)));
     copy.create(UNFINISHED_RECOVERY, Bytes::new()).await.map_err(failed)?;
+    // Before the fencing: an owner that still runs may have the only intact copy.
+    if let Some(lost) = tier::verify_partition(&*store, PARTITION).await.map_err(RecoverError::from)? {
+        return Err(RecoveryError::MetadataLost(lost));
+    }
     let recovered = tier::recover(log, store.clone(), copy.clone(), progress).await?;
     let noticed_by = Instant::now() + 2 * OWNER_CHECK_INTERVAL;
     let recovery = reconcile(log, store, copy.clone()).await?;

@@ -37,7 +37,7 @@ pub use manifest::lease::LeaseTerms;
 pub use manifest::{catalog, edit};
 pub use owner::OWNER_CHECK_INTERVAL;
 pub(crate) use owner::Owner;
-pub use recovery::inspect::{CorruptObject, Held, read_catalog, verify};
+pub use recovery::inspect::{CorruptObject, Held, read_catalog, verify, verify_partition};
 pub use recovery::recover::{RecoverError, Recovered, recover};
 pub(crate) use roles::OBJECT_WAL_OWNER;
 pub use roles::Roles;

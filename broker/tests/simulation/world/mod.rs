@@ -11,6 +11,6 @@ pub(crate) mod store;
 
 pub(crate) use deployment::{Sim, State};
 pub(crate) use disk::Disk;
-pub(crate) use operator::recover;
+pub(crate) use operator::{recover, try_recover};
 pub(crate) use run::{TIMEOUT, number_from_env, pass, run, simulate, until};
 pub(crate) use setup::{Kind, Setup};

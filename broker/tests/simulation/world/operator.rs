@@ -2,7 +2,7 @@
 
 use thalweg::Engine;
 use thalweg_broker::cluster::{self, ClusterOperation};
-use thalweg_broker::history::{self, Places};
+use thalweg_broker::history::{self, Places, Recovery, RecoveryError};
 use thalweg_cluster::node::{ClusterStatus, NodeState};
 
 use super::deployment::State;
@@ -76,8 +76,13 @@ impl Sim {
 
 /// What `thalweg recover` does.
 pub(crate) async fn recover(setup: Setup) {
+    try_recover(setup).await.unwrap();
+}
+
+pub(crate) async fn try_recover(setup: Setup) -> Result<Recovery, RecoveryError> {
     let Places { store, .. } = Places::open(&setup.broker).unwrap().expect("the deployment has a store");
     let engine = Engine::open(setup.broker.engine.clone()).unwrap();
-    history::recover(&engine, &setup.broker.engine.data_dir, store, |_, _| ()).await.unwrap();
+    let recovery = history::recover(&engine, &setup.broker.engine.data_dir, store, |_, _| ()).await;
     engine.close().unwrap();
+    recovery
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use thalweg::segment::Run;
 use thalweg::{FileNumber, Offset};
@@ -14,6 +15,7 @@ use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
 use crate::tier::manifest::log::load;
 use crate::tier::read::check::check;
+use crate::tier::read::ranges;
 
 /// Objects read at once.
 const READS_MAX: usize = 4;
@@ -85,6 +87,56 @@ pub async fn verify(
     let damaged =
         |(file, reason)| CorruptObject { object: object_name(file), reason, holds: held(catalog, file) };
     Ok(found.into_iter().map(damaged).collect())
+}
+
+/// Reads the records of the latest partition with this name, and returns the first object that has lost some.
+/// It ignores the other partitions in those objects, and writes nothing.
+///
+/// # Errors
+/// [`TierError`] if the store fails.
+pub async fn verify_partition(
+    store: &dyn ObjectStore,
+    name: &str,
+) -> Result<Option<CorruptObject>, TierError> {
+    let catalog = load(store).await?;
+    let Some(kept) = catalog.partitions.values().rfind(|it| it.meta.name == name) else { return Ok(None) };
+    let reading = stream::iter(kept.runs.clone()).map(|placed| {
+        let (object, start) = (catalog.objects.get(&placed.file).map(|it| it.meta), kept.meta.start);
+        async move {
+            let Some(object) = object else { return (placed, Ok(())) };
+            (placed, read_run(store, &object, &placed.run, start).await)
+        }
+    });
+    let mut reading = reading.buffered(READS_MAX);
+    while let Some((placed, read)) = reading.next().await {
+        match read {
+            Err(error) if error.is_loss() => {
+                // The owner may have replaced or trimmed the run meanwhile.
+                let now = load(store).await?;
+                if now.partitions.get(&kept.meta.number).is_some_and(|it| it.runs.contains(&placed)) {
+                    let (object, holds) = (object_name(placed.file), held(&now, placed.file));
+                    return Ok(Some(CorruptObject { object, reason: error.reason, holds }));
+                }
+            }
+            read => read?,
+        }
+    }
+    Ok(None)
+}
+
+/// Reads and checks the batches of a run from `start` on.
+async fn read_run(
+    store: &dyn ObjectStore,
+    object: &ObjectMeta,
+    run: &Run,
+    start: Offset,
+) -> Result<(), StoreError> {
+    let mut entries = ranges::index(store, object, run).await?;
+    entries.retain(|entry| entry.end_offset > start);
+    for near in entries.chunk_by(ranges::are_near) {
+        ranges::batches(store, object.file, run.partition, near).await?;
+    }
+    Ok(())
 }
 
 fn runs_of_objects(catalog: &Catalog) -> BTreeMap<FileNumber, Vec<Run>> {

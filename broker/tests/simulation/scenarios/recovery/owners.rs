@@ -1,10 +1,12 @@
 //! A bucket has one owner.
 
+use thalweg_broker::history::RecoveryError;
+use thalweg_remote::store::ObjectStore;
 use tokio::task::spawn_local;
 
 use super::*;
 use crate::client::Producer;
-use crate::world::{network, store};
+use crate::world::{network, store, try_recover};
 
 async fn assert_fenced(sim: &Sim) {
     for node in sim.nodes() {
@@ -132,4 +134,25 @@ fn a_paused_owner_acknowledges_nothing_when_it_resumes() {
         }
         assert_fenced(&old).await;
     });
+}
+
+#[test]
+fn a_recovery_that_lacks_metadata_leaves_the_owner_running() {
+    for is_missing in [false, true] {
+        single_and_cluster(async move |old| {
+            old.create_topic("t", 1, DISKLESS).await;
+            old.create_acl(1, "only-in-the-metadata").await.unwrap();
+            upload().await;
+            assert_eq!(store::corrupt("only-in-the-metadata"), 1);
+            for name in store::objects("segment/").iter().filter(|_| is_missing) {
+                store::bucket().delete(name).await.unwrap();
+            }
+            let successor = Sim::new(old.setup.borrow().clone());
+            let error = successor.offline(1, try_recover).await.unwrap_err();
+            assert!(matches!(error, RecoveryError::MetadataLost(_)), "{error}");
+            pass(5000).await;
+            assert!(old.is_healthy().await);
+            assert_eq!(old.produce("t", 0, &["a"]).await, 0);
+        });
+    }
 }
