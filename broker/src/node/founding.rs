@@ -1,14 +1,19 @@
 //! The broker's part of the commands for a data directory that is not in use.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
 use std::sync::Arc;
 
-use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig};
+use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig, block_on};
 use thalweg_cluster::image::{NodeId, PartitionKey};
 use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
+use thalweg_remote::tier::catalog::Catalog;
+use thalweg_remote::tier::read_catalog;
+use tokio::runtime::Builder;
+use tokio::task::unconstrained;
 
 use crate::catalog::{EPOCHS, KEYS, TopicRecord, stored_defaults};
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::node::cluster::with_cluster_defaults;
 use crate::node::{BrokerError, ClusterError, cluster_id, open_engine};
@@ -16,6 +21,7 @@ use crate::partition::LeaderEpochs;
 use crate::recovery::{coordinator_of, heal_metadata};
 use crate::security::secret_if_missing;
 use crate::settings::Settings;
+use crate::tiering;
 use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX, shown};
 
 /// Changes in one append.
@@ -36,6 +42,7 @@ fn found_in(metadata: &Metadata) -> Found {
 /// [`ClusterError`].
 pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result<String, ClusterError> {
     let engine = open_engine(config)?;
+    check_deletions_are_uploaded(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     let mut found = found_in(&Metadata::read(&engine)?);
     if engine.partition(node::METADATA_NAME).is_err() {
@@ -50,6 +57,38 @@ pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result
         partitions(&mut found, with_cluster_defaults(defaults), &mut founding).map_err(BrokerError::from)?;
     founding.finish(&engine, member, &partitions, changes.into_iter().map(Record::from).collect())?;
     close(engine).map(|()| id)
+}
+
+/// A single broker finds its partitions in the remote manifest by id, but a cluster finds them by name. It
+/// would replace the records of a recreated topic by those of the deleted one.
+fn check_deletions_are_uploaded(log: &Log, data_dir: &Path) -> Result<(), ConfigError> {
+    let metadata = log.partition(node::METADATA_NAME).ok().and_then(|it| it.describe().wait());
+    if node::is_node(data_dir) || !metadata.is_some_and(|info| info.config.tiered) {
+        return Ok(());
+    }
+    let unreadable = |error| tracing::warn!(%error, "cannot read the local copy of the remote manifest");
+    let Ok(catalog) = local_catalog(data_dir).map_err(unreadable) else { return Ok(()) };
+    let mut stored = catalog.partitions.values().map(|entry| &entry.meta);
+    let Some(deleted) = stored.find(|meta| log.partition(&meta.name).is_ok_and(|it| it.id() != meta.id))
+    else {
+        return Ok(());
+    };
+    let rule = format!(
+        "has recreated {}, but the object store still has the deleted partition: run the broker for a minute \
+         while the store responds, and then try again",
+        deleted.name
+    );
+    Err(ConfigError::new("engine.data_dir", data_dir.display(), rule))
+}
+
+fn local_catalog(data_dir: &Path) -> Result<Catalog, Box<dyn std::error::Error>> {
+    // The copy needs a runtime's blocking threads, and the caller may or may not be inside a runtime.
+    let (copy, runtime) = (tiering::copy(data_dir)?, Builder::new_current_thread().build()?);
+    let entered = runtime.enter();
+    let catalog = block_on(unconstrained(read_catalog(&*copy)));
+    drop(entered);
+    runtime.shutdown_background();
+    Ok(catalog?)
 }
 
 fn close(engine: Engine) -> Result<(), ClusterError> {

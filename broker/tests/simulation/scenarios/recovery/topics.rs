@@ -3,6 +3,7 @@
 use kafka_protocol::ResponseError::UnknownTopicOrPartition;
 use kafka_protocol::messages::CreatePartitionsRequest;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use thalweg_broker::cluster::init;
 
 use super::*;
 use crate::client::{Producer, text};
@@ -53,6 +54,29 @@ fn a_recreated_topic_does_not_get_the_deleted_records() {
             assert_eq!(visible(&new, topic).await, expected, "{topic}");
         }
         assert_eq!(new.metadata(1, "hybrid").await.err(), Some(UnknownTopicOrPartition));
+    });
+}
+
+#[test]
+fn a_new_cluster_does_not_give_a_recreated_topic_the_deleted_records() {
+    simulate(single(), async |sim| {
+        sim.create_topic("t", 1, TIERED).await;
+        sim.produce("t", 0, &["deleted"; 3]).await;
+        upload().await;
+        delete(&sim, "t").await;
+        sim.create_topic("t", 1, TIERED).await;
+        sim.produce("t", 0, &["new"]).await;
+        sim.stop(1).await;
+        let try_init = async |it: Setup| init(&it.broker, it.topic_defaults.clone(), it.member());
+        let error = sim.offline(1, try_init).await.unwrap_err().to_string();
+        assert!(error.contains("has recreated topics/t/0"), "{error}");
+
+        sim.start(1).await;
+        upload().await;
+        sim.stop(1).await;
+        sim.setup.replace(Setup::cluster(1).with_store());
+        sim.bring_up().await;
+        assert_eq!(visible(&sim, "t").await, "new");
     });
 }
 
