@@ -11,6 +11,10 @@ use crate::planted::{Planted, planted};
 /// A broker's id, as Kafka's clients see it.
 pub type NodeId = i32;
 
+/// The [feature level](crate::node::Node::feature_level) from which the controller executes commands,
+/// replicas prove what they have, and every replica keeps its producer state.
+pub const FEATURE_LEVEL_2: u32 = 2;
+
 /// A partition of the cluster. A topic's id is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -222,6 +226,15 @@ impl Image {
     #[must_use]
     pub fn is_alive(&self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(|node| !node.is_fenced)
+    }
+
+    /// The replica that has to read its whole log before a reassignment deletes others: the first live one
+    /// that stays, once all that stay are in sync.
+    pub(crate) fn verifier(&self, assignment: &Assignment) -> Option<NodeId> {
+        let target = assignment.target.as_ref()?;
+        let deletes_copies = !assignment.is_external && target.len() < assignment.replicas.len();
+        let is_due = deletes_copies && target.iter().all(|node| assignment.isr.contains(node));
+        target.iter().copied().find(|node| is_due && self.is_alive(*node))
     }
 
     /// The incarnation of a node's latest start.

@@ -13,7 +13,7 @@ use thalweg::LeaderEpoch;
 use crate::controller::placement::Placement;
 pub use crate::controller::plan::{PlanError, plan_moves};
 pub use crate::controller::request::{Refusal, Request};
-use crate::image::{Assignment, Change, Image, Node, NodeId, PartitionKey, Registration};
+use crate::image::{Assignment, Change, FEATURE_LEVEL_2, Image, Node, NodeId, PartitionKey, Registration};
 use crate::planted::{Planted, planted};
 
 type Decision = Result<Vec<Change>, Refusal>;
@@ -22,13 +22,20 @@ type Decision = Result<Vec<Change>, Refusal>;
 #[derive(Clone, Debug, Default)]
 pub struct Controller {
     image: Image,
+    /// Whether replicas read their logs before a reassignment deletes others.
+    has_verifiers: bool,
 }
 
 impl Controller {
     /// A controller that continues from `image`, which must include every committed change.
     #[must_use]
     pub fn new(image: Image) -> Controller {
-        Controller { image }
+        Controller { image, has_verifiers: false }
+    }
+
+    /// Sets the cluster's [feature level](crate::node::Node::feature_level), which is 1 at first.
+    pub fn set_feature_level(&mut self, level: u32) {
+        self.has_verifiers |= level >= FEATURE_LEVEL_2;
     }
 
     /// The metadata after all decisions so far.
@@ -75,6 +82,7 @@ impl Controller {
                 Ok(self.keys(topic).map(|key| Change::Partition(key, None)).collect())
             }
             Request::Reassign(key, target) => self.reassign(key, target),
+            Request::CompleteReassignment { key, version } => self.complete_reassignment(key, version),
             Request::ElectPreferred(key) => self.elect_preferred(key),
             Request::ElectUnclean(key) => self.elect_unclean(key),
             Request::SetMinIsr(topic, min_isr) => Ok(self.set_min_isr(topic, min_isr)),
@@ -205,10 +213,21 @@ impl Controller {
 
     /// Completes a reassignment that is ready, and replaces a leader that can't lead.
     fn settle(&self, assignment: &mut Assignment) {
-        let (isr, is_alive) = (&mut assignment.isr, |node: &NodeId| self.image.is_alive(*node));
+        let is_alive = |node: &NodeId| self.image.is_alive(*node);
         if assignment.is_external {
-            *isr = assignment.replicas.iter().copied().filter(is_alive).collect();
+            assignment.isr = assignment.replicas.iter().copied().filter(is_alive).collect();
         }
+        if !self.has_verifiers || self.image.verifier(assignment).is_none() {
+            self.complete_if_in_sync(assignment);
+        }
+        let can_lead = |node: &NodeId| assignment.isr.contains(node) && is_alive(node);
+        let leader = assignment.leader.filter(can_lead);
+        let leader = leader.or_else(|| assignment.replicas.iter().copied().find(can_lead));
+        set_leader(assignment, leader);
+    }
+
+    fn complete_if_in_sync(&self, assignment: &mut Assignment) {
+        let (isr, is_alive) = (&mut assignment.isr, |node: &NodeId| self.image.is_alive(*node));
         let is_ready = |target: &mut Vec<NodeId>| {
             target.iter().all(|node| isr.contains(node)) && target.iter().any(is_alive)
         };
@@ -218,10 +237,6 @@ impl Controller {
             // A removed node that is added again must delete its copy before it follows again.
             assignment.epoch.0 += 1;
         }
-        let can_lead = |node: &NodeId| isr.contains(node) && is_alive(node);
-        let leader = assignment.leader.filter(can_lead);
-        let leader = leader.or_else(|| assignment.replicas.iter().copied().find(can_lead));
-        set_leader(assignment, leader);
     }
 
     /// A proposal that is current gets a new version even if it is declined. The leader then knows that no
@@ -301,14 +316,22 @@ impl Controller {
         Ok(vec![next_version(key, assignment)])
     }
 
+    fn complete_reassignment(&self, key: PartitionKey, version: u64) -> Decision {
+        let mut assignment = self.assignment_at(key, version)?;
+        self.complete_if_in_sync(&mut assignment);
+        self.settle(&mut assignment);
+        Ok(vec![next_version(key, assignment)])
+    }
+
     fn cancel_reassignment(&self, key: PartitionKey) -> Decision {
         let mut assignment = self.assignment(key)?;
         assignment.target.as_ref().ok_or(Refusal::NoReassignment(key))?;
         let mut original = assignment.replicas.clone();
         original.retain(|node| !assignment.adding.contains(node));
         let in_sync: Vec<_> = assignment.isr.iter().copied().filter(|node| original.contains(node)).collect();
-        if in_sync.len() < assignment.isr_len_min() {
-            // The added replicas are needed until the original ones are in sync again.
+        let deletes_full_copy = !assignment.is_external && in_sync.len() < assignment.isr.len();
+        if in_sync.len() < assignment.isr_len_min() || (self.has_verifiers && deletes_full_copy) {
+            // The added replicas are needed until the original ones are in sync again, and one is verified.
             return self.reassign(key, original);
         }
         (assignment.replicas, assignment.isr) = (original, in_sync);

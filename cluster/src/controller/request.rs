@@ -43,7 +43,8 @@ pub enum Request {
     },
     /// Deletes a topic's partitions.
     DeleteTopic(u128),
-    /// Moves a partition to these nodes. Its present replicas stay until all of those are in sync.
+    /// Moves a partition to these nodes. Its present replicas stay until all of those are in sync, and from
+    /// feature level 2 on until one of those is [verified](Self::CompleteReassignment).
     Reassign(PartitionKey, Vec<NodeId>),
     /// Makes a partition's first replica its leader.
     ElectPreferred(PartitionKey),
@@ -127,6 +128,13 @@ pub enum Request {
         incarnation: u64,
         /// Whether this completes an unclean election.
         is_unclean: bool,
+    },
+    /// A replica that stays has read its whole log, so a reassignment may delete the others.
+    CompleteReassignment {
+        /// The partition.
+        key: PartitionKey,
+        /// The version of the assignment that the request is based on.
+        version: u64,
     },
 }
 

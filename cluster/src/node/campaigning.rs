@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::image::NodeId;
+use crate::image::{FEATURE_LEVEL_2, NodeId};
 use crate::node::health::TICK;
 use crate::node::messages::{Call, Reply};
 use crate::node::{Node, NodeError};
@@ -22,7 +22,8 @@ pub(super) async fn defer_to_longest_log(node: Node) -> Result<(), NodeError> {
     let (quorum, mut majority_since) = (&node.0.quorum, None::<Instant>);
     loop {
         let (state, voters) = (quorum.state(), quorum.voters());
-        let can_ask = state.feature_level() >= 2 && voters.iter().all(|id| state.members.contains_key(id));
+        let can_ask = state.feature_level() >= FEATURE_LEVEL_2
+            && voters.iter().all(|id| state.members.contains_key(id));
         let is_registered = state.image.incarnation(node.id()) == Some(node.0.registration.incarnation);
         if !can_ask || is_registered || majority_since.is_some_and(|since| since.elapsed() >= DEFER_MAX) {
             quorum.allow_campaigns(true);

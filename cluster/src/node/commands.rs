@@ -18,12 +18,10 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use crate::controller::{Refusal, Request};
-use crate::image::NodeId;
+use crate::image::{FEATURE_LEVEL_2, NodeId};
 use crate::node::messages::{Call, Reply};
 use crate::node::{ChangeError, Node, Outcome, Proposal, Record};
 
-/// The feature level from which the controller knows commands.
-const FEATURE_LEVEL: u32 = 2;
 /// Commands that one node has in flight.
 const SESSIONS: usize = 256;
 /// A larger result is not stored, so the sender of a repeated command gets a timeout.
@@ -146,7 +144,7 @@ impl Node {
     /// Whether the cluster's feature level allows [`execute`](Self::execute).
     #[must_use]
     pub fn can_execute(&self) -> bool {
-        self.feature_level() >= FEATURE_LEVEL
+        self.feature_level() >= FEATURE_LEVEL_2
     }
 
     /// Has the controller [validate](super::Host::validate) a command of less than 16 MiB and commit the
@@ -157,7 +155,7 @@ impl Node {
     /// [`ChangeError`].
     pub async fn execute(&self, command: String, limit: Duration) -> Result<(Outcome, String), ChangeError> {
         if !self.can_execute() {
-            return Err(ChangeError::Refused(format!("commands need feature level {FEATURE_LEVEL}")));
+            return Err(ChangeError::Refused(format!("commands need feature level {FEATURE_LEVEL_2}")));
         }
         let deadline = Instant::now() + limit;
         let (session, mut number) =

@@ -143,6 +143,8 @@ impl Deciding {
     /// The records in an order that is safe to split: a node's own record follows those of its partitions, so
     /// a registration that was cut short is decided again.
     fn records_of(&mut self, proposal: Proposal, outcome: &mut Outcome) -> Vec<Record> {
+        // The log's copy of the level, because nodes apply that before the decisions that depend on it.
+        self.controller.set_feature_level(records::feature_level(&self.values));
         let mut records = Vec::new();
         for (index, request) in proposal.requests.into_iter().enumerate() {
             match self.controller.decide(request) {

@@ -11,7 +11,7 @@ use thalweg_raft::{Application, Applied, Entry, Error, SnapshotSource};
 use tokio::sync::watch;
 
 use crate::controller::{Controller, Request};
-use crate::image::{Assignment, Image, Node, NodeId, Registration};
+use crate::image::{Assignment, FEATURE_LEVEL_2, Image, Node, NodeId, Registration};
 use crate::node::{METADATA, Member};
 use crate::quorum::VOTERS_MAX;
 
@@ -115,8 +115,10 @@ impl QuorumState {
         changes.iter().for_each(|change| self.image.apply(change));
         // A restored voter and one that lags may have forgotten an epoch. If they gave it out again, the
         // third node would take their metadata log for its own. So each new epoch skips a random number.
-        let random =
-            self.controller().and_then(|id| self.image.incarnation(id)).filter(|_| self.feature_level() >= 2);
+        let random = self
+            .controller()
+            .and_then(|id| self.image.incarnation(id))
+            .filter(|_| self.feature_level() >= FEATURE_LEVEL_2);
         if let Some(assignment) =
             self.image.partitions.get_mut(&METADATA).filter(|it| Some(it.epoch) != epoch)
         {

@@ -8,9 +8,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use thalweg::{FetchError, Fetched, LeaderEpoch, Log, Offset, ReplicaError, WriteResult};
+use tokio::sync::Semaphore;
 
 use crate::controller::Request;
-use crate::image::{Assignment, Image, NodeId, PartitionKey};
+use crate::image::{Assignment, FEATURE_LEVEL_2, Image, NodeId, PartitionKey};
 use crate::replication::checkpoints::Checkpoints;
 use crate::replication::frame::{Address, Outbox};
 use crate::replication::setup::Prepared;
@@ -21,6 +22,8 @@ pub(super) enum Completion {
     Prepared(Box<Result<Prepared, ReplicaError>>),
     /// A leader has read its own log up to here.
     Verified(Result<Offset, FetchError>),
+    /// A replica has read its whole log for a reassignment. None if it has stopped early.
+    Scanned(Option<Result<(), FetchError>>),
     /// [`Replicas::restore`] has covered a follower's log up to `end`, or has failed.
     Restored {
         generation: u64,
@@ -95,6 +98,8 @@ pub(super) struct Context {
     pub windows: BTreeMap<NodeId, Window>,
     /// What this node has taken from leaders and not flushed yet.
     pub unflushed_bytes: u64,
+    /// Bounds the replicas that read their whole logs for reassignments at once.
+    pub scans: Arc<Semaphore>,
     pub pending: FuturesUnordered<BoxFuture<'static, (PartitionKey, LeaderEpoch, Completion)>>,
 }
 
@@ -111,7 +116,7 @@ impl Context {
 
     /// Whether all nodes know checkpoints, and the messages by which replicas prove what they have.
     pub(super) fn has_proofs(&self) -> bool {
-        self.feature_level >= 2
+        self.feature_level >= FEATURE_LEVEL_2
     }
 
     pub(super) fn is_in_sync(&self, key: PartitionKey) -> bool {

@@ -242,6 +242,16 @@ impl Follower {
         self.copy.as_ref().is_some_and(|copy| copy.flushed >= self.catch_up_to)
     }
 
+    /// The replica, while it is a prefix of the leader's log.
+    pub(super) fn replica(&self) -> Option<&Replica> {
+        self.copy.as_ref().map(|copy| &copy.replica)
+    }
+
+    /// Has [`Replicas::restore`](super::Replicas::restore) called again.
+    pub(super) fn restore_again(&mut self) {
+        self.copy.iter_mut().for_each(|copy| copy.restore = Restore::Due);
+    }
+
     pub(super) fn restored(&mut self, generation: u64, end: Option<Offset>) {
         if let Some(copy) = self.copy.as_mut().filter(|_| generation == self.generation) {
             copy.restore = end.map_or(Restore::Failed, Restore::Done);

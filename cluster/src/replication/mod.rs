@@ -14,6 +14,7 @@
 //! | `setup`, `leader` | A follower keeps its committed records, and a leader without them leaves the ISR. |
 //! | `follower` | A replica that may have missed a tombstone is copied again. |
 //! | `verification` | A replica is deleted for that only after its leader has read all of its own. |
+//! | `reassignment` | A reassignment deletes replicas only after one that stays has read all of its own. |
 
 mod candidate;
 mod checkpoints;
@@ -24,6 +25,7 @@ mod frame;
 mod leader;
 mod leadership;
 mod position;
+mod reassignment;
 mod registration;
 mod replicator;
 mod setup;

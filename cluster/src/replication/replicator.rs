@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use thalweg::{Feed, FeedItem, Log, PartitionConfig, PartitionId};
+use tokio::sync::Semaphore;
 
 use crate::controller::Request;
 use crate::image::{Change, Image, NodeId, PartitionKey, Registration};
@@ -15,6 +16,7 @@ use crate::replication::checkpoints::Checkpoints;
 use crate::replication::context::{Completion, Context};
 use crate::replication::frame::{Address, Body, Frame, Message};
 use crate::replication::leader::Leader;
+use crate::replication::reassignment::SCANS_MAX;
 use crate::replication::registration::Registrar;
 use crate::replication::setup::Replicas;
 use crate::replication::slot::{Proof, Role, Slot};
@@ -116,6 +118,7 @@ impl Replicator {
             requests: Vec::new(),
             windows: BTreeMap::new(),
             unflushed_bytes: 0,
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
             pending: Default::default(),
         };
         Replicator {
@@ -170,7 +173,17 @@ impl Replicator {
     /// Sets the cluster's [feature level](crate::node::Node::feature_level), which is 1 at first. Call it
     /// before you apply the changes that follow a rise.
     pub fn set_feature_level(&mut self, level: u32) {
-        self.context.feature_level = self.context.feature_level.max(level);
+        if level <= self.context.feature_level {
+            return;
+        }
+        self.context.feature_level = level;
+        // Leaders may now have state for their followers that they could not send before.
+        for (key, slot) in &mut self.slots {
+            if let Role::Follower(follower) = &mut slot.role {
+                follower.restore_again();
+                self.touched.insert(*key);
+            }
+        }
     }
 
     /// Whether this node's replica is known to be no old copy.

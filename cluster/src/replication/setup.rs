@@ -47,8 +47,8 @@ pub trait Replicas: Send + Sync + 'static {
     }
 
     /// Lets a follower get from its leader the state that it can't derive from its own batches. It is called
-    /// when the replica is ready to follow, and after it has skipped offsets. The follower acknowledges
-    /// nothing until this resolves to true; after false it is called again.
+    /// when the replica is ready to follow, after it has skipped offsets, and when the feature level rises.
+    /// The follower acknowledges nothing until this resolves to true; after false it is called again.
     fn restore(
         &self,
         _key: PartitionKey,

@@ -14,6 +14,7 @@ use crate::replication::follower::{Follower, Need};
 use crate::replication::frame::{Address, Body};
 use crate::replication::is_corrupt;
 use crate::replication::leader::Leader;
+use crate::replication::reassignment::Scan;
 use crate::replication::setup::{Local, Prepared, Trust, delete};
 
 pub(super) enum Role {
@@ -61,12 +62,13 @@ pub(super) struct Slot {
     /// The replica's name, for when its partition is no longer in the metadata.
     pub name: Option<String>,
     repair: Option<Repair>,
+    scan: Scan,
 }
 
 impl Slot {
     pub(super) fn new(key: PartitionKey, proof: Proof) -> Slot {
-        let (epoch, role) = (LeaderEpoch(0), Role::Deleted);
-        Slot { key, epoch, role, proof, is_preparing: false, failed_at: None, name: None, repair: None }
+        let (epoch, role, scan) = (LeaderEpoch(0), Role::Deleted, Scan::Idle);
+        Slot { key, epoch, role, proof, is_preparing: false, failed_at: None, name: None, repair: None, scan }
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -95,6 +97,7 @@ impl Slot {
         if matches!(self.repair, Some(Repair::Verifying)) {
             self.repair = Some(Repair::Leaving(context.now));
         }
+        self.scan.stop();
         (self.epoch, self.role, self.failed_at) = (epoch, role, None);
     }
 
@@ -162,6 +165,15 @@ impl Slot {
                 leader.finish_verifying(context, result.ok(), is_corrupt && !has_successor);
                 if is_corrupt && has_successor {
                     self.discard(context);
+                }
+            }
+            (Completion::Scanned(Some(result)), _) => {
+                self.scan.finish(result.is_ok(), context.now);
+                if let Err(error) = result {
+                    tracing::error!(partition = %self.key, %error, "cannot verify the replica that stays");
+                    if is_corrupt(&error) {
+                        self.report_corrupt(context);
+                    }
                 }
             }
             (Completion::Written { generation, result, .. }, Role::Follower(follower)) => {
@@ -238,6 +250,12 @@ impl Slot {
         if !self.is_preparing && self.failed_at.is_none() {
             self.is_preparing = self.start_preparing(context);
         }
+        let replica = match &self.role {
+            Role::Leader(leader) => Some(leader.replica()),
+            Role::Follower(follower) => follower.replica().filter(|_| self.proof == Proof::Complete),
+            _ => None,
+        };
+        let is_waiting = self.scan.advance(context, self.key, replica) || is_waiting;
         is_waiting || self.failed_at.is_some() || matches!(self.repair, Some(Repair::Leaving(_)))
     }
 

@@ -2,11 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use thalweg::{FetchError, FetchOptions, Offset};
+use thalweg::{FetchError, FetchOptions, Offset, Replica};
 
 use crate::replication::context::{Completion, Context};
 use crate::replication::frame::Address;
 use crate::replication::stream::Source;
+
+/// Reads about `bytes_max` from `next` on, which checks the checksums. Returns where the read has ended.
+pub(super) async fn read_on(replica: &Replica, next: Offset, bytes_max: u32) -> Result<Offset, FetchError> {
+    // What has left the disk is in the object store, which all replicas share.
+    let from = replica.describe().await.map_or(next, |info| next.max(info.log_start));
+    match replica.fetch(from, FetchOptions { bytes_max, ..FetchOptions::default() }).await {
+        Err(FetchError::BelowLogStart { log_start, .. }) => Ok(log_start),
+        result => result.map(|fetched| fetched.next),
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Verification {
@@ -34,15 +44,9 @@ impl Verification {
     }
 
     fn read(&self, context: &mut Context, source: &Source) {
-        let (replica, next) = (source.replica.clone(), self.next);
-        let options = FetchOptions { bytes_max: context.config.read_bytes, ..FetchOptions::default() };
+        let (replica, next, bytes_max) = (source.replica.clone(), self.next, context.config.read_bytes);
         context.spawn(source.key, source.epoch, async move {
-            // What has left the disk is in the object store, which all replicas share.
-            let from = replica.describe().await.map_or(next, |info| next.max(info.log_start));
-            Completion::Verified(match replica.fetch(from, options).await {
-                Err(FetchError::BelowLogStart { log_start, .. }) => Ok(log_start),
-                result => result.map(|fetched| fetched.next),
-            })
+            Completion::Verified(read_on(&replica, next, bytes_max).await)
         });
     }
 

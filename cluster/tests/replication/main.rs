@@ -90,11 +90,11 @@ fn planted_bugs_are_caught() {
         (IsrBelowMinimum, 49),
         (RestartKeepsEpoch, 265),
         (NewDirectoryStaysInSync, 0),
-        (ActsBeforeRegistration, 16),
+        (ActsBeforeRegistration, 19),
         (AckBeforeFlush, 2),
         (LeaderFlushIgnored, 6),
         (DivergenceKept, 0),
-        (RestoredReplicaTrusted, 0),
+        (RestoredReplicaTrusted, 3),
     ];
     plant(Some(MissedTombstonesIgnored));
     assert!(std::panic::catch_unwind(|| proofs::miss_a_tombstone(false)).is_err());

@@ -252,6 +252,56 @@ fn a_third_replica_repairs_both_even_if_the_power_fails_meanwhile() {
     }
 }
 
+/// Returns the offset of the record that is corrupt on `node`.
+fn corrupt_one(script: &mut Script, node: NodeId) -> u64 {
+    let offset = script.write_marked(b"marked");
+    script.host(node).close();
+    script.host(node).corrupt(b"marked");
+    script.start(node);
+    script.wait(50);
+    assert!(!script.can_read(node, offset));
+    offset
+}
+
+#[test]
+fn a_corrupt_replica_is_repaired_before_a_reassignment_deletes_the_others() {
+    for (node, target) in [(0, &[0][..]), (1, &[1]), (1, &[1, 0])] {
+        let mut script = Script::new(SEALED, &[0, 1, 2], 2);
+        let offset = corrupt_one(&mut script, node);
+        assert!(script.world.decide(Request::Reassign(script.key, target.to_vec())));
+        script.until(|it| it.assignment().replicas == target);
+        assert!(script.can_read(node, offset));
+    }
+}
+
+#[test]
+fn a_cancelled_reassignment_keeps_an_added_replica_until_an_original_one_is_verified() {
+    let mut script = Script::new(SEALED, &[0], 1);
+    script.fail(2);
+    assert!(script.world.decide(Request::Reassign(script.key, vec![1, 2])));
+    script.until(|it| it.assignment().isr == [0, 1]);
+    let offset = corrupt_one(&mut script, 0);
+    assert!(script.world.decide(Request::CancelReassignment(script.key)));
+    script.until(|it| it.assignment().replicas == [0]);
+    assert!(script.can_read(0, offset));
+}
+
+#[test]
+fn a_reassignment_deletes_nothing_while_every_replica_is_corrupt() {
+    let (mut script, [first, second]) = corrupt_two(&[0, 1]);
+    assert!(script.world.decide(Request::Reassign(script.key, vec![0])));
+    script.wait(100);
+    let version = script.assignment().version;
+    script.wait(100);
+    assert_eq!(script.assignment().version, version, "the repair is retried without a backoff");
+    script.wait(500);
+    assert!(script.can_read(0, second) && script.can_read(1, first));
+
+    let key = script.key;
+    drop(script.host(0).replica(key).unwrap().0.partition().trim(Offset(second)));
+    script.until(|it| it.assignment().replicas == [0]);
+}
+
 /// A key is deleted, and its tombstone removed, while node 2 is not a replica or before it is restored.
 pub(crate) fn miss_a_tombstone(is_restored: bool) {
     let mut script = Script::new(COMPACTED, &[0, 1, 2], 2);

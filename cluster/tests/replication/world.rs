@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use thalweg::Record;
 use thalweg_cluster::controller::{Controller, Request};
-use thalweg_cluster::image::{Assignment, Change, NodeId, PartitionKey};
+use thalweg_cluster::image::{Assignment, Change, FEATURE_LEVEL_2, NodeId, PartitionKey};
 use thalweg_cluster::replication::Frame;
 use thalweg_io::sim::SimRandom;
 
@@ -90,8 +90,13 @@ impl World {
         world
     }
 
+    fn feature_level(&self) -> u32 {
+        if self.now >= self.upgraded_at { FEATURE_LEVEL_2 } else { 1 }
+    }
+
     /// Returns whether the controller took the request.
     pub(crate) fn decide(&mut self, request: Request) -> bool {
+        self.controller.set_feature_level(self.feature_level());
         let Ok(changes) = self.controller.decide(request) else { return false };
         self.metadata.extend(Some(changes).filter(|changes| !changes.is_empty()));
         true
@@ -150,9 +155,9 @@ impl World {
     }
 
     fn run_host(&mut self, index: usize) {
-        let host = &mut self.hosts[index];
+        let (level, host) = (self.feature_level(), &mut self.hosts[index]);
         let Some(process) = host.running.as_mut().filter(|_| host.paused_until <= self.now) else { return };
-        process.replicator.set_feature_level(if self.now >= self.upgraded_at { 2 } else { 1 });
+        process.replicator.set_feature_level(level);
         let count = if host.uninformed_until > self.now { 0 } else { 1 + self.random.below(30) as usize };
         for changes in self.metadata[process.applied..].iter().take(count) {
             process.replicator.apply(changes);
