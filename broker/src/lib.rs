@@ -20,6 +20,7 @@ mod fixture;
 pub mod groups;
 pub mod metadata;
 pub mod metrics;
+mod mutex;
 mod node;
 mod partition;
 #[cfg(feature = "planted")]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{PoisonError, RwLockReadGuard};
 
 use kafka_protocol::ResponseError;
+use thalweg_cluster::image::FEATURE_LEVEL_2;
 use uuid::Uuid;
 
 use super::offsets::Committed;
@@ -56,7 +57,7 @@ impl Shared {
     /// The topic id that a group's offsets are stored with, if any.
     pub(super) fn id_to_store(&self, group: &str, topic: &str) -> Option<Uuid> {
         let level = Partition::of(&self.partitions(), group).ok()?.feature_level()?;
-        (level >= 2).then(|| self.topics().find(topic))?.map(|(id, _)| id)
+        (level >= FEATURE_LEVEL_2).then(|| self.topics().find(topic))?.map(|(id, _)| id)
     }
 
     pub(super) fn is_loading(&self) -> bool {

@@ -5,13 +5,12 @@ use std::sync::atomic::AtomicU64;
 
 use kafka_protocol::ResponseError;
 use thalweg::{BatchView, FetchError, LeaderEpoch};
-use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::image::{FEATURE_LEVEL_2, PartitionKey};
 use thalweg_cluster::node::Node;
 use thalweg_cluster::replication::is_corrupt;
 
 use crate::errors;
 use crate::metadata::{LOG_STARTS, partition_record_key};
-use crate::partition::state::FEATURE_LEVEL;
 use crate::partition::{Commit, Leader, LeaderEpochs};
 
 pub(crate) enum Deployment {
@@ -48,7 +47,7 @@ impl Deployment {
     /// Whether every node that could lead next has producer state of its own.
     pub(super) fn keeps_state_in_replicas(&self) -> bool {
         let Deployment::Cluster { node, key, .. } = self else { return true };
-        node.feature_level() >= FEATURE_LEVEL
+        node.feature_level() >= FEATURE_LEVEL_2
             && node.assignment(*key).is_some_and(|it| it.is_external || it.isr.len() == it.replicas.len())
     }
 }

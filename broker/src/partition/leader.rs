@@ -9,8 +9,9 @@ use kafka_protocol::ResponseError;
 use thalweg::{Offset, Watermarks};
 use tokio::sync::Notify;
 
+use crate::mutex::lock;
 use crate::partition::state::{LoadError, ReplicaState, Role};
-use crate::partition::{Commit, Deployment, ProducerStates, TierLink, lock};
+use crate::partition::{Commit, Deployment, ProducerStates, TierLink};
 use crate::producers::{Producers, ProducersSnapshot};
 
 /// What the engine's partition holds.

@@ -16,8 +16,6 @@ mod state;
 mod tier_link;
 mod transactions;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub(crate) use append::Confirmation;
 pub use appending::{Appending, Guarded, Placed};
 pub(crate) use commit::Commit;
@@ -30,7 +28,3 @@ pub(crate) use read::Isolation;
 pub(crate) use state::{LoadError, ProducerStates};
 use tier_link::TierLink;
 pub(crate) use transactions::AbortedTransaction;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use kafka_protocol::ResponseError;
 
 use crate::catalog::Catalog;
 use crate::groups::Groups;
 use crate::metadata::{Change, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View};
+use crate::mutex::lock;
 use crate::producers::Stamp;
 use crate::topology::{Topology, partition_of};
 use crate::transactions::TransactionsConfig;
@@ -19,10 +20,6 @@ use crate::transactions::usage::{Usage, Weight};
 pub(crate) const KEYS: &str = "txn/";
 pub(crate) fn transactional_id_of_key(key: &str) -> Option<&str> {
     key.strip_prefix(KEYS)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The parts of the broker that the coordinator uses.

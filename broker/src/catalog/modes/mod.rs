@@ -6,7 +6,7 @@
 mod partition;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -21,6 +21,7 @@ use uuid::Uuid;
 use crate::catalog::modes::partition::{Control, Supervisor};
 use crate::catalog::registry::Registry;
 use crate::catalog::{Topic, key_of};
+use crate::mutex::lock;
 use crate::partition::TopicPartition;
 use crate::settings::replica_name;
 use crate::tiering::MetadataUploads;
@@ -65,10 +66,6 @@ pub(crate) struct Modes {
     metadata: Option<Arc<MetadataUploads>>,
     show: OnceLock<Show>,
     partitions: Mutex<Partitions>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn keep_starting(storage: Weak<Storage>, mode: StorageMode) {

@@ -65,9 +65,12 @@ impl ReplicaState {
             Err(LoadError::Missing) => {}
             read => return read,
         }
-        let (Role::Leader(tier) | Role::UnaidedFollower(tier)) = self.committed().role.clone() else {
-            return Err(LoadError::Missing);
+        let role = {
+            let mut committed = self.committed();
+            committed.has_missed_snapshot |= matches!(committed.role, Role::UnaidedFollower(_));
+            committed.role.clone()
         };
+        let (Role::Leader(tier) | Role::UnaidedFollower(tier)) = role else { return Err(LoadError::Missing) };
         let seed = self.committed().seed.as_ref().map(Producers::restore);
         self.advance_to(seed)?;
         let local_start = self.marks.local_start();

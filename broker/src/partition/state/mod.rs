@@ -23,6 +23,3 @@ mod transfer;
 pub(crate) use load::LoadError;
 pub(crate) use registry::ProducerStates;
 pub(super) use replica::{ReplicaState, Role};
-
-/// From this level on, every node of a cluster keeps producer state in its replicas.
-pub(super) const FEATURE_LEVEL: u32 = 2;

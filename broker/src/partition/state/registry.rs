@@ -14,10 +14,11 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::now_ms;
+use crate::mutex::lock;
+use crate::partition::TierLink;
 use crate::partition::state::LoadError;
 use crate::partition::state::replica::{ReplicaState, Role};
 use crate::partition::state::snapshots::Snapshots;
-use crate::partition::{TierLink, lock};
 use crate::producers::{ActiveProducer, PRODUCERS_IN_ALL_MAX, Producers, ProducersSnapshot, Silent};
 use crate::settings::of_replica;
 

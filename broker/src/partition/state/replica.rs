@@ -13,9 +13,10 @@ use thalweg::{ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateS
 use tokio::time::Instant;
 
 use crate::clock::now_ms;
+use crate::mutex::lock;
+use crate::partition::TierLink;
 use crate::partition::state::snapshots::Snapshots;
 use crate::partition::state::tail::Tail;
-use crate::partition::{TierLink, lock};
 use crate::producers::{Producers, ProducersSnapshot};
 
 /// The shard moves batches to the table in steps of this many. The background task moves the rest.
@@ -49,6 +50,8 @@ pub(super) struct Committed {
     pub seed: Option<ProducersSnapshot>,
     /// The epoch whose leader has sent the table. During that epoch it may be ahead of the log.
     pub received_in: Option<LeaderEpoch>,
+    /// Whether it has lacked batches as a follower at feature level 1. The table may not reflect them.
+    pub has_missed_snapshot: bool,
     /// Rises when the stored snapshot stops being true of this log.
     pub revision: u64,
     saved: Saved,

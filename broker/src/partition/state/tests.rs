@@ -10,8 +10,9 @@ use thalweg::{Batch, DerivedState, LeaderEpoch, Log, Offset, PartitionConfig, Re
 use crate::batch::tests::{batch, record};
 use crate::batch::{BatchHeader, marker};
 use crate::fixture::open_engine;
+use crate::mutex::lock;
+use crate::partition::TierLink;
 use crate::partition::state::{ProducerStates, ReplicaState, Role, snapshots};
-use crate::partition::{TierLink, lock};
 use crate::producers::{Producers, Verdict};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(1);

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use thalweg::{LeaderEpoch, Offset, Partition, StateSnapshot};
-use thalweg_cluster::image::NodeId;
+use thalweg_cluster::image::{FEATURE_LEVEL_2, NodeId};
 use thalweg_cluster::node::Node;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::clock::now_ms;
+use crate::partition::state::ProducerStates;
 use crate::partition::state::replica::{ReplicaState, Role, decode};
-use crate::partition::state::{FEATURE_LEVEL, ProducerStates};
 use crate::producers::{Producers, ProducersSnapshot};
 
 /// The first byte of a request. The other requests between brokers are JSON.
@@ -33,7 +33,7 @@ impl ProducerStates {
     ) -> bool {
         // No wait comes before the role is set, or it could replace a later one.
         let Some(state) = self.find(log.name()).filter(|it| it.log.id() == log.id()) else { return false };
-        if node.feature_level() < FEATURE_LEVEL {
+        if node.feature_level() < FEATURE_LEVEL_2 {
             state.assign(Role::UnaidedFollower(self.tier.clone()), seed);
             return state.rewind().await.is_ok();
         }
@@ -94,12 +94,13 @@ impl ReplicaState {
     where
         F: Future<Output = Option<Bytes>>,
     {
-        let (may_diverge, assignments) = {
+        let (is_in_doubt, assignments) = {
             let committed = self.committed();
-            (self.is_ahead(&committed) && committed.received_in != Some(epoch), committed.assignments)
+            let may_diverge = self.is_ahead(&committed) && committed.received_in != Some(epoch);
+            (may_diverge || committed.has_missed_snapshot, committed.assignments)
         };
         let permit = if self.is_behind() { reads.acquire().await.ok() } else { None };
-        if !may_diverge && self.load().await.is_ok() {
+        if !is_in_doubt && self.load().await.is_ok() {
             return true;
         }
         drop(permit);
@@ -112,6 +113,7 @@ impl ReplicaState {
             }
             self.replace(&mut committed, table);
             (committed.received_in, committed.revision) = (Some(epoch), committed.revision + 1);
+            committed.has_missed_snapshot = false;
         }
         self.load().await.is_ok()
     }
