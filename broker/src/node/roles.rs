@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use futures_util::future::BoxFuture;
-use thalweg::Retention;
+use thalweg::{Offset, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::METADATA_NAME;
 use thalweg_remote::tier::Roles;
@@ -50,6 +50,12 @@ impl Roles for Led {
 
     fn maintains(&self) -> bool {
         self.leads(METADATA_NAME)
+    }
+
+    /// A quorum may be rebuilt on a former controller, whose last batches differ from those in the store.
+    fn restated_from(&self, partition: &str) -> Offset {
+        let broker = self.broker.get().filter(|_| partition == METADATA_NAME).and_then(Weak::upgrade);
+        broker.and_then(|it| it.topology.node().ok()?.metadata().rebuilt_from()).unwrap_or_default()
     }
 
     fn retentions(&self, partitions: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>> {

@@ -40,7 +40,7 @@ impl MetadataUploads {
             return Ok(true);
         }
         match self.tier.flush_partition(partition.id()).await {
-            // A rebuilt quorum's log can differ from the store's, and no wait would cure that.
+            // A log that an earlier release has rebuilt can differ from the store's. No wait cures that.
             Err(error @ TierError::Conflict(Conflict::Seam { .. })) => {
                 tracing::error!(%error, "cannot upload the metadata: a recovery would lack all newer topics");
                 Ok(true)

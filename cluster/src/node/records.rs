@@ -196,6 +196,12 @@ impl Metadata {
         })
     }
 
+    /// If the quorum was ever rebuilt, the offset from which on the log has every key.
+    #[must_use]
+    pub fn rebuilt_from(&self) -> Option<Offset> {
+        self.get(REBUILT_KEY)
+    }
+
     /// The log's copy of the quorum's member list.
     pub(super) fn members(&self) -> BTreeMap<NodeId, Member> {
         members(&self.values)

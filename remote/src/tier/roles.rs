@@ -39,6 +39,12 @@ pub trait Roles: Send + Sync + 'static {
 
     /// Those of the partitions that have certainly been deleted.
     fn deleted(&self, partitions: Vec<String>) -> BoxFuture<'_, Vec<String>>;
+
+    /// The offset from which on a partition's log restates all that its earlier records say. If the store
+    /// ends inside an earlier batch, uploads go on after that batch instead of failing.
+    fn restated_from(&self, _partition: &str) -> Offset {
+        Offset(0)
+    }
 }
 
 /// Tells a replica what the store has of it, and returns that and what it was told. It is told no more than

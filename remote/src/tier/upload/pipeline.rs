@@ -21,6 +21,7 @@ use crate::store::{ObjectStore, StoreError};
 use crate::tier::config::TierConfig;
 use crate::tier::error::TierError;
 use crate::tier::panics::panic_message;
+use crate::tier::roles::Roles;
 use crate::tier::worker::Worker;
 
 /// Consecutive objects that have finished uploading.
@@ -42,6 +43,7 @@ pub(crate) struct UploadPipeline {
     log: Log,
     store: Arc<dyn ObjectStore>,
     config: TierConfig,
+    roles: Option<Arc<dyn Roles>>,
     /// Plans that have not been started.
     waiting: VecDeque<(ObjectIdentity, Plan)>,
     /// After this time no plan is started, provided that an upload has succeeded.
@@ -79,6 +81,7 @@ impl Worker {
             log: self.log.clone(),
             store: self.store.clone(),
             config: self.config.clone(),
+            roles: self.shared.roles.clone(),
             waiting: plans.into_iter().map(|(shard, plan)| (self.next_object(shard, kind), plan)).collect(),
             until: within.map(|within| Instant::now() + within),
             progressed: false,
@@ -181,6 +184,9 @@ impl UploadPipeline {
             plan.retain(|part| !part.cut || !self.blocked.contains(&part.partition));
             if plan.is_empty() {
                 continue;
+            }
+            for part in &mut plan {
+                part.cut |= self.roles.as_ref().is_some_and(|it| part.from < it.restated_from(&part.name));
             }
             let (log, store, capacity) = (self.log.clone(), self.store.clone(), self.config.object_bytes_max);
             self.started.push(plan.iter().map(|part| part.partition).collect());
