@@ -15,6 +15,7 @@
 //! | `writer`, `hedge` | Uploads objects, and commits them in order. |
 //! | `unmerged` | Tracks what tiered storage has taken over, and frees it. |
 //! | `claims`, `fence`, `takeover`, `replay` | Takes a partition over from earlier writers. |
+//! | `lost_segments` | Compares a replica with merged records that can no longer be read. |
 //! | `cleanup` | Deletes what nobody needs any more. |
 
 mod buffer;
@@ -25,6 +26,7 @@ mod fence;
 mod format;
 mod handle;
 mod hedge;
+mod lost_segments;
 mod partition;
 mod planted;
 mod replay;

@@ -9,6 +9,7 @@ use super::WalError;
 use super::fence::Contents;
 use super::format::StoredBatch;
 use super::handle::Shared;
+use super::lost_segments::has_lost_records;
 use super::partition::Attached;
 use super::planted::{Planted, planted};
 use super::unmerged::Run;
@@ -39,7 +40,7 @@ fn chain<'a>(
 
 /// Whether the replica has all committed records, which end at `end` in the epoch `last`. Two logs with the
 /// same epoch at one offset are equal up to there.
-fn extends(own: &ReplicaInfo, end: Offset, last: Option<LeaderEpoch>) -> bool {
+pub(super) fn extends(own: &ReplicaInfo, end: Offset, last: Option<LeaderEpoch>) -> bool {
     let own_epoch = own.epochs.iter().rfind(|(_, start)| *start < end).map_or(LeaderEpoch(0), |it| it.0);
     own.log_end >= end && (last == Some(own_epoch) || planted(Planted::DivergenceKept))
 }
@@ -57,14 +58,21 @@ pub(super) async fn replay(
     let end = chain.last().map_or(merged, |batch| batch.header.end_offset());
     partition.flushed_end().await?;
     let own = replica.describe().await.ok_or(WalError::Closed)?;
-    let last = match chain.last() {
-        Some(batch) => Some(batch.header.leader_epoch),
-        None if own.high_watermark < end && end <= own.log_end => {
-            wal.tier.epoch_before(replica.partition().id(), end).await?
-        }
-        None => None,
+    let is_complete = match chain.last() {
+        _ if own.high_watermark >= end => true,
+        Some(batch) => extends(&own, end, Some(batch.header.leader_epoch)),
+        None if own.log_end < end => false,
+        None => match wal.tier.epoch_before(replica.partition().id(), end).await {
+            Ok(last) => extends(&own, end, last),
+            Err(error) if has_lost_records(&wal.tier, replica, &own, &error).await? => {
+                tracing::warn!(partition = partition.name(), %error, "serving a lost segment from the disk");
+                true
+            }
+            // Even so, the replica may have the only copy of some records.
+            Err(error) => return Err(error.into()),
+        },
     };
-    if own.high_watermark < end && !extends(&own, end, last) {
+    if !is_complete {
         let (write, start) = (replica.write(epoch), own.high_watermark.max(merged));
         let write = if start > own.high_watermark { write.reset(start) } else { write.truncate(start) };
         write.submit().await?;

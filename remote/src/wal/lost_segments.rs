@@ -1,0 +1,68 @@
+//! Decides whether a replica has the merged records of its partition, if their last segment is lost.
+//!
+//! The leader epoch that would prove it is lost with the segment. The manifest still has each run's offsets,
+//! size, record count and timestamps. Records of another leader share all of those only if producers have
+//! sent the same batches to both.
+
+use thalweg::segment::Run;
+use thalweg::{FetchOptions, Replica, ReplicaInfo};
+
+use super::WalError;
+use super::replay::extends;
+use crate::store::{Failure, StoreError};
+use crate::tier::Tier;
+
+fn is_lost(error: &StoreError) -> bool {
+    matches!(error.failure, Failure::NotFound | Failure::Short | Failure::Damaged)
+}
+
+/// `error` is that of reading the last segment. Goes back over lost runs, until one can be read and has the
+/// replica's epoch, or the rest is known to be committed.
+pub(super) async fn has_lost_records(
+    tier: &Tier,
+    replica: &Replica,
+    own: &ReplicaInfo,
+    error: &StoreError,
+) -> Result<bool, WalError> {
+    let id = replica.partition().id();
+    let Some(stored) = is_lost(error).then(|| tier.catalog().of_id(id).cloned()).flatten() else {
+        return Ok(false);
+    };
+    for placed in stored.runs.iter().rev() {
+        let start = placed.run.base_offset;
+        if !matches_run(replica, own, &placed.run).await? {
+            return Ok(false);
+        } else if start <= own.high_watermark.max(stored.meta.start) {
+            return Ok(true);
+        }
+        match tier.epoch_before(id, start).await {
+            Err(error) if is_lost(&error) => {}
+            last => return Ok(extends(own, start, last?)),
+        }
+    }
+    Ok(false)
+}
+
+async fn matches_run(replica: &Replica, own: &ReplicaInfo, run: &Run) -> Result<bool, WalError> {
+    if run.base_offset < own.log_start || run.has_untimed() {
+        return Ok(false);
+    }
+    let (min_timestamp_ms, max_timestamp_ms, end_offset) = (i64::MAX, i64::MIN, run.base_offset);
+    let mut found = Run { end_offset, min_timestamp_ms, max_timestamp_ms, bytes: 0, records: 0, ..*run };
+    while found.end_offset < run.end_offset {
+        let fetched = replica.fetch(found.end_offset, FetchOptions::default()).await?;
+        let before = found.end_offset;
+        for batch in fetched.batches.iter().take_while(|batch| batch.base_offset() < run.end_offset) {
+            found.end_offset = batch.end_offset();
+            found.min_timestamp_ms = found.min_timestamp_ms.min(batch.header().base_timestamp_ms);
+            found.max_timestamp_ms = found.max_timestamp_ms.max(batch.header().max_timestamp_ms);
+            // Segments pad each batch.
+            found.bytes += batch.bytes().len().next_multiple_of(8) as u64;
+            found.records += u64::from(batch.header().record_count);
+        }
+        if found.end_offset <= before {
+            break;
+        }
+    }
+    Ok(found == *run)
+}
