@@ -2,10 +2,11 @@
 
 use kafka_protocol::messages::ElectLeadersRequest;
 use thalweg_broker::cluster::{ClusterOperation, recover_quorum};
+use thalweg_remote::store::ObjectStore;
 
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, check, retry};
-use crate::world::{Setup, Sim, pass, simulate, until};
+use crate::world::{Setup, Sim, network, pass, simulate, store, until};
 
 const USER: (&str, i8) = ("user", 1);
 
@@ -149,6 +150,34 @@ fn a_quorum_that_is_rebuilt_behind_its_bucket_can_be_recovered_from_it() {
 }
 
 #[test]
+fn a_quorum_that_is_rebuilt_on_a_deposed_controller_can_be_recovered_from_its_bucket() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        // Node 1 keeps one long batch, at offsets that the next controller uses for its own records.
+        sim.isolate(&[1]);
+        assert!(sim.create_topic_at(1, "uncommitted", 100, &[]).await.is_err());
+        sim.kill(1);
+        network::heal();
+        retry(async || sim.set_credential(2, USER, Some(4096)).await).await.unwrap();
+        pass(15_000).await;
+        for node in others(1) {
+            sim.kill(node);
+            sim.wipe(node);
+        }
+        sim.offline(1, async |setup| recover_quorum(&setup.broker)).await.unwrap();
+        for node in sim.nodes() {
+            sim.start(node).await;
+        }
+        assert_eq!(sim.metadata(1, "uncommitted").await.unwrap().partitions.len(), 100);
+        sim.create_topic("t", 1, &[("storage.mode", "diskless")]).await;
+        sim.produce("t", 0, &["kept"]).await;
+        sim.nodes().for_each(|node| sim.kill(node));
+        let successor = sim.recover().await;
+        assert_eq!(successor.read("t", 0, Committed).await, ["kept"]);
+        assert_eq!(successor.credential(1, USER).await, Ok(None));
+    });
+}
+
+#[test]
 fn two_nodes_serve_soon_after_a_power_cut_from_which_the_controller_does_not_return() {
     simulate(Setup::cluster(3), async |sim| {
         create_on(&sim, &[1, 2, 3], &[]).await;
@@ -197,6 +226,82 @@ fn two_replicas_that_are_corrupt_in_different_places_serve_every_record() {
         for _ in 0..2 {
             assert_eq!(sim.read("t", 0, Committed).await, records);
         }
+    });
+}
+
+#[test]
+fn lowering_the_replication_factor_to_a_corrupt_replica_loses_nothing() {
+    for node in [2, 3] {
+        simulate(Setup::cluster(3), async move |sim| {
+            create_on(&sim, &[2, 3], &[("segment.ms", "1000")]).await;
+            sim.produce("t", 0, &["the record"]).await;
+            pass(3000).await;
+            sim.stop(node).await;
+            assert!(sim.disk(node).corrupt(".log", "the record") > 0);
+            sim.start(node).await;
+            sim.healthy().await;
+            sim.reassign(1, "t", 0, &[node]).await.unwrap();
+            sim.healthy().await;
+            assert_eq!(sim.metadata(1, "t").await.unwrap().partitions[0].replica_nodes, [node]);
+            assert_eq!(sim.read("t", 0, Committed).await, ["the record"]);
+        });
+    }
+}
+
+/// Writes a record to topic `t`, and returns the segments that are uploaded until it is merged.
+async fn merge(sim: &Sim, record: &str) -> Vec<String> {
+    let before = store::objects("segment/");
+    sim.produce("t", 0, &[record]).await;
+    pass(15_000).await;
+    Vec::from_iter(store::objects("segment/").into_iter().filter(|name| !before.contains(name)))
+}
+
+async fn lose(objects: &[String]) {
+    assert!(!objects.is_empty());
+    for name in objects {
+        store::bucket().delete(name).await.unwrap();
+    }
+}
+
+#[test]
+fn a_restarted_leader_serves_a_hybrid_partition_whose_last_segments_are_lost() {
+    for lost in 1..=3 {
+        simulate(Setup::cluster(3).with_store(), async move |sim| {
+            create_on(&sim, &[2], &[("storage.mode", "hybrid")]).await;
+            let segments = [merge(&sim, "a").await, merge(&sim, "b").await, merge(&sim, "c").await];
+            // The first restart ends the WAL stream that has these records.
+            sim.restart(2).await;
+            pass(15_000).await;
+            sim.kill(2);
+            lose(&segments[3 - lost..].concat()).await;
+            sim.start(2).await;
+            assert_eq!(sim.produce("t", 0, &["d"]).await, 3);
+            assert_eq!(sim.read("t", 0, Committed).await, ["a", "b", "c", "d"]);
+        });
+    }
+}
+
+#[test]
+fn a_diverged_hybrid_copy_does_not_stand_in_for_a_lost_segment() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        create_on(&sim, &[2, 3], &[("storage.mode", "hybrid")]).await;
+        merge(&sim, "a").await;
+        let mut batch = Producer::plain(&sim).batch("t", 0, &["x"]);
+        batch.request.acks = 1;
+        network::cut(sim.address(2), network::STORE);
+        assert_eq!(sim.send_to(2, &batch).await, Ok(1));
+        sim.kill(2);
+        network::heal();
+        let segments = merge(&sim, "b").await;
+        sim.restart(3).await;
+        pass(15_000).await;
+        sim.kill(3);
+        lose(&segments).await;
+        pass(5000).await;
+        sim.start(2).await;
+        pass(15_000).await;
+        assert_eq!(sim.metadata(1, "t").await.unwrap().partitions[0].leader_id, 2);
+        assert!(sim.fetch(2, ("t", 0), 1, Committed, 0).await.is_err());
     });
 }
 
@@ -282,6 +387,32 @@ fn the_feature_level_waits_for_every_member_and_never_falls() {
         sim.setup.borrow_mut().cluster.feature_level_max = Some(1);
         assert!(sim.try_start(3).await.unwrap_err().contains("is at feature level 2"));
         assert_eq!(level().await, 2);
+    });
+}
+
+#[test]
+fn a_follower_gets_the_producers_that_it_has_missed_when_the_feature_level_rises() {
+    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
+        sim.setup.borrow_mut().cluster.feature_level_max = None;
+        for node in others(1) {
+            sim.restart(node).await;
+            sim.healthy().await;
+        }
+        create_on(&sim, &[2], &[("min.insync.replicas", "1")]).await;
+        let batch = Producer::idempotent(&sim).await.batch("t", 0, &["deleted"]);
+        assert_eq!(sim.send(&batch).await, Ok(0));
+        sim.delete_records("t", 0, 1).await.unwrap();
+        pass(5000).await;
+        sim.reassign(1, "t", 0, &[2, 3]).await.unwrap();
+        sim.healthy().await;
+        pass(5000).await;
+
+        sim.restart(1).await;
+        until("the level has risen", async || sim.status(3).await.is_ok_and(|it| it.feature_level == 2))
+            .await;
+        pass(3000).await;
+        sim.kill(2);
+        assert_eq!(sim.send(&batch).await, Ok(0));
     });
 }
 
