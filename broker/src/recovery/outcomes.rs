@@ -32,7 +32,9 @@ impl Outcomes {
             let keys = record.participants.partitions.iter().flat_map(|(topic, indexes)| {
                 indexes.iter().map(|index| PartitionKey::new(topic.as_u128(), index.cast_unsigned()))
             });
-            if keys.clone().all(|key| tails.get(&key).is_some_and(|tail| can_commit(tail, marker))) {
+            let participants = Option::<Vec<_>>::from_iter(keys.clone().map(|key| tails.get(&key)));
+            let is_whole = |tails: &[&Tail]| tails.iter().all(|tail| can_commit(tail, marker));
+            if participants.is_some_and(|tails| is_whole(&tails) && !may_be_half_aborted(&tails, marker)) {
                 outcomes.completed.insert(marker.id);
                 decided.extend(keys.map(|key| ((key, marker.id), marker)));
             }
@@ -71,6 +73,17 @@ fn can_commit(tail: &Tail, marker: ProducerEpoch) -> bool {
     let is_decided =
         |epoch: &i16| epoch.checked_add(1) == Some(marker.epoch) || (*epoch == marker.epoch && is_unwritten);
     tail.is_complete && tail.open.get(&marker.id).is_none_or(is_decided)
+}
+
+/// Whether an abort that the store lacks may have replaced the decision, and has reached only some partitions.
+/// A coordinator aborts after a decision to commit if it does not know that the decision was stored.
+fn may_be_half_aborted(participants: &[&Tail], marker: ProducerEpoch) -> bool {
+    let is_open = |tail: &&Tail| tail.open.contains_key(&marker.id);
+    let is_aborted = |tail: &&Tail| {
+        let last = tail.markers.get(&marker.id).filter(|_| !is_open(tail));
+        last.is_some_and(|last| last.is_abort && last.epoch >= marker.epoch)
+    };
+    participants.iter().any(is_open) && participants.iter().any(is_aborted)
 }
 
 #[cfg(test)]
@@ -122,6 +135,13 @@ mod tests {
         assert_eq!(markers(&["r0 c1 r1"], Some(1)), "a2");
         assert_eq!(markers(&["partly r1"], Some(1)), "a2");
         assert_eq!(markers(&["r0", "tiered r0"], Some(1)), "a1 a1");
+    }
+
+    #[test]
+    fn a_stored_decision_does_not_commit_what_is_aborted_elsewhere() {
+        assert_eq!(markers(&["r0", "r0 a1"], Some(1)), "a1 -");
+        assert_eq!(markers(&["r0", "r0 a1"], Some(0)), "a1 -");
+        assert_eq!(markers(&["r1", "r0 a1", "r0 a1 r1"], Some(2)), "c2 - c2");
     }
 
     #[test]

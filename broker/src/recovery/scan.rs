@@ -14,6 +14,7 @@ pub(super) type Tails = BTreeMap<PartitionKey, Tail>;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastMarker {
     pub epoch: i16,
+    pub is_abort: bool,
     /// The epoch of the records that it has committed, if any.
     pub committed: Option<i16>,
 }
@@ -49,8 +50,9 @@ impl Tail {
         match part {
             Records { producer } => _ = self.open.entry(producer).or_insert(epoch),
             Commit { producer } | Abort { producer } => {
-                let committed = self.open.remove(&producer).filter(|_| matches!(part, Commit { .. }));
-                self.markers.insert(producer, LastMarker { epoch, committed });
+                let is_abort = matches!(part, Abort { .. });
+                let committed = self.open.remove(&producer).filter(|_| !is_abort);
+                self.markers.insert(producer, LastMarker { epoch, is_abort, committed });
             }
             _ => {}
         }
