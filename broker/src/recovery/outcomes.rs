@@ -75,8 +75,9 @@ fn can_commit(tail: &Tail, marker: ProducerEpoch) -> bool {
     tail.is_complete && tail.open.get(&marker.id).is_none_or(is_decided)
 }
 
-/// Whether an abort that the store lacks may have replaced the decision, and has reached only some partitions.
-/// A coordinator aborts after a decision to commit if it does not know that the decision was stored.
+/// Whether an abort that the store lacks may have replaced the decision, and has reached only some
+/// partitions. A coordinator aborts after a decision to commit if it does not know that the decision was
+/// stored.
 fn may_be_half_aborted(participants: &[&Tail], marker: ProducerEpoch) -> bool {
     let is_open = |tail: &&Tail| tail.open.contains_key(&marker.id);
     let is_aborted = |tail: &&Tail| {
