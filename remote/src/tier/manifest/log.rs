@@ -20,9 +20,9 @@ use crate::tier::error::TierError;
 const DELTAS_MAX: u64 = 256;
 /// A snapshot is also written once the versions since the last one reach its size, or this if larger.
 const DELTA_BYTES_MIN: usize = 1 << 20;
-/// How often a new owner reloads after finding unknown versions, from its own last process or the previous
-/// owner.
-const CATCH_UPS_MAX: u32 = 8;
+/// How often a new owner catches up with unknown versions, from its own last process or the previous owner.
+/// It races with every node of a cluster that still runs.
+const CATCH_UPS_MAX: u32 = 100;
 /// The prefix of the versions' objects.
 pub(crate) const VERSIONS: &str = "catalog/";
 
@@ -190,8 +190,7 @@ impl ManifestLog {
                 // previous owner, which writes until it is fenced.
                 Err(TierError::Fenced { owner, .. }) if owner == self.owner || self.takes_over => {
                     self.pending = None;
-                    let loaded = load(&*self.store).await?;
-                    self.adopt(loaded).await?;
+                    self.catch_up().await?;
                 }
                 done => {
                     self.takes_over &= done.is_err();
@@ -200,6 +199,20 @@ impl ManifestLog {
             }
         }
         Err(fenced(&*self.store, &self.catalog.read()))
+    }
+
+    /// Adopts the versions that another process has committed. A successor reads only the new ones: a busy
+    /// owner commits again in the time that a whole load takes.
+    async fn catch_up(&mut self) -> Result<(), TierError> {
+        let mut catalog = self.catalog.read().clone();
+        if self.takes_over
+            && let Ok(Some(versions)) = self.new_versions(None).await
+        {
+            versions.iter().try_for_each(|(edit, crc, _)| catalog.apply(edit, *crc))?;
+        } else {
+            catalog = load(&*self.store).await?;
+        }
+        self.adopt(catalog).await
     }
 
     /// Checks that this owner has not been fenced. Call it before deleting objects.

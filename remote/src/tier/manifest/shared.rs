@@ -8,13 +8,16 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::catalog::{Conflict, PartitionEntry, partitions_of};
-use super::edit::{Change, edit_name};
+use super::edit::{Change, Edit, edit_name};
 use super::log::{ManifestLog, PendingCommit, VERSIONS, decode_version, fenced, load};
 use crate::store::{CONCURRENT_REQUESTS, PutOutcome, put_if_absent};
 use crate::tier::error::TierError;
 
 /// How often a commit may lose the race before its work is planned again.
 const ATTEMPTS_MAX: u32 = 16;
+
+/// A version with its checksum and its bytes.
+type Version = (Edit, u32, Bytes);
 
 /// Whether another node's commit has made the work obsolete. That is no failure.
 pub(crate) fn is_outdated(error: &TierError) -> bool {
@@ -41,7 +44,11 @@ impl ManifestLog {
             own = (!matches!(outcome, PutOutcome::Theirs(_))).then(|| bytes.clone());
         }
         let is_own = own.is_some();
-        let is_continuous = self.read_new_versions(own).await?;
+        let versions = self.new_versions(own).await?;
+        let is_continuous = versions.is_some();
+        for (edit, crc, bytes) in versions.into_iter().flatten() {
+            self.advance(&edit, crc, bytes)?;
+        }
         if !is_continuous {
             // The versions that follow were deleted, so a commit may have filled their gap and does not
             // count.
@@ -65,13 +72,13 @@ impl ManifestLog {
         Ok(is_own && is_continuous)
     }
 
-    /// Applies the versions after the known one, if they continue it. `own` saves reading the first.
-    async fn read_new_versions(&mut self, own: Option<Bytes>) -> Result<bool, TierError> {
+    /// The versions after the known one, if they continue it. `own` saves reading the first.
+    pub(super) async fn new_versions(&self, own: Option<Bytes>) -> Result<Option<Vec<Version>>, TierError> {
         let (known, mut previous) = (self.catalog.read().number, self.catalog.read().crc);
         let listed = self.store.list(VERSIONS, &edit_name(known), usize::MAX).await?;
         let is_dense = (known + 1..).zip(&listed).all(|(number, info)| info.name == edit_name(number));
         if !is_dense || (own.is_some() && listed.is_empty()) {
-            return Ok(false);
+            return Ok(None);
         }
         let (store, own, mut versions) = (&*self.store, &own, Vec::new());
         let read = |number: u64| async move {
@@ -86,13 +93,8 @@ impl ManifestLog {
         for first in numbers.clone().step_by(CONCURRENT_REQUESTS) {
             versions.extend(try_join_all((first..numbers.end).take(CONCURRENT_REQUESTS).map(read)).await?);
         }
-        if versions.iter().any(|(edit, crc, _)| edit.previous != std::mem::replace(&mut previous, *crc)) {
-            return Ok(false);
-        }
-        for (edit, crc, bytes) in versions {
-            self.advance(&edit, crc, bytes)?;
-        }
-        Ok(true)
+        let continues = |(edit, crc, _): &Version| edit.previous == std::mem::replace(&mut previous, *crc);
+        Ok(versions.iter().all(continues).then_some(versions))
     }
 
     /// Commits the next version, with a new epoch on request. Returns its epoch.

@@ -69,14 +69,21 @@ async fn a_number_that_is_free_again_is_not_won() {
     assert_eq!(load(&*store).await.unwrap(), *second.catalog().read());
 }
 
-/// A store in which the one step that is looked for goes as soon as it was listed.
-struct Clearing(Arc<dyn ObjectStore>);
+/// A store that another owner changes at the worst moment.
+struct Raced(Arc<dyn ObjectStore>, Race);
 
-impl ObjectStore for Clearing {
+enum Race {
+    /// It deletes the one version that is looked for, as soon as that is listed.
+    Deletes,
+    /// It commits just before each create, until it has added this many objects.
+    Commits(Box<tokio::sync::Mutex<ManifestLog>>, usize),
+}
+
+impl ObjectStore for Raced {
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
         Box::pin(async move {
             let found = self.0.list(prefix, after, max).await?;
-            if let (1, Some(step)) = (max, found.first()) {
+            if let (Race::Deletes, 1, Some(step)) = (&self.1, max, found.first()) {
                 self.0.delete(&step.name).await?;
             }
             Ok(found)
@@ -88,7 +95,16 @@ impl ObjectStore for Clearing {
     }
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        self.0.create(name, bytes)
+        Box::pin(async move {
+            if let Race::Commits(owner, count) = &self.1 {
+                let mut owner = owner.lock().await;
+                let added = owner.catalog().read().objects.len();
+                if added < *count {
+                    grow(&mut owner, added as u64, added as u64 + 1).await.unwrap();
+                }
+            }
+            self.0.create(name, bytes).await
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
@@ -115,13 +131,27 @@ impl ObjectStore for Clearing {
 #[tokio::test]
 async fn who_lost_is_told_so_while_the_winner_clears_his_steps_away() {
     let (store, copy) = stores();
-    let mut first = open(&(Arc::new(Clearing(store.clone())) as _), &copy, 1).await;
+    let mut first = open(&(Arc::new(Raced(store.clone(), Race::Deletes)) as _), &copy, 1).await;
     first.commit(vec![Change::Partition(partition(0))]).await.unwrap();
     let mut second = open(&store, &stores().1, 2).await;
     grow(&mut second, 0, 3 * DELTAS_MAX).await.unwrap();
     for refused in [first.check_owner().await, grow(&mut first, 0, 1).await] {
         assert!(matches!(refused, Err(TierError::Fenced { owner: 2, .. })), "{refused:?}");
     }
+}
+
+#[tokio::test]
+async fn a_successor_takes_over_from_an_owner_that_keeps_committing() {
+    let (store, copy) = stores();
+    let mut first = open(&store, &copy, 1).await;
+    first.commit(vec![Change::Partition(partition(0))]).await.unwrap();
+    let raced = Raced(store.clone(), Race::Commits(Box::new(first.into()), 30));
+    let (_, copy) = stores();
+    let second = open(&(Arc::new(raced) as _), &copy, 2).await;
+    let catalog = second.catalog().read().clone();
+    assert_eq!((catalog.owner, catalog.objects.len()), (2, 30));
+    assert_eq!(load(&*store).await.unwrap(), catalog);
+    assert_eq!(load(&*copy).await.unwrap(), catalog);
 }
 
 #[tokio::test]
