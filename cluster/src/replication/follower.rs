@@ -16,7 +16,7 @@ const WINDOWS_UNFLUSHED_MAX: u64 = 8;
 /// How the replica has to be prepared before the follower continues.
 pub(super) enum Need {
     Position,
-    Reconcile(Shape),
+    Reconcile,
     Rebuild(Option<BatchView>),
 }
 
@@ -55,6 +55,8 @@ pub(super) struct Follower {
     leader: Option<Address>,
     /// The number of the latest handshake.
     handshake: u64,
+    /// The leader's log, as of that handshake.
+    pub leader_shape: Option<Shape>,
     /// Where the leader's log ended when this replica began to follow it.
     catch_up_to: Offset,
     /// Whether the leader has verified its copy for the rebuild that is needed.
@@ -76,6 +78,7 @@ impl Follower {
             epoch,
             leader: None,
             handshake: 0,
+            leader_shape: None,
             catch_up_to: Offset(0),
             is_leader_verified: false,
             leader_high_watermark,
@@ -129,8 +132,9 @@ impl Follower {
         if let Some(copy) = self.copy.as_mut().filter(|copy| copy.restore == Restore::Failed) {
             copy.restore = Restore::Due;
         }
+        self.leader_shape = Some(handshake.into());
         if self.copy.is_none() && !self.needs_rebuild() {
-            self.need = Some(Need::Reconcile(handshake.into()));
+            self.need = Some(Need::Reconcile);
         }
     }
 

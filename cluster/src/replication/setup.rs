@@ -169,16 +169,25 @@ impl Local {
         Ok(Prepared::Ready(replica, info))
     }
 
-    /// Replaces the replica by one that is empty, or has only `first`. It must not be in the ISR.
-    pub(super) async fn rebuild(self, first: Option<BatchView>) -> Result<Prepared, ReplicaError> {
-        tracing::warn!(replica = self.name, "the replica does not fit its leader's log, and is copied again");
-        delete(&self.log, &self.name).await?;
-        let Opened { replica, mut info, .. } = self.open().await?;
-        if let Some(first) = first {
-            replica.write(self.epoch).reset(first.base_offset()).append_copy(&first).submit().await?;
-            info = describe(&replica).await?;
-        }
+    /// Replaces the replica by an empty one, which starts where a new replica would. The leader knows no
+    /// epochs before that, where it reads from the object store. The replica must not be in the ISR.
+    pub(super) async fn rebuild(self, leader: Shape, trust: Trust) -> Result<Prepared, ReplicaError> {
+        self.discard().await?;
+        self.reconcile(leader, trust).await
+    }
+
+    /// Replaces a replica that has just been reset into the batch `first` by one that has only that batch.
+    pub(super) async fn restart_at(self, first: BatchView) -> Result<Prepared, ReplicaError> {
+        self.discard().await?;
+        let replica = self.open().await?.replica;
+        replica.write(self.epoch).reset(first.base_offset()).append_copy(&first).submit().await?;
+        let info = describe(&replica).await?;
         Ok(Prepared::Ready(replica, info))
+    }
+
+    async fn discard(&self) -> Result<(), ReplicaError> {
+        tracing::warn!(replica = self.name, "the replica does not fit its leader's log, and is copied again");
+        delete(&self.log, &self.name).await
     }
 }
 

@@ -303,22 +303,21 @@ impl Slot {
                     .filter(|it| context.has_proofs() && Some(it.epoch) >= unclean_epoch);
                 local().lead(binding.map(|it| it.high_watermark).unwrap_or_default()).boxed()
             }
-            Role::Follower(follower) => match follower.take_need(context) {
-                None => return false,
-                Some(Need::Position) => local().position().boxed(),
-                Some(Need::Rebuild(first)) => {
-                    // With a first batch it continues a copy that has just been reset.
-                    if first.is_none() {
+            Role::Follower(follower) => {
+                let Some(need) = follower.take_need(context) else { return false };
+                let unclean_epoch = context.image.partitions[&key].unclean_epoch;
+                let trust = Trust { is_in_sync: context.is_in_sync(key), unclean_epoch };
+                match (need, follower.leader_shape.clone()) {
+                    (Need::Position, _) => local().position().boxed(),
+                    (Need::Rebuild(Some(first)), _) => local().restart_at(first).boxed(),
+                    (Need::Rebuild(None), Some(leader)) => {
                         self.proof = Proof::Missing;
+                        local().rebuild(leader, trust).boxed()
                     }
-                    local().rebuild(first).boxed()
+                    (Need::Reconcile, Some(leader)) => local().reconcile(leader, trust).boxed(),
+                    (_, None) => unreachable!("{key}: a follower changes its replica only after a handshake"),
                 }
-                Some(Need::Reconcile(leader)) => {
-                    let unclean_epoch = context.image.partitions[&key].unclean_epoch;
-                    let trust = Trust { is_in_sync: context.is_in_sync(key), unclean_epoch };
-                    local().reconcile(leader, trust).boxed()
-                }
-            },
+            }
             Role::Removed => {
                 let (log, name) = (context.log.clone(), self.name.clone().unwrap_or_default());
                 async move { delete(&log, &name).await.map(|()| Prepared::Deleted) }.boxed()
