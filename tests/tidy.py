@@ -52,6 +52,7 @@ ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/probe/measure.rs": ("std::thread::scope", "measuring where a shard would run"),
     "engine/src/probe/slice.rs": ("std::thread::yield_now", "it waits as a shard's thread does"),
     "engine/src/shard/turn.rs": ("std::thread::panicking", "who waits hears why the shard is gone"),
+    "engine/src/append/handover.rs": ("std::thread::panicking", "the shard fails a dead caller's requests"),
     "engine/src/mailbox/slot.rs": (
         "std::thread::Thread std::thread::ThreadId std::thread::current std::thread::park", "a caller waits"),
     "engine/src/api/shared/snapshot.rs": ("std::thread::Builder::new std::thread::JoinHandle", "it reads files"),

@@ -57,8 +57,16 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
     let url = args.tiering_bucket.as_ref().map(|bucket| store_url(bucket, args.tiering_region.as_deref()));
     settings.set.extend(url.transpose()?.map(|url| format!("store.url={url}")));
-    let Effective { config, topic_defaults, io_policy, cluster, consumer_groups, transactions, .. } =
-        load(global, &settings)?;
+    let Effective {
+        config,
+        topic_defaults,
+        io_policy,
+        prefault_cache,
+        cluster,
+        consumer_groups,
+        transactions,
+        ..
+    } = load(global, &settings)?;
     if args.stateless {
         ensure!(
             !cluster.enabled,
@@ -89,6 +97,11 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
             Running::start_with(config, topic_defaults).await?
         };
         running.engine().set_io_policy(io_policy);
+        if prefault_cache {
+            for ticket in running.engine().prefault_cache() {
+                ticket.await;
+            }
+        }
         args.share.apply(running.engine())?;
         running.configure_consumer_groups(consumer_groups)?;
         running.configure_transactions(transactions)?;

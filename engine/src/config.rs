@@ -177,8 +177,8 @@ impl Default for GroupConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CacheConfig {
-    /// Bytes per shard. 128 MiB holds the whole WAL of a fresh directory, so segments are built
-    /// without reading it back.
+    /// The most bytes per shard; the cache grows with the log. 128 MiB holds the whole WAL of a fresh
+    /// directory, so segments are built without reading it back.
     pub bytes: u64,
 }
 
@@ -229,7 +229,8 @@ pub struct SegmentConfig {
     pub seal_files_max: u32,
     /// A partition with this many bytes in what is sealed as one gets a segment of its own.
     pub own_bytes_min: u64,
-    /// A WAL file is promoted to a segment in place if at most this many partitions share it.
+    /// A WAL file is promoted to a segment in place if at most this many partitions share it. While commits
+    /// keep the device busy, any file may be, and is regrouped later. 0 promotes none.
     pub promote_partitions_max: u32,
     /// Shared segments that are merged into one at a time. What they become is not merged again, but may be
     /// rewritten: when little of it is live, or to be compacted.
@@ -334,6 +335,12 @@ impl Config {
     fn group_bytes(&self) -> u64 {
         let group = u64::from(self.limits.batch_bytes_max.max(self.group.bytes_max)) + GROUP_OVERHEAD;
         group.next_multiple_of(BLOCK as u64)
+    }
+
+    /// From this size on, writing a commit takes longer than syncing it.
+    pub(crate) fn large_commit_bytes(&self) -> u64 {
+        // Groups that are limited to less count when they are half full: their producers wait for throughput.
+        (u64::from(self.group.bytes_max) / 2).clamp(2 * BLOCK as u64, 32 << 10)
     }
 
     /// The smallest `cache.bytes` that the other settings allow.

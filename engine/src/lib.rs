@@ -105,6 +105,7 @@ pub use config::trigger::CompactionTrigger;
 pub use config::{Config, ConfigError, PartitionConfig, Retention};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 pub use mailbox::append::{Ack, AppendError, Appended};
+pub use mailbox::burst::{burst, burst_blocking};
 pub use mailbox::feed::FeedItem;
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 pub use mailbox::query::{CheckedSegment, DamagedSegment, PartitionInfo};

@@ -16,6 +16,7 @@ pub(crate) struct Metrics {
     publish: Histogram<u64>,
     groups: u64,
     pub groups_overdue: u64,
+    pub groups_by_callers: u64,
     markers: u64,
     records: u64,
     group_bytes: u64,
@@ -40,6 +41,7 @@ impl Default for Metrics {
             publish: histogram(),
             groups: 0,
             groups_overdue: 0,
+            groups_by_callers: 0,
             markers: 0,
             records: 0,
             group_bytes: 0,
@@ -55,8 +57,11 @@ impl Default for Metrics {
     }
 }
 
-/// When a commit group passed each step.
-pub(crate) struct GroupTimes {
+/// The size of a commit group, and when it passed each step.
+pub(crate) struct PublishedGroup {
+    pub bytes: u64,
+    pub records: u64,
+    pub is_marker: bool,
     pub queued: Nanos,
     pub started: Nanos,
     pub submitted: Nanos,
@@ -65,21 +70,19 @@ pub(crate) struct GroupTimes {
 }
 
 impl Metrics {
-    pub(crate) fn marker_published(&mut self, bytes: u64) {
+    pub(crate) fn group_published(&mut self, group: &PublishedGroup) {
         self.groups += 1;
-        self.group_bytes += bytes;
-        self.markers += 1;
-    }
-
-    pub(crate) fn group_published(&mut self, bytes: u64, records: u64, times: &GroupTimes) {
-        self.groups += 1;
-        self.group_bytes += bytes;
-        self.records += records;
-        let count = records.max(1);
-        record(&mut self.queue, times.started.since(times.queued), count);
-        record(&mut self.group, times.submitted.since(times.started), count);
-        record(&mut self.device, times.durable.since(times.submitted), count);
-        record(&mut self.publish, times.published.since(times.durable), count);
+        self.group_bytes += group.bytes;
+        if group.is_marker {
+            self.markers += 1;
+            return;
+        }
+        self.records += group.records;
+        let count = group.records.max(1);
+        record(&mut self.queue, group.started.since(group.queued), count);
+        record(&mut self.group, group.submitted.since(group.started), count);
+        record(&mut self.device, group.durable.since(group.submitted), count);
+        record(&mut self.publish, group.published.since(group.durable), count);
     }
 
     /// A commit group waited this long for maintenance.
@@ -92,6 +95,7 @@ impl Metrics {
         ShardStats {
             groups: self.groups,
             groups_overdue: self.groups_overdue,
+            groups_by_callers: self.groups_by_callers,
             markers: self.markers,
             records: self.records,
             group_bytes: self.group_bytes,
@@ -151,6 +155,8 @@ pub struct ShardStats {
     pub partitions: u64,
     /// Segments in the manifest.
     pub segments: u64,
+    /// Those of them that were promoted under load, and wait to be regrouped by partition.
+    pub scattered_segments: u64,
     /// Segment files open at present.
     pub open_segment_files: u64,
     /// Files in the WAL ring.
@@ -163,6 +169,8 @@ pub struct ShardStats {
     pub groups: u64,
     /// Groups that the device took longer for than a tenth of `commit.stuck_ms`.
     pub groups_overdue: u64,
+    /// Groups that a waiting caller wrote on its own thread.
+    pub groups_by_callers: u64,
     /// Idle markers among them.
     pub markers: u64,
     /// Records written.

@@ -27,6 +27,10 @@ bugs! {
 
     /// Callers hear of a group when its write begins.
     AckBeforeSync,
+    /// A caller that commits on its own thread treats a failed write as durable.
+    CallerIgnoresFailedWrite,
+    /// A group that a caller has written gets no idle marker.
+    CallerGroupUnmarked,
     /// Groups are written and never synced.
     NoSync,
     /// The sync begins together with the write, so that it covers nothing of it.
@@ -204,6 +208,22 @@ bugs! {
 }
 
 thalweg_io::planted_switch!(feature = "planted");
+
+#[cfg(feature = "planted")]
+thread_local! {
+    static HAS_SIMULATED_CALLERS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Makes the shards that this thread turns commit as waiting callers do, whenever those could.
+#[cfg(feature = "planted")]
+pub fn simulate_callers(is_on: bool) {
+    HAS_SIMULATED_CALLERS.set(is_on);
+}
+
+#[cfg(feature = "planted")]
+pub(crate) fn has_simulated_callers() -> bool {
+    HAS_SIMULATED_CALLERS.get()
+}
 
 // Decided while compiling: what a bug would do is not in the program.
 #[cfg(not(feature = "planted"))]

@@ -98,7 +98,7 @@ impl Letter {
 }
 
 /// A shard's mailbox without the shard.
-pub struct Letterbox(Mailbox);
+pub struct Letterbox(Arc<Mailbox>);
 
 impl Letterbox {
     /// Room for `requests_max` appends of `bytes_max` bytes in all.
@@ -106,7 +106,7 @@ impl Letterbox {
     /// # Errors
     /// No `eventfd` could be had.
     pub fn new(requests_max: u32, bytes_max: u64) -> io::Result<Letterbox> {
-        Ok(Letterbox(Mailbox::new(ShardId(0), requests_max, bytes_max, Arc::new(Wake::new()?))))
+        Ok(Letterbox(Arc::new(Mailbox::new(ShardId(0), requests_max, bytes_max, Arc::new(Wake::new()?)))))
     }
 
     /// Queues a letter as an append does; gives it back if there is no room.

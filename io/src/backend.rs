@@ -29,6 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::memory::{AlignedBuf, ChunkView, Region};
+use crate::shared_file::SharedFile;
 use crate::wake::Wake;
 
 /// The unit of every write: positions, lengths and addresses are multiples of it.
@@ -324,6 +325,11 @@ pub trait Backend: 'static {
         true
     }
 
+    /// Whether [`poll`](Self::poll) starts a durable write without waiting for its end.
+    fn writes_aside(&self) -> bool {
+        false
+    }
+
     /// Operations submitted and not yet reaped.
     fn in_flight(&self) -> usize;
 
@@ -340,6 +346,12 @@ pub trait Backend: 'static {
     /// Tells the backend that many writes will come from this memory, so that it can register it.
     /// Registration is an optimisation: a backend that can't goes on without, and says so once.
     fn register(&mut self, region: &Arc<Region>);
+
+    /// As [`register`](Self::register), which makes all of the memory resident, but for each chunk only once
+    /// a large write comes from it.
+    fn register_on_use(&mut self, region: &Arc<Region>) {
+        let _ = region;
+    }
 
     /// What other threads call to end [`park`](Self::park).
     fn wake(&self) -> Arc<Wake>;
@@ -361,6 +373,13 @@ pub trait Backend: 'static {
     /// this thread. `None` from a backend whose files no other program can touch.
     fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
         let _ = (path, file);
+        None
+    }
+
+    /// An open file, for durable writes on other threads. `None` from a backend whose files only its own
+    /// thread can write, or whose clocks are not the host's.
+    fn share(&self, file: FileId) -> Option<SharedFile> {
+        let _ = file;
         None
     }
 

@@ -19,6 +19,7 @@ use crate::backend::{
 use crate::memory::{AlignedBuf, Region};
 use crate::pwrite;
 use crate::real_files::{self, RealFiles};
+use crate::shared_file::SharedFile;
 use crate::transfer::Transfer;
 use crate::wake::Wake;
 
@@ -162,6 +163,10 @@ impl Backend for BlockingBackend {
 
     fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
         Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
+    }
+
+    fn share(&self, file: FileId) -> Option<SharedFile> {
+        SharedFile::new(self.files.get(file).ok()?, self.strategy)
     }
 
     fn holes(&self, file: FileId) -> Vec<Range<u64>> {

@@ -24,6 +24,9 @@ pub use crate::buffer::AlignedBuf;
 pub use crate::copied::Copied;
 use crate::planted::{Planted, planted};
 
+/// One huge page would make much of a smaller region resident.
+const HUGE_BYTES_MIN: usize = 8 << 20;
+
 /// The tail cache's memory: `chunks` pieces of `chunk_bytes`, handed out and taken back.
 pub struct Region {
     map: MmapRaw,
@@ -35,8 +38,8 @@ pub struct Region {
 }
 
 impl Region {
-    /// Maps `chunks` pieces of `chunk_bytes` (a multiple of [`BLOCK`]), on huge pages where the
-    /// host grants them.
+    /// Maps `chunks` pieces of `chunk_bytes` (a multiple of [`BLOCK`]), on huge pages if it is large
+    /// and the host grants them. A page becomes resident when it is first written.
     ///
     /// # Errors
     /// The host would not map so much memory.
@@ -52,7 +55,7 @@ impl Region {
             )
         })?;
         let map = MmapRaw::from(MmapOptions::new().len(len).map_anon()?);
-        let _ = map.advise(Advice::HugePage);
+        let _ = map.advise(if len >= HUGE_BYTES_MIN { Advice::HugePage } else { Advice::NoHugePage });
         let free = ArrayQueue::new(chunks);
         for index in 0..chunks {
             let index = u32::try_from(index).map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -69,6 +72,21 @@ impl Region {
         self.holds[index as usize].store(1, Ordering::Relaxed);
         let chunk = Chunk { region: self.clone(), index };
         Some(ChunkWriter { chunk, published: 0 })
+    }
+
+    /// Makes all of it resident, so that no write faults. Before Linux 5.14 it covers only the free chunks.
+    pub fn prefault(self: &Arc<Region>) {
+        if self.map.advise(Advice::PopulateWrite).is_err() {
+            let free: Vec<_> = std::iter::from_fn(|| self.take()).collect();
+            free.into_iter().for_each(|mut chunk| chunk.spare().fill(0));
+        }
+    }
+
+    /// Makes some of its bytes resident, from Linux 5.14 on. Other threads may use them meanwhile.
+    pub fn prefault_range(&self, bytes: Range<usize>) {
+        if bytes.start < bytes.end && bytes.end <= self.map.len() {
+            let _ = self.map.advise_range(Advice::PopulateWrite, bytes.start, bytes.len());
+        }
     }
 
     /// Bytes in one chunk.
@@ -187,6 +205,12 @@ impl ChunkWriter {
     #[must_use]
     pub fn published(&self) -> usize {
         self.published
+    }
+
+    /// Where the next byte goes, from the start of the region.
+    #[must_use]
+    pub fn region_position(&self) -> usize {
+        self.chunk.index as usize * self.chunk.region.chunk_bytes + self.published
     }
 
     /// A view of everything published so far.

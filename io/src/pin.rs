@@ -15,6 +15,13 @@ pub fn allowed_cores() -> io::Result<Vec<usize>> {
     Ok((0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect())
 }
 
+/// The whole cores that the cgroup's CPU quota is worth, at least 1. None if it allows all of this thread's.
+#[must_use]
+pub fn quota_cores() -> Option<usize> {
+    let (usable, allowed) = (std::thread::available_parallelism().ok()?.get(), allowed_cores().ok()?.len());
+    (usable < allowed).then_some(usable)
+}
+
 /// Keeps the current thread on `core`.
 ///
 /// # Errors

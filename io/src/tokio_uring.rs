@@ -91,6 +91,10 @@ impl Backend for TokioUringBackend {
         self.ring.register(region);
     }
 
+    fn register_on_use(&mut self, region: &Arc<Region>) {
+        self.ring.register_on_use(region);
+    }
+
     fn wake(&self) -> Arc<Wake> {
         self.ring.wake()
     }

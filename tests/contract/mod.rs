@@ -18,7 +18,7 @@ mod lookups;
 mod reading;
 mod replicas;
 mod sealing;
-mod storing;
+pub(crate) mod storing;
 mod untimed;
 
 use std::pin::Pin;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::{AppendError, Config, OwnedShard, PartitionConfig};
+use thalweg::{AppendError, Config, Engine, OwnedShard, PartitionConfig};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::scoreboard;
 
@@ -199,4 +199,36 @@ fn a_device_that_never_answers_ends_the_shard_while_it_is_still_there() {
     // Closing waits for the device, which alone knows whether the bytes are on their way.
     mount.tear_down();
     shard.close().unwrap_err();
+}
+
+#[test]
+fn a_write_that_hangs_on_a_callers_thread_ends_the_shard_and_fails_the_other_callers() {
+    let mount = match Mount::new(true) {
+        Ok(mount) => mount,
+        Err(error) => return not_run("a caller's write that hangs, on a FUSE file system", &error),
+    };
+    let _watch = Watch::new("a caller's write that hangs".to_owned(), &mount.path());
+    mount.store().begin(None);
+    let mut config = settings(&mount, 0);
+    Engine::open(config.clone()).unwrap().create("p", PartitionConfig::default()).unwrap();
+    // No idle marker may meet the fault.
+    (config.commit.stuck_ms, config.wal.witness_after_us) = (1000, u32::MAX);
+    let engine = Engine::open(config).unwrap();
+    let partition = engine.partition("p").unwrap();
+    while engine.stats(0).wait().unwrap().background_jobs > 0 {
+        std::thread::yield_now();
+    }
+    mount.store().fail_next(Fault::Stuck);
+    std::thread::scope(|scope| {
+        let caller = scope.spawn(|| partition.append_blocking("hangs"));
+        // Nothing else wakes the shard.
+        while engine.ended().is_none() {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let error = partition.append_blocking("later").unwrap_err();
+        assert!(error.to_string().contains("I/O timed out after 1000 ms"), "{error}");
+        mount.tear_down();
+        assert_eq!(caller.join().unwrap(), Err(error));
+    });
+    engine.close().unwrap_err();
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tempfile::NamedTempFile;
 use thalweg::config::BackendSetting;
-use thalweg::{Batch, OwnedShard, PartitionConfig};
+use thalweg::{Batch, Engine, PartitionConfig, Ticket};
 use thalweg_io::power;
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::scoreboard;
@@ -34,30 +34,34 @@ fn load(dir: &Path, rounds: u64, say: &mut dyn FnMut(String)) {
     let mut config = config();
     config.data_dir = dir.to_owned();
     config.threads.backend = BackendSetting::Auto;
-    let mut shard = OwnedShard::open(config).unwrap();
-    let mut partitions = Vec::new();
-    for name in NAMES {
-        let creating = shard.log().start_create(name, PartitionConfig::default());
-        partitions.push(shard.block_on(creating).unwrap());
+    let engine = Engine::open(config).unwrap();
+    let partitions = NAMES.map(|name| {
+        let partition = engine.create(name, PartitionConfig::default()).unwrap();
         say(format!("created {name}\n"));
-    }
+        partition
+    });
     let (mut history, mut random) = (nothing(), SimRandom::new(1, "live"));
-    for _ in 0..rounds {
-        let mut tickets = Vec::new();
+    for round in 0..rounds {
+        let (mut numbers, mut batches) = (Vec::new(), Vec::new());
         for partition in &partitions {
             let (count, len) = (1 + random.below(3), 20 + random.below(3000) as usize);
             say(format!("sent {} {count} {len}\n", partition.name()));
             let sent = history.send(&[partition.name()], count, len, 0);
-            let records = history.sent[sent].parts[0].records.clone();
-            tickets.push((sent, partition.append(Batch::Many(records))));
+            numbers.push(sent);
+            batches.push((partition, Batch::Many(history.sent[sent].parts[0].records.clone())));
         }
-        for (sent, ticket) in tickets {
+        // This thread and the shard's take turns in writing.
+        let results = match round % 2 {
+            0 => engine.append_many_blocking(batches),
+            _ => engine.append_many(batches).into_iter().map(Ticket::wait).collect(),
+        };
+        for (sent, result) in numbers.into_iter().zip(results) {
             // The power is off: nothing more is acknowledged.
-            let Ok(at) = shard.block_on(ticket) else { return };
+            let Ok(at) = result else { return };
             say(format!("acked {sent} {}\n", at.base_offset));
         }
     }
-    shard.close().unwrap();
+    engine.close().unwrap();
 }
 
 /// On a disk that nothing happens to every append is acknowledged, and there. Started anew with

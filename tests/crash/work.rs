@@ -129,7 +129,10 @@ impl<'a> Life<'a> {
     pub(crate) fn append(&mut self, name: &str, count: u64, len: usize) {
         let Some(partition) = self.partition(name) else { return };
         let sent = self.history.send(&[name], count, len, (self.moment)());
-        self.waiting.push(Waiting::Append(sent, partition.append(self.batch(sent, 0))));
+        let append = || partition.append(self.batch(sent, 0));
+        // A shard on a thread of its own lets this thread write.
+        let ticket = if sent.is_multiple_of(2) { append() } else { thalweg::burst_blocking(append) };
+        self.waiting.push(Waiting::Append(sent, ticket));
     }
 
     pub(crate) fn joint(&mut self, names: [&str; 2], count: u64, len: usize) {

@@ -1,5 +1,7 @@
 //! What programs that embed the log rely on: readers in other processes, deadlines, cores and presets.
 
+mod callers;
+mod footprint;
 mod processes;
 mod shared;
 

@@ -1,11 +1,11 @@
 //! Out of space.
 
 use thalweg::wal::group::GroupHeader;
-use thalweg::{AppendError, Offset, Partition, PartitionConfig, ShardId};
+use thalweg::{AppendError, Config, Offset, Partition, PartitionConfig, ShardId};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::files::newest;
-use thalweg_tests::{Host, HostExt, Sim};
+use thalweg_tests::{Host, HostExt, Sim, block_on};
 
 use crate::failures::{EIO, append_until_refused, check, fill, keeps_working, on_disks};
 
@@ -59,6 +59,25 @@ fn a_full_disk_refuses_appends_and_serves_reads_until_there_is_room() {
             check(&mut host_here, 0, end + 1).await;
             host_here.reopen().await;
             check(&mut host_here, 0, end + 1).await;
+        }
+    });
+}
+
+/// Each close and open uses up reserved space of the manifest, until none is left.
+#[test]
+fn a_crash_on_a_full_disk_is_never_taken_for_a_clean_close() {
+    block_on(async {
+        let mut config = Config::small("data");
+        config.wal.file_bytes = 1 << 20;
+        for clean_closes in 0..20 {
+            let mut host = Sim::new(config.clone(), 1);
+            host.open().await;
+            leave_room(&host, 0);
+            for _ in 0..clean_closes {
+                host.end_and_open(true).await;
+            }
+            host.end_and_open(false).await;
+            assert_eq!(host.reports()[0].wal_bytes, 1 << 20, "after {clean_closes} clean closes");
         }
     });
 }

@@ -254,8 +254,13 @@ impl<'a> Appending<'a> {
     /// Appends for as long as it may.
     fn go_on(mut self) -> Done<()> {
         loop {
-            while self.flying.len() < IN_FLIGHT_MAX {
-                self.send()?;
+            // In every third life this thread makes the writes.
+            if self.life % 3 == 2 && !self.starved {
+                thalweg::burst_blocking(|| self.send())?;
+            } else {
+                while self.flying.len() < IN_FLIGHT_MAX {
+                    self.send()?;
+                }
             }
             let mut acked = BTreeMap::new();
             while let Some(first) = self.flying.pop_front() {

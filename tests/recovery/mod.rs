@@ -7,6 +7,7 @@ mod damage;
 mod flips;
 mod points;
 mod real;
+mod regrouping;
 mod removed;
 mod repair;
 mod replicas;

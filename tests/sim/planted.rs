@@ -76,6 +76,8 @@ impl Bug {
             FailedSyncRetried | ShardGoesOnAfterFailure | DirectorySyncRetried | ManifestSyncRetried => {
                 &[Kind::WriteErrors, Kind::SyncErrors]
             }
+            CallerIgnoresFailedWrite => &[Kind::Callers, Kind::WriteErrors, Kind::SyncErrors],
+            CallerGroupUnmarked => &[Kind::Callers, Kind::Damage],
             GroupsAckedOutOfOrder => &[Kind::Bursts, Kind::Reordered],
             JointAppendTorn => &[Kind::Joints, Kind::Cuts, Kind::Lost],
             // The others go on while one shard's write is late, if its disk lets them overtake it.

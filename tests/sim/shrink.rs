@@ -53,6 +53,8 @@ pub(crate) fn keep_panics() {
 /// Lives a world's life.
 pub(crate) fn live(swarm: &Swarm) -> Result<Lived, Box<Failure>> {
     let _watched = Watched::begin(swarm);
+    #[cfg(feature = "planted")]
+    thalweg::planted::simulate_callers(swarm.has(Kind::Callers));
     let mut events = Events::default();
     let lived = catch_unwind(AssertUnwindSafe(|| match swarm.has(Kind::Replicas) {
         true => replicas::World::new(swarm, &mut events).live(),

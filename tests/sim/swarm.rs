@@ -70,6 +70,8 @@ pub(crate) enum Kind {
     Bursts,
     /// The log has two shards or three, over which joint appends go.
     Shards,
+    /// Callers commit on their own threads while the shard is idle.
+    Callers,
     /// It is a world of replicas. No seed draws this.
     Replicas,
 }
@@ -78,7 +80,7 @@ pub(crate) enum Kind {
 const WITH_SHARDS: f64 = 0.15;
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 31] = [
+    pub(crate) const ALL: [Kind; 32] = [
         Kind::Lost,
         Kind::Torn,
         Kind::Reordered,
@@ -109,6 +111,7 @@ impl Kind {
         Kind::Linger,
         Kind::Bursts,
         Kind::Shards,
+        Kind::Callers,
         Kind::Replicas,
     ];
 
@@ -145,6 +148,9 @@ impl Swarm {
         levels[Kind::Shards as usize] = random.unit();
         if random.chance(WITH_SHARDS) {
             on.extend([Kind::Shards, Kind::Joints]);
+        }
+        if SimRandom::new(seed, "callers").chance(0.5) {
+            on.insert(Kind::Callers);
         }
         Swarm { seed, on, steps, levels }
     }
@@ -217,7 +223,8 @@ impl Swarm {
         config.segment.own_bytes_min = pick(&[4, 16, 64]) << 10;
         config.segment.promote_partitions_max = pick(&[0, 1, 4]) as u32;
         config.segment.merge_fan_in = pick(&[2, 3, 5]) as u32;
-        config.segment.run_bytes_min = if self.has(Kind::Merges) { 1 << 20 } else { 0 };
+        // No run is shorter than 1, which still allows scattered segments and their regrouping.
+        config.segment.run_bytes_min = if self.has(Kind::Merges) { 1 << 20 } else { 1 };
         config.segment.live_percent_min = pick(&[20, 50, 90]) as u32;
         config.segment.check_interval_ms = pick(&[1, 5, 20]);
         config.segment.seal_age_max_ms = pick(&[5, 100, 600_000]);

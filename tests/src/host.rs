@@ -195,6 +195,8 @@ pub trait HostExt: Host {
             total.segments += other.segments;
             total.records += other.records;
             total.groups += other.groups;
+            total.scattered_segments += other.scattered_segments;
+            total.groups_by_callers += other.groups_by_callers;
             total.groups_overdue += other.groups_overdue;
             total.markers += other.markers;
             total.wal_files += other.wal_files;

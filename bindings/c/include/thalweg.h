@@ -122,7 +122,7 @@ ThalwegStatus thalweg_partition_open(const ThalwegLog *log, const char *name, Th
 void thalweg_partition_free(ThalwegPartition *partition);
 
 // Appends records, all or none, and waits until they are durable. `offset` gets that of the first, and may
-// be null.
+// be null. The calling thread may make the write itself, so it waits as long as the device hangs.
 //
 // # Safety
 // `records` points to `count` records, whose pointers are valid during the call.

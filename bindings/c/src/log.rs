@@ -97,7 +97,7 @@ pub extern "C" fn thalweg_partition_free(partition: Option<Box<ThalwegPartition>
 }
 
 /// Appends records, all or none, and waits until they are durable. `offset` gets that of the first, and may
-/// be null.
+/// be null. The calling thread may make the write itself, so it waits as long as the device hangs.
 ///
 /// # Safety
 /// `records` points to `count` records, whose pointers are valid during the call.
@@ -112,7 +112,7 @@ pub unsafe extern "C" fn thalweg_append(
         let partition = &required(partition, "partition")?.0;
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
-        let appended = partition.append(batch).wait().map_err(|error| partition.named(error))?;
+        let appended = partition.append_blocking(batch).map_err(|error| partition.named(error))?;
         if let Some(offset) = offset {
             offset.write(appended.base_offset.0);
         }

@@ -63,11 +63,11 @@ impl Running {
         let mut node =
             RunningNode::open(config.node_id, cluster, &engine, &config.engine.data_dir, advertised).await?;
         let host = open(config, defaults, &engine, node.node()).await?;
-        let broker = host.broker.clone();
+        let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
         node.join(Arc::new(host)).await?;
         broker.topics.check_store().map_err(BrokerError::from)?;
         broker.security.initialize().await.map_err(BrokerError::from)?;
-        Ok(Running::new(broker, engine, ports, Some(node)))
+        Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
     }
 }
 

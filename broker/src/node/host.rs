@@ -29,7 +29,7 @@ use crate::topology::{GROUPS, GROUPS_PREFIX};
 pub(super) struct BrokerHost {
     pub broker: Arc<Broker>,
     node: Node,
-    replicas: Arc<OpenReplicas>,
+    pub replicas: Arc<OpenReplicas>,
     led: Arc<Led>,
     /// Whether the node's metadata is no older than its start.
     is_registered: Arc<AtomicBool>,

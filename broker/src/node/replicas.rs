@@ -1,7 +1,9 @@
 //! The replicas on this node, and the settings that the engine has for them.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use thalweg::{CompactionTrigger, Partition, PartitionConfig, Retention, Watermarks};
 use thalweg_cluster::image::PartitionKey;
@@ -9,6 +11,9 @@ use thalweg_cluster::node::{METADATA, METADATA_NAME, Node};
 
 use crate::services::Broker;
 use crate::topology::{GROUPS, GROUPS_PREFIX};
+
+/// How often the replicas are checked for corruption that the engine has found in the background.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What a replica should be like.
 pub(super) struct Wanted {
@@ -93,6 +98,21 @@ impl OpenReplicas {
                     tracing::warn!(replica = name, %error, "could not apply the settings to a replica");
                 }
             });
+        }
+    }
+
+    /// Has the replicas copied again that the engine can't merge or compact. No client may ever read the
+    /// corrupt batch, and meanwhile the replica would keep deleted values. Runs until it is dropped.
+    pub(super) async fn report_corruption(&self, node: &Node) -> Infallible {
+        loop {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let mut keys = Vec::new();
+            keys.extend(self.lock().iter().filter(|it| it.1.marks.take_read_failure()).map(|it| *it.0));
+            keys.retain(|key| node.assignment(*key).is_some_and(|it| it.isr.len() > 1));
+            for key in keys {
+                tracing::error!(partition = %key, "a replica can't be merged; it will be copied again");
+                node.report_corrupt(key);
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use crate::admin::Admin;
 use crate::catalog::{NO_STORE, TopicError, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::ConsumerGroupsConfig;
+use crate::node::replicas::OpenReplicas;
 use crate::node::{BrokerError, stateless};
 use crate::server::{Bound, Stop};
 use crate::services::Broker;
@@ -71,6 +72,8 @@ pub struct Running {
     listeners: Vec<Bound>,
     admin: Option<Admin>,
     node: Option<RunningNode>,
+    /// Empty without a node.
+    replicas: Arc<OpenReplicas>,
 }
 
 impl Running {
@@ -80,7 +83,12 @@ impl Running {
         ports: Ports,
         node: Option<RunningNode>,
     ) -> Running {
-        Running { broker, engine, listeners: ports.listeners, admin: ports.admin, node }
+        let Ports { listeners, admin } = ports;
+        Running { broker, engine, listeners, admin, node, replicas: Arc::default() }
+    }
+
+    pub(super) fn with_replicas(self, replicas: Arc<OpenReplicas>) -> Running {
+        Running { replicas, ..self }
     }
 
     /// Sets the bounds of the transaction coordinator.
@@ -137,16 +145,18 @@ impl Running {
     /// [`BrokerError::Close`] if the engine had stopped by itself. [`BrokerError::Config`] if another
     /// stateless broker has taken over the store, and [`BrokerError::History`] if another data directory has.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
-        let Running { broker, engine, listeners, mut admin, node } = self;
+        let Running { broker, engine, listeners, mut admin, node, replicas } = self;
         let (stopping, stopped) = watch::channel(false);
         let (mut tasks, background) = spawn_tasks(&broker, listeners, &Stop(stopped));
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
         let failed = OptionFuture::from(node.as_ref().map(|node| node.node().failed()));
+        let repairing = OptionFuture::from(node.as_ref().map(|it| replicas.report_corruption(it.node())));
         let (has_failed, fenced) = tokio::select! {
             () = stop => (false, None),
             Some(_) = failed => (true, None),
+            Some(never) = repairing => match never {},
             error = taken_over(&broker) => (true, Some(error)),
         };
         if let Some(admin) = &admin {
@@ -178,7 +188,7 @@ impl Running {
         if let Some(admin) = admin {
             admin.end().await;
         }
-        drop(broker);
+        drop((broker, replicas));
         let closing = thalweg_remote::threads::spawn_blocking(move || engine.close());
         match closing.await {
             Ok(closed) => fenced.map_or(Ok(closed?), Err),

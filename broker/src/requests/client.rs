@@ -181,7 +181,7 @@ fn begin(
     match body {
         RequestKind::Produce(request) => {
             let wants_answer = request.acks != 0;
-            let producing = produce::begin(&call, &request);
+            let producing = thalweg::burst(|| produce::begin(&call, &request));
             *bytes = frame.len().max(producing.batch_bytes());
             let paused_until = call.meter.produced(frame.len());
             if !producing.has_begun() || producing.is_throttled() || paused_until.is_some() {

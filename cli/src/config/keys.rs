@@ -6,7 +6,7 @@ use serde_json::Value;
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
 
 use crate::config::kafka::{self, Equivalent};
-use crate::config::{cluster, consumer_groups, env, io_policy, topic_defaults, transactions};
+use crate::config::{cluster, consumer_groups, env, io_policy, prefault, topic_defaults, transactions};
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
 const WRONG_LETTERS: usize = 3;
@@ -26,6 +26,7 @@ impl Keys {
         let mut tree = serde_json::to_value(config).expect("settings are a tree");
         tree[topic_defaults::TABLE] = topic_defaults::unset();
         tree[io_policy::KEY] = io_policy::shown(thalweg::IoPolicy::default());
+        tree[prefault::KEY] = false.into();
         tree[cluster::TABLE] = cluster::example();
         tree[consumer_groups::TABLE] = consumer_groups::shown(Default::default());
         tree[transactions::TABLE] = transactions::shown(Default::default());

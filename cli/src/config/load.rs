@@ -11,7 +11,9 @@ use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{cluster, consumer_groups, env, io_policy, stored, topic_defaults, transactions};
+use crate::config::{
+    cluster, consumer_groups, env, io_policy, prefault, stored, topic_defaults, transactions,
+};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -32,6 +34,7 @@ pub(crate) struct Effective {
     /// The defaults for topic settings.
     pub(crate) topic_defaults: Settings,
     pub(crate) io_policy: thalweg::IoPolicy,
+    pub(crate) prefault_cache: bool,
     pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
     pub(crate) consumer_groups: thalweg_broker::groups::ConsumerGroupsConfig,
     pub(crate) transactions: thalweg_broker::transactions::TransactionsConfig,
@@ -92,6 +95,7 @@ fn load_from(
 fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
     let io_policy = io_policy::take(&mut layers)?;
+    let prefault_cache = prefault::take(&mut layers)?;
     let cluster = cluster::take(&mut layers)?;
     let consumer_groups = consumer_groups::take(&mut layers)?;
     let transactions = transactions::take(&mut layers)?;
@@ -103,10 +107,20 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree = serde_json::to_value(&config)?;
     layers.tree[topic_defaults::TABLE] = shown_defaults;
     layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
+    layers.tree[prefault::KEY] = prefault_cache.into();
     layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
     layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
     layers.tree[transactions::TABLE] = transactions::shown(transactions);
-    Ok(Effective { config, topic_defaults, io_policy, cluster, consumer_groups, transactions, layers })
+    Ok(Effective {
+        config,
+        topic_defaults,
+        io_policy,
+        prefault_cache,
+        cluster,
+        consumer_groups,
+        transactions,
+        layers,
+    })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.
@@ -238,6 +252,15 @@ mod tests {
         given.refused(&["--set: topic_defaults.compression_type", "zstd"]);
         given.set = vec!["log.retention.hours=1"];
         given.refused(&["topic_defaults.retention_ms"]);
+    }
+
+    #[test]
+    fn the_cache_is_prefaulted_only_on_request() {
+        assert!(!given("").load().unwrap().prefault_cache);
+        let mut given = given("prefault_cache = true\n");
+        assert!(given.load().unwrap().prefault_cache);
+        given.set = vec!["prefault_cache=all"];
+        given.refused(&["--set: prefault_cache"]);
     }
 
     #[test]

@@ -281,7 +281,8 @@ impl Replicator {
     /// Takes a frame from another node. Call [`poll`](Self::poll) afterwards.
     pub fn receive(&mut self, frame: Frame) {
         if frame.to == self.context.own {
-            frame.messages.into_iter().for_each(|message| self.take_message(frame.from, message));
+            let messages = frame.messages.into_iter();
+            thalweg::burst(|| messages.for_each(|message| self.take_message(frame.from, message)));
         }
     }
 

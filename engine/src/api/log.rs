@@ -143,6 +143,17 @@ impl Log {
         self.inner.links.iter().for_each(|link| link.mailbox.io_policy.set(policy));
     }
 
+    /// Faults in all of each shard's tail cache, and registers it with io_uring. Otherwise the cache grows
+    /// with the log, and a commit now and then waits for the kernel to clear a page. Call it before the first
+    /// append, because it blocks each shard for a while. Each ticket resolves to none if its shard has ended.
+    pub fn prefault_cache(&self) -> Vec<Ticket<Option<()>>> {
+        let prefault = |link: &ShardLink| {
+            let slot = Arc::new(Slot::new());
+            Ticket::send(&link.mailbox, slot.clone(), None, Request::Query(QueryRequest::Prefault(slot)))
+        };
+        self.inner.links.iter().map(prefault).collect()
+    }
+
     fn check_may_wait(&self) -> Result<(), ControlError> {
         let here = self.inner.links.iter().any(|link| link.mailbox.is_driven_here());
         if here { Err(ControlError::WouldWaitForItself) } else { Ok(()) }

@@ -10,6 +10,7 @@ pub(crate) mod fetching;
 mod in_memory;
 pub(crate) mod log;
 pub(crate) mod lookup;
+mod many;
 pub(crate) mod owned;
 pub(crate) mod partition;
 pub(crate) mod reader;

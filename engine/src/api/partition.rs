@@ -14,6 +14,7 @@ use crate::config::{LimitsConfig, PartitionConfig};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::append::{Ack, AppendError, Appended};
+use crate::mailbox::burst::burst_blocking;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
 use crate::mailbox::loss::{Refusal, RefusedBy};
@@ -105,6 +106,20 @@ impl Partition {
     /// The ticket's: see [`AppendError`].
     pub fn append(&self, batch: impl Into<Batch>) -> Ticket<AppendResult> {
         self.append_with(batch, AppendOptions::default())
+    }
+
+    /// As [`append`](Self::append), and waits for the result. This is the fastest way to append one batch at
+    /// a time: if the shard is idle, the calling thread makes the write itself, which saves two wake-ups.
+    /// Concurrent callers share the shard's commit groups as usual.
+    ///
+    /// If the device hangs, the shard stops after `commit.stuck_ms` and fails all other callers. The thread
+    /// that is in the write returns that error only when the kernel ends the write.
+    ///
+    /// # Errors
+    /// [`AppendError`].
+    pub fn append_blocking(&self, batch: impl Into<Batch>) -> AppendResult {
+        let batch = batch.into();
+        burst_blocking(|| self.append(batch)).wait()
     }
 
     /// Appends if the batch gets exactly `expected`: optimistic concurrency between writers.

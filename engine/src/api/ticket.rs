@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use crate::mailbox::append::AppendError;
+use crate::mailbox::burst;
 use crate::mailbox::loss::Refusal;
 use crate::mailbox::slot::{Driver, Slot, SlotPool, block_on};
 use crate::mailbox::{Mailbox, Request, Waiting};
@@ -26,6 +27,9 @@ pub struct Ticket<T> {
     /// The parts of the request that found the queue full.
     waiting: Vec<Arc<Waiting>>,
     own_thread: Option<OwnThread<T>>,
+    /// Not in a blocking burst: a caller that spins sends its next request before the shard can go to sleep,
+    /// and so would never commit on its own thread.
+    may_spin: bool,
 }
 
 /// The thread that drives an owned shard, and what it gets if it blocks on a ticket.
@@ -54,9 +58,18 @@ impl<T> Response for Option<T> {
 }
 
 impl<T> Ticket<T> {
+    fn new(
+        slot: Arc<Slot<T>>,
+        pool: Option<Arc<SlotPool<T>>>,
+        waiting: Vec<Arc<Waiting>>,
+        own_thread: Option<OwnThread<T>>,
+    ) -> Ticket<T> {
+        Ticket { slot: Some(slot), pool, waiting, own_thread, may_spin: !burst::is_blocking() }
+    }
+
     /// Sends `request`, whose answer comes in `slot`, also if it is that the shard has ended.
     pub(crate) fn send(
-        mailbox: &Mailbox,
+        mailbox: &Arc<Mailbox>,
         slot: Arc<Slot<T>>,
         pool: Option<Arc<SlotPool<T>>>,
         request: Request,
@@ -68,12 +81,7 @@ impl<T> Ticket<T> {
             request.refuse(error);
             None
         });
-        Ticket {
-            slot: Some(slot),
-            pool,
-            waiting: Vec::from_iter(waiting),
-            own_thread: T::own_thread(mailbox),
-        }
+        Ticket::new(slot, pool, Vec::from_iter(waiting), T::own_thread(mailbox))
     }
 
     /// A ticket for a request that is sent already.
@@ -81,7 +89,7 @@ impl<T> Ticket<T> {
     where
         T: Response,
     {
-        Ticket { slot: Some(slot), pool: Some(pool), waiting: Vec::new(), own_thread: T::own_thread(mailbox) }
+        Ticket::new(slot, Some(pool), Vec::new(), T::own_thread(mailbox))
     }
 
     /// A ticket for a request in several parts, of which `waiting` found the queue full.
@@ -89,14 +97,14 @@ impl<T> Ticket<T> {
     where
         T: Response,
     {
-        Ticket { slot: Some(slot), pool: None, waiting, own_thread: T::own_thread(any) }
+        Ticket::new(slot, None, waiting, T::own_thread(any))
     }
 
     /// A ticket whose answer is known already.
     pub(crate) fn ready(value: T) -> Ticket<T> {
         let slot = Arc::new(Slot::new());
         slot.fill(value);
-        Ticket { slot: Some(slot), pool: None, waiting: Vec::new(), own_thread: None }
+        Ticket::new(slot, None, Vec::new(), None)
     }
 
     /// Whether the answer is there. Costs one atomic load.
@@ -111,7 +119,11 @@ impl<T> Ticket<T> {
     /// On the thread that drives an [`OwnedShard`](crate::OwnedShard), a result that is not there yet is
     /// [`AppendError::WouldWaitForItself`], or none where the result is an `Option`.
     pub fn wait(self) -> T {
-        let pool = if self.is_ready() { None } else { self.pool.clone() };
+        if self.is_ready() {
+            return block_on(self);
+        }
+        burst::flush();
+        let pool = self.pool.clone().filter(|_| self.may_spin);
         let _waiter = pool.as_ref().map(|pool| pool.spin.spin(|| self.is_ready()));
         block_on(self)
     }
@@ -122,6 +134,7 @@ impl<T> Ticket<T> {
         if self.own_thread.is_some_and(|(driver, _)| driver.is_here()) {
             return block_on(self);
         }
+        burst::flush();
         let mut context = Context::from_waker(std::task::Waker::noop());
         loop {
             if let Poll::Ready(value) = Pin::new(&mut self).poll(&mut context) {
@@ -141,7 +154,7 @@ impl<T> Ticket<Result<T, AppendError>> {
         let slot = Arc::new(Slot::new());
         slot.attach(refusal.receipts);
         slot.fill(Err(refusal.error));
-        Ticket { slot: Some(slot), pool: None, waiting: Vec::new(), own_thread: None }
+        Ticket::new(slot, None, Vec::new(), None)
     }
 }
 

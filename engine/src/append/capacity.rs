@@ -3,9 +3,11 @@
 use thalweg_io::{BLOCK, Backend};
 
 use crate::append::committer::{Committer, WalFile};
+use crate::append::pipeline::Pipeline;
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::WalPosition;
 use crate::mailbox::append::AppendError;
+use crate::state::State;
 
 /// Whether the next group has a place in the WAL and in the tail cache.
 pub(crate) enum Capacity {
@@ -16,25 +18,41 @@ pub(crate) enum Capacity {
     Exhausted(AppendError),
 }
 
-impl<B: Backend> Committer<B> {
+/// Whether the active WAL file has room for a group whose first request takes `first` bytes.
+pub(super) fn fits_wal(state: &State, first: u64, has_reserve: bool) -> bool {
+    let reserve = if has_reserve { 0 } else { state.control_reserve() };
+    state.wal.fits(first + GROUP_OVERHEAD + BLOCK as u64 + reserve)
+}
+
+impl Pipeline {
     /// The most bytes of batches the next group may take, `reserve` being left at the end of the file.
-    pub(crate) fn group_capacity(&self, reserve: u64) -> u64 {
-        let state = self.core.state();
+    pub(super) fn group_capacity(&self, state: &State, reserve: u64) -> u64 {
         let file = state.wal.active.as_ref().map_or(0, |active| {
             let end = active.position + GROUP_OVERHEAD + 2 * BLOCK as u64 + reserve;
             state.wal.file_bytes.saturating_sub(end)
         });
-        u64::from(self.core.config.group.bytes_max).saturating_sub(GROUP_OVERHEAD).min(file)
+        u64::from(self.config.group.bytes_max).saturating_sub(GROUP_OVERHEAD).min(file)
     }
 
+    /// Reserves the tail cache for a group whose first request takes `first` bytes. `waiting` is the size
+    /// of all queued requests. False if readers hold every chunk.
+    pub(super) fn reserve_cache(&self, state: &mut State, first: u64, waiting: u64) -> bool {
+        let Some(active) = &state.wal.active else { return false };
+        let position = WalPosition::new(active.sequence, active.position, state.wal.file_bytes);
+        let bytes = waiting.min(u64::from(self.config.group.bytes_max)).max(first);
+        let len = (bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
+        let len = usize::try_from(len).unwrap_or(usize::MAX).min(state.cache.chunk_bytes());
+        state.cache.reserve(position, len)
+    }
+}
+
+impl<B: Backend> Committer<B> {
     /// Makes sure that the next group, whose first arrival takes `first` bytes and all that waits
     /// `waiting`, has a place in a WAL file and in the tail cache.
     pub(crate) fn reserve_capacity(&mut self, first: u64, waiting: u64, has_reserve: bool) -> Capacity {
         let now_ms = self.core.reactor.wall_ms();
         let mut state = self.core.state_mut();
-        let reserve = if has_reserve { 0 } else { state.control_reserve() };
-        let first_len = first + GROUP_OVERHEAD + BLOCK as u64 + reserve;
-        if !state.wal.fits(first_len) {
+        if !fits_wal(&state, first, has_reserve) {
             if !self.in_flight.is_empty() {
                 // The first group of a file travels alone; let those before it land.
                 return Capacity::Pending;
@@ -51,13 +69,10 @@ impl<B: Backend> Committer<B> {
                 return state.capacity_error().map_or(Capacity::Pending, Capacity::Exhausted);
             }
         }
-        let state = &mut *state;
-        let Some(active) = &state.wal.active else { return Capacity::Pending };
-        let position = WalPosition::new(active.sequence, active.position, state.wal.file_bytes);
-        let bytes = waiting.min(u64::from(self.core.config.group.bytes_max)).max(first);
-        let len = (bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
-        let len = usize::try_from(len).unwrap_or(usize::MAX).min(state.cache.chunk_bytes());
-        if state.cache.reserve(position, len) { Capacity::Reserved } else { Capacity::Pending }
+        match self.pipeline.reserve_cache(&mut state, first, waiting) {
+            true => Capacity::Reserved,
+            false => Capacity::Pending,
+        }
     }
 
     /// Leaves the active WAL file, so that what is in it can be sealed.

@@ -4,13 +4,15 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::shared::RingWriter;
-use thalweg_io::{Backend, Nanos};
+use thalweg_io::{Backend, Nanos, SharedFile};
 
+use crate::append::caller::Loan;
 use crate::append::formed::{Formed, InFlight};
-use crate::append::group::Assigned;
+use crate::append::handover::Handover;
+use crate::append::pipeline::Pipeline;
 use crate::append::precheck::Precheck;
 use crate::append::watchdog::Watchdog;
+use crate::ids::WalSequence;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::atomic::Joint;
 use crate::state::Core;
@@ -68,17 +70,23 @@ pub(crate) struct Committer<B: Backend> {
     pub(super) precheck: Option<Precheck>,
     /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
     pub(super) voted: Option<Arc<Joint>>,
-    /// The ring of readers in other processes.
-    pub(super) shared: Option<RingWriter>,
     /// Whether this shard has made format version 2 durable since it was opened.
     pub(super) is_upgraded: bool,
-    /// Allocations that the next group reuses.
-    pub(super) assigned: Vec<Assigned>,
-    pub(super) formed_pool: Vec<Formed>,
+    pub(super) pipeline: Pipeline,
+    pub(super) handover: Arc<Handover<Loan>>,
+    /// Whether a caller wrote the last group, idle markers aside.
+    pub(super) is_last_by_caller: bool,
+    /// The WAL file that callers write to, and its place in the ring's order.
+    pub(super) shared_file: Option<(WalSequence, SharedFile)>,
+    /// The write of a simulated caller.
+    #[cfg(feature = "planted")]
+    pub(super) simulated_write: Option<thalweg_io::Pending<B>>,
 }
 
 impl<B: Backend> Committer<B> {
     pub(crate) fn new(core: Rc<Core<B>>, proof: Proof) -> Committer<B> {
+        let handover = Arc::new(Handover::<Loan>::default());
+        core.mailbox.caller_commit.get_or_init(|| handover.clone());
         Committer {
             in_flight: VecDeque::new(),
             durable: VecDeque::new(),
@@ -91,16 +99,20 @@ impl<B: Backend> Committer<B> {
             watchdog: Watchdog::new(core.config.commit.stuck_ms),
             precheck: None,
             voted: None,
-            shared: None,
             is_upgraded: false,
-            assigned: Vec::new(),
-            formed_pool: Vec::new(),
+            pipeline: Pipeline::new(core.config.clone(), core.mailbox.clone(), core.shards),
+            handover,
+            is_last_by_caller: false,
+            shared_file: None,
+            #[cfg(feature = "planted")]
+            simulated_write: None,
             core,
         }
     }
 
     /// Fails every group that is not published yet.
     pub(crate) fn fail_all(&mut self, error: &AppendError) {
+        self.pipeline.wake_callers();
         for formed in self.in_flight.drain(..).map(|flight| flight.formed).chain(self.durable.drain(..)) {
             formed.fail(error);
         }

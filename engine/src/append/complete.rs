@@ -3,9 +3,23 @@
 use thalweg_io::{Backend, Nanos};
 
 use crate::append::committer::Committer;
-use crate::append::formed::{Formed, InFlight};
+use crate::append::formed::{Formed, InFlight, Writer};
+use crate::append::pipeline::Pipeline;
 use crate::append::watchdog::IoStatus;
 use crate::planted::{Planted, planted};
+use crate::state::State;
+
+impl Pipeline {
+    /// The write of the oldest group in flight has succeeded at `now`.
+    pub(super) fn mark_durable(&self, state: &mut State, formed: &Formed, now: Nanos) {
+        state.wal.durable = formed.number;
+        if let Some(active) = &mut state.wal.active
+            && formed.bytes >= self.config.large_commit_bytes()
+        {
+            active.large_writes_ns += now.since(formed.formed_at);
+        }
+    }
+}
 
 impl<B: Backend> Committer<B> {
     /// Takes completed writes, in order, and publishes what they made durable.
@@ -15,10 +29,14 @@ impl<B: Backend> Committer<B> {
             self.in_flight.rotate_left(usize::from(self.in_flight.len() > 1));
         }
         while let Some(flight) = self.in_flight.front_mut() {
-            let Some(completion) = flight.pending.try_take() else { break };
+            let result = match &mut flight.writer {
+                Writer::Shard(pending) => pending.try_take().map(|completion| completion.result.map(drop)),
+                Writer::Caller => self.handover.take_result(),
+            };
+            let Some(result) = result else { break };
             let Some(InFlight { formed, .. }) = self.in_flight.pop_front() else { break };
             busy = true;
-            if let Err(error) = completion.result {
+            if let Err(error) = result {
                 let Some(formed) = self.overlook(formed) else { continue };
                 let reason = format!("writing commit group {} failed: {error}", formed.number);
                 self.stop(formed, &reason);
@@ -31,8 +49,8 @@ impl<B: Backend> Committer<B> {
 
     /// A group is durable: mark it.
     pub(crate) fn flushed(&mut self, mut formed: Formed) {
-        self.core.state_mut().wal.durable = formed.number;
         self.last_durable = self.core.reactor.now();
+        self.pipeline.mark_durable(&mut self.core.state_mut(), &formed, self.last_durable);
         self.core.polling.borrow_mut().committed(self.last_durable.since(formed.formed_at));
         if planted(Planted::PartAnnouncedEarly) {
             formed.announce();

@@ -1,31 +1,35 @@
 //! Validates a change to the partition table and adds it to the commit group.
 
-use thalweg_io::Backend;
-
 use crate::append::formed::Formed;
+use crate::append::pipeline::Pipeline;
 use crate::ids::Offset;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest};
 use crate::planted::{Planted, planted};
-use crate::state::Core;
+use crate::state::State;
 use crate::wal::control::Control;
 
+fn refuse(reply: Option<ControlReply>, error: ControlError) {
+    if let Some(reply) = reply {
+        reply.answer(Err(error));
+    }
+}
+
 /// Takes a change of the catalog into the group, or refuses it.
-pub(crate) fn take_control<B: Backend>(core: &Core<B>, request: ControlRequest, formed: &mut Formed) {
+pub(super) fn take_control(
+    pipeline: &Pipeline,
+    state: &mut State,
+    request: ControlRequest,
+    formed: &mut Formed,
+) {
     let ControlRequest { mut control, begins, mut reply } = request;
-    let refuse = |reply: Option<ControlReply>, error: ControlError| {
-        if let Some(reply) = reply {
-            reply.answer(Err(error));
-        }
-    };
-    let mut state = core.state_mut();
     match &mut control {
         Control::Create { partition, config, name } => {
-            let limit = core.config.limits.partitions_max;
+            let limit = pipeline.config.limits.partitions_max;
             if state.partitions.len() >= limit as usize {
                 return refuse(reply, ControlError::TooMany(limit));
             }
-            let Some(id) = state.take_partition_id(core.shards) else {
+            let Some(id) = state.take_partition_id(pipeline.shards) else {
                 return refuse(reply, ControlError::NoIdsLeft);
             };
             *partition = id;

@@ -99,8 +99,15 @@ impl Formed {
     }
 }
 
+/// The thread that writes a group.
+pub(crate) enum Writer<B: Backend> {
+    Shard(Pending<B>),
+    /// Only the oldest group in flight can be a caller's.
+    Caller,
+}
+
 /// A group on its way to the disk.
 pub(crate) struct InFlight<B: Backend> {
-    pub pending: Pending<B>,
+    pub writer: Writer<B>,
     pub formed: Formed,
 }

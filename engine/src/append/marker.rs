@@ -1,10 +1,14 @@
 //! Idle markers: empty commit groups that prove the group before them durable.
 
+use std::rc::Rc;
+
 use thalweg_io::{BLOCK, Backend};
 
 use crate::append::committer::{Committer, Proof};
-use crate::ids::WalPosition;
+use crate::append::formed::{InFlight, Writer};
+use crate::ids::{GroupNumber, WalPosition};
 use crate::planted::{Planted, planted};
+use crate::state::Core;
 
 impl<B: Backend> Committer<B> {
     /// Whether nothing shows yet that the last group was durable.
@@ -50,9 +54,9 @@ impl<B: Backend> Committer<B> {
                 return false;
             }
         }
-        let mut formed = self.formed_pool.pop().unwrap_or_default();
+        let mut formed = self.pipeline.formed_pool.pop().unwrap_or_default();
         formed.marker = true;
-        self.write_group(&mut [], formed);
+        self.write_group(formed);
         true
     }
 
@@ -63,25 +67,34 @@ impl<B: Backend> Committer<B> {
     /// The host's. The shard must not go on: the marker has a number, and is not there.
     pub(crate) async fn record_truncation(&mut self) -> std::io::Result<bool> {
         self.write_marker();
-        let Some(flight) = self.in_flight.pop_front() else {
+        let Some(InFlight { writer: Writer::Shard(pending), formed }) = self.in_flight.pop_front() else {
             let durable = self.core.state().wal.durable;
             self.core.record_durable(durable).await;
             self.proof = Proof::Recorded;
             return Ok(false);
         };
-        flight.pending.await.result?;
-        self.flushed(flight.formed);
+        pending.await.result?;
+        self.flushed(formed);
         self.publish_decided();
         Ok(true)
     }
 
     /// Has the manifest say how far the log is durable now.
-    pub(crate) fn record_durable(&self) {
+    fn record_durable(&self) {
+        self.record_end(async |core, durable| core.record_durable(durable).await);
+    }
+
+    /// Has the manifest say that the log ends here, until it is opened again.
+    pub(crate) fn record_close(&self) {
+        self.record_end(async |core, last| core.record_close(last).await);
+    }
+
+    fn record_end(&self, record: impl AsyncFnOnce(&Rc<Core<B>>, GroupNumber) + 'static) {
         let core = self.core.clone();
         let durable = core.state().wal.durable;
         core.maintenance_tasks.set(core.maintenance_tasks.get() + 1);
         self.core.reactor.spawn(async move {
-            core.record_durable(durable).await;
+            record(&core, durable).await;
             core.task_ended();
         });
     }

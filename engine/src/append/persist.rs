@@ -1,20 +1,64 @@
 //! Step 4: one write and one sync for the whole group, however many partitions it touches.
 
-use thalweg_io::{BLOCK, Backend, Buffer, Op};
+use thalweg_io::{BLOCK, Backend, Buffer, ChunkView, FileId, Nanos, Op};
 
 use crate::append::committer::{Committer, Proof};
+use crate::append::derive::show_to_derived;
 use crate::append::feed::send_to_feeds;
-use crate::append::formed::{Formed, InFlight};
+use crate::append::formed::{Formed, InFlight, Writer};
 use crate::append::group::{Assigned, GroupBuilder, GroupStart};
+use crate::append::pipeline::Pipeline;
 use crate::append::planted::{group_durability, is_written, proven};
+use crate::append::share::share;
 use crate::ids::WalPosition;
 use crate::maintain::backlog::update_wal_backlog;
 use crate::planted::{Planted, planted};
-use crate::read::fetch::serve_fetch;
+use crate::read::fetch::{serve_deferred, serve_from_memory};
+use crate::state::State;
 use crate::wal::file_header::FILE_HEADER_BYTES;
 
+/// What a group records of the shard's background work.
+#[derive(Clone, Copy)]
+pub(super) struct Stamp {
+    /// The manifest's last durable revision.
+    revision: u64,
+    files_recycled: u64,
+}
+
+/// The write that makes a group durable.
+pub(super) struct GroupWrite {
+    pub file: FileId,
+    pub position: u64,
+    pub bytes: ChunkView,
+}
+
+impl GroupWrite {
+    pub(super) fn into_op(self) -> Op {
+        let GroupWrite { file, position, bytes } = self;
+        Op::Write { file, position, buf: Buffer::View(bytes), durability: group_durability() }
+    }
+}
+
+/// What the I/O scheduler learns of a write.
+pub(super) struct Submission {
+    at: Nanos,
+    batch_bytes: u64,
+    bytes: u64,
+}
+
+impl Submission {
+    pub(super) fn of(formed: &Formed) -> Submission {
+        let batch_bytes = formed.placed.iter().map(|placed| u64::from(placed.len)).sum();
+        Submission { at: formed.formed_at, batch_bytes, bytes: formed.bytes }
+    }
+}
+
 /// Adds the controls, then the batches of each partition.
-fn add_batches(builder: &mut GroupBuilder<'_>, assigned: &[Assigned], formed: &mut Formed) {
+fn add_batches(builder: &mut GroupBuilder<'_>, assigned: &mut [Assigned], formed: &mut Formed) {
+    // Arrivals are sorted by partition only where there is more than one: stable by arrival.
+    if assigned.windows(2).any(|pair| pair[0].part.partition != pair[1].part.partition) {
+        assigned.sort_unstable_by_key(|each| (each.part.partition, each.arrival));
+    }
     formed.controls.iter().for_each(|(control, _)| builder.add_encoded(&control.encode()));
     let replica_controls = formed.replica_controls.iter().filter(|control| is_written(control));
     replica_controls.for_each(|control| builder.add_encoded(&control.encode()));
@@ -23,28 +67,27 @@ fn add_batches(builder: &mut GroupBuilder<'_>, assigned: &[Assigned], formed: &m
     }
 }
 
-impl<B: Backend> Committer<B> {
-    /// Steps 3 and 4: lays the group out in the tail cache and sends it to the disk.
-    pub(crate) fn write_group(&mut self, assigned: &mut [Assigned], mut formed: Formed) {
-        let core = self.core.clone();
-        let assigned = self.tear_atomic(assigned, &formed);
-        let now_ms = core.reactor.wall_ms();
-        let mut held = core.state_mut();
-        let state = &mut *held;
-        // Arrivals are sorted by partition only where there is more than one: stable by arrival.
-        if assigned.windows(2).any(|pair| pair[0].part.partition != pair[1].part.partition) {
-            assigned.sort_unstable_by_key(|each| (each.part.partition, each.arrival));
-        }
+impl Pipeline {
+    /// Step 3: lays the group out in the tail cache, and shows it to those who do not wait until it is
+    /// durable.
+    pub(super) fn lay_out(
+        &mut self,
+        state: &mut State,
+        formed: &mut Formed,
+        stamp: Stamp,
+        now_ms: i64,
+    ) -> GroupWrite {
         let wal = &mut state.wal;
-        // `reserve_capacity` was asked first.
-        let Some(active) = &mut wal.active else { unreachable!("a group has a WAL file") };
-        formed.opens_file = active.position == 0;
+        let Some(active) = &wal.active else { unreachable!("space was reserved for the group") };
+        let (file, position) = (active.id, active.position);
+        formed.opens_file = position == 0;
         let lead = if formed.opens_file { BLOCK } else { 0 };
         let out = state.cache.spare();
         if formed.opens_file {
             out[..BLOCK].fill(0);
+            wal.file_header(active, now_ms).seal(&mut out[..FILE_HEADER_BYTES]);
         }
-        let byte = active.position + lead as u64;
+        let byte = position + lead as u64;
         let start = GroupStart {
             number: wal.next_group,
             sequence: active.sequence,
@@ -56,51 +99,67 @@ impl<B: Backend> Committer<B> {
             previous: wal.previous,
             now_ms,
             directory: wal.directory as u64,
-            revision: core.revision.get(),
+            revision: stamp.revision,
         };
         let mut builder = GroupBuilder::new(&mut out[lead..], start);
-        add_batches(&mut builder, assigned, &mut formed);
+        add_batches(&mut builder, &mut self.assigned, formed);
         let (padded, crc) = builder.finish(BLOCK);
-        let total = lead + padded;
-        if formed.opens_file {
-            let Some(active) = &wal.active else { unreachable!("looked at above") };
-            wal.file_header(active, now_ms).seal(&mut out[..FILE_HEADER_BYTES]);
-        }
-        let Some(active) = &mut wal.active else { unreachable!("looked at above") };
-        let at = active.position;
-        active.position += total as u64;
+        formed.bytes = (lead + padded) as u64;
         (formed.number, wal.previous) = (wal.next_group, crc);
         wal.next_group = wal.next_group.next();
+        let Some(active) = &mut wal.active else { unreachable!("looked at above") };
+        active.position += formed.bytes;
         let spanning = formed.atomics.iter().filter(|(part, _)| part.joint.spans_shards());
         active.joint = spanning.map(|(part, _)| part.joint.transaction).fold(active.joint, u64::max);
-        let file = active.id;
         state.record_placed(&formed.placed, now_ms);
-        let Some(view) = state.cache.publish(total) else { unreachable!("reserved above") };
-        send_to_feeds(state, &formed);
-        let early = state.take_early_readers(&formed.placed);
-        update_wal_backlog(&core, &state.wal);
-        self.record_submission(&mut formed, total as u64);
-        self.share(&view[lead..], &mut formed);
-        let (buf, durability) = (Buffer::View(view), group_durability());
-        let pending = core.reactor.start(Op::Write { file, position: at, buf, durability });
+        let Some(bytes) = state.cache.publish(lead + padded) else { unreachable!("space was reserved") };
+        send_to_feeds(state, formed);
+        share(state, &bytes[lead..], stamp.files_recycled, formed);
+        for request in state.take_early_readers(&formed.placed) {
+            serve_from_memory(&self.config.read, state, request);
+        }
+        show_to_derived(&state.derived, &self.assigned);
+        self.assigned.clear();
+        GroupWrite { file, position, bytes }
+    }
+}
+
+impl<B: Backend> Committer<B> {
+    /// Steps 3 and 4: lays the group out in the tail cache and sends it to the disk.
+    pub(crate) fn write_group(&mut self, mut formed: Formed) {
+        self.tear_atomic(&formed);
+        let (core, stamp) = (self.core.clone(), self.stamp());
+        let write = self.pipeline.lay_out(&mut core.state_mut(), &mut formed, stamp, core.reactor.wall_ms());
+        formed.formed_at = core.reactor.now();
+        update_wal_backlog(&core, &core.state().wal);
+        if !formed.marker {
+            self.is_last_by_caller = false;
+            self.record_submission(&Submission::of(&formed));
+        }
+        let file = write.file;
+        let writer = Writer::Shard(core.reactor.start(write.into_op()));
         if planted(Planted::SyncBeforeWriteEnds) {
             drop(core.reactor.start(Op::Sync { file }));
         }
         if planted(Planted::AckBeforeSync) {
             formed.acks.drain(..).for_each(|(slot, at)| slot.fill(Ok(at)));
         }
+        if formed.opens_file {
+            self.unshare_file();
+        }
         self.proof = if formed.marker { Proof::Recorded } else { Proof::Missing };
-        self.in_flight.push_back(InFlight { pending, formed });
-        drop(held);
-        early.into_iter().for_each(|request| _ = serve_fetch(&core, request));
+        self.in_flight.push_back(InFlight { writer, formed });
+        serve_deferred(&core);
     }
 
-    /// A group of so many bytes goes to the disk now.
-    fn record_submission(&self, formed: &mut Formed, bytes: u64) {
-        (formed.bytes, formed.formed_at) = (bytes, self.core.reactor.now());
-        if !formed.marker {
-            let batch_bytes = formed.placed.iter().map(|placed| u64::from(placed.len)).sum();
-            self.core.scheduler.commit_started(formed.formed_at, batch_bytes, bytes);
+    pub(super) fn stamp(&self) -> Stamp {
+        Stamp {
+            revision: self.core.revision.get(),
+            files_recycled: self.core.metrics.borrow().files_recycled,
         }
+    }
+
+    pub(super) fn record_submission(&self, &Submission { at, batch_bytes, bytes }: &Submission) {
+        self.core.scheduler.commit_started(at, batch_bytes, bytes);
     }
 }

@@ -3,8 +3,7 @@
 use thalweg_io::{BLOCK, Backend, Durability, Op};
 
 use crate::append::committer::Committer;
-use crate::append::formed::{Formed, InFlight};
-use crate::append::group::Assigned;
+use crate::append::formed::{Formed, InFlight, Writer};
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::{GroupNumber, WalPosition};
 use crate::mailbox::append::AppendError;
@@ -49,23 +48,19 @@ impl<B: Backend> Committer<B> {
         let file = self.core.state().wal.active.as_ref().map(|active| active.id);
         let Some(file) = file else { return self.flushed(formed) };
         self.core.mailbox.release(std::mem::take(&mut formed.budget));
-        let pending = self.core.reactor.start(Op::Sync { file });
-        self.in_flight.push_front(InFlight { pending, formed });
+        let writer = Writer::Shard(self.core.reactor.start(Op::Sync { file }));
+        self.in_flight.push_front(InFlight { writer, formed });
     }
 
-    /// Sends the first batch of a joint append as a group of its own; returns the others.
-    pub(crate) fn tear_atomic<'a>(
-        &mut self,
-        assigned: &'a mut [Assigned],
-        formed: &Formed,
-    ) -> &'a mut [Assigned] {
-        if !planted(Planted::JointAppendTorn) || formed.atomics.is_empty() || assigned.len() < 2 {
-            return assigned;
+    /// Sends the first batch of a joint append as a group of its own.
+    pub(crate) fn tear_atomic(&mut self, formed: &Formed) {
+        if planted(Planted::JointAppendTorn) && !formed.atomics.is_empty() && self.pipeline.assigned.len() > 1
+        {
+            let rest = self.pipeline.assigned.split_off(1);
+            self.write_group(Formed::default());
+            self.reserve_again(formed.bytes_max);
+            self.pipeline.assigned = rest;
         }
-        let (first, rest) = assigned.split_at_mut(1);
-        self.write_group(first, Formed::default());
-        self.reserve_again(formed.bytes_max);
-        rest
     }
 
     /// Makes room in the tail cache for a group more.

@@ -10,6 +10,7 @@ use thalweg_io::Backend;
 use crate::append::committer::Committer;
 use crate::append::replica::admit_write;
 use crate::append::vote::unapproved;
+use crate::config::Config;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
 use crate::mailbox::request::{Arrival, Queued};
@@ -47,41 +48,40 @@ fn is_known_boundary(partition: &Partition, offset: Offset) -> bool {
         || partition.runs.binary_search_by_key(&offset, |run| run.base_offset).is_ok()
 }
 
-impl<B: Backend> Committer<B> {
-    /// What the first queued request waits for, if anything. One that will be refused needs nothing.
-    pub(super) fn need(&self, state: &State) -> Option<Need> {
-        let Arrival::Write(request) = &state.arrivals.front()?.arrival else {
-            return unapproved(state).map(|_| Need::Votes);
-        };
-        if request.replicate.is_none() && request.replicas.iter().all(|ops| ops.removal.is_none()) {
-            return None;
-        }
-        admit_write(state, request, self.core.config.opaque.is_some()).ok()?;
-        if request.replicate.is_some() && !self.is_upgraded {
-            return Some(Need::Upgrade);
-        }
-        request.replicas.iter().find_map(|ops| {
-            let partition = state.partitions.get(ops.partition)?;
-            let removal =
-                ops.removal.filter(|removal| removal.end(partition.high_watermark()) < partition.log_end)?;
-            let is_writing =
-                partition.flushed < partition.log_end && !planted(Planted::TruncationOvertakesWrite);
-            let is_merging = state.is_replacing(partition, removal.end(partition.high_watermark()));
-            if is_writing || is_merging || partition.is_truncating() {
-                return Some(Need::Flush);
-            }
-            let Removal::Truncate(end) = removal else { return None };
-            (!is_known_boundary(partition, end)).then_some(Need::Boundary(ops.partition, end))
-        })
+/// What the first queued request waits for, if anything. One that will be refused needs nothing.
+pub(super) fn need(config: &Config, state: &State, is_upgraded: bool) -> Option<Need> {
+    let Arrival::Write(request) = &state.arrivals.front()?.arrival else {
+        return unapproved(state).map(|_| Need::Votes);
+    };
+    if request.only_appends() {
+        return None;
     }
+    admit_write(state, request, config.opaque.is_some()).ok()?;
+    if request.replicate.is_some() && !is_upgraded {
+        return Some(Need::Upgrade);
+    }
+    request.replicas.iter().find_map(|ops| {
+        let partition = state.partitions.get(ops.partition)?;
+        let removal =
+            ops.removal.filter(|removal| removal.end(partition.high_watermark()) < partition.log_end)?;
+        let is_writing = partition.flushed < partition.log_end && !planted(Planted::TruncationOvertakesWrite);
+        let is_merging = state.is_replacing(partition, removal.end(partition.high_watermark()));
+        if is_writing || is_merging || partition.is_truncating() {
+            return Some(Need::Flush);
+        }
+        let Removal::Truncate(end) = removal else { return None };
+        (!is_known_boundary(partition, end)).then_some(Need::Boundary(ops.partition, end))
+    })
+}
 
+impl<B: Backend> Committer<B> {
     /// Moves the first queued request towards being ready. Returns none if it is ready, and otherwise whether
     /// anything happened.
     pub(super) fn precheck(&mut self) -> Option<bool> {
         if let Some(precheck) = self.precheck.take() {
             return Some(self.finish_precheck(precheck));
         }
-        let need = self.need(&self.core.state())?;
+        let need = need(&self.core.config, &self.core.state(), self.is_upgraded)?;
         self.precheck = match need {
             Need::Flush => return Some(false),
             Need::Votes => return Some(self.vote()),

@@ -1,18 +1,88 @@
 //! Step 6: let readers see it, and tell the callers.
 
 use std::sync::Arc;
+use std::task::Waker;
 
-use thalweg_io::Backend;
+use thalweg_io::{Backend, Nanos};
 
 use crate::append::committer::Committer;
 use crate::append::formed::Formed;
+use crate::append::pipeline::Pipeline;
+use crate::append::share::publish_shared;
 use crate::ids::{Offset, PartitionId};
 use crate::manifest::Change;
-use crate::metrics::GroupTimes;
+use crate::metrics::PublishedGroup;
 use crate::planted::{Planted, planted};
-use crate::read::wait::wake_readers;
+use crate::read::fetch::serve_deferred;
+use crate::read::wait::{wake_from_memory, wake_readers};
+use crate::state::State;
 use crate::wal::control::Control;
 use crate::wal::replica::ReplicaControl;
+
+/// Waking this many callers takes longer than starting the next write.
+const OVERLAP_WAKERS_MIN: usize = 4;
+
+/// Lets new fetches see a durable group's records, and queues its changes to replicas for the manifest.
+pub(super) fn make_visible(state: &mut State, formed: &mut Formed) {
+    publish_shared(state, formed);
+    for placed in &formed.placed {
+        let Some(partition) = state.partitions.get_mut(placed.partition) else { continue };
+        partition.flushed = placed.base_offset.plus(u64::from(placed.span));
+        partition.check();
+        partition.show();
+    }
+    state.replica_changes.append(&mut formed.replica_changes);
+}
+
+impl Pipeline {
+    /// Responds to the fetches that wait for a visible group, and then to its callers: a caller that hears of
+    /// its append finds it. [`wake_callers`](Self::wake_callers) must follow.
+    pub(super) fn acknowledge(&mut self, state: &mut State, formed: &mut Formed) {
+        let grown = formed.placed.iter().map(|placed| placed.partition);
+        for partition in formed.committed.iter().copied().chain(grown) {
+            wake_from_memory(&self.config.read, state, partition);
+        }
+        if let [(_, first), (_, second), ..] = formed.acks.as_mut_slice()
+            && planted(Planted::AnswersSwapped)
+        {
+            std::mem::swap(first, second);
+        }
+        for (slot, at) in formed.acks.drain(..) {
+            if planted(Planted::TicketResolvedTwice) {
+                slot.fill(Ok(at));
+            }
+            self.wakers.extend(slot.fill_quietly(Ok(at)));
+        }
+        for (slot, offsets) in formed.writes.drain(..) {
+            self.wakers.extend(slot.fill_quietly(Ok(offsets)));
+        }
+        for (part, _) in formed.atomics.drain(..) {
+            part.published();
+        }
+        self.mailbox.release(formed.budget);
+    }
+
+    pub(super) fn wake_callers(&mut self) {
+        self.wakers.drain(..).for_each(Waker::wake);
+    }
+
+    /// Ends an acknowledged group, and returns what the metrics count of it.
+    pub(super) fn retire(&mut self, formed: Formed, durable: Nanos, now: Nanos) -> PublishedGroup {
+        self.mailbox.forecast.published(now);
+        let published = PublishedGroup {
+            bytes: formed.bytes,
+            records: formed.records,
+            is_marker: formed.marker,
+            queued: formed.oldest.unwrap_or(formed.started_at),
+            started: formed.started_at,
+            submitted: formed.formed_at,
+            durable,
+            published: now,
+        };
+        self.formed_pool.push(formed.recycle());
+        published
+    }
+}
 
 impl<B: Backend> Committer<B> {
     /// Publishes durable groups, in order, up to the first with an undecided joint append.
@@ -39,62 +109,34 @@ impl<B: Backend> Committer<B> {
         busy
     }
 
+    /// Wakes the callers of a large group together, after the next group's write has gone to the device.
+    pub(crate) fn wake_callers(&mut self) -> bool {
+        if self.pipeline.wakers.is_empty() {
+            return false;
+        }
+        self.core.reactor.poll_io();
+        self.pipeline.wake_callers();
+        true
+    }
+
     fn publish(&mut self, mut formed: Formed) {
         let core = self.core.clone();
-        self.publish_shared(&formed);
-        {
-            let mut state = core.state_mut();
-            for placed in &formed.placed {
-                let Some(partition) = state.partitions.get_mut(placed.partition) else { continue };
-                partition.flushed = placed.base_offset.plus(u64::from(placed.span));
-                partition.check();
-                partition.show();
-            }
-        }
-        self.publish_replica_changes(&mut formed);
+        make_visible(&mut core.state_mut(), &mut formed);
+        self.publish_truncations(&formed);
         for index in 0..formed.controls.len() {
             self.publish_control(index, &mut formed);
         }
-        // Readers first: a caller that hears of its append finds it.
-        for placed in &formed.placed {
-            wake_readers(&core, placed.partition);
+        self.pipeline.acknowledge(&mut core.state_mut(), &mut formed);
+        let overlaps = self.pipeline.wakers.len() >= OVERLAP_WAKERS_MIN;
+        if !(overlaps && core.reactor.with_backend(|backend| backend.writes_aside())) {
+            self.pipeline.wake_callers();
         }
-        if let [(_, first), (_, second), ..] = formed.acks.as_mut_slice()
-            && planted(Planted::AnswersSwapped)
-        {
-            std::mem::swap(first, second);
-        }
-        for (slot, at) in formed.acks.drain(..) {
-            if planted(Planted::TicketResolvedTwice) {
-                slot.fill(Ok(at));
-            }
-            slot.fill(Ok(at));
-        }
-        for (slot, offsets) in formed.writes.drain(..) {
-            slot.fill(Ok(offsets));
-        }
-        for (part, _) in formed.atomics.drain(..) {
-            part.published();
-        }
-        core.mailbox.release(formed.budget);
-        let times = GroupTimes {
-            queued: formed.oldest.unwrap_or(formed.started_at),
-            started: formed.started_at,
-            submitted: formed.formed_at,
-            durable: self.last_durable,
-            published: core.reactor.now(),
-        };
-        core.mailbox.forecast.published(times.published);
-        match formed.marker {
-            true => core.metrics.borrow_mut().marker_published(formed.bytes),
-            false => core.metrics.borrow_mut().group_published(formed.bytes, formed.records, &times),
-        }
-        self.formed_pool.push(formed.recycle());
+        serve_deferred(&core);
+        let published = self.pipeline.retire(formed, self.last_durable, core.reactor.now());
+        core.metrics.borrow_mut().group_published(&published);
     }
 
-    /// Queues what the group changed in replicas for the manifest, and wakes their readers.
-    fn publish_replica_changes(&self, formed: &mut Formed) {
-        self.core.state_mut().replica_changes.append(&mut formed.replica_changes);
+    fn publish_truncations(&self, formed: &Formed) {
         for control in &formed.replica_controls {
             if let ReplicaControl::Truncate { partition, .. } = *control {
                 self.core.state_mut().finish_truncation(partition);
@@ -103,7 +145,6 @@ impl<B: Backend> Committer<B> {
                 self.core.maintain.notify(usize::MAX);
             }
         }
-        formed.committed.iter().for_each(|partition| wake_readers(&self.core, *partition));
     }
 
     /// A change of the catalog is durable: carry out what waited for that.

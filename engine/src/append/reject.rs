@@ -6,34 +6,39 @@ use thalweg_io::Backend;
 
 use crate::append::admit::admit;
 use crate::append::committer::{Admission, Committer};
+use crate::append::pipeline::Pipeline;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::loss::Refusal;
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Part, Queued};
 use crate::read::wait::resolve_latest;
+use crate::state::State;
 
-impl<B: Backend> Committer<B> {
-    /// The report of a lost append that the next arrival was queued after, if there is one.
-    pub(super) fn follows_a_loss(&self) -> Option<AppendError> {
-        self.loss_before(&self.core.state().arrivals.front()?.arrival)
-    }
-
+impl Pipeline {
+    /// The report of a lost append that `arrival` was queued after, if there is one.
     pub(super) fn loss_before(&self, arrival: &Arrival) -> Option<AppendError> {
         let Arrival::Append(request) = arrival else { return None };
-        let losses = self.core.mailbox.losses();
+        let losses = self.mailbox.losses();
         let check = |part: &Part| losses.check_queued(part.partition, request.loss_epoch).err();
         request.parts.iter().find_map(check).map(|refusal| refusal.error)
     }
 
     /// Step 1 for an append whose turn has come.
-    pub(super) fn admit(&self, request: &AppendRequest) -> Result<(), Refusal> {
+    pub(super) fn admit(&self, state: &State, request: &AppendRequest) -> Result<(), Refusal> {
         // Other shards may have stored their parts already: this one can't refuse.
         if matches!(&request.reply, AppendReply::Joint(part) if part.joint.spans_shards()) {
             return Ok(());
         }
-        let (core, losses) = (&self.core, self.core.mailbox.losses());
+        let losses = self.mailbox.losses();
         request.check_losses(losses)?;
-        let admitted = admit(&core.state().partitions, request, core.config.opaque.is_some());
+        let admitted = admit(&state.partitions, request, self.config.opaque.is_some());
         admitted.map_err(|error| request.refusal(error, losses))
+    }
+}
+
+impl<B: Backend> Committer<B> {
+    /// The report of a lost append that the next arrival was queued after, if there is one.
+    pub(super) fn follows_a_loss(&self) -> Option<AppendError> {
+        self.pipeline.loss_before(&self.core.state().arrivals.front()?.arrival)
     }
 
     /// Says whether appends are refused for want of room. A joint append over several shards then does not
@@ -80,7 +85,7 @@ impl<B: Backend> Committer<B> {
         let (any, mut budget) = (!refused.is_empty(), 0);
         for arrival in refused {
             match arrival {
-                Arrival::Latest(request) => resolve_latest(&core.state, &request),
+                Arrival::Latest(request) => resolve_latest(&core.state(), &request),
                 arrival => budget += arrival.reject(error.clone(), core.mailbox.losses()),
             }
         }

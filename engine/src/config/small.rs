@@ -1,15 +1,18 @@
-//! The preset for tests.
+//! The preset for tests and small logs.
 
 use std::path::PathBuf;
 
-use crate::config::{CommitSetting, Config};
+use crate::config::{BackendSetting, CommitSetting, Config};
 
 impl Config {
-    /// Settings for tests, in `data_dir`: a few MiB of memory and disk, and batches of up to 256 KiB. It is
-    /// as durable as the defaults, but does not measure the device, pin its thread or busy-poll.
+    /// Settings for tests and for many small logs, in `data_dir`: a few MiB of memory and disk, and batches
+    /// of up to 256 KiB. It is as durable as the defaults, but does not measure the device, pin its thread or
+    /// busy-poll. It takes one thread, because it uses blocking I/O: the kernel would keep a worker thread
+    /// for an io_uring.
     pub fn small(data_dir: impl Into<PathBuf>) -> Config {
         let mut config = Config::new(data_dir);
         (config.threads.pin, config.threads.poll_us) = (false, 0);
+        config.threads.backend = BackendSetting::Blocking;
         config.commit.strategy = CommitSetting::Dsync;
         (config.wal.file_bytes, config.cache.bytes) = (1 << 20, 2 << 20);
         (config.group.bytes_max, config.limits.batch_bytes_max) = (256 << 10, 256 << 10);

@@ -33,7 +33,7 @@ impl<B: Backend> Work<'_, B> {
         let directory = self.place.superblock.directory;
         let (reactor, dir, shard) = (self.reactor, &self.place.dir, self.place.shard);
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
-        let StoredManifest { loaded, replicas } = &self.loaded;
+        let StoredManifest { loaded, replicas, .. } = &self.loaded;
         let resumed =
             ManifestFile::resume_with(reactor, dir, shard, directory, loaded, replicas, proven).await;
         let mut file = resumed.map_err(fail)?;

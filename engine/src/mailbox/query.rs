@@ -34,6 +34,8 @@ pub(crate) enum QueryRequest {
     /// Raises a replica's high watermark. The response is where it is now.
     HighWatermark(PartitionId, Offset, Arc<Slot<Option<Offset>>>),
     Feed(FeedSender, Arc<Slot<Option<()>>>),
+    /// Faults the tail cache in.
+    Prefault(Arc<Slot<Option<()>>>),
     Share(Box<thalweg_io::shared::RingWriter>),
 }
 
@@ -61,7 +63,7 @@ impl QueryRequest {
             QueryRequest::Check(_, slot) => slot.fill(None),
             QueryRequest::DescribeReplica(_, slot) => slot.fill(None),
             QueryRequest::HighWatermark(_, _, slot) => slot.fill(None),
-            QueryRequest::Feed(_, slot) => slot.fill(None),
+            QueryRequest::Feed(_, slot) | QueryRequest::Prefault(slot) => slot.fill(None),
             QueryRequest::Share(_) => {}
         }
     }

@@ -9,6 +9,7 @@ use thalweg_io::Wake;
 
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
+use crate::mailbox::burst::{self, CallerCommit};
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::forecast::Forecast;
 use crate::mailbox::loss::Losses;
@@ -120,6 +121,11 @@ pub(crate) struct Mailbox {
     pub forecast: Forecast,
     /// The thread that drives an owned shard.
     pub driver: OnceLock<Driver>,
+    pub caller_commit: OnceLock<Arc<dyn CallerCommit>>,
+    /// Whether a caller has tried to commit on its own thread since the shard was last idle.
+    caller_hint: AtomicBool,
+    /// Bursts that have requests here and may add more.
+    open_bursts: AtomicUsize,
     shard: ShardId,
     arrivals: Lane,
     /// Reads and questions, which go on while appends have to wait.
@@ -151,6 +157,9 @@ impl Mailbox {
             io_policy: Arc::default(),
             forecast: Forecast::default(),
             driver: OnceLock::new(),
+            caller_commit: OnceLock::new(),
+            caller_hint: AtomicBool::new(false),
+            open_bursts: AtomicUsize::new(0),
             shard,
             arrivals: Lane::new(requests_max),
             reads: Lane::new(requests_max),
@@ -194,16 +203,26 @@ impl Mailbox {
     }
 
     /// Queues a request if there is room and nobody stands in line for it; gives it back if not.
-    pub(crate) fn try_send(&self, request: Request) -> Result<(), Refused> {
+    pub(crate) fn try_send(self: &Arc<Self>, request: Request) -> Result<(), Refused> {
         if let Some(error) = self.refusal() {
             return Err(Refused::Ended(request, error));
         }
         let lane = self.lane(&request);
+        // The requests of this thread's burst may be what fills the lane.
+        let full = |request| {
+            burst::flush();
+            Refused::Full(request)
+        };
         if lane.has_line() {
-            return Err(Refused::Full(request));
+            return Err(full(request));
         }
-        self.push(lane, request).map_err(Refused::Full)?;
-        self.sent();
+        let is_in_burst = std::ptr::eq(lane, &self.arrivals) && burst::join(self);
+        self.push(lane, request).map_err(full)?;
+        match is_in_burst {
+            true => fence(Ordering::SeqCst),
+            false => self.wake(),
+        }
+        self.refuse_if_ended();
         Ok(())
     }
 
@@ -211,7 +230,10 @@ impl Mailbox {
     ///
     /// # Errors
     /// The request and why the shard takes nothing any more.
-    pub(crate) fn send(&self, request: Request) -> Result<Option<Arc<Waiting>>, (Request, AppendError)> {
+    pub(crate) fn send(
+        self: &Arc<Self>,
+        request: Request,
+    ) -> Result<Option<Arc<Waiting>>, (Request, AppendError)> {
         let request = match self.try_send(request) {
             Ok(()) => return Ok(None),
             Err(Refused::Ended(request, error)) => return Err((request, error)),
@@ -231,7 +253,8 @@ impl Mailbox {
         // Room made since then was made by someone who saw no line.
         fence(Ordering::SeqCst);
         self.admit_waiting(lane);
-        self.sent();
+        self.wake();
+        self.refuse_if_ended();
         Ok(Some(waiting))
     }
 
@@ -269,8 +292,8 @@ impl Mailbox {
         })
     }
 
-    fn sent(&self) {
-        self.wake.notify();
+    /// Call it after a push and a fence, such as that of [`wake`](Self::wake).
+    fn refuse_if_ended(&self) {
         if let Some(error) = self.ended.get() {
             // The shard may have looked for the last time before the push.
             self.refuse_all(error);
@@ -345,6 +368,33 @@ impl Mailbox {
     /// Wakes the shard.
     pub(crate) fn wake(&self) {
         self.wake.notify();
+    }
+
+    // The fences of `Wake` order the count: a shard that sleeps on an open burst is woken at its end.
+    pub(super) fn begin_burst(&self) {
+        self.open_bursts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn end_burst(&self) {
+        self.open_bursts.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_open_burst(&self) -> bool {
+        self.open_bursts.load(Ordering::Relaxed) > 0
+    }
+
+    /// See [`CallerCommit`].
+    pub(super) fn commit_here(&self) {
+        self.caller_hint.store(true, Ordering::Relaxed);
+        match self.caller_commit.get() {
+            Some(commit) => commit.commit_here(self),
+            None => self.wake(),
+        }
+    }
+
+    /// Whether a caller has tried to commit on its own thread since the last call.
+    pub(crate) fn take_caller_hint(&self) -> bool {
+        self.caller_hint.load(Ordering::Relaxed) && self.caller_hint.swap(false, Ordering::Relaxed)
     }
 
     /// The shard takes nothing any more; the first reason wins.

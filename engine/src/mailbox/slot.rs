@@ -13,6 +13,8 @@ use crossbeam_queue::ArrayQueue;
 use thalweg_io::sim::Process;
 use thalweg_io::spin::SpinWait;
 
+use crate::mailbox::burst;
+
 /// Learns whether a caller took an answer: if none did, it is dropped with the slot and was never called.
 pub(crate) trait Receipt: Send {
     /// The caller has the answer.
@@ -52,15 +54,21 @@ impl<T> Slot<T> {
 
     /// Gives the answer. Called once per life.
     pub(crate) fn fill(&self, value: T) {
+        if let Some(waker) = self.fill_quietly(value) {
+            waker.wake();
+        }
+    }
+
+    /// As [`fill`](Self::fill), but returns the waker instead of calling it.
+    #[must_use]
+    pub(crate) fn fill_quietly(&self, value: T) -> Option<Waker> {
         let mut inside = self.lock();
         debug_assert!(inside.value.is_none(), "a slot is filled once");
         inside.value = Some(value);
         let waker = inside.waker.take();
         drop(inside);
         self.ready.store(true, Ordering::Release);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        waker
     }
 
     /// Whether the answer is there.
@@ -165,7 +173,10 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     loop {
         match Pin::as_mut(&mut future).poll(&mut context) {
             Poll::Ready(value) => return value,
-            Poll::Pending => Process::current().map_or_else(std::thread::park, |process| process.block()),
+            Poll::Pending => {
+                burst::flush();
+                Process::current().map_or_else(std::thread::park, |process| process.block());
+            }
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Where a log starts and ends, for those who look more often than they could ask.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::ids::Offset;
 
-/// Where a partition's log starts and ends, kept up to date by its shard: each look costs one load. 56 B
+/// Where a partition's log starts and ends, kept up to date by its shard: each look costs one load. 64 B
 /// for each partition that anybody asked for. Stays as it was when the partition is deleted or the engine
 /// closed.
 ///
@@ -24,14 +24,15 @@ struct Ends {
     log_end: AtomicU64,
     /// The first offset kept anywhere, if there is more than on disk.
     first: AtomicU64,
+    is_unreadable: AtomicBool,
 }
 
 impl Watermarks {
     /// `offsets` as for [`show`](Self::show).
     pub(crate) fn new(offsets: [Offset; 4]) -> Watermarks {
         let [log_start, high_watermark, flushed, log_end] = offsets.map(|at| AtomicU64::new(at.0));
-        let first = AtomicU64::new(u64::MAX);
-        Watermarks(Arc::new(Ends { log_start, high_watermark, flushed, log_end, first }))
+        let (first, is_unreadable) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
+        Watermarks(Arc::new(Ends { log_start, high_watermark, flushed, log_end, first, is_unreadable }))
     }
 
     /// First offset kept.
@@ -63,6 +64,17 @@ impl Watermarks {
     #[must_use]
     pub fn log_end(&self) -> Offset {
         Offset(self.0.log_end.load(Ordering::Acquire))
+    }
+
+    /// Whether a merge or a compaction has failed to read the partition since the last call. The partition
+    /// is not compacted past that place, so a replica should be copied again. Each retry reports it anew.
+    #[must_use]
+    pub fn take_read_failure(&self) -> bool {
+        self.0.is_unreadable.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn show_read_failure(&self) {
+        self.0.is_unreadable.store(true, Ordering::Relaxed);
     }
 
     /// Shows the first offset kept anywhere.

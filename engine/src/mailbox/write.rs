@@ -199,3 +199,10 @@ pub(crate) struct WriteRequest {
     pub budget: u64,
     pub slot: WriteSlot,
 }
+
+impl WriteRequest {
+    /// Whether it neither removes records nor makes a replica, which may have to wait for I/O.
+    pub(crate) fn only_appends(&self) -> bool {
+        self.replicate.is_none() && self.replicas.iter().all(|ops| ops.removal.is_none())
+    }
+}

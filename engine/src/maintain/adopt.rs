@@ -1,7 +1,6 @@
 //! New segments take the place of WAL entries and of older segments, some partitions at a time:
 //! a hundred thousand of them would hold commits up for tens of milliseconds.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use thalweg_io::{Backend, Reactor};
@@ -11,14 +10,14 @@ use crate::maintain::walk::STEP_PARTITIONS;
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, Run};
 use crate::state::partitions::RunRef;
-use crate::state::{SegmentState, State};
+use crate::state::{SegmentState, State, StateCell};
 
 /// Lets partitions refer to the runs of `built`, which the manifest has, and no longer to those
 /// of `replaced`. Each partition changes over at once; what was trimmed or deleted meanwhile is
 /// left out.
 pub(super) async fn adopt<B: Backend>(
     reactor: &Reactor<B>,
-    state: &RefCell<State>,
+    state: &StateCell,
     built: &[Built],
     replaced: &BTreeSet<FileNumber>,
 ) {
@@ -43,7 +42,7 @@ pub(super) async fn adopt<B: Backend>(
 /// bytes are cached: reads there need no disk.
 pub(super) async fn drop_sealed_entries<B: Backend>(
     reactor: &Reactor<B>,
-    state: &RefCell<State>,
+    state: &StateCell,
     touched: Vec<PartitionId>,
     floor: WalPosition,
 ) {
@@ -79,7 +78,7 @@ fn expect_segments(state: &mut State, built: &[Built]) {
             live_bytes,
             live_runs: runs.len() as u32,
             arriving: true,
-            ..SegmentState::new(meta.clone(), *created_ms)
+            ..SegmentState::new(meta.clone(), *created_ms, runs)
         };
         state.segments.insert(meta.file, segment);
     }

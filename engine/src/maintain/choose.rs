@@ -1,5 +1,5 @@
 //! Which segments to rewrite next: shared ones of short runs, which become fewer, those with little live
-//! data, and those of partitions whose keys were written over.
+//! data, those of partitions whose keys were written over, and scattered ones.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,7 @@ use thalweg_io::{Backend, Nanos};
 use crate::config::trigger::Backlog;
 use crate::config::{PartitionConfig, SegmentConfig};
 use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::maintain::regroup::{inputs_max, pick_regroup};
 use crate::maintain::setbacks::Setbacks;
 use crate::maintain::walk::walk_partitions;
 use crate::manifest::{SegmentKind, SegmentMeta};
@@ -183,24 +184,41 @@ fn to_compact(
     taken(NEW_BYTES_MAX.max(old_bytes)).or_else(|| taken(NEW_BYTES_MAX))
 }
 
-/// Which segments to rewrite next, if any; those of a partition whose keys were written over last.
+/// Which segments to rewrite next, if any. Regrouping comes last, because it frees nothing.
 pub(super) async fn pick_merge<B: Backend>(core: &Core<B>, setbacks: &Setbacks) -> Option<Vec<FileNumber>> {
     let scope = Scope::new(core, setbacks);
     let picked = pick(&core.state(), &core.config.segment, &scope);
-    if picked.is_some() || !core.state().partitions.has_compacted() {
+    if picked.is_some() {
         return picked;
+    }
+    let Some(inputs) = pick_compaction(core, &scope).await else {
+        let inputs = pick_regroup(core, |segment| scope.has(segment))?;
+        // The disk may have room for only one.
+        let fits = |inputs: &&[FileNumber]| scope.has_all(&core.state(), inputs);
+        return [&inputs[..], &inputs[..1]].into_iter().find(fits).map(Vec::from);
+    };
+    // A compaction may take more segments than fit in memory, so the scattered ones are regrouped first.
+    let scattered = inputs.iter().filter(|file| core.state().is_scattered(&core.config.segment, **file));
+    let scattered: Vec<_> = scattered.take(inputs_max(core)).copied().collect();
+    Some(if scattered.is_empty() { inputs } else { scattered })
+}
+
+/// The segments of the first partition whose keys were written over.
+async fn pick_compaction<B: Backend>(core: &Core<B>, scope: &Scope<'_>) -> Option<Vec<FileNumber>> {
+    if !core.state().partitions.has_compacted() {
+        return None;
     }
     let now_ms = core.reactor.wall_ms();
     let mut first = None;
     walk_partitions(core, |id, partition| {
-        if first.is_none() && to_compact(&core.state(), id, partition, now_ms, &scope).is_some() {
+        if first.is_none() && to_compact(&core.state(), id, partition, now_ms, scope).is_some() {
             first = Some(id);
         }
     })
     .await;
     // What is taken now is decided now.
     let (state, id) = (core.state(), first?);
-    to_compact(&state, id, state.partitions.get(id)?, now_ms, &scope)
+    to_compact(&state, id, state.partitions.get(id)?, now_ms, scope)
 }
 
 #[cfg(test)]

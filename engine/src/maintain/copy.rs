@@ -1,11 +1,11 @@
 //! Copying what is live of a partition into a new segment; compacted by key where it may be.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::mem::replace;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
-use thalweg_io::{Backend, Reactor};
+use thalweg_io::{Backend, Reactor, View};
 
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset};
@@ -18,14 +18,39 @@ use crate::planted::{Planted, planted};
 use crate::record::cut::{Bounds, Piece, cut_piece};
 use crate::record::{BatchKind, BatchView, OpaqueFormat};
 use crate::scheduler::Class;
-use crate::segment::{ReadError, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
+use crate::segment::{IndexEntry, Pieces, ReadError, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
 use crate::state::grace::CompactionState;
 use crate::state::partitions::RunRef;
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 
-/// For each input what was read last of its index and of its batches: partitions follow each other
-/// in both.
-pub(super) type Windows = BTreeMap<FileNumber, (Window, Window)>;
+/// What a merge holds of each input.
+pub(super) type Windows = BTreeMap<FileNumber, InputWindows>;
+
+/// What was read last of a segment's index and of its batches: partitions follow each other in both.
+#[derive(Default)]
+pub(super) struct InputWindows {
+    index: Window,
+    batches: Window,
+    is_opened: bool,
+    /// All batches of a scattered segment.
+    pub whole: Option<Pieces>,
+}
+
+impl InputWindows {
+    /// The bytes of the first of `entries`.
+    async fn bytes<B: Backend>(
+        &mut self,
+        reader: &SegmentReader<'_, B>,
+        entries: &[IndexEntry],
+    ) -> Result<View, ReadError> {
+        let entry = &entries[0];
+        let held = self.whole.as_ref().and_then(|it| it.slice(entry.position as usize, entry.bytes as usize));
+        match held {
+            Some(bytes) => Ok(bytes),
+            None => reader.entry_bytes(&mut self.batches, entry, &entries[1..]).await,
+        }
+    }
+}
 
 /// Longest run of a compacted partition, bytes, about: runs are what the next compactions choose from.
 const RUN_BYTES_MAX: u64 = 1 << 30;
@@ -125,7 +150,7 @@ fn disable_compaction<B: Backend>(core: &Core<B>, stretch: &Stretch) {
 }
 
 /// Up to where readers had time to see the tombstones of a partition.
-fn tombstone_horizon<B: Backend>(reactor: &Reactor<B>, state: &RefCell<State>, stretch: &Stretch) -> Offset {
+fn tombstone_horizon<B: Backend>(reactor: &Reactor<B>, state: &StateCell, stretch: &Stretch) -> Offset {
     let (log_end, now) = (stretch.log_end, reactor.now());
     let mut state = state.borrow_mut();
     if state.partitions.get(stretch.partition).is_none() {
@@ -235,15 +260,26 @@ async fn for_each_batch<B: Backend>(
     windows: &mut Windows,
     mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
 ) -> Result<(), MaintainError> {
-    let blame = |source| MaintainError::Segment { file: run.file, source };
-    let open = core.files.open(core.path(run.file), run.file).await.map_err(blame)?;
+    let failed = |partition, source| MaintainError::Segment { file: run.file, partition, source };
+    let blame = |source| failed(Some(stretch.partition), source);
+    // An open also fails for lack of descriptors, which says nothing about the partition.
+    let open = core.files.open(core.path(run.file), run.file).await.map_err(|it| failed(None, it))?;
     let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
     if windows.len() >= core.config.segment.merge_fan_in as usize && !windows.contains_key(&run.file) {
         windows.clear(); // a partition may have runs in thousands of files
     }
     let windows = windows.entry(run.file).or_default();
-    let entries =
-        reader.entries_near(&mut windows.0, WINDOW_BYTES, open.trailer(), run.first_entry, run.entry_count);
+    if !replace(&mut windows.is_opened, true) && core.state().is_scattered(&core.config.segment, run.file) {
+        // After a failure each partition reads its own batches, because the bad sector may hold none.
+        windows.whole = Pieces::read(&reader, open.trailer().footer_position as usize).await.ok();
+    }
+    let entries = reader.entries_near(
+        &mut windows.index,
+        WINDOW_BYTES,
+        open.trailer(),
+        run.first_entry,
+        run.entry_count,
+    );
     let entries = entries.await.map_err(blame)?;
     let from = from.max(stretch.log_start);
     let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
@@ -251,7 +287,7 @@ async fn for_each_batch<B: Backend>(
     for (at, entry) in
         entries.iter().enumerate().filter(|(_, entry)| entry.end_offset > from && entry.base_offset < end)
     {
-        let bytes = reader.entry_bytes(&mut windows.1, entry, &entries[at + 1..]).await;
+        let bytes = windows.bytes(&reader, &entries[at..]).await;
         let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
         let mut batches = Vec::new();
         cut_piece(&piece, &bounds, &mut batches)

@@ -26,13 +26,13 @@ pub(super) fn files_max(config: &Config, file_bytes: u64, wal_files_max: usize) 
     wanted.min(cached).min(followed as u64).max(1) as usize
 }
 
-/// How many full files to seal now, as one; 0 if they wait. `promotable` says of each, oldest first,
-/// whether it becomes a segment where it lies: that costs next to nothing, so it is done at once, and
-/// to it alone.
-pub(super) fn due(promotable: impl Iterator<Item = bool>, outlook: &Outlook) -> usize {
+/// How many full files to seal now, as one; 0 if they wait. `stand_alone` says of each, oldest first, whether
+/// it gains nothing by waiting, because it is promoted or its runs are long. It is then sealed at once, and
+/// alone.
+pub(super) fn due(stand_alone: impl Iterator<Item = bool>, outlook: &Outlook) -> usize {
     let mut leading = 0;
-    for promotable in promotable {
-        if promotable {
+    for stands_alone in stand_alone {
+        if stands_alone {
             return leading.max(1);
         }
         leading += 1;

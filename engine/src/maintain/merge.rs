@@ -214,6 +214,9 @@ async fn write_merged<B: Backend>(
         }
         merged.built.push(finish_segment(core, writer).await?);
     }
+    for whole in windows.into_values().filter_map(|input| input.whole) {
+        whole.release(&core.reactor).await;
+    }
     Ok(())
 }
 

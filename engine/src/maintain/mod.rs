@@ -11,6 +11,7 @@ mod due;
 mod merge;
 mod pieces;
 pub(crate) mod prepare;
+mod regroup;
 mod remove;
 mod retain;
 pub(crate) mod scrub;
@@ -28,7 +29,7 @@ use std::rc::Rc;
 
 use thalweg_io::Backend;
 
-use crate::ids::FileNumber;
+use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::choose::pick_merge;
 use crate::maintain::merge::merge_segments;
@@ -42,7 +43,7 @@ use crate::maintain::watch::start_watching;
 use crate::manifest::{ManifestError, is_full};
 use crate::segment::ReadError;
 use crate::state::failures::{Cause, Job};
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 
 /// How long to wait before trying again what the disk refused, µs.
 const RETRY_AFTER_US: u64 = 500_000;
@@ -59,7 +60,7 @@ pub(crate) enum MaintainError {
     #[error("{0}")]
     Read(#[from] ReadError),
     #[error("segment {:016x}, {source}", file.0)]
-    Segment { file: FileNumber, source: ReadError },
+    Segment { file: FileNumber, partition: Option<PartitionId>, source: ReadError },
     #[error("a truncation or a change of settings has outdated the merge")]
     Outdated,
     #[error("the log is closing")]
@@ -142,7 +143,7 @@ fn record_failure<B: Backend>(core: &Core<B>, job: Job, error: &MaintainError) -
 }
 
 /// Takes note of a failure to make a WAL file while the shard opens.
-pub(crate) fn record_prepare_failure(state: &RefCell<State>, error: &MaintainError) {
+pub(crate) fn record_prepare_failure(state: &StateCell, error: &MaintainError) {
     let mut state = state.borrow_mut();
     state.out_of_space = error.cause() == Cause::NoSpace;
     state.failures.failed(Job::Prepare, error.cause(), error);
@@ -260,7 +261,13 @@ async fn merge<B: Backend>(core: Rc<Core<B>>, shared: Rc<RefCell<Setbacks>>) {
             Err(MaintainError::Outdated) => {}
             Err(error) if !core.is_stopping() => {
                 let at_fault = match &error {
-                    MaintainError::Segment { file, .. } => std::slice::from_ref(file),
+                    MaintainError::Segment { file, partition, .. } => {
+                        let mut state = core.state_mut();
+                        if let Some(partition) = partition.and_then(|id| state.partitions.get_mut(id)) {
+                            partition.extent().show_read_failure();
+                        }
+                        std::slice::from_ref(file)
+                    }
                     _ => &inputs,
                 };
                 shared.borrow_mut().note(at_fault, core.reactor.now());

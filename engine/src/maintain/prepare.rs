@@ -4,12 +4,11 @@
 //! system it is the journal that a lost write then cuts. Appends never wait for the zeros: the space is
 //! reserved. While commits are large, files are not filled, because that would write each byte twice.
 
-use std::cell::RefCell;
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, FileId, Op, OpenMode, Reply};
+use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reply};
 
 use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
@@ -17,7 +16,7 @@ use crate::maintain::remove::remove_file;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, REQUEST_BYTES_MAX, Scheduler};
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 use crate::wal::ring::{Filling, SpareFile};
 
 /// Zeros for the largest request that writing `len` bytes of them takes.
@@ -104,13 +103,10 @@ pub(super) enum Spare {
 
 /// Spare files that are kept when they cost nothing: from dead segments.
 const RECYCLED_SPARES_MAX: usize = 3;
-/// From this size on, writing a commit's bytes twice costs more than converting its extent.
-const LARGE_COMMIT_BYTES: u64 = 32 << 10;
 
+/// Writing a large commit's bytes twice costs more than converting its extent.
 fn has_large_commits<B: Backend>(core: &Core<B>) -> bool {
-    // Groups that are limited to less count when they are half full: their producers wait for throughput.
-    let half_full = u64::from(core.config.group.bytes_max) / 2;
-    core.scheduler.commit_bytes() >= half_full.clamp(2 * BLOCK as u64, LARGE_COMMIT_BYTES)
+    core.scheduler.commit_bytes() >= core.config.large_commit_bytes()
 }
 
 /// Whether the ring should have one more file, and which.
@@ -234,7 +230,7 @@ async fn write_zeros<B: Backend>(core: &Core<B>, spare: SpareFile) -> io::Result
 
 /// Notes that zeros are being written to a file or synced, or no longer. Returns false if the log
 /// has taken it, or waits for it: it gets it.
-fn set_writing(state: &RefCell<State>, number: FileNumber, writing: bool) -> bool {
+fn set_writing(state: &StateCell, number: FileNumber, writing: bool) -> bool {
     let mut state = state.borrow_mut();
     let Some(filling) = &mut state.wal.filling else { return false };
     if filling.number != number {

@@ -1,6 +1,5 @@
 //! Files that nothing refers to any more go: if the disk refuses, later.
 
-use std::cell::RefCell;
 use std::io;
 
 use thalweg_io::{Backend, FileId, Op, OpenMode};
@@ -9,7 +8,7 @@ use crate::ids::FileNumber;
 use crate::maintain::cause_of;
 use crate::scheduler::Class;
 use crate::state::failures::Job;
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 
 /// A file is freed in steps of this size. With the mount option `discard`, a commit waits behind a step: on a
 /// virtual disk 1 ms for 1 MiB, and 17 ms for 32 MiB.
@@ -77,7 +76,7 @@ pub(super) async fn remove_left_over<B: Backend>(core: &Core<B>) {
     }
 }
 
-fn defer_removal(state: &RefCell<State>, file: FileNumber, error: &io::Error) {
+fn defer_removal(state: &StateCell, file: FileNumber, error: &io::Error) {
     let mut state = state.borrow_mut();
     state.left_over.push(file);
     state.failures.failed(Job::Remove, cause_of(error), error);

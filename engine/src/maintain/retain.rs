@@ -1,6 +1,5 @@
 //! Retention: what may go, and the segments nobody needs any more.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ use crate::maintain::walk::walk_partitions;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
 use crate::state::partitions::{Partition, RunRef};
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 use crate::wal::control::Control;
 use crate::wal::ring::SpareFile;
 
@@ -115,7 +114,7 @@ pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
 
 fn request_trim<B: Backend>(
     reactor: &Reactor<B>,
-    state: &RefCell<State>,
+    state: &StateCell,
     partition: PartitionId,
     log_start: Offset,
 ) -> TrimSlot {

@@ -1,7 +1,6 @@
 //! Sealed segments are read again when somebody asks for it: damage where no reader comes by is found while
 //! there may still be another copy.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use crate::mailbox::slot::Slot;
 use crate::manifest::SegmentMeta;
 use crate::scheduler::Class;
 use crate::segment::{ReadError, SegmentReader, check_segment};
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 
 /// A read may come with a wrong bit: damage is what so many of them find.
 const READS: u32 = 2;
@@ -34,13 +33,13 @@ pub(crate) fn scrub_next<B: Backend>(
     });
 }
 
-fn next_segment(state: &RefCell<State>, from: FileNumber) -> Option<FileNumber> {
+fn next_segment(state: &StateCell, from: FileNumber) -> Option<FileNumber> {
     let state = state.borrow();
     let settled = state.segments.values().filter(|segment| segment.is_settled());
     settled.map(|segment| segment.meta.file).filter(|file| *file >= from).min()
 }
 
-fn settled_segment(state: &RefCell<State>, file: FileNumber) -> Option<SegmentMeta> {
+fn settled_segment(state: &StateCell, file: FileNumber) -> Option<SegmentMeta> {
     let state = state.borrow();
     let segment = state.segments.get(&file).filter(|segment| segment.is_settled());
     segment.map(|segment| segment.meta.clone())

@@ -3,7 +3,6 @@
 //! Several that many partitions share become one segment: its runs are longer by as much, and long
 //! ones need no merging.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
@@ -16,6 +15,7 @@ use crate::maintain::MaintainError;
 use crate::maintain::adopt::{adopt, drop_sealed_entries};
 use crate::maintain::due::{Outlook, due, files_max};
 use crate::maintain::pieces::piece_bytes;
+use crate::maintain::regroup::may_scatter;
 use crate::maintain::remove::remove_file;
 use crate::maintain::source::{SealMemory, Source};
 use crate::maintain::walk::STEP_PARTITIONS;
@@ -23,7 +23,7 @@ use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, IndexBuilder, SegmentIdentity, SegmentWriter, promote};
 use crate::state::partitions::TailEntry;
-use crate::state::{Core, State};
+use crate::state::{Core, State, StateCell};
 use crate::wal::ring::{SpareFile, WalFile};
 
 /// How long a file that is still being read waits to be closed before it is looked at again, µs.
@@ -94,11 +94,16 @@ pub(super) async fn seal_due<B: Backend>(
     memory: &SealMemory,
 ) -> Result<bool, MaintainError> {
     let Some(job) = plan_seal(core, alone).await else { return Ok(false) };
-    let promoted = job.files.len() == 1
-        && is_promotable(&core.config, &core.state, job.partitions.len(), job.batch_bytes())
-        && !job.is_cut()
+    let promoted = {
+        let mut state = core.state_mut();
+        if state.wal.full.iter().take(job.files.len()).any(|file| file.was_busy) {
+            state.scattered.busy_at = Some(core.reactor.now());
+        }
         // Without the index, a repair could not tell truncated batches from live ones.
-        && core.state().wal.full.front().is_some_and(|file| !file.has_truncated);
+        let file = state.wal.full.front().filter(|file| job.files.len() == 1 && !file.has_truncated);
+        let (partitions, bytes) = (job.partitions.len(), job.batch_bytes());
+        !job.is_cut() && file.is_some_and(|file| is_promotable(core, &state, file, partitions, bytes))
+    };
     let built = if promoted {
         vec![promote_file(core, &job, memory).await?]
     } else {
@@ -146,9 +151,18 @@ pub(super) async fn seal_due<B: Backend>(
 
 /// Whether a file that so many partitions share, with so many bytes of batches, becomes a segment
 /// where it lies.
-fn is_promotable(config: &Config, state: &RefCell<State>, partitions: usize, batch_bytes: u64) -> bool {
-    let few = partitions <= config.segment.promote_partitions_max as usize;
-    few && partitions > 0 && batch_bytes >= state.borrow().wal.file_bytes / 2
+fn is_promotable<B: Backend>(
+    core: &Core<B>,
+    state: &State,
+    file: &WalFile,
+    partitions: usize,
+    batch_bytes: u64,
+) -> bool {
+    let config = &core.config.segment;
+    let few = partitions <= config.promote_partitions_max as usize;
+    partitions > 0
+        && batch_bytes >= state.wal.file_bytes / 2
+        && (few || may_scatter(config, state, file, core.reactor.now()))
 }
 
 /// How many of the full files to seal now, as one; 0 if they wait.
@@ -156,15 +170,18 @@ fn files_due<B: Backend>(core: &Core<B>, alone: bool) -> usize {
     let (now_ms, age_max_ms) = (core.reactor.wall_ms(), core.config.segment.seal_age_max_ms);
     let state = core.state();
     let wal = &state.wal;
-    let promotable =
-        |file: &WalFile| is_promotable(&core.config, &core.state, file.touched.len(), file.batch_bytes);
+    let stands_alone = |file: &WalFile| {
+        let (partitions, bytes) = (file.touched.len(), file.batch_bytes);
+        let has_long_runs = bytes / partitions.max(1) as u64 >= core.config.segment.own_bytes_min;
+        has_long_runs || is_promotable(core, &state, file, partitions, bytes)
+    };
     let most = files_max(&core.config, wal.file_bytes, core.wal_files_max);
     let outlook = Outlook {
         files_max: if alone { 1 } else { most },
         old: wal.full.iter().any(|file| file.is_old(now_ms, age_max_ms)),
         short: wal.spares.is_empty() || state.out_of_space,
     };
-    let due = due(wal.full.iter().map(promotable), &outlook);
+    let due = due(wal.full.iter().map(stands_alone), &outlook);
     // The log goes on behind them: in another full file, else in the active one.
     let followed = wal.full.len() + usize::from(wal.active.is_some());
     due.min(followed.saturating_sub(1))
@@ -214,7 +231,7 @@ async fn plan_files<B: Backend>(core: &Core<B>, count: usize) -> Option<Job> {
 /// joint append is undecided, or a truncation, whose batches recovery needs until it is durable.
 fn take_entries(
     config: &Config,
-    state: &RefCell<State>,
+    state: &StateCell,
     job: &mut Job,
     id: PartitionId,
     positions: &Range<WalPosition>,

@@ -1,12 +1,10 @@
 //! Looking at every partition without holding commits up: some at a time, between turns.
 
-use std::cell::RefCell;
-
 use thalweg_io::Backend;
 
 use crate::ids::PartitionId;
 use crate::state::partitions::Partition;
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 
 /// Partitions looked at in one step: some ten microseconds of work.
 pub(super) const STEP_PARTITIONS: usize = 64;
@@ -25,7 +23,7 @@ pub(crate) async fn walk_partitions<B: Backend>(
 
 /// Visits one step's partitions. Returns where the next step starts.
 fn visit_some(
-    state: &RefCell<State>,
+    state: &StateCell,
     from: PartitionId,
     visit: &mut impl FnMut(PartitionId, &Partition),
 ) -> Option<PartitionId> {

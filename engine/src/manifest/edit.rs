@@ -90,6 +90,14 @@ pub enum Change {
     Durable(GroupNumber),
 }
 
+impl Change {
+    /// The end of the edit that closes a shard whose WAL has nothing after group `last`. Every release reads
+    /// it as a repeated change, and drops it with the next edit or the next open.
+    pub(crate) fn clean_close(last: GroupNumber) -> [Change; 2] {
+        [Change::Durable(last), Change::Durable(last)]
+    }
+}
+
 /// A step from one revision of the manifest to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {

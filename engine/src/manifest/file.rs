@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::read_settled;
 use crate::ids::ShardId;
@@ -310,6 +310,16 @@ impl<B: Backend> ManifestFile<B> {
         allocated.map_err(|source| ManifestError::Io { path: self.path(), source })?;
         self.reserved = len;
         Ok(())
+    }
+
+    /// Whether the usual room would remain after a small edit, also on a full disk.
+    pub(crate) async fn reserve_spare_edit(&mut self) -> bool {
+        self.reserve(self.end + BLOCK as u64 + EDIT_ROOM_BYTES).await.is_ok()
+    }
+
+    /// Whether its generation has more than the snapshot.
+    pub(crate) fn has_edits(&self) -> bool {
+        self.end > self.snapshot_bytes
     }
 
     pub(crate) fn id(&self) -> FileId {

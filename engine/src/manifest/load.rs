@@ -9,6 +9,7 @@ use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 use crate::files::reread::{READS_MAX, read, settle};
 use crate::ids::ShardId;
 use crate::manifest::codec::decode_any_edit;
+use crate::manifest::edit::Change;
 use crate::manifest::file::{ManifestError, generation_of, manifest_name};
 use crate::manifest::replicas::Replicas;
 use crate::manifest::state::Manifest;
@@ -38,6 +39,8 @@ pub struct Loaded {
 pub(crate) struct StoredManifest {
     pub loaded: Loaded,
     pub replicas: Replicas,
+    /// Whether the last edit is that of a [clean close](Change::clean_close).
+    pub is_closed: bool,
 }
 
 impl Deref for StoredManifest {
@@ -60,7 +63,7 @@ pub async fn load<B: Backend>(
     directory: u128,
     mode: OpenMode,
 ) -> Result<Loaded, ManifestError> {
-    let StoredManifest { loaded, replicas } = load_stored(reactor, dir, shard, directory, mode).await?;
+    let StoredManifest { loaded, replicas, .. } = load_stored(reactor, dir, shard, directory, mode).await?;
     if replicas != Replicas::default() {
         let reason = "the shard has replicas (format version 2); open it with Engine, or use `inspect`";
         let source = io::Error::new(io::ErrorKind::Unsupported, reason);
@@ -142,6 +145,7 @@ pub(super) fn parse(
     };
     let (mut manifest, mut replicas) = (Manifest::default(), Replicas::default());
     let (mut at, mut last_edit, mut last_crc, mut snapshot_bytes, mut torn) = (0, 0, 0, 0, None);
+    let mut is_closed = false;
     while at < bytes.len() {
         let (frame, edit, added) = match decode_any_edit(&bytes[at..]) {
             Ok(decoded) => decoded,
@@ -164,6 +168,7 @@ pub(super) fn parse(
         manifest.apply(&edit).map_err(|conflict| damaged(at, conflict.to_string()))?;
         replicas.apply(&manifest, &edit.changes, &added);
         (last_edit, last_crc) = (at as u64, frame.crc);
+        is_closed = edit.changes.ends_with(&Change::clean_close(manifest.durable));
         at += (frame.len as usize).next_multiple_of(BLOCK);
         if edit.snapshot {
             snapshot_bytes = at as u64;
@@ -172,8 +177,9 @@ pub(super) fn parse(
     if manifest.revision == 0 {
         return Err(damaged(0, "holds no edit".into()));
     }
+    is_closed &= torn.is_none();
     let loaded = Loaded { manifest, generation, end: at as u64, snapshot_bytes, last_edit, last_crc, torn };
-    Ok(StoredManifest { loaded, replicas })
+    Ok(StoredManifest { loaded, replicas, is_closed })
 }
 
 /// Whether a whole edit starts at a later block: the damage before it is then no torn write.

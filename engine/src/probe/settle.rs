@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::{Backend, BlockingBackend, CommitStrategy, Device, Reactor};
+use thalweg_io::{Backend, BlockingBackend, CommitStrategy, Device, Reactor, pin};
 
 use crate::config::Config;
 use crate::probe::choose::{Choice, Way, choose, has_sound_tail};
@@ -43,7 +43,7 @@ const CHANGED_TIMES: u64 = 2;
 /// Settles how the directory's shards commit. Never fails: without figures it is `dsync`, and the
 /// log says why.
 pub(crate) fn settle(config: &Config, kind: BackendKind, core: Option<usize>) -> Settled {
-    let settled = match config.commit.strategy.forced() {
+    let mut settled = match config.commit.strategy.forced() {
         Some(strategy) => {
             let why = "set by commit.strategy".to_owned();
             let choice = CommitChoice { strategy, polls: true, why, profile: None };
@@ -61,9 +61,19 @@ pub(crate) fn settle(config: &Config, kind: BackendKind, core: Option<usize>) ->
             })
         }
     };
+    let shards = config.shards.unwrap_or(1).into();
+    if let Some(cores) = pin::quota_cores().filter(|cores| polling_exhausts(*cores, shards)) {
+        settled.choice.polls = false;
+        settled.choice.why += &format!("; no polling under a CPU quota of fewer than {} cores", cores + 1);
+    }
     let CommitChoice { strategy, polls, why, .. } = &settled.choice;
     tracing::info!(%strategy, polls, why, "commit strategy chosen");
     settled
+}
+
+/// Whether the shards and a caller of each, all polling, would use up a CPU quota, which then stops them all.
+fn polling_exhausts(quota_cores: usize, shards: usize) -> bool {
+    quota_cores <= 2 * shards
 }
 
 impl Settled {

@@ -65,6 +65,12 @@ pub(super) async fn read_runs<B: Backend>(
     target: Target,
     bounds: &Bounds,
 ) -> Result<Read, Failure> {
+    if core.state().is_scattered(&core.config.segment, runs[0].file) {
+        let before = core.state_mut().scattered.last_read.replace((runs[0].file, core.reactor.now()));
+        if before.is_none_or(|(file, _)| file != runs[0].file) {
+            core.maintain.notify(usize::MAX);
+        }
+    }
     let open = async |run: &RunRef| {
         let failure = |error| failure(run.file, error);
         let segment = core.files.open(core.path(run.file), run.file).await.map_err(failure)?;

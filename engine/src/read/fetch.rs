@@ -1,6 +1,5 @@
 //! Step 2: get the bytes, from the tail cache, the WAL or a segment.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 
 use thalweg_io::Backend;
@@ -12,13 +11,13 @@ use crate::planted::{Planted, planted};
 use crate::read::disk::{check_pieces, read_runs, read_wal};
 use crate::read::extents::EXTENTS_MAX;
 use crate::read::locate::{Located, Target, locate, visible_end};
-use crate::read::remote::fetch_remote;
+use crate::read::remote::{fetch_remote, may_be_remote};
 use crate::read::wait::wait_at_end;
 use crate::record::BatchView;
 use crate::record::cut::Bounds;
 use crate::state::cache::TailCache;
 use crate::state::partitions::{RunRef, TailEntry};
-use crate::state::{Core, State};
+use crate::state::{Core, State, StateCell};
 
 /// Times a disk fetch looks again because the WAL moved on while it read.
 const RETRIES_MAX: u32 = 8;
@@ -49,16 +48,36 @@ pub(crate) fn serve_fetch<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest)
         return false;
     }
     let Some(request) = fetch_remote(core, request) else { return false };
-    match lookup(core, &request) {
+    let found = lookup(&core.config.read, &core.state(), &request);
+    match found {
         Lookup::Done(answer) => request.slot.fill(answer),
-        Lookup::Wait => wait_at_end(core, request),
+        Lookup::Wait => wait_at_end(&core.config.read, &mut core.state_mut(), request),
         Lookup::Disk(plan, bounds) => fetch_from_disk(core, request, plan, bounds),
     }
     true
 }
 
-fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
-    let state = core.state();
+/// As [`serve_fetch`], on any thread: a fetch that needs I/O is left for [`serve_deferred`].
+pub(crate) fn serve_from_memory(config: &ReadConfig, state: &mut State, request: FetchRequest) {
+    if !request.is_wanted() {
+        return;
+    }
+    if may_be_remote(state, &request) {
+        return state.deferred_fetches.push(request);
+    }
+    match lookup(config, state, &request) {
+        Lookup::Done(answer) => request.slot.fill(answer),
+        Lookup::Wait => wait_at_end(config, state, request),
+        Lookup::Disk(..) => state.deferred_fetches.push(request),
+    }
+}
+
+pub(crate) fn serve_deferred<B: Backend>(core: &Rc<Core<B>>) {
+    let deferred = std::mem::take(&mut core.state_mut().deferred_fetches);
+    deferred.into_iter().for_each(|request| _ = serve_fetch(core, request));
+}
+
+fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup {
     let id = request.partition;
     let Some(partition) = state.partitions.get(id) else {
         return Lookup::Done(Err(FetchError::NoSuchPartition(id)));
@@ -77,7 +96,7 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
     let visible_runs = &partition.runs[..partition.runs.partition_point(|run| run.base_offset < end)];
     match located {
         Located::Run { index, target } if index < visible_runs.len() => {
-            Lookup::Disk(plan_runs(&core.config.read, request, &visible_runs[index..], target), bounds)
+            Lookup::Disk(plan_runs(config, request, &visible_runs[index..], target), bounds)
         }
         Located::End | Located::Run { .. } if request.wait => Lookup::Wait,
         Located::End | Located::Run { .. } => {
@@ -98,7 +117,7 @@ fn lookup<B: Backend>(core: &Core<B>, request: &FetchRequest) -> Lookup {
                 let run = partition.runs.partition_point(|run| run.end_offset <= first.base_offset);
                 if run < partition.runs.len() {
                     let (runs, target) = (&partition.runs[run..], Target::Offset(first.base_offset));
-                    return Lookup::Disk(plan_runs(&core.config.read, request, runs, target), bounds);
+                    return Lookup::Disk(plan_runs(config, request, runs, target), bounds);
                 }
             }
             // Accepted, evicted from the cache, and not on the disk yet: wait until it is.
@@ -185,7 +204,8 @@ async fn read_plan<B: Backend>(
         };
         // The place may have been recycled while we read it. If the records are elsewhere by
         // now, read them there; if they should still be here, they are damaged.
-        match lookup(core, request) {
+        let found = lookup(&core.config.read, &core.state(), request);
+        match found {
             Lookup::Done(answer) => return answer.map(Some),
             Lookup::Wait => return Ok(None),
             Lookup::Disk(again, _) if again.is(&plan) => {
@@ -204,7 +224,7 @@ async fn read_plan<B: Backend>(
 }
 
 fn build_response(
-    state: &RefCell<State>,
+    state: &StateCell,
     request: &FetchRequest,
     batches: Vec<BatchView>,
     unchecked: Vec<Unchecked>,

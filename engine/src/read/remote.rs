@@ -4,7 +4,15 @@ use thalweg_io::Backend;
 
 use crate::mailbox::fetch::{FetchError, FetchRequest, ReadFrom};
 use crate::read::locate::visible_end;
-use crate::state::Core;
+use crate::state::{Core, State};
+
+/// False if [`fetch_remote`] would certainly give the fetch back.
+pub(super) fn may_be_remote(state: &State, request: &FetchRequest) -> bool {
+    let starts_on_disk =
+        |from| state.partitions.get(request.partition).is_some_and(|it| from >= it.log_start);
+    state.remote_ranges.contains_key(&request.partition)
+        && !matches!(request.from, ReadFrom::Offset(from) if starts_on_disk(from))
+}
 
 /// Hands a fetch on if it begins among records that are kept elsewhere. Gives it back if not.
 pub(crate) fn fetch_remote<B: Backend>(core: &Core<B>, request: FetchRequest) -> Option<FetchRequest> {

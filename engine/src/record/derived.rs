@@ -28,7 +28,7 @@ impl StateSnapshot {
 /// What a program derives from the batches of one partition, such as its producers' sequence numbers. The
 /// program stores the snapshots, and the engine removes no record before that.
 ///
-/// The first four methods run on the shard's thread, and must not block.
+/// The first four methods run on the shard's thread or on that of a blocking append, and must not block.
 pub trait DerivedState: Send + Sync {
     /// A batch is being written. `body` is empty for the engine's own records. Gaps are not reported.
     fn appended(&self, offsets: Range<Offset>, body: &[u8]);

@@ -25,13 +25,13 @@ use crate::scheduler::{Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
 use crate::state::core::ManifestPair;
 use crate::state::polling::Polling;
-use crate::state::{Core, State};
+use crate::state::{Core, State, StateCell};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
 use crate::wal::lease::Leases;
 use crate::wal::life::{WalIdentity, strays};
-use crate::wal::scan::{Scan, scan};
+use crate::wal::scan::{Scan, scan, scan_closed};
 
 /// Bounds on the files a ring may grow to.
 const WAL_FILES_RANGE: (u64, u64) = (3, 64);
@@ -108,6 +108,26 @@ pub(super) fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdenti
         floor: manifest.floor,
         floor_group: manifest.floor_group,
     }
+}
+
+/// Reads the WAL. After a clean close it skips the unused parts, where only a crash leaves anything.
+async fn scan_wal<B: Backend>(
+    reactor: &Reactor<B>,
+    place: &ShardPlace,
+    loaded: &StoredManifest,
+    mode: OpenMode,
+) -> io::Result<Scan> {
+    let (dir, manifest) = (&place.dir, &loaded.manifest);
+    let (identity, durable) = (wal_identity(place, manifest), manifest.durable_group());
+    let files = || manifest.wal_files.iter().copied();
+    let strays = strays(reactor, dir, |file| manifest.knows(file)).await?;
+    if loaded.is_closed
+        && strays.is_empty()
+        && let Some(scan) = scan_closed(reactor, dir, files(), &identity, durable, mode).await?
+    {
+        return Ok(scan);
+    }
+    scan(reactor, dir, files(), &strays, &identity, durable, mode).await
 }
 
 /// A part of a joint append found in a WAL.
@@ -199,13 +219,8 @@ impl<B: Backend> Recovering<B> {
         for meta in loaded.manifest.segments.values() {
             footers.push(read_footer(reactor, &place, meta).await?);
         }
-        let identity = wal_identity(&place, &loaded.manifest);
-        let outside = loaded.manifest.durable_group();
-        let files = loaded.manifest.wal_files.iter().copied();
-        let io = |source| RecoverError::Io { path: place.dir.clone(), source };
-        let known = |file| loaded.manifest.knows(file);
-        let strays = strays(reactor, &place.dir, known).await.map_err(io)?;
-        let scan = scan(reactor, &place.dir, files, &strays, &identity, outside, mode).await.map_err(io)?;
+        let scan = scan_wal(reactor, &place, &loaded, mode).await;
+        let scan = scan.map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
         let decision = decide(&scan.tail);
         if let Decision::Refuse(reason) = &decision {
             return Err(RecoverError::Damaged {
@@ -288,21 +303,7 @@ impl<B: Backend> Recovering<B> {
         // Nothing was changed so far; from here on nothing can be refused.
         let entries = self.reactor.list(&self.place.dir).await.map_err(io)?;
         self.remove_unfinished(&entries).await.map_err(io)?;
-        let manifest_file = {
-            let (directory, shard) = (self.place.superblock.directory, self.place.shard);
-            let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
-            let StoredManifest { loaded, replicas } = &self.loaded;
-            ManifestFile::resume_with(
-                &self.reactor,
-                &self.place.dir,
-                shard,
-                directory,
-                loaded,
-                replicas,
-                proven,
-            )
-            .await?
-        };
+        let manifest_file = self.resume_manifest().await?;
         // Now what was read of the manifest is stored: an edit whose sync had failed may have been in the
         // page cache alone, and without it the log needs the files that it had replaced.
         self.set_aside_unknown(&entries).await.map_err(io)?;
@@ -316,7 +317,12 @@ impl<B: Backend> Recovering<B> {
         if fresh && let Some(active) = state.wal.active.take() {
             state.wal.full.push_back(active);
         }
+        // Any edit cancels the mark of a clean close. So does a new generation, which a full disk prevents.
+        let is_still_closed = self.loaded.is_closed && manifest_file.has_edits();
         let core = self.into_core(state, device, mailbox, Some(manifest_file));
+        if is_still_closed {
+            core.commit_manifest(Vec::new()).await?;
+        }
         if core.state().wal.active.is_none() {
             start_file(&core).await?;
         }
@@ -326,6 +332,14 @@ impl<B: Backend> Recovering<B> {
             None => Truncation::None,
         };
         Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation }) })
+    }
+
+    async fn resume_manifest(&self) -> Result<ManifestFile<B>, ManifestError> {
+        let ShardPlace { shard, superblock, dir } = &self.place;
+        let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
+        let StoredManifest { loaded, replicas, .. } = &self.loaded;
+        ManifestFile::resume_with(&self.reactor, dir, *shard, superblock.directory, loaded, replicas, proven)
+            .await
     }
 
     /// Serves what was read as it is. An unfinished write is left out, and stays on the disk.
@@ -394,6 +408,7 @@ impl<B: Backend> Recovering<B> {
         mailbox: Arc<Mailbox>,
         mut file: Option<ManifestFile<B>>,
     ) -> Rc<Core<B>> {
+        let has_clean_wal = self.scan.is_clean() && self.decision != Decision::Cut { fresh_file: true };
         let Recovering { place, reactor, config, loaded, .. } = self;
         let target_bytes =
             u128::from(place.superblock.replay_speed) * u128::from(config.wal.recovery_target_ms) / 1000;
@@ -415,7 +430,7 @@ impl<B: Backend> Recovering<B> {
             directory: place.superblock.directory,
             dir: place.dir,
             mailbox,
-            state: state.into(),
+            state: StateCell::new(state),
             manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.loaded.manifest, file }),
             scheduler,
             leases: Leases::default(),
@@ -424,6 +439,7 @@ impl<B: Backend> Recovering<B> {
             maintain: event_listener::Event::new(),
             revision: Cell::new(revision),
             wal_files_max: files.clamp(least, most) as usize,
+            has_clean_wal,
             maintenance_tasks: 0.into(),
             idle_tasks: 0.into(),
             polling: Polling::new(config.threads.poll_us).into(),

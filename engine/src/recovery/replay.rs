@@ -18,6 +18,7 @@ use crate::state::derived::DerivedStates;
 use crate::state::failures::Failures;
 use crate::state::partitions::{Partitions, RunRef, TailEntry};
 use crate::state::replica::ReplicaState;
+use crate::state::scattered::Scattered;
 use crate::state::{SegmentState, State};
 use crate::wal::control::Control;
 use crate::wal::life::Life;
@@ -147,9 +148,11 @@ impl Found<'_> {
             arrival_bytes: 0,
             waiting: FxHashMap::default(),
             waiting_count: 0,
+            deferred_fetches: Vec::new(),
             disk_queue: VecDeque::new(),
             disk_fetches: 0,
             segments: FxHashMap::default(),
+            scattered: Scattered::default(),
             remote_ranges: FxHashMap::default(),
             compaction: FxHashMap::default(),
             triggers: FxHashMap::default(),
@@ -158,6 +161,7 @@ impl Found<'_> {
             replica_changes: Vec::new(),
             has_replicas: false,
             feeds: Vec::new(),
+            shared: None,
             next_partition: manifest.next_partition,
             next_file: manifest.next_file,
             lingering: Vec::new(),
@@ -194,7 +198,7 @@ impl Found<'_> {
     fn add_segments(&self, state: &mut State) {
         for FoundSegment { file, created_ms, runs } in self.footers {
             let meta = self.loaded.manifest.segments[file].clone();
-            let mut segment = SegmentState::new(meta, *created_ms);
+            let mut segment = SegmentState::new(meta, *created_ms, runs);
             for run in runs {
                 let Some(partition) = state.partitions.get_mut(run.partition) else { continue };
                 let clip = self.loaded.replicas.clip(*file, run.partition);
@@ -253,6 +257,9 @@ impl Found<'_> {
                 since_ms,
                 seal_at_ms: i64::MAX,
                 batch_bytes: 0,
+                batches: 0,
+                large_writes_ns: 0,
+                was_busy: false,
                 shortened: found.len < state.wal.file_bytes,
                 has_truncated: false,
             };
@@ -299,6 +306,7 @@ impl Found<'_> {
         file.joint = file.joint.max(joint);
         for placed in &group.placed {
             file.batch_bytes += u64::from(placed.len);
+            file.batches += 1;
             let Some(partition) = state.partitions.get_mut(placed.partition) else {
                 if placed.partition < state.next_partition {
                     continue; // deleted since

@@ -56,10 +56,12 @@ impl Device {
         let active_ns = gap_ns.saturating_mul(4).clamp(ACTIVE_NS.0, ACTIVE_NS.1);
         self.active_until.fetch_max(now.0 + active_ns, Relaxed);
         for class in Class::ALL {
-            // Maintenance prepares the WAL's files, so the padding of small commits counts for it.
-            let bytes = if class == Class::Maintenance { wal_bytes } else { batch_bytes };
+            // Maintenance also fills WAL files with zeros, once for each padded byte. A faster rate for that
+            // would put its requests into the tail latency of small commits.
+            let filled = if class == Class::Maintenance { wal_bytes + wal_bytes / 2 } else { 0 };
+            let bytes = filled.max(batch_bytes * class.ingest_multiple());
             let (rate, window) = (&self.rates_min[class as usize], INGEST_WINDOW_NS as f64);
-            let earned = rate.load(Relaxed) as f64 * window + (bytes * class.ingest_multiple()) as f64 * 1e9;
+            let earned = rate.load(Relaxed) as f64 * window + bytes as f64 * 1e9;
             rate.store((earned / (window + gap_ns as f64)) as u64, Relaxed);
         }
     }

@@ -1,6 +1,5 @@
 //! Serves the requests that inspect a shard without writing to its log.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 
 use thalweg_io::Backend;
@@ -17,7 +16,7 @@ use crate::read::wait::wake_readers;
 use crate::scheduler::Class;
 use crate::shard::remote::{list_upload_backlog, set_remote_range};
 use crate::state::partitions::Partition;
-use crate::state::{Core, State};
+use crate::state::{Core, StateCell};
 
 /// Answers a question.
 pub(crate) fn serve_query<B: Backend>(
@@ -27,6 +26,12 @@ pub(crate) fn serve_query<B: Backend>(
 ) {
     match request {
         QueryRequest::Share(ring) => committer.start_sharing(*ring),
+        QueryRequest::Prefault(slot) => {
+            let region = core.state().cache.region().clone();
+            region.prefault();
+            core.reactor.with_backend(|backend| backend.register(&region));
+            slot.fill(Some(()));
+        }
         QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state, id)),
         QueryRequest::Watermarks(id, slot) => slot.fill(watermarks(&core.state, id)),
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),
@@ -64,21 +69,21 @@ fn raise_high_watermark<B: Backend>(core: &Rc<Core<B>>, id: PartitionId, offset:
     Some(high_watermark)
 }
 
-fn set_trigger(state: &RefCell<State>, id: PartitionId, trigger: CompactionTrigger) -> Option<()> {
+fn set_trigger(state: &StateCell, id: PartitionId, trigger: CompactionTrigger) -> Option<()> {
     let mut state = state.borrow_mut();
     state.partitions.get(id)?;
     state.triggers.insert(id, trigger);
     Some(())
 }
 
-fn watermarks(state: &RefCell<State>, id: PartitionId) -> Option<Watermarks> {
+fn watermarks(state: &StateCell, id: PartitionId) -> Option<Watermarks> {
     let mut state = state.borrow_mut();
     let extent = state.partitions.get_mut(id).map(Partition::extent);
     state.publish_first_offset(id);
     extent
 }
 
-fn describe(state: &RefCell<State>, id: PartitionId) -> Option<PartitionInfo> {
+fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
     let state = state.borrow();
     let partition = state.partitions.get(id)?;
     let is_merged = |file: &FileNumber| {
@@ -104,6 +109,8 @@ pub(crate) fn stats<B: Backend>(core: &Core<B>) -> ShardStats {
         shard: core.shard.0,
         partitions: state.partitions.len() as u64,
         segments: state.segments.len() as u64,
+        scattered_segments: state.segments.values().filter(|it| it.is_scattered(&core.config.segment)).count()
+            as u64,
         open_segment_files: core.files.len() as u64,
         wal_files: state.wal.files() as u64,
         unsealed_bytes: state.wal.unsealed_bytes(),

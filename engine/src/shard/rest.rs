@@ -4,7 +4,7 @@ use thalweg_io::{Backend, Nanos};
 
 use crate::append::committer::NextGroup;
 use crate::append::formed::Formed;
-use crate::shard::turn::Shard;
+use crate::shard::turn::{Lifecycle, Shard};
 
 impl<B: Backend> Shard<B> {
     /// Whether the mailbox holds something that can be taken now.
@@ -15,7 +15,8 @@ impl<B: Backend> Shard<B> {
 
     /// Whether somebody else has left it something to do.
     pub(crate) fn has_more(&self) -> bool {
-        self.has_mail() || self.can_publish() || self.committer.has_vote_result()
+        let committer = &self.committer;
+        self.has_mail() || self.can_publish() || committer.has_vote_result() || committer.has_caller_result()
     }
 
     /// There was something to do.
@@ -49,7 +50,7 @@ impl<B: Backend> Shard<B> {
             return device;
         }
         let linger = state.arrivals.front().filter(|_| self.committer.in_flight.is_empty());
-        let linger = linger.map(|queued| queued.since.plus_us(u64::from(self.core.config.group.linger_us)));
+        let linger = linger.map(|queued| queued.since.plus_us(self.committer.linger_us()));
         let linger = linger.map(|until| until.max(self.committer.resume_at()));
         // A group that waits for room is woken by whoever makes some.
         let linger = linger.filter(|_| self.committer.next_group == NextGroup::Ready);
@@ -71,6 +72,25 @@ impl<B: Backend> Shard<B> {
         wake.prepare();
         if !self.has_more() && !woken() {
             self.core.reactor.park(self.deadline());
+        }
+        wake.finish();
+    }
+
+    /// As [`park_unless`](Self::park_unless), and lets waiting callers commit while the shard sleeps.
+    pub(crate) fn lend_unless(&mut self, woken: impl FnOnce() -> bool) {
+        if self.lifecycle != Lifecycle::Writable || !self.committer.can_lend() {
+            return self.park_unless(woken);
+        }
+        // While the shard polls, callers cannot commit.
+        let has_callers = self.committer.waits_for_caller() || self.core.mailbox.take_caller_hint();
+        if !has_callers && self.polls_again() {
+            return;
+        }
+        let wake = self.core.reactor.wake();
+        wake.prepare();
+        if !self.has_more() && !woken() {
+            let deadline = self.deadline();
+            self.committer.park_lending(deadline);
         }
         wake.finish();
     }

@@ -146,7 +146,7 @@ pub(crate) async fn finish_open<B: Backend>(
     let chunks = (config.cache.bytes / chunk_bytes) as usize;
     let region = Region::new(chunk_bytes as usize, chunks)
         .map_err(|source| RecoverError::Io { path: config.data_dir.clone(), source })?;
-    reactor.with_backend(|backend| backend.register(&region));
+    reactor.with_backend(|backend| backend.register_on_use(&region));
     let limits = &config.limits;
     let shard = recovering.shard();
     let mailbox =
@@ -163,16 +163,17 @@ pub(crate) async fn finish_open<B: Backend>(
 
 /// Turns until the engine is closed.
 pub(crate) fn live<B: Backend>(mut shard: Shard<B>) {
+    let mailbox = shard.mailbox().clone();
     loop {
         // Before the turn, which takes the step that winding down asks a task for: a shard that does
         // not poll would sleep on it until a timer of its own.
-        let closing = shard.mailbox().is_closing();
+        let closing = mailbox.is_closing();
         if closing && shard.wind_down() {
             return;
         }
         if !shard.turn() {
             // Closing rings once, and the shard may have been awake then.
-            shard.park_unless(|| shard.mailbox().is_closing() != closing);
+            shard.lend_unless(|| mailbox.is_closing() != closing);
         }
     }
 }

@@ -8,7 +8,7 @@ use thalweg_io::{Backend, Nanos};
 use crate::append::committer::{Admission, Committer};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::ReadFrom;
-use crate::mailbox::request::{Arrival, Queued};
+use crate::mailbox::request::Arrival;
 use crate::mailbox::{Mailbox, Request};
 use crate::maintain::watch::check_before_close;
 use crate::planted::{Planted, planted};
@@ -44,6 +44,10 @@ impl<B: Backend> Shard<B> {
     /// blocks. Returns whether there was anything to do.
     pub(crate) fn turn(&mut self) -> bool {
         let mut busy = self.core.reactor.poll_io();
+        #[cfg(feature = "planted")]
+        if self.lifecycle == Lifecycle::Writable {
+            busy |= self.committer.simulate_caller();
+        }
         let now = self.core.reactor.now();
         let (reaped, drained, ended) =
             (self.committer.reap(), self.drain(now), self.committer.check_io_timeout(now));
@@ -56,6 +60,7 @@ impl<B: Backend> Shard<B> {
             self.core.polling.borrow_mut().sent();
             busy = true;
         }
+        busy |= self.committer.wake_callers();
         self.core.mailbox.forecast.set_busy(self.has_commits(), now);
         busy |= self.core.reactor.run_tasks(TASK_STEPS_MAX) > 0;
         busy |= self.core.reactor.poll_io();
@@ -103,7 +108,7 @@ impl<B: Backend> Shard<B> {
             Request::Fetch(request) if request.from == ReadFrom::Latest => {
                 let is_next = self.core.state().arrivals.is_empty();
                 match is_next {
-                    true => resolve_latest(&self.core.state, &request),
+                    true => resolve_latest(&self.core.state(), &request),
                     false => self.arrive(Arrival::Latest(request), now),
                 }
             }
@@ -131,8 +136,7 @@ impl<B: Backend> Shard<B> {
             self.core.mailbox.release(budget);
             return;
         }
-        state.arrival_bytes += arrival.bytes_max();
-        state.arrivals.push_back(Queued { arrival, since: now });
+        state.queue(arrival, now);
     }
 
     /// Ends background work at its next step, and proves the last group durable. Returns whether
@@ -170,7 +174,7 @@ impl<B: Backend> Shard<B> {
         if self.core.state().halted.is_some() || planted(Planted::ClosedNoteSkipped) {
             return true;
         }
-        self.committer.record_durable();
+        self.committer.record_close();
         false
     }
 
@@ -205,6 +209,7 @@ impl<B: Backend> Drop for Shard<B> {
         let waiting = std::mem::take(&mut state.waiting);
         let queued = std::mem::take(&mut state.disk_queue);
         state.feeds.clear();
+        state.shared = None;
         drop(state);
         if arrivals.iter().any(|queued| matches!(queued.arrival, Arrival::Append(_) | Arrival::Write(_)))
             || unqueued
@@ -218,6 +223,7 @@ impl<B: Backend> Drop for Shard<B> {
             queued.arrival.refuse(error.clone());
         }
         waiting.into_values().flatten().chain(queued).for_each(|fetch| fetch.refuse(&error));
+        self.committer.unshare_file();
         // Tasks hold the core, which holds the reactor that holds the tasks.
         self.core.reactor.shutdown();
     }

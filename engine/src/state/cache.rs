@@ -6,12 +6,17 @@
 //! one, however slow readers are.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use thalweg_io::{AlignedBuf, ChunkView, ChunkWriter, Region, View};
 
 use crate::ids::WalPosition;
 use crate::planted::{Planted, planted};
+
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// Pages are faulted in ahead of the writer: as many as it has written, but at most this much.
+const AHEAD_BYTES_MAX: usize = 8 << 20;
 
 /// A chunk that is full, or was left when its WAL file ended.
 struct RemoteRange {
@@ -31,12 +36,14 @@ pub(crate) struct TailCache {
     kept: VecDeque<RemoteRange>,
     current: Option<Current>,
     pinned_max: usize,
+    /// The region is resident up to this byte. Its chunks are first used in order.
+    resident_to: usize,
 }
 
 impl TailCache {
     pub(crate) fn new(region: Arc<Region>) -> TailCache {
         let pinned_max = region.chunks() / 2;
-        TailCache { region, kept: VecDeque::new(), current: None, pinned_max }
+        TailCache { region, kept: VecDeque::new(), current: None, pinned_max, resident_to: 0 }
     }
 
     /// Makes sure that `len` bytes can be written at `position`, in one piece. Lets the oldest
@@ -58,6 +65,21 @@ impl TailCache {
             let Some(oldest) = self.kept.pop_front() else { return false };
             oldest.bytes.release();
         }
+    }
+
+    /// The next page that a growing cache should fault in, if the writer is getting close to it. A huge page
+    /// takes the kernel 0.1 ms, and 3 ms where it has to ask a hypervisor.
+    pub(crate) fn next_to_fault_in(&mut self) -> Option<Range<usize>> {
+        let written = self.current.as_ref()?.writer.region_position();
+        let start = self.resident_to.max(written.next_multiple_of(HUGE_PAGE_BYTES));
+        let end = (start + HUGE_PAGE_BYTES).min(self.region.chunks() * self.region.chunk_bytes());
+        let is_due = start < end && start < written + written.min(AHEAD_BYTES_MAX);
+        self.resident_to = if is_due { end } else { start };
+        is_due.then_some(start..end)
+    }
+
+    pub(crate) fn region(&self) -> &Arc<Region> {
+        &self.region
     }
 
     /// The most bytes one group can take.
@@ -195,6 +217,19 @@ mod tests {
         let is_lent = |view| matches!(view, &View::Cache(_));
         // The last chunk is the writer's anyway.
         assert!(views.iter().map(is_lent).eq((0..16).map(|half| !(8..14).contains(&half))));
+    }
+
+    #[test]
+    fn pages_are_faulted_in_ahead_of_a_writer_once_and_in_proportion() {
+        const MIB: usize = 1 << 20;
+        let (mut cache, mut position) = (TailCache::new(Region::new(4 * MIB, 3).unwrap()), 0);
+        let mut write = |len: usize| {
+            assert!(cache.reserve(WalPosition(position), len));
+            position += cache.publish(len).unwrap().len() as u64;
+            Vec::from_iter(std::iter::from_fn(|| cache.next_to_fault_in()).map(|page| page.start / MIB))
+        };
+        let faulted = [MIB, MIB / 2, 2 * MIB, 4 * MIB, 4 * MIB, 4 * MIB].map(&mut write);
+        assert_eq!(faulted, [vec![], vec![2], vec![4, 6], vec![8, 10], vec![], vec![]]);
     }
 
     #[test]

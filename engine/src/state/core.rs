@@ -18,8 +18,8 @@ use crate::manifest::{Change, Manifest, ManifestError, ManifestFile};
 use crate::metrics::Metrics;
 use crate::scheduler::Scheduler;
 use crate::segment::files::SegmentFiles;
-use crate::state::State;
 use crate::state::polling::Polling;
+use crate::state::{State, StateCell};
 use crate::wal::lease::Leases;
 
 /// The manifest and its file; one task changes them at a time.
@@ -39,7 +39,7 @@ pub(crate) struct Core<B: Backend> {
     pub dir: PathBuf,
     pub reactor: Reactor<B>,
     pub mailbox: Arc<Mailbox>,
-    pub state: RefCell<State>,
+    pub state: StateCell,
     pub manifest: Mutex<ManifestPair<B>>,
     /// The manifest's last durable revision.
     pub revision: Cell<u64>,
@@ -52,6 +52,8 @@ pub(crate) struct Core<B: Backend> {
     pub maintain: Event,
     /// Most files in the WAL ring.
     pub wal_files_max: usize,
+    /// Whether recovery found no remains of torn writes in the unused parts of the WAL.
+    pub has_clean_wal: bool,
     pub maintenance_tasks: Cell<u32>,
     /// How many of them wait for work.
     pub idle_tasks: Cell<u32>,
@@ -102,11 +104,27 @@ impl<B: Backend> Core<B> {
 
     /// Tells the manifest that groups up to `durable` are durable.
     pub(crate) async fn record_durable(self: &Rc<Self>, durable: GroupNumber) {
-        if self.manifest.lock().await.manifest.durable_group() >= durable {
-            return;
+        if self.manifest.lock().await.manifest.durable_group() < durable {
+            self.record_end(vec![Change::Durable(durable)]).await;
         }
+    }
+
+    /// As [`record_durable`](Self::record_durable) for the shard's last group, after which it writes nothing.
+    pub(crate) async fn record_close(self: &Rc<Self>, last: GroupNumber) {
+        // The next open has to cancel the mark, even if the disk is full by then.
+        let can_be_cancelled = match &mut self.manifest.lock().await.file {
+            Some(file) => file.reserve_spare_edit().await,
+            None => false,
+        };
+        match self.has_clean_wal && can_be_cancelled {
+            true => self.record_end(Change::clean_close(last).into()).await,
+            false => self.record_durable(last).await,
+        }
+    }
+
+    async fn record_end(self: &Rc<Self>, changes: Vec<Change>) {
         // Without it the log is whole all the same; it is only less provable.
-        if let Err(error) = self.commit_manifest(vec![Change::Durable(durable)]).await {
+        if let Err(error) = self.commit_manifest(changes).await {
             tracing::warn!(
                 shard = self.shard.0,
                 %error,

@@ -1,6 +1,7 @@
 //! A shard's state in memory, which appends, reads and background tasks share on the shard's thread.
 
 pub(crate) mod cache;
+mod cell;
 pub(crate) mod core;
 pub(crate) mod derived;
 pub(crate) mod failures;
@@ -9,9 +10,11 @@ pub(crate) mod partitions;
 pub(crate) mod polling;
 mod remote;
 pub(crate) mod replica;
+pub(crate) mod scattered;
 mod shard;
 mod waiting;
 
 pub(crate) use core::Core;
 
+pub(crate) use cell::StateCell;
 pub(crate) use shard::{Rewrite, SegmentState, State};

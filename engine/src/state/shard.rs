@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
+use thalweg_io::Nanos;
+use thalweg_io::shared::RingWriter;
 
 use crate::config::trigger::CompactionTrigger;
 use crate::config::{CONTROL_RESERVE, PartitionConfig};
@@ -12,13 +14,15 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::feed::FeedSender;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::remote::RemoteRange;
-use crate::mailbox::request::Queued;
+use crate::mailbox::request::{Arrival, Queued};
 use crate::manifest::{Change, ReplicaChange, SegmentKind, SegmentMeta};
+use crate::segment::Run;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
 use crate::state::partitions::{Partitions, RunRef, TailEntry};
+use crate::state::scattered::Scattered;
 use crate::wal::group::Placed;
 use crate::wal::ring::WalRing;
 
@@ -39,6 +43,8 @@ pub(crate) struct SegmentState {
     pub meta: SegmentMeta,
     /// When it was made, or the newest that was merged into it, ms since the Unix epoch.
     pub created_ms: i64,
+    /// Entries of its index.
+    pub entries: u64,
     /// Bytes of runs that partitions still refer to.
     pub live_bytes: u64,
     /// Runs that partitions still refer to.
@@ -54,11 +60,12 @@ pub(crate) struct SegmentState {
 
 impl SegmentState {
     /// A segment that no partition refers to yet.
-    pub(crate) fn new(meta: SegmentMeta, created_ms: i64) -> SegmentState {
+    pub(crate) fn new(meta: SegmentMeta, created_ms: i64, runs: &[Run]) -> SegmentState {
         let (arriving, taken, rewrite) = (false, false, Rewrite::Current);
         SegmentState {
             meta,
             created_ms,
+            entries: runs.iter().map(|run| u64::from(run.entry_count)).sum(),
             live_bytes: 0,
             live_runs: 0,
             arriving,
@@ -96,10 +103,13 @@ pub(crate) struct State {
     /// Fetches waiting at the end of their partitions.
     pub waiting: FxHashMap<PartitionId, Vec<FetchRequest>>,
     pub waiting_count: usize,
+    /// Fetches that a commit has woken and that need I/O, which only the shard's thread can start.
+    pub deferred_fetches: Vec<FetchRequest>,
     /// Fetches waiting for their turn at the disk.
     pub disk_queue: VecDeque<FetchRequest>,
     pub disk_fetches: u32,
     pub segments: FxHashMap<FileNumber, SegmentState>,
+    pub scattered: Scattered,
     /// What is kept elsewhere, by partition.
     pub remote_ranges: FxHashMap<PartitionId, RemoteRange>,
     /// What compaction remembers, by partition.
@@ -114,6 +124,8 @@ pub(crate) struct State {
     /// Whether any partition has been a replica since the log was opened.
     pub has_replicas: bool,
     pub feeds: Vec<FeedSender>,
+    /// The ring of readers in other processes.
+    pub shared: Option<RingWriter>,
     pub next_partition: PartitionId,
     pub next_file: FileNumber,
     /// Partitions whose tails hold entries that are sealed and were still cached when looked at.
@@ -137,6 +149,12 @@ impl State {
     pub(crate) fn halt_error(&self) -> Option<AppendError> {
         let reason = self.halted.clone()?;
         Some(AppendError::Halted { shard: self.shard, reason })
+    }
+
+    /// Queues a request for the next commit group.
+    pub(crate) fn queue(&mut self, arrival: Arrival, now: Nanos) {
+        self.arrival_bytes += arrival.bytes_max();
+        self.arrivals.push_back(Queued { arrival, since: now });
     }
 
     /// Why no more can be appended for the time being.
@@ -216,6 +234,7 @@ impl State {
         let Some(active) = &mut self.wal.active else { return };
         for placed in all {
             active.batch_bytes += u64::from(placed.len);
+            active.batches += 1;
             let Some(partition) = self.partitions.get_mut(placed.partition) else { continue };
             partition.tail.push_back(TailEntry::from(placed));
             if partition.touched != active.sequence {

@@ -37,6 +37,15 @@ impl WalIdentity {
     }
 }
 
+/// How much of the WAL is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Every block, because a group anywhere may prove that an earlier one was durable.
+    Everything,
+    /// The files' headers, and the groups up to the first that is missing.
+    Groups,
+}
+
 /// A WAL file as found.
 #[derive(Clone, Debug)]
 pub struct FoundFile {
@@ -96,6 +105,7 @@ pub(super) async fn read_life<B: Backend>(
     id: FileId,
     len: u64,
     identity: &WalIdentity,
+    reach: Reach,
 ) -> (Life, Option<String>) {
     // The file counts by its header, or does not: it is read twice.
     let read = read_settled(reactor, id, 0, BLOCK.min(len as usize)).await;
@@ -108,6 +118,9 @@ pub(super) async fn read_life<B: Backend>(
         && identity.takes(header.sequence)
     {
         return (Life::Live(header), None);
+    }
+    if reach == Reach::Groups {
+        return (Life::Spare, flaw);
     }
     // No header of a life that counts. If groups of one are there all the same, it got lost: the
     // groups behind the first were written when it was durable.

@@ -7,6 +7,9 @@ use thalweg_io::{BLOCK, FileId};
 use crate::ids::{FileNumber, GroupNumber, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::wal::file_header::FileHeader;
 
+/// A device that writes large groups for one part in this many of the time has no room to copy them too.
+const BUSY_ONE_IN: u64 = 3;
+
 /// A pre-written file, ready for a new life.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpareFile {
@@ -53,6 +56,11 @@ pub(crate) struct WalFile {
     pub seal_at_ms: i64,
     /// Bytes of batches in it.
     pub batch_bytes: u64,
+    pub batches: u64,
+    /// How long the device took for its large groups, ns.
+    pub large_writes_ns: u64,
+    /// Whether large groups kept the device busy while it was the active file.
+    pub was_busy: bool,
     /// Whether its end was cut off to promote it.
     pub shortened: bool,
     /// Whether it holds batches that a truncation removed.
@@ -127,7 +135,9 @@ impl WalRing {
     /// there is no spare.
     pub(crate) fn roll(&mut self, salt: u64, now_ms: i64) -> bool {
         let Some(spare) = self.take_spare() else { return false };
-        if let Some(active) = self.active.take() {
+        if let Some(mut active) = self.active.take() {
+            let active_ms = u64::try_from(now_ms.saturating_sub(active.since_ms)).unwrap_or(0);
+            active.was_busy = active.large_writes_ns > active_ms.saturating_mul(1_000_000) / BUSY_ONE_IN;
             self.full.push_back(active);
         }
         self.active = Some(WalFile {
@@ -142,6 +152,9 @@ impl WalRing {
             since_ms: now_ms,
             seal_at_ms: i64::MAX,
             batch_bytes: 0,
+            batches: 0,
+            large_writes_ns: 0,
+            was_busy: false,
             shortened: false,
             has_truncated: false,
         });

@@ -14,7 +14,7 @@ use crate::wal::control::Control;
 use crate::wal::decide::{Proof, Tail, TailState};
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::{GroupHeader, Placed, check_batches};
-use crate::wal::life::{FoundFile, Life, WalIdentity, read_footer_position, read_life};
+use crate::wal::life::{FoundFile, Life, Reach, WalIdentity, read_footer_position, read_life};
 use crate::wal::replica::{AnyControl, ReplicaControl};
 use crate::wal::sweep::FileBytes;
 
@@ -65,6 +65,11 @@ pub struct Witnessed {
 }
 
 impl Scan {
+    /// Whether nothing lies after the last group that a later scan would have to find again.
+    pub(crate) fn is_clean(&self) -> bool {
+        self.tail.later_durable.is_none() && !self.files.iter().any(|it| matches!(it.life, Life::Headless(_)))
+    }
+
     /// Live files, in order of use.
     pub fn live(&self) -> impl Iterator<Item = (usize, &FoundFile, &FileHeader)> {
         self.files
@@ -88,9 +93,45 @@ pub async fn scan<B: Backend>(
     outside_durable: GroupNumber,
     mode: OpenMode,
 ) -> io::Result<Scan> {
-    let found = find_files(reactor, dir, files, strays, identity, mode).await?;
+    let found = find_files(reactor, dir, files, strays, identity, mode, Reach::Everything).await?;
+    Ok(walk_files(reactor, found, identity, outside_durable, Reach::Everything).await)
+}
+
+/// How far after the last group a scan checks the mark of a clean close. An older release that opens the
+/// shard on a full disk keeps the mark.
+const AFTER_CLOSE_BYTES: usize = 256 << 10;
+
+/// As [`scan`], for a shard that was closed cleanly after group `last`: reads only the used parts of its
+/// files. None if the groups end elsewhere, which takes a whole scan to explain.
+pub(crate) async fn scan_closed<B: Backend>(
+    reactor: &Reactor<B>,
+    dir: &Path,
+    files: impl Iterator<Item = FileNumber>,
+    identity: &WalIdentity,
+    last: GroupNumber,
+    mode: OpenMode,
+) -> io::Result<Option<Scan>> {
+    let found = find_files(reactor, dir, files, &[], identity, mode, Reach::Groups).await?;
+    let scan = walk_files(reactor, found, identity, last, Reach::Groups).await;
+    if scan.tail.missing == last.next() && scan.tail.later_durable.is_none() {
+        return Ok(Some(scan));
+    }
+    for file in scan.files {
+        reactor.run(Op::Close { file: file.id }).await?;
+    }
+    Ok(None)
+}
+
+async fn walk_files<B: Backend>(
+    reactor: &Reactor<B>,
+    found: Vec<FoundFile>,
+    identity: &WalIdentity,
+    outside_durable: GroupNumber,
+    reach: Reach,
+) -> Scan {
     let mut walk = Walk {
         identity,
+        reach,
         groups: Vec::new(),
         expected: identity.floor_group,
         previous: None,
@@ -127,14 +168,14 @@ pub async fn scan<B: Backend>(
     });
     let tail =
         Tail { missing: walk.expected, file, position, state, later_durable: walk.later, outside_durable };
-    Ok(Scan {
+    Scan {
         files: found,
         groups: walk.groups,
         tail,
         bytes: walk.bytes,
         last_sequence: last_sequence.unwrap_or_default(),
         revision: walk.revision,
-    })
+    }
 }
 
 /// Opens the files of the ring: live ones in order of use, spare ones behind.
@@ -145,6 +186,7 @@ async fn find_files<B: Backend>(
     strays: &[FileNumber],
     identity: &WalIdentity,
     mode: OpenMode,
+    reach: Reach,
 ) -> io::Result<Vec<FoundFile>> {
     let mut found = Vec::new();
     for number in files.chain(strays.iter().copied()) {
@@ -159,7 +201,7 @@ async fn find_files<B: Backend>(
             // After a failed sync the kernel may hold what the disk does not: ask the disk first.
             reactor.run(Op::Sync { file: id }).await.map_err(named)?;
         }
-        let (life, unreadable) = read_life(reactor, id, len, identity).await;
+        let (life, unreadable) = read_life(reactor, id, len, identity, reach).await;
         if life == Life::Spare && strays.contains(&number) {
             reactor.run(Op::Close { file: id }).await.map_err(named)?;
             continue;
@@ -175,6 +217,7 @@ async fn find_files<B: Backend>(
 
 struct Walk<'a> {
     identity: &'a WalIdentity,
+    reach: Reach,
     groups: Vec<FoundGroup>,
     expected: GroupNumber,
     /// Checksum of the last group's header; none before the first group.
@@ -199,8 +242,8 @@ impl Walk<'_> {
     ) {
         let len = file.len.min(self.identity.file_bytes);
         let mut bytes = FileBytes::new(reactor, file.id, len);
-        self.bytes += bytes.len() as u64;
         self.groups_of(index, file, header, limit, &mut bytes).await;
+        self.bytes += bytes.requested();
         bytes.stop().await;
     }
 
@@ -338,16 +381,17 @@ impl Walk<'_> {
             let durable = GroupNumber(header.first_group.0 - 1);
             self.prove(Proof { durable, said_by: header.first_group, file: file.number, position: 0 });
         }
-        let from = from.next_multiple_of(BLOCK);
-        for at in (from..bytes.len().saturating_sub(BLOCK - 1)).step_by(BLOCK) {
+        let (from, is_closed) = (from.next_multiple_of(BLOCK), self.reach == Reach::Groups);
+        let end = if is_closed { bytes.len().min(from + AFTER_CLOSE_BYTES) } else { bytes.len() };
+        for at in (from..end.saturating_sub(BLOCK - 1)).step_by(BLOCK) {
             let block = bytes.from(at, BLOCK).await;
             let Ok(group) = GroupHeader::read(&block[..BLOCK.min(block.len())]) else { continue };
             let ours = group.sequence == header.sequence
                 && self.salts.get(&group.sequence) == Some(&group.salt)
                 && group.shard == self.identity.shard
                 && group.position == at as u64;
-            // The header of the missing group itself proves nothing about it.
-            if !ours || group.number <= self.expected && group.durable < self.expected {
+            // The header of the missing group itself proves nothing about it, but disproves a clean close.
+            if !ours || !is_closed && group.number <= self.expected && group.durable < self.expected {
                 continue;
             }
             self.witness(&group, file.number);

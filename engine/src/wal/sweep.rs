@@ -9,8 +9,8 @@ use thalweg_io::{AlignedBuf, BLOCK, Backend, Buffer, FileId, Op, Pending, Reacto
 
 use crate::files::reread::settle;
 
-/// Bytes of one request: nothing else uses the disk yet.
-const REQUEST_BYTES: usize = 1 << 20;
+/// The smallest and the largest request. They grow with the position, because the reader may stop early.
+const REQUEST_BYTES: (u64, u64) = (64 << 10, 1 << 20);
 /// Requests in flight.
 const DEPTH: usize = 4;
 
@@ -43,7 +43,8 @@ impl<B: Backend> Sweep<B> {
     /// Keeps as many requests in flight as may be.
     fn start(&mut self) {
         while self.flying.len() < DEPTH && self.next < self.end {
-            let len = (REQUEST_BYTES as u64).min(self.end - self.next) as usize;
+            let len = (self.next / DEPTH as u64).next_multiple_of(BLOCK as u64);
+            let len = len.clamp(REQUEST_BYTES.0, REQUEST_BYTES.1).min(self.end - self.next) as usize;
             let op = Op::Read { file: self.file, position: self.next, buf: AlignedBuf::to_fill(len) };
             self.flying.push_back((self.next, self.reactor.start(op)));
             self.next += len as u64;
@@ -101,6 +102,11 @@ impl<B: Backend> FileBytes<B> {
     /// Bytes of the file, read or not.
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Bytes that were read or are in flight.
+    pub(crate) fn requested(&self) -> u64 {
+        self.sweep.next
     }
 
     /// The bytes from `at` on, `len` of them at least unless the file ends before. What is before `at`

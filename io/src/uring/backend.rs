@@ -15,13 +15,14 @@ use io_uring::squeue;
 use slab::Slab;
 
 use super::ops::{self, InFlight, Work};
-use super::registered::{BufferTable, FileTable, advice};
+use super::registered::{BufferTable, FileTable};
 use super::ring::{Entered, Ring};
 use super::setup::{self, Built, Level, SQ_ENTRIES, Supported};
 use super::steps::{Fate, Step};
 use crate::backend::{Backend, Buffer, CommitStrategy, Completion, FileId, Nanos, Op, Presence, Reply, Tag};
 use crate::memory::{AlignedBuf, Region};
 use crate::real_files::{self, RealFiles};
+use crate::shared_file::SharedFile;
 use crate::wake::Wake;
 
 /// Pause before something is repeated that the kernel had no memory or queue slot for, µs.
@@ -341,6 +342,10 @@ impl Backend for UringBackend {
         self.supported.truncate
     }
 
+    fn writes_aside(&self) -> bool {
+        matches!(self.strategy, CommitStrategy::Dsync | CommitStrategy::WriteThenSync)
+    }
+
     fn in_flight(&self) -> usize {
         self.ops.len() + self.done.len()
     }
@@ -352,15 +357,12 @@ impl Backend for UringBackend {
 
     fn register(&mut self, region: &Arc<Region>) {
         if let Err(error) = self.buffers.register(&self.ring.submitter(), region) {
-            tracing::warn!(
-                %error,
-                "io_uring registered only {} of the {} B of the tail cache, so large commits cost more \
-                 CPU{}",
-                self.buffers.bytes(),
-                region.span().1,
-                advice(&error)
-            );
+            self.buffers.report(&error, region);
         }
+    }
+
+    fn register_on_use(&mut self, region: &Arc<Region>) {
+        self.buffers.expect(region);
     }
 
     fn wake(&self) -> Arc<Wake> {
@@ -385,6 +387,10 @@ impl Backend for UringBackend {
 
     fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
         Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
+    }
+
+    fn share(&self, file: FileId) -> Option<SharedFile> {
+        SharedFile::new(self.files.get(file).ok()?, self.strategy)
     }
 
     fn holes(&self, file: FileId) -> Vec<Range<u64>> {

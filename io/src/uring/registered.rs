@@ -19,7 +19,9 @@ const HELD_MAX: usize = 8;
 /// Most bytes in one registered buffer, by the kernel's limit.
 const PIECE_BYTES_MAX: usize = 1 << 30;
 /// Registered buffers of one ring.
-const PIECES_MAX: u32 = 1024;
+const PIECES_MAX: u16 = 1024;
+/// Smaller writes gain too little to make a whole chunk resident for them.
+const ON_USE_BYTES_MIN: usize = 64 << 10;
 
 /// How a request names its file.
 #[derive(Clone, Copy, Debug)]
@@ -114,7 +116,7 @@ fn limit_words(resource: Resource) -> String {
 }
 
 /// What makes a ring take the memory that it has refused, as the end of a sentence.
-pub(super) fn advice(refused: &io::Error) -> String {
+fn advice(refused: &io::Error) -> String {
     match Errno::from_io_error(refused) {
         Some(Errno::NOMEM) => format!(
             ": raise the limit on locked memory (RLIMIT_MEMLOCK, `ulimit -l`, LimitMEMLOCK=), now {} B, or \
@@ -133,13 +135,22 @@ fn update(submitter: &Submitter<'_>, slot: u32, fd: RawFd) -> io::Result<()> {
     }
 }
 
-/// Memory registered with the ring, whole or its first pieces.
+/// A region that is registered in pieces of whole chunks, at once or on demand.
 struct Registered {
     /// Keeps the addresses from meaning anything else while the ring knows them.
     region: Arc<Region>,
-    first: u32,
-    pieces: u32,
     piece_bytes: usize,
+    /// The table's entry of each piece that is registered.
+    entries: Vec<Option<u16>>,
+}
+
+impl Registered {
+    /// The piece that holds `buffer`, if it is of this region. A view is inside one chunk.
+    fn piece_of(&self, buffer: &Buffer) -> Option<usize> {
+        let Buffer::View(view) = buffer else { return None };
+        let offset = || view.as_ptr() as usize - self.region.span().0 as usize;
+        Arc::ptr_eq(&self.region, view.chunk().region()).then(|| offset() / self.piece_bytes)
+    }
 }
 
 /// The ring's buffer table.
@@ -147,12 +158,24 @@ pub(super) struct BufferTable {
     piece_bytes_max: usize,
     regions: Vec<Registered>,
     /// Next free entry, once there is a table.
-    next: Option<u32>,
+    next: Option<u16>,
+    /// The kernel has refused a piece, and would refuse the next.
+    is_full: bool,
 }
 
 impl BufferTable {
     pub(super) fn new() -> BufferTable {
-        BufferTable { piece_bytes_max: PIECE_BYTES_MAX, regions: Vec::new(), next: None }
+        BufferTable { piece_bytes_max: PIECE_BYTES_MAX, regions: Vec::new(), next: None, is_full: false }
+    }
+
+    fn add_region(&mut self, region: &Arc<Region>, piece_bytes: usize) {
+        let entries = vec![None; region.span().1.div_ceil(piece_bytes)];
+        self.regions.push(Registered { region: region.clone(), piece_bytes, entries });
+    }
+
+    /// Lets [`find_or_add`](Self::find_or_add) register the chunks of `region`.
+    pub(super) fn expect(&mut self, region: &Arc<Region>) {
+        self.add_region(region, region.chunks().div_ceil(PIECES_MAX.into()) * region.chunk_bytes());
     }
 
     /// Registers `region` in pieces of whole chunks. What the kernel refuses is written from
@@ -161,70 +184,78 @@ impl BufferTable {
     /// # Errors
     /// The kernel took not all of it. Writes from the rest work, and cost more.
     pub(super) fn register(&mut self, submitter: &Submitter<'_>, region: &Arc<Region>) -> io::Result<()> {
-        if self.regions.iter().any(|known| Arc::ptr_eq(&known.region, region)) {
-            return Ok(());
+        // Large pieces take fewer entries than the chunks that were only expected.
+        let is_unused = |known: &Registered| known.entries.iter().all(Option::is_none);
+        self.regions.retain(|known| !(Arc::ptr_eq(&known.region, region) && is_unused(known)));
+        let at =
+            self.regions.iter().position(|known| Arc::ptr_eq(&known.region, region)).unwrap_or_else(|| {
+                let chunk = region.chunk_bytes();
+                self.add_region(region, (self.piece_bytes_max / chunk).max(1) * chunk);
+                self.regions.len() - 1
+            });
+        (0..self.regions[at].entries.len())
+            .try_for_each(|piece| self.add_piece(submitter, at, piece).map(drop))
+    }
+
+    fn add_piece(&mut self, submitter: &Submitter<'_>, region: usize, piece: usize) -> io::Result<u16> {
+        let known = &mut self.regions[region];
+        if let Some(entry) = known.entries[piece] {
+            return Ok(entry);
         }
-        let first = match self.next {
-            Some(next) => next,
-            None => {
-                submitter.register_buffers_sparse(PIECES_MAX)?;
-                0
-            }
-        };
-        self.next = Some(first);
-        let (base, len) = region.span();
-        let chunk = region.chunk_bytes();
-        let piece_bytes = self.piece_bytes_max / chunk * chunk;
-        if piece_bytes == 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::Unsupported,
-                format!("a chunk of {chunk} B is over 1 GiB"),
-            ));
+        if self.next.is_none() {
+            submitter.register_buffers_sparse(PIECES_MAX.into())?;
         }
-        let mut known = Registered { region: region.clone(), first, pieces: 0, piece_bytes };
-        let mut result = Ok(());
-        for start in (0..len).step_by(piece_bytes) {
-            let at = first + known.pieces;
-            let piece = libc::iovec {
-                iov_base: base.wrapping_add(start).cast(),
-                iov_len: piece_bytes.min(len - start),
-            };
-            result = match at {
-                PIECES_MAX.. => Err(Errno::NOSPC.into()),
-                // SAFETY: the piece is inside the region's map, which `known` keeps alive until the
-                // ring is gone: the backend drops its ring before this table.
-                _ => unsafe { submitter.register_buffers_update(at, &[piece], None) },
-            };
-            if result.is_err() {
-                break;
-            }
-            known.pieces += 1;
+        let entry = *self.next.get_or_insert(0);
+        if entry == PIECES_MAX {
+            return Err(Errno::NOSPC.into());
         }
-        self.next = Some(first + known.pieces);
-        if known.pieces > 0 {
-            self.regions.push(known);
-        }
-        result
+        let ((base, len), start) = (known.region.span(), piece * known.piece_bytes);
+        let iov_len = known.piece_bytes.min(len - start);
+        let memory = libc::iovec { iov_base: base.wrapping_add(start).cast(), iov_len };
+        // SAFETY: the piece is inside the region's map, which `known` keeps alive until the
+        // ring is gone: the backend drops its ring before this table.
+        unsafe { submitter.register_buffers_update(entry.into(), &[memory], None) }?;
+        (known.entries[piece], self.next) = (Some(entry), Some(entry + 1));
+        Ok(entry)
+    }
+
+    fn place_of(&self, buffer: &Buffer) -> Option<(usize, usize)> {
+        self.regions.iter().enumerate().find_map(|(region, known)| Some((region, known.piece_of(buffer)?)))
     }
 
     /// The registered buffer that holds all of `buffer`, if there is one.
     pub(super) fn find(&self, buffer: &Buffer) -> Option<u16> {
-        let Buffer::View(view) = buffer else { return None };
-        let region = view.chunk().region();
-        let known = self.regions.iter().find(|known| Arc::ptr_eq(&known.region, region))?;
-        // A view is inside one chunk, and a piece is whole chunks.
-        let offset = view.as_ptr() as usize - region.span().0 as usize;
-        let piece = u32::try_from(offset / known.piece_bytes).ok()?;
-        if piece >= known.pieces {
-            return None;
+        let (region, piece) = self.place_of(buffer)?;
+        self.regions[region].entries[piece]
+    }
+
+    /// As [`find`](Self::find), and registers the piece if `buffer` is large.
+    pub(super) fn find_or_add(&mut self, submitter: &Submitter<'_>, buffer: &Buffer) -> Option<u16> {
+        if self.is_full || buffer.as_slice().len() < ON_USE_BYTES_MIN {
+            return self.find(buffer);
         }
-        u16::try_from(known.first + piece).ok()
+        let (region, piece) = self.place_of(buffer)?;
+        let added = self.add_piece(submitter, region, piece);
+        added.map_err(|error| self.report(&error, &self.regions[region].region.clone())).ok()
+    }
+
+    /// Logs that the kernel has refused a piece of `region`, and stops asking.
+    pub(super) fn report(&mut self, error: &io::Error, region: &Region) {
+        self.is_full = true;
+        tracing::warn!(
+            %error,
+            "io_uring registered only {} of the {} B of the tail cache, so large commits cost more CPU{}",
+            self.bytes(),
+            region.span().1,
+            advice(error)
+        );
     }
 
     /// Bytes of memory the ring knows.
     pub(super) fn bytes(&self) -> usize {
-        let bytes =
-            |known: &Registered| (known.pieces as usize * known.piece_bytes).min(known.region.span().1);
+        let bytes = |known: &Registered| {
+            (known.entries.iter().flatten().count() * known.piece_bytes).min(known.region.span().1)
+        };
         self.regions.iter().map(bytes).sum()
     }
 }
@@ -258,7 +289,19 @@ mod tests {
         assert_eq!(found(&table, &second), [Some(3), Some(4)]);
         assert_eq!(table.bytes(), 18 * BLOCK);
         assert_eq!(found(&table, &Region::new(2 * BLOCK, 1).unwrap()), [None]);
-        assert!(table.register(&ring.submitter(), &Region::new(6 * BLOCK, 1).unwrap()).is_err());
+    }
+
+    #[test]
+    fn an_expected_chunk_is_registered_by_its_first_large_write() {
+        let ring = IoUring::new(4).unwrap();
+        let (mut table, region) = (BufferTable::new(), Region::new(2 * ON_USE_BYTES_MIN, 3).unwrap());
+        table.expect(&region);
+        let (_first, mut second) = (region.take().unwrap(), region.take().unwrap());
+        let mut write = |len| table.find_or_add(&ring.submitter(), &Buffer::View(second.publish(len)));
+        assert_eq!([BLOCK, ON_USE_BYTES_MIN, BLOCK].map(&mut write), [None, Some(0), Some(0)]);
+        assert_eq!(table.bytes(), region.chunk_bytes());
+        table.register(&ring.submitter(), &region).unwrap();
+        assert_eq!(table.bytes(), 3 * region.chunk_bytes());
     }
 
     #[test]

@@ -56,7 +56,8 @@ impl UringBackend {
             }
             Work::Write { file, transfer, commit } => {
                 let buffer = buffer.as_ref().ok_or(Errno::INVAL)?;
-                let registered = if supported.write_fixed { buffers.find(buffer) } else { None };
+                let registered =
+                    supported.write_fixed.then(|| buffers.find_or_add(&ring.submitter(), buffer)).flatten();
                 ops::write(target(*file)?, transfer, *commit, buffer, registered)?
             }
             Work::Open { path, mode } => ops::open(root, path, *mode),

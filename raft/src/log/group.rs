@@ -102,12 +102,14 @@ impl GroupLog {
     ///
     /// It takes one sync, which it shares with other groups, if it fits in the engine's
     /// `limits.batch_bytes_max`. A larger one takes several, and a crash may leave a prefix of its entries.
+    /// While no other save is in flight, the calling thread makes the write itself, so it waits as long as
+    /// the device hangs. Waiting for [`start_save`](Self::start_save) ends after `commit.stuck_ms`.
     ///
     /// # Errors
     /// [`Error::InvalidIndex`] for a gap, a committed entry that would be replaced, or a commit index beyond
     /// the log; [`Error::Compacted`], [`Error::TooLarge`], [`Error::Engine`].
     pub fn save(&self, state: Option<HardState>, entries: &[Entry]) -> Result<()> {
-        self.start_save(state, entries)?.wait()
+        thalweg::burst_blocking(|| self.start_save(state, entries))?.wait()
     }
 
     /// As [`save`](Self::save), without waiting. Saves that are in flight together share syncs.
@@ -161,7 +163,7 @@ impl GroupLog {
     /// # Errors
     /// [`Error::Engine`].
     pub fn sync(&self) -> Result<()> {
-        self.start_save(None, &[])?.wait()
+        self.save(None, &[])
     }
 
     /// Removes the entries from `index` on.

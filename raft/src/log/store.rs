@@ -184,7 +184,8 @@ impl RaftStore {
     }
 
     /// [Saves](GroupLog::save) to several groups of this store, each at most once. The groups of one shard
-    /// share one sync, as far as they fit in the engine's `limits.batch_bytes_max`.
+    /// share one sync, as far as they fit in the engine's `limits.batch_bytes_max`. A thread that will wait
+    /// for the result saves two wake-ups if it calls this within [`thalweg::burst_blocking`].
     ///
     /// # Errors
     /// As [`GroupLog::save`]. If one save breaks a rule, none is made.

@@ -1,5 +1,6 @@
 //! Scripted scenarios, one file for each area.
 
+mod corruption;
 mod metadata;
 mod producers;
 mod recovery;

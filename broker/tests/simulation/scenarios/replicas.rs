@@ -2,11 +2,10 @@
 
 use kafka_protocol::messages::ElectLeadersRequest;
 use thalweg_broker::cluster::{ClusterOperation, recover_quorum};
-use thalweg_remote::store::ObjectStore;
 
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, check, retry};
-use crate::world::{Setup, Sim, network, pass, simulate, store, until};
+use crate::world::{Setup, Sim, network, pass, simulate, until};
 
 const USER: (&str, i8) = ("user", 1);
 
@@ -15,7 +14,7 @@ fn others(node: i32) -> [i32; 2] {
 }
 
 /// Creates topic `t` on these nodes. The first leads.
-async fn create_on(sim: &Sim, replicas: &[i32], settings: &[(&str, &str)]) {
+pub(super) async fn create_on(sim: &Sim, replicas: &[i32], settings: &[(&str, &str)]) {
     sim.create_topic("t", 1, settings).await;
     for replicas in [&replicas[..1], replicas] {
         sim.reassign(1, "t", 0, replicas).await.unwrap();
@@ -209,103 +208,6 @@ fn an_unclean_election_passes_over_a_wiped_node() {
 }
 
 #[test]
-fn two_replicas_that_are_corrupt_in_different_places_serve_every_record() {
-    simulate(Setup::cluster(3), async |sim| {
-        create_on(&sim, &[2, 3], &[("segment.ms", "1000")]).await;
-        let records = ["first record", "second record", "third record"];
-        for record in records {
-            sim.produce("t", 0, &[record]).await;
-            pass(3000).await;
-        }
-        for (node, record) in [2, 3].into_iter().zip(records) {
-            sim.stop(node).await;
-            assert!(sim.disk(node).corrupt(".log", record) > 0);
-            sim.start(node).await;
-            sim.healthy().await;
-        }
-        for _ in 0..2 {
-            assert_eq!(sim.read("t", 0, Committed).await, records);
-        }
-    });
-}
-
-#[test]
-fn lowering_the_replication_factor_to_a_corrupt_replica_loses_nothing() {
-    for node in [2, 3] {
-        simulate(Setup::cluster(3), async move |sim| {
-            create_on(&sim, &[2, 3], &[("segment.ms", "1000")]).await;
-            sim.produce("t", 0, &["the record"]).await;
-            pass(3000).await;
-            sim.stop(node).await;
-            assert!(sim.disk(node).corrupt(".log", "the record") > 0);
-            sim.start(node).await;
-            sim.healthy().await;
-            sim.reassign(1, "t", 0, &[node]).await.unwrap();
-            sim.healthy().await;
-            assert_eq!(sim.metadata(1, "t").await.unwrap().partitions[0].replica_nodes, [node]);
-            assert_eq!(sim.read("t", 0, Committed).await, ["the record"]);
-        });
-    }
-}
-
-/// Writes a record to topic `t`, and returns the segments that are uploaded until it is merged.
-async fn merge(sim: &Sim, record: &str) -> Vec<String> {
-    let before = store::objects("segment/");
-    sim.produce("t", 0, &[record]).await;
-    pass(15_000).await;
-    Vec::from_iter(store::objects("segment/").into_iter().filter(|name| !before.contains(name)))
-}
-
-async fn lose(objects: &[String]) {
-    assert!(!objects.is_empty());
-    for name in objects {
-        store::bucket().delete(name).await.unwrap();
-    }
-}
-
-#[test]
-fn a_restarted_leader_serves_a_hybrid_partition_whose_last_segments_are_lost() {
-    for lost in 1..=3 {
-        simulate(Setup::cluster(3).with_store(), async move |sim| {
-            create_on(&sim, &[2], &[("storage.mode", "hybrid")]).await;
-            let segments = [merge(&sim, "a").await, merge(&sim, "b").await, merge(&sim, "c").await];
-            // The first restart ends the WAL stream that has these records.
-            sim.restart(2).await;
-            pass(15_000).await;
-            sim.kill(2);
-            lose(&segments[3 - lost..].concat()).await;
-            sim.start(2).await;
-            assert_eq!(sim.produce("t", 0, &["d"]).await, 3);
-            assert_eq!(sim.read("t", 0, Committed).await, ["a", "b", "c", "d"]);
-        });
-    }
-}
-
-#[test]
-fn a_diverged_hybrid_copy_does_not_stand_in_for_a_lost_segment() {
-    simulate(Setup::cluster(3).with_store(), async |sim| {
-        create_on(&sim, &[2, 3], &[("storage.mode", "hybrid")]).await;
-        merge(&sim, "a").await;
-        let mut batch = Producer::plain(&sim).batch("t", 0, &["x"]);
-        batch.request.acks = 1;
-        network::cut(sim.address(2), network::STORE);
-        assert_eq!(sim.send_to(2, &batch).await, Ok(1));
-        sim.kill(2);
-        network::heal();
-        let segments = merge(&sim, "b").await;
-        sim.restart(3).await;
-        pass(15_000).await;
-        sim.kill(3);
-        lose(&segments).await;
-        pass(5000).await;
-        sim.start(2).await;
-        pass(15_000).await;
-        assert_eq!(sim.metadata(1, "t").await.unwrap().partitions[0].leader_id, 2);
-        assert!(sim.fetch(2, ("t", 0), 1, Committed, 0).await.is_err());
-    });
-}
-
-#[test]
 fn a_credential_stays_revoked_on_a_node_restored_from_before_its_tombstone_expired() {
     let setup = Setup::cluster(3).with(|it| it.broker.engine.segment.seal_age_max_ms = 1000);
     simulate(setup, async |sim| {
@@ -443,23 +345,5 @@ fn an_unclean_leader_serves_a_compacted_topic_from_the_bucket() {
         check(sim.call(1, &unclean, 2).await.unwrap().error_code).unwrap();
         sim.produce("t", 0, &["b=2"]).await;
         assert_eq!(sim.read("t", 0, Committed).await, ["a=1", "b=2"]);
-    });
-}
-
-#[test]
-fn an_idle_leader_with_a_corrupt_batch_hands_over_before_it_forgets_the_producer() {
-    simulate(Setup::cluster(3), async |sim| {
-        create_on(&sim, &[2, 3], &[("segment.ms", "1000")]).await;
-        let mut producer = Producer::idempotent(&sim).await;
-        let batches = ["first record", "second record"].map(|record| producer.batch("t", 0, &[record]));
-        for batch in &batches {
-            sim.send(batch).await.unwrap();
-            pass(3000).await;
-        }
-        sim.nodes().for_each(|node| sim.kill(node));
-        assert!(sim.disk(2).corrupt(".log", "second record") > 0);
-        sim.nodes().for_each(|node| sim.launch(node));
-        pass(20_000).await;
-        assert_eq!(sim.send(&batches[1]).await, Ok(1));
     });
 }

@@ -11,7 +11,7 @@ fn readme(dir: &Path) -> Result<(), Box<dyn Error>> {
     let engine = Engine::open(Config::new(dir))?;
     let events = engine.open_or_create("events", PartitionConfig::default())?;
 
-    let appended = events.append("hello").wait()?; // or `.await`, in any async runtime
+    let appended = events.append_blocking("hello")?; // or `append("hello").await`, in any async runtime
     println!("durable at offset {}", appended.base_offset);
 
     for record in events.read(ReadFrom::Earliest).to_end().records() {
@@ -33,6 +33,10 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     let tickets: Vec<_> = (0..100).map(|n| orders.append(order(n))).collect();
     for ticket in tickets {
         println!("durable at offset {}", ticket.wait()?.base_offset);
+    }
+
+    for result in engine.append_many_blocking([(&orders, "order 100"), (&audit, "100 orders")]) {
+        println!("durable at offset {}", result?.base_offset);
     }
 
     let both = vec![(orders.clone(), Record::new("paid").into()), (audit, Record::new("seen").into())];

@@ -1,0 +1,155 @@
+//! A commit on the thread of a caller that waits for it: the shard's own steps, without two wake-ups.
+
+use thalweg_io::{Nanos, SharedFile, priority};
+
+use crate::append::capacity::fits_wal;
+use crate::append::formed::Formed;
+use crate::append::handover::{Commit, Handover};
+use crate::append::persist::{GroupWrite, Stamp, Submission};
+use crate::append::pipeline::Pipeline;
+use crate::append::publish::make_visible;
+use crate::mailbox::burst::CallerCommit;
+use crate::mailbox::request::{AppendReply, Arrival};
+use crate::mailbox::{Mailbox, Request};
+use crate::metrics::PublishedGroup;
+use crate::state::State;
+
+/// The disk and the clocks that a caller uses.
+#[derive(Clone)]
+pub(super) enum Host {
+    /// The active WAL file.
+    Real(SharedFile),
+    /// The time stands still during a loan, and the simulator makes the write.
+    #[cfg(feature = "planted")]
+    Simulated { now: Nanos, wall_ms: i64 },
+}
+
+impl Host {
+    fn now(&self) -> Nanos {
+        match self {
+            Host::Real(_) => thalweg_io::monotonic(),
+            #[cfg(feature = "planted")]
+            Host::Simulated { now, .. } => *now,
+        }
+    }
+
+    fn wall_ms(&self) -> i64 {
+        match self {
+            Host::Real(_) => thalweg_io::wall_ms(),
+            #[cfg(feature = "planted")]
+            Host::Simulated { wall_ms, .. } => *wall_ms,
+        }
+    }
+}
+
+/// What a sleeping shard lends to its callers.
+pub(super) struct Loan {
+    pub state: Box<State>,
+    pub pipeline: Pipeline,
+    pub host: Host,
+    pub stamp: Stamp,
+    /// When the shard wakes by itself.
+    pub wakes_at: Nanos,
+    pub in_flight: Option<Formed>,
+    /// For the shard's I/O scheduler and metrics. They hold at most one WAL file's groups, because only the
+    /// shard starts a file.
+    pub submitted: Vec<Submission>,
+    pub published: Vec<PublishedGroup>,
+}
+
+/// Whether the first queued request needs nothing but a write.
+fn is_plain(state: &State) -> bool {
+    state.arrivals.front().is_some_and(|queued| match &queued.arrival {
+        Arrival::Append(request) => matches!(request.reply, AppendReply::One(_)),
+        Arrival::Write(request) => request.only_appends(),
+        Arrival::Latest(_) => true,
+        Arrival::Control(_) => false,
+    })
+}
+
+impl Loan {
+    /// Moves up to a group of requests from the mailbox to the shard's queue.
+    fn receive(&mut self, now: Nanos) {
+        let Pipeline { config, mailbox, .. } = &self.pipeline;
+        while self.state.arrival_bytes < config.group.bytes_max.into()
+            && let Some(request) = mailbox.receive()
+        {
+            let arrival = match request {
+                Request::Append(request) => Arrival::Append(request),
+                Request::Control(request) => Arrival::Control(request),
+                Request::Write(request) => Arrival::Write(request),
+                Request::Fetch(request) => Arrival::Latest(request),
+                Request::Query(_) => unreachable!("queries have a lane of their own"),
+            };
+            self.state.queue(arrival, now);
+        }
+        mailbox.release(0);
+    }
+
+    /// Whether the shard would sleep past the time for an idle marker.
+    fn is_marker_late(&self) -> bool {
+        let after_us = self.pipeline.config.wal.witness_after_us.into();
+        let last = self.published.last().filter(|_| self.in_flight.is_none());
+        last.is_some_and(|last| last.durable.plus_us(after_us) < self.wakes_at)
+    }
+}
+
+impl Commit for Loan {
+    type Write = (Host, GroupWrite);
+
+    fn begin(&mut self) -> Option<(Host, GroupWrite)> {
+        if self.in_flight.is_some() {
+            return None;
+        }
+        let now = self.host.now();
+        self.receive(now);
+        let (state, pipeline) = (&mut *self.state, &mut self.pipeline);
+        // A query that was sent before an append takes effect before it.
+        if pipeline.mailbox.has_reads() || !is_plain(state) {
+            return None;
+        }
+        let first = &state.arrivals.front()?.arrival;
+        let (bytes, has_reserve, waiting) = (first.bytes_max(), first.has_reserve(), state.arrival_bytes);
+        if !fits_wal(state, bytes, has_reserve) || !pipeline.reserve_cache(state, bytes, waiting) {
+            return None;
+        }
+        // In the loan from the start, so that the shard can fail the group if a derived state panics.
+        let formed = self.in_flight.insert(pipeline.form(state, now, is_plain)?);
+        pipeline.mailbox.forecast.set_busy(true, now);
+        let write = pipeline.lay_out(state, formed, self.stamp, self.host.wall_ms());
+        formed.formed_at = self.host.now();
+        self.submitted.push(Submission::of(formed));
+        Some((self.host.clone(), write))
+    }
+
+    fn finish(&mut self) {
+        let mut formed = self.in_flight.take().expect("the shard lends a caller's group with its state");
+        let durable = self.host.now();
+        self.pipeline.mark_durable(&mut self.state, &formed, durable);
+        make_visible(&mut self.state, &mut formed);
+        self.pipeline.acknowledge(&mut self.state, &mut formed);
+        self.pipeline.wake_callers();
+        let now = self.host.now();
+        self.published.push(self.pipeline.retire(formed, durable, now));
+        self.pipeline.mailbox.forecast.set_busy(false, now);
+    }
+
+    fn needs_shard(&self) -> bool {
+        let has_requests = !self.state.arrivals.is_empty() || !self.pipeline.mailbox.is_empty();
+        has_requests || !self.state.deferred_fetches.is_empty() || self.is_marker_late()
+    }
+}
+
+impl CallerCommit for Handover<Loan> {
+    fn commit_here(&self, mailbox: &Mailbox) {
+        let write = |(host, write): (Host, GroupWrite)| match host {
+            Host::Real(file) => {
+                priority::ask_for_way();
+                file.write_durably(write.position, &write.bytes)
+            }
+            #[cfg(feature = "planted")]
+            Host::Simulated { .. } => unreachable!("a simulated loan ends within its turn"),
+        };
+        self.commit(write, || mailbox.wake());
+    }
+}

@@ -1,0 +1,224 @@
+//! Checks the interleavings of `handover.rs`, compiled with shuttle's lock, between a shard and its callers.
+//!
+//! The shard and its loan are models that follow `shard/rest.rs`, `lend.rs` and `caller.rs`. The shard has no
+//! timer, so a lost wake-up is a deadlock, which shuttle reports.
+
+use std::io;
+use std::sync::Arc;
+
+use shuttle::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use shuttle::sync::{Condvar, Mutex};
+use shuttle::thread;
+
+#[allow(clippy::duplicate_mod, reason = "the same code on another lock")]
+#[path = "../handover.rs"]
+mod handover;
+
+use handover::{Commit, Handover};
+
+const SCHEDULES: usize = 3000;
+
+/// A caller, and the number of its append.
+type Request = (u8, u8);
+
+#[derive(Clone, Copy, Default)]
+struct Scenario {
+    /// The disk fails the write that has it.
+    failing: Option<Request>,
+    /// The bug that the model must find.
+    never_wakes_for_work: bool,
+}
+
+#[derive(Default)]
+struct World {
+    scenario: Scenario,
+    handover: Handover<State>,
+    mailbox: Mutex<Vec<Request>>,
+    is_asleep: AtomicBool,
+    is_closing: AtomicBool,
+    bell: (Mutex<bool>, Condvar),
+    disk: Mutex<Vec<Request>>,
+    /// Whether each request has succeeded, in the order of the responses.
+    responses: (Mutex<Vec<(Request, bool)>>, Condvar),
+}
+
+struct State {
+    world: Arc<World>,
+    queue: Vec<Request>,
+    /// A caller's.
+    in_flight: Option<Vec<Request>>,
+    is_halted: bool,
+}
+
+impl World {
+    fn ring(&self) {
+        *self.bell.0.lock().unwrap() = true;
+        self.bell.1.notify_one();
+    }
+
+    fn wake(&self) {
+        if self.is_asleep.swap(false, SeqCst) {
+            self.ring();
+        }
+    }
+
+    fn park(&self) {
+        *self.bell.1.wait_while(self.bell.0.lock().unwrap(), |has_rung| !*has_rung).unwrap() = false;
+    }
+
+    fn write(&self, group: &[Request]) -> io::Result<()> {
+        if self.scenario.failing.is_some_and(|failing| group.contains(&failing)) {
+            return Err(io::ErrorKind::Other.into());
+        }
+        self.disk.lock().unwrap().extend(group);
+        Ok(())
+    }
+
+    fn send(&self, request: Request) {
+        self.mailbox.lock().unwrap().push(request);
+    }
+
+    fn wait(&self, request: Request) {
+        let is_open = |all: &mut Vec<(Request, bool)>| all.iter().all(|(each, _)| *each != request);
+        drop(self.responses.1.wait_while(self.responses.0.lock().unwrap(), is_open));
+    }
+
+    fn append_blocking(&self, request: Request) {
+        self.send(request);
+        self.handover.commit(|group| self.write(&group), || self.wake());
+        self.wait(request);
+    }
+}
+
+impl State {
+    fn receive(&mut self) {
+        self.queue.append(&mut self.world.mailbox.lock().unwrap());
+    }
+
+    fn respond(&mut self, group: Vec<Request>, is_durable: bool) {
+        self.is_halted |= !is_durable;
+        let is_stored = |request| self.world.disk.lock().unwrap().contains(request);
+        assert!(!is_durable || group.iter().all(is_stored), "{group:?} is acknowledged and not stored");
+        self.world.responses.0.lock().unwrap().extend(group.into_iter().map(|it| (it, is_durable)));
+        self.world.responses.1.notify_all();
+    }
+
+    fn turn(&mut self) {
+        if self.in_flight.is_some()
+            && let Some(result) = self.world.handover.take_result()
+        {
+            let group = self.in_flight.take().unwrap();
+            self.respond(group, result.is_ok());
+        }
+        self.receive();
+        if self.in_flight.is_none() && !self.queue.is_empty() {
+            let group = std::mem::take(&mut self.queue);
+            let is_durable = !self.is_halted && self.world.write(&group).is_ok();
+            self.respond(group, is_durable);
+        }
+    }
+}
+
+impl Commit for State {
+    type Write = Vec<Request>;
+
+    fn begin(&mut self) -> Option<Vec<Request>> {
+        if self.in_flight.is_some() {
+            return None;
+        }
+        self.receive();
+        self.in_flight = Some(std::mem::take(&mut self.queue)).filter(|group| !group.is_empty());
+        self.in_flight.clone()
+    }
+
+    fn finish(&mut self) {
+        let group = self.in_flight.take().expect("the group is lent with the state");
+        self.respond(group, true);
+    }
+
+    fn needs_shard(&self) -> bool {
+        !self.world.scenario.never_wakes_for_work && !self.world.mailbox.lock().unwrap().is_empty()
+    }
+}
+
+fn run_shard(world: &Arc<World>) {
+    let mut state = State { world: world.clone(), queue: Vec::new(), in_flight: None, is_halted: false };
+    loop {
+        let is_closing = world.is_closing.load(SeqCst);
+        state.turn();
+        if is_closing && state.in_flight.is_none() {
+            return;
+        }
+        world.is_asleep.store(true, SeqCst);
+        let has_requests = !world.mailbox.lock().unwrap().is_empty();
+        let has_result = state.in_flight.is_some() && world.handover.has_result();
+        if !has_requests && !has_result && world.is_closing.load(SeqCst) == is_closing {
+            if state.queue.is_empty() && !state.is_halted && !is_closing {
+                world.handover.lend(state);
+                world.park();
+                state = world.handover.reclaim().ok().expect("no caller panics");
+            } else {
+                world.park();
+            }
+        }
+        world.is_asleep.store(false, SeqCst);
+    }
+}
+
+/// Two callers block, one of them after an append that does not. A timer wakes the shard at any moment.
+fn run(scenario: Scenario) {
+    let world = Arc::new(World { scenario, ..World::default() });
+    let spawn = |work: fn(&Arc<World>)| {
+        let world = world.clone();
+        thread::spawn(move || work(&world))
+    };
+    let shard = spawn(run_shard);
+    let others = [
+        spawn(|world| (0..2).for_each(|number| world.append_blocking((0, number)))),
+        spawn(|world| {
+            world.send((1, 0));
+            world.wake();
+            world.append_blocking((1, 1));
+        }),
+        spawn(|world| world.ring()),
+    ];
+    others.into_iter().for_each(|thread| thread.join().unwrap());
+    world.is_closing.store(true, SeqCst);
+    world.wake();
+    shard.join().unwrap();
+
+    let (disk, responses) = (world.disk.lock().unwrap(), world.responses.0.lock().unwrap());
+    let acknowledged = responses.iter().take_while(|(_, is_durable)| *is_durable).map(|(it, _)| it);
+    assert!(acknowledged.eq(disk.iter()), "stored {disk:?}, responded {responses:?}");
+    assert_eq!((responses.len(), disk.len() == 4), (4, scenario.failing.is_none()));
+    for caller in 0..2 {
+        let numbers = responses.iter().filter(|((of, _), _)| *of == caller).map(|((_, number), _)| *number);
+        assert!(numbers.eq(0..2), "{responses:?}");
+    }
+}
+
+fn check(scenario: Scenario) {
+    let scheduler = shuttle::scheduler::PctScheduler::new_from_seed(1, 5, SCHEDULES);
+    let mut config = shuttle::Config::new();
+    config.failure_persistence = shuttle::FailurePersistence::Print;
+    config.silence_warnings = true;
+    shuttle::Runner::new(scheduler, config).run(move || run(scenario));
+}
+
+#[test]
+fn every_append_is_stored_once_in_order_and_acknowledged() {
+    check(Scenario::default());
+}
+
+#[test]
+fn nothing_is_acknowledged_from_a_failed_write_on() {
+    for failing in [(0, 0), (1, 1)] {
+        check(Scenario { failing: Some(failing), ..Scenario::default() });
+    }
+}
+
+#[test]
+#[should_panic(expected = "deadlock")]
+fn a_caller_that_leaves_work_without_a_wake_up_is_found() {
+    check(Scenario { never_wakes_for_work: true, ..Scenario::default() });
+}

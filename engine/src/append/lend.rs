@@ -1,0 +1,148 @@
+//! The shard's side of a commit on a caller's thread: when it lends its state, and how it takes it back.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use thalweg_io::{Backend, Nanos, Region, SharedFile};
+
+use crate::append::caller::{Host, Loan};
+use crate::append::committer::{Admission, Committer, Proof};
+use crate::append::formed::{InFlight, Writer};
+use crate::maintain::backlog::update_wal_backlog;
+use crate::planted::{Planted, planted};
+use crate::read::fetch::serve_deferred;
+
+impl<B: Backend> Committer<B> {
+    /// Whether the oldest group in flight is a caller's.
+    pub(crate) fn waits_for_caller(&self) -> bool {
+        matches!(self.in_flight.front(), Some(InFlight { writer: Writer::Caller, .. }))
+    }
+
+    pub(crate) fn has_caller_result(&self) -> bool {
+        self.waits_for_caller() && self.handover.has_result()
+    }
+
+    /// Whether the shard has no commit of its own to make, and would start the next one at once.
+    pub(crate) fn can_lend(&self) -> bool {
+        let (core, state) = (&self.core, self.core.state());
+        let is_idle = self.in_flight.len() == usize::from(self.waits_for_caller())
+            && self.durable.is_empty()
+            && state.arrivals.is_empty();
+        let is_delayed = core.config.group.linger_us > 0 || self.resume_at() > Nanos(0) || state.roll_wanted;
+        let is_accepting = self.admission == Admission::Accepting && !state.out_of_space;
+        is_idle && !is_delayed && is_accepting && state.halted.is_none() && !core.mailbox.is_closing()
+    }
+
+    /// Sleeps as the reactor does, and lets callers commit meanwhile if the backend can share its files.
+    pub(crate) fn park_lending(&mut self, deadline: Option<Nanos>) {
+        let Some(file) = self.share_file() else { return self.core.reactor.park(deadline) };
+        let now = self.core.reactor.now();
+        // A caller does not wake the shard before its write, which may hang.
+        let mut wakes_at = self.watchdog.next_check(now).min(deadline.unwrap_or(Nanos(u64::MAX)));
+        if self.waits_for_caller() {
+            // Otherwise the caller would wake the shard for the idle marker, after each of its commits.
+            wakes_at = wakes_at.min(now.plus_us(self.core.config.wal.witness_after_us.into()));
+        }
+        let page = self.take_page_to_fault_in();
+        self.lend(Host::Real(file), wakes_at);
+        match page {
+            // Callers go on meanwhile, and later find the page there.
+            Some((region, page)) => region.prefault_range(page),
+            None => self.core.reactor.park(Some(wakes_at)),
+        }
+        self.reclaim();
+    }
+
+    /// Only while callers commit: a fault on the shard's thread would delay the shard's own commits.
+    fn take_page_to_fault_in(&self) -> Option<(Arc<Region>, Range<usize>)> {
+        let cache = &mut self.core.state_mut().cache;
+        let page = self.is_last_by_caller.then(|| cache.next_to_fault_in())??;
+        Some((cache.region().clone(), page))
+    }
+
+    /// The active WAL file, for callers.
+    fn share_file(&mut self) -> Option<SharedFile> {
+        let (sequence, id) = self.core.state().wal.active.as_ref().map(|file| (file.sequence, file.id))?;
+        if self.shared_file.as_ref().is_none_or(|(shared, _)| *shared != sequence) {
+            let file = self.core.reactor.with_backend(|backend| backend.share(id));
+            self.shared_file = file.map(|file| (sequence, file));
+        }
+        self.shared_file.as_ref().map(|(_, file)| file.clone())
+    }
+
+    /// Waits for a caller's write in progress, and fails one that has not started: none may land after the
+    /// directory is unlocked.
+    pub(crate) fn unshare_file(&mut self) {
+        if let Some((_, file)) = self.shared_file.take() {
+            file.close();
+        }
+    }
+
+    fn lend(&mut self, host: Host, wakes_at: Nanos) {
+        debug_assert!(self.in_flight.len() == usize::from(self.waits_for_caller()));
+        self.handover.lend(Loan {
+            pipeline: self.pipeline.sibling(),
+            host,
+            stamp: self.stamp(),
+            wakes_at,
+            in_flight: self.in_flight.pop_front().map(|flight| flight.formed),
+            submitted: Vec::new(),
+            published: Vec::new(),
+            state: self.core.state.lend(),
+        });
+    }
+
+    fn reclaim(&mut self) {
+        let reclaimed = self.handover.reclaim();
+        let has_panicked = reclaimed.is_err();
+        let (Ok(loan) | Err(loan)) = reclaimed;
+        let core = self.core.clone();
+        core.state.restore(loan.state);
+        self.in_flight.extend(loan.in_flight.map(|formed| InFlight { writer: Writer::Caller, formed }));
+        if !loan.submitted.is_empty() {
+            self.is_last_by_caller = true;
+            update_wal_backlog(&core, &core.state().wal);
+            loan.submitted.iter().for_each(|submission| self.record_submission(submission));
+            core.metrics.borrow_mut().groups_by_callers += loan.submitted.len() as u64;
+            if !planted(Planted::CallerGroupUnmarked) {
+                self.proof = Proof::Missing;
+            }
+        }
+        for group in &loan.published {
+            core.metrics.borrow_mut().group_published(group);
+            self.last_durable = group.durable;
+        }
+        serve_deferred(&core);
+        if has_panicked {
+            // No result will come for its group.
+            let formed = self.in_flight.pop_front().map(|flight| flight.formed);
+            self.stop(formed.unwrap_or_default(), "a caller's thread panicked during a commit");
+        }
+    }
+
+    /// Plays the part of waiting callers on a simulated disk, which no other thread can use. Their steps run
+    /// between the shard's, and one in four finds the shard awake.
+    #[cfg(feature = "planted")]
+    pub(crate) fn simulate_caller(&mut self) -> bool {
+        let core = self.core.clone();
+        let completion = self.simulated_write.as_mut().and_then(thalweg_io::Pending::try_take);
+        let may_begin = self.simulated_write.is_none() && core.mailbox.has_arrivals();
+        if !crate::planted::has_simulated_callers() || !(may_begin || completion.is_some()) {
+            return false;
+        }
+        let is_lent = self.can_lend() && !core.reactor.random().is_multiple_of(4);
+        if is_lent {
+            let (now, wall_ms) = (core.reactor.now(), core.reactor.wall_ms());
+            self.lend(Host::Simulated { now, wall_ms }, now);
+        }
+        let (write, _) = match completion {
+            Some(completion) => (None, self.handover.finish(completion.result.map(drop))),
+            None => self.handover.begin(),
+        };
+        self.simulated_write = write.map(|(_, write)| core.reactor.start(write.into_op()));
+        if is_lent {
+            self.reclaim();
+        }
+        is_lent
+    }
+}

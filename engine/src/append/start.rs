@@ -1,0 +1,130 @@
+//! Decides when the shard starts its next commit group.
+
+use thalweg_io::{Backend, Nanos};
+
+use crate::append::capacity::Capacity;
+use crate::append::committer::{Admission, Committer, NextGroup};
+use crate::append::precheck::need;
+use crate::mailbox::request::Arrival;
+use crate::state::State;
+
+/// The longest that a group waits for the rest of a burst, µs: its thread may have lost its core.
+const BURST_WAIT_US: u64 = 200;
+/// Bytes waiting that are worth a second group in flight.
+const PIPELINE_BYTES_MIN: u64 = 64 << 10;
+
+impl<B: Backend> Committer<B> {
+    /// Forms and sends the next group, if it is time.
+    pub(crate) fn start_group(&mut self) -> bool {
+        let core = self.core.clone();
+        let config = &core.config.group;
+        let (waiting, oldest, halted) = {
+            let state = core.state();
+            (state.arrival_bytes, state.arrivals.front().map(|queued| queued.since), state.halted.is_some())
+        };
+        if halted {
+            return false;
+        }
+        if core.state().roll_wanted && self.in_flight.is_empty() && self.durable.is_empty() {
+            self.roll_by_age();
+        }
+        let Some(oldest) = oldest else {
+            if self.admission == Admission::Rejecting && core.state().capacity_error().is_none() {
+                self.set_full(None);
+            }
+            return self.mark_if_idle();
+        };
+        if self.in_flight.len() >= config.in_flight_max as usize {
+            return false;
+        }
+        if let Some(last) = self.in_flight.back() {
+            // The file's header travels with its first group; nothing may overtake it.
+            if last.formed.opens_file || waiting < PIPELINE_BYTES_MIN {
+                return false;
+            }
+        }
+        let now = core.reactor.now();
+        if now < self.resume_at() {
+            self.next_group = NextGroup::Ready;
+            self.set_stalled(true, now);
+            return false;
+        }
+        let lingering = now.since(oldest) < self.linger_us() * 1000;
+        if lingering && waiting < u64::from(config.bytes_max) {
+            self.next_group = NextGroup::Ready;
+            return false;
+        }
+        if let Some(busy) = self.precheck() {
+            self.next_group = NextGroup::Blocked;
+            return busy;
+        }
+        self.reserve_and_form(waiting, now)
+    }
+
+    /// Forms and sends the next group if the WAL and the tail cache have room for it.
+    fn reserve_and_form(&mut self, waiting: u64, now: Nanos) -> bool {
+        let core = self.core.clone();
+        let (first, has_reserve, is_atomic) = {
+            let state = core.state();
+            let front = state.arrivals.front().map(|queued| &queued.arrival);
+            let is = |what: fn(&Arrival) -> bool| front.is_some_and(what);
+            (front.map_or(0, Arrival::bytes_max), is(Arrival::has_reserve), is(Arrival::is_atomic))
+        };
+        if is_atomic && let Some(error) = self.follows_a_loss() {
+            // Other shards may have stored their parts: only stopping takes those back. Earlier groups first.
+            if self.in_flight.is_empty() {
+                core.halt(&format!("a cross-shard atomic append can't be stored: {error}"));
+            }
+            return self.in_flight.is_empty();
+        }
+        let room = self.reserve_capacity(first, waiting, has_reserve);
+        self.next_group =
+            if matches!(room, Capacity::Reserved) { NextGroup::Ready } else { NextGroup::Blocked };
+        self.set_stalled(matches!(room, Capacity::Pending), now);
+        match room {
+            Capacity::Reserved => {
+                // The next one might find the reserve used up.
+                let lacking = core.state().capacity_error().filter(|_| is_atomic);
+                if lacking.is_some() || (self.admission == Admission::Rejecting && !has_reserve) {
+                    self.set_full(lacking);
+                }
+                self.form_and_write(now)
+            }
+            Capacity::Pending => false,
+            Capacity::Exhausted(error) => self.reject_queued(&error),
+        }
+    }
+
+    /// How long the oldest queued request waits for others, µs.
+    pub(crate) fn linger_us(&self) -> u64 {
+        let for_burst = if self.core.mailbox.has_open_burst() { BURST_WAIT_US } else { 0 };
+        for_burst.max(self.core.config.group.linger_us.into())
+    }
+
+    /// When backpressure lets the next group start. A log that is closing writes what is queued at once.
+    pub(crate) fn resume_at(&self) -> Nanos {
+        let resume_at = self.core.scheduler.backpressure.resume_at();
+        if resume_at > Nanos(0) && self.core.mailbox.is_closing() { Nanos(0) } else { resume_at }
+    }
+
+    /// Measures how long groups wait for maintenance. While a write is in flight, they would wait anyway.
+    fn set_stalled(&mut self, is_stalled: bool, now: Nanos) {
+        if is_stalled && self.in_flight.is_empty() {
+            self.stalled_since.get_or_insert(now);
+        } else if let Some(since) = self.stalled_since.take() {
+            self.core.metrics.borrow_mut().group_stalled(now.since(since));
+        }
+    }
+
+    /// Steps 1 to 4 for as much of what waits as one group takes.
+    fn form_and_write(&mut self, now: Nanos) -> bool {
+        let (core, is_upgraded) = (self.core.clone(), self.is_upgraded);
+        let queued = core.state().arrivals.len();
+        let is_ready = |state: &State| need(&core.config, state, is_upgraded).is_none();
+        let formed = self.pipeline.form(&mut core.state_mut(), now, is_ready);
+        if let Some(formed) = formed {
+            self.write_group(formed);
+        }
+        core.state().arrivals.len() < queued
+    }
+}
