@@ -37,6 +37,11 @@ impl Bench<'_> {
         Duration::from_secs_f64(self.effort.seconds)
     }
 
+    /// Time of one trial beside peers: long enough for each engine's background work to show.
+    pub(crate) fn time_beside_peers(&self) -> Duration {
+        self.if_quick(self.time(), self.time().max(Duration::from_secs(5)))
+    }
+
     /// `quick` in a quick run, and otherwise `full`.
     pub(crate) fn if_quick<T>(&self, quick: T, full: T) -> T {
         if self.effort.quick { quick } else { full }
@@ -173,8 +178,20 @@ pub fn counted(engine: &Log) -> Result<Counted> {
 /// The engine is closed.
 pub fn settle(engine: &Log) -> Result<()> {
     const WHILE: Duration = Duration::from_millis(1500);
-    while !background_rests(engine, WHILE)? {}
+    /// Regrouping starts a few seconds after a load.
+    const WHILE_SCATTERED: Duration = Duration::from_secs(4);
+    while !background_rests(engine, if has_scattered(engine) { WHILE_SCATTERED } else { WHILE })? {}
     Ok(())
+}
+
+fn has_scattered(engine: &Log) -> bool {
+    (0..engine.shards()).filter_map(|shard| engine.stats(shard).wait()).any(|it| it.scattered_segments > 0)
+}
+
+/// Waits for the regrouping that a load of `time` has left, which would otherwise disturb the next engine's
+/// trial. It does not wait after the short loads of a quick run.
+pub(crate) fn await_regrouping(engine: &Log, time: Duration) -> Result<()> {
+    if time >= Duration::from_secs(1) && has_scattered(engine) { settle(engine) } else { Ok(()) }
 }
 
 /// Waits until the background has caught up, so that it is not measured as a part of what comes next.

@@ -2,15 +2,15 @@
 
 use std::cell::RefCell;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use thalweg::{Config, Engine};
 
 use crate::bench::{Bench, Place, run_at};
-use crate::machine::Machine;
+use crate::machine::{Machine, stolen_s};
 use crate::report::Recorded;
-use crate::result::{Effort, Report};
+use crate::result::{Effort, Report, Unit};
 use crate::{
     Result, append, catch_up, embed, kafka, mixed, partitions, peers, read, recover, strategies, sustained,
     tail, tier,
@@ -276,7 +276,12 @@ pub fn run_tasks(
     };
     let ended = tasks.iter().try_for_each(|task| {
         run_at(Place::Anywhere);
-        task.run(&bench, duration).map_err(|error| format!("{}: {error}", task.name()).into())
+        let (stolen_before, start) = (stolen_s(), Instant::now());
+        task.run(&bench, duration).map_err(|error| format!("{}: {error}", task.name()))?;
+        let stolen = 100.0 * (stolen_s() - stolen_before) / start.elapsed().as_secs_f64();
+        let (id, what) = (format!("{}.steal", task.name()), format!("steal time during `{}`", task.name()));
+        bench.report.borrow_mut().figure(&id, &what, Unit::CorePercent, &[stolen]);
+        Ok(())
     });
     Ok(Ran { report: bench.report.into_inner(), recorded: bench.recorded.into_inner(), ended })
 }

@@ -1,6 +1,6 @@
 //! Appends at full speed for many seconds, so that sealing, merging, compaction and retention must keep up.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -26,7 +26,7 @@ const MIB: f64 = (1 << 20) as f64;
 /// What a load is judged by.
 #[derive(Clone, Copy)]
 enum Goal {
-    /// No long stall, even throughput, and little data read back.
+    /// No long stall, even throughput, little data read back, and each byte written once.
     Steady,
     /// At most so many bytes written per byte of payload.
     Written(f64),
@@ -84,14 +84,30 @@ struct Outcome {
     disk: Vec<u64>,
 }
 
+impl Outcome {
+    fn per_s(&self) -> f64 {
+        self.records as f64 / self.time.as_secs_f64()
+    }
+}
+
 /// Runs each load once, for `duration`, on a new engine.
 pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
+    let mut rates = BTreeMap::new();
     for case in cases() {
         (bench.progress)(&format!("sustained appends: {}", case.what));
         let outcome = measure(bench, &case, duration)?;
         bench.clear(NAME)?;
         report(&mut bench.report.borrow_mut(), &case, &outcome);
+        rates.insert(case.id, outcome.per_s());
     }
+    let (what, ratio) = ("throughput of 100 partitions / 1 partition", rates["100"] / rates["one"]);
+    bench.report.borrow_mut().goal(
+        "sustained.100.of_one",
+        what,
+        Unit::RateRatio,
+        Target::AtLeast(0.85),
+        &[ratio],
+    );
     Ok(())
 }
 
@@ -188,7 +204,7 @@ fn report(report: &mut Report, case: &Case, outcome: &Outcome) {
             None => report.figure(&id, &what, unit, value.as_slice()),
         }
     };
-    let (per_s, payload) = (*records as f64 / time.as_secs_f64(), *records as f64 * case.value_bytes as f64);
+    let (per_s, payload) = (outcome.per_s(), *records as f64 * case.value_bytes as f64);
     let steady = |target| matches!(case.goal, Goal::Steady).then_some(target);
     add("rate", "throughput", Unit::RecordsPerS, None, Some(per_s));
     add("longest", "longest append", Unit::S, None, Some(longest.as_secs_f64()));
@@ -200,7 +216,11 @@ fn report(report: &mut Report, case: &Case, outcome: &Outcome) {
     let read = traffic.map(|traffic| traffic.read_bytes as f64 / payload);
     add("read", "bytes read back / payload", Unit::Ratio, steady(Target::AtMost(0.2)), read);
     let written = traffic.map(|traffic| traffic.written_bytes as f64 / payload);
-    let target = if let Goal::Written(bound) = case.goal { Some(Target::AtMost(bound)) } else { None };
+    let target = if let Goal::Written(bound) = case.goal {
+        Some(Target::AtMost(bound))
+    } else {
+        steady(Target::AtMost(1.2))
+    };
     add("written", "bytes written / payload", Unit::Ratio, target, written);
     if let Goal::DiskMib(bound) = case.goal {
         let mib = |bytes: Option<&u64>| bytes.map(|bytes| *bytes as f64 / MIB);

@@ -1,8 +1,11 @@
 //! The load: the records, three workloads, and the loops that measure a call.
 
+use std::num::NonZeroU64;
 use std::sync::Barrier;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use rustix::thread::set_current_timer_slack;
 
 use super::Result;
 use crate::load::{Loaded, histogram, note};
@@ -63,6 +66,8 @@ pub(super) struct Load {
     records: Vec<[u8; RECORD_BYTES]>,
     /// Of one measurement.
     pub(super) time: Duration,
+    /// Calls are due this far apart, and their latency counts from then. Without it each follows the last.
+    interval: Option<Duration>,
 }
 
 impl Load {
@@ -72,7 +77,12 @@ impl Load {
         for word in records.iter_mut().flat_map(|record| record.chunks_exact_mut(8)) {
             word.copy_from_slice(&split_mix(&mut state).to_le_bytes());
         }
-        Load { records, time }
+        Load { records, time, interval: None }
+    }
+
+    /// An open loop of `per_s` calls a second.
+    pub(super) fn paced(time: Duration, per_s: u32) -> Load {
+        Load { interval: Some(Duration::from_secs(1) / per_s), ..Load::new(time) }
     }
 
     /// The `n`-th record; they repeat.
@@ -131,6 +141,9 @@ impl Load {
     }
 
     fn repeat(&self, records: u64, mut call: impl FnMut(usize) -> Result<()>) -> Result<Loaded> {
+        if let Some(interval) = self.interval {
+            return self.repeat_paced(interval, records, call);
+        }
         let mut latency = histogram();
         let (start, deadline) = (Instant::now(), self.deadline());
         let mut called = start;
@@ -142,6 +155,27 @@ impl Load {
         }
         Ok(Loaded { records: latency.len() * records, time: called - start, latency })
     }
+
+    /// A stall counts against every call that was due meanwhile. A caller that is still behind after twice
+    /// the time gives up, and the remaining calls count with their wait so far.
+    fn repeat_paced(
+        &self,
+        interval: Duration,
+        records: u64,
+        mut call: impl FnMut(usize) -> Result<()>,
+    ) -> Result<Loaded> {
+        set_current_timer_slack(NonZeroU64::new(1))?; // it would sleep 50 µs longer than asked for
+        let (mut latency, start, mut made) = (histogram(), Instant::now(), 0);
+        for due in (0..).map(|nth| interval * nth).take_while(|due| *due < self.time) {
+            if start.elapsed() < 2 * self.time {
+                thread::sleep(due.saturating_sub(start.elapsed()));
+                call(made)?;
+                made += 1;
+            }
+            note(&mut latency, start.elapsed().saturating_sub(due));
+        }
+        Ok(Loaded { records: made as u64 * records, time: start.elapsed(), latency })
+    }
 }
 
 /// The next number of a sequence that no compressor shortens.
@@ -151,4 +185,21 @@ fn split_mix(state: &mut u64) -> u64 {
     let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_of_a_paced_caller_counts_against_every_call_that_was_due() {
+        let (load, mut is_first) = (Load::paced(Duration::from_millis(100), 1000), true);
+        let stall_once = |_: &[u8]| {
+            thread::sleep(Duration::from_millis(if std::mem::take(&mut is_first) { 80 } else { 0 }));
+            Ok(())
+        };
+        let latency = load.one_by_one(stall_once).unwrap().latency;
+        assert_eq!(latency.len(), 100);
+        assert!(latency.value_at_quantile(0.6) >= 30_000_000, "{} ns", latency.value_at_quantile(0.6));
+    }
 }

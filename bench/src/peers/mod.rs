@@ -10,13 +10,16 @@
 //! 0.34 (`flush` waits for `sync_file_range`, which neither commits the file's extents nor flushes the
 //! device's cache).
 
+mod child;
 mod device;
 mod figures;
 #[cfg(feature = "peers")]
 mod fjall;
+mod footprint;
 mod load;
 #[cfg(feature = "peers")]
 mod okaywal;
+mod paced;
 pub(crate) mod raft;
 #[cfg(feature = "peers")]
 mod raft_engine;
@@ -30,6 +33,8 @@ pub(crate) mod waiting;
 #[cfg(feature = "peers")]
 mod walrus;
 
+use std::time::Duration;
+
 use crate::Result;
 use crate::bench::Bench;
 use crate::floor::FloorKind;
@@ -37,6 +42,7 @@ use crate::load::Loaded;
 
 use load::{Load, Workload};
 
+pub use footprint::measure_small_log;
 pub use raft::reopen_raft;
 pub use run::run;
 #[cfg(feature = "peers")]
@@ -72,6 +78,12 @@ trait Subject {
 
     /// Runs a workload it takes.
     fn run(&mut self, workload: Workload, load: &Load) -> Result<Loaded>;
+
+    /// Waits for the deferred work of a run that took `after`.
+    fn rest(&self, after: Duration) -> Result<()> {
+        let _ = after;
+        Ok(())
+    }
 }
 
 /// A peer takes every workload, each by the same loop.

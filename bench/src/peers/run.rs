@@ -1,7 +1,6 @@
 //! The rounds: in each, a workload on every subject, so that what drifts hits all alike.
 
 use std::fs::File;
-use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
@@ -9,6 +8,7 @@ use super::load::{Load, Workload};
 use super::{About, Result, Subject, figures, open};
 use crate::bench::Bench;
 use crate::load;
+use crate::machine::stolen_s;
 use crate::meter::{Cpu, Device};
 
 /// The part of a measurement's time that each is run before the first round, unmeasured.
@@ -22,6 +22,9 @@ pub(super) struct Measured {
     pub records_per_s: f64,
     pub p50_us: f64,
     pub p99_us: f64,
+    pub p999_us: f64,
+    /// Of the time, taken by the hypervisor.
+    pub stolen_percent: f64,
     /// Until the device was quiet, as is the next: bytes written and flushes, where they are counted.
     pub device: Option<(u64, u64)>,
     pub cpu_ns: u64,
@@ -43,24 +46,25 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("opening the engines to compare");
     let mut subjects = open(bench)?;
     for workload in Workload::ALL {
-        let rows = workload_on_all(bench, &mut subjects, workload, bench.time())?;
+        let rows = workload_on_all(bench, &mut subjects, workload, &Load::new(bench.time()))?;
         figures::report(bench, workload, &rows);
     }
     Ok(())
 }
 
-/// Measures `workload` for `time` per trial on each subject that takes it.
+/// Measures `workload` on each subject that takes it.
 pub(super) fn workload_on_all(
     bench: &Bench<'_>,
     subjects: &mut [Box<dyn Subject>],
     workload: Workload,
-    time: Duration,
+    load: &Load,
 ) -> Result<Vec<Row>> {
     let mut takers: Vec<_> = subjects.iter_mut().filter(|subject| subject.takes(workload)).collect();
-    let (warm_up, load) = (Load::new(time.mul_f64(WARM_UP)), Load::new(time));
+    let warm_up = Load::new(load.time.mul_f64(WARM_UP));
     let mut rows = Vec::new();
     for subject in &mut takers {
         subject.run(workload, &warm_up)?;
+        subject.rest(warm_up.time)?;
         rows.push(Row { about: subject.about(), rounds: Vec::new(), latency: load::histogram() });
     }
     // What was zero-filled ahead of time is not to be written back during a measurement.
@@ -70,7 +74,7 @@ pub(super) fn workload_on_all(
         // Each round begins elsewhere, so that no subject always follows the same one.
         for at in 0..count {
             let at = (at + round * count / bench.effort.rounds) % count;
-            measure(bench, takers[at].as_mut(), workload, &load, &mut rows[at])?;
+            measure(bench, takers[at].as_mut(), workload, load, &mut rows[at])?;
         }
     }
     Ok(rows)
@@ -87,7 +91,10 @@ fn measure(
         device.wait_until_quiet();
     }
     let (device, cpu) = (Device::start(&bench.dir), Cpu::start());
+    let stolen_before = stolen_s();
     let loaded = subject.run(workload, load)?;
+    let stolen_percent = 100.0 * (stolen_s() - stolen_before) / loaded.time.as_secs_f64();
+    subject.rest(load.time)?;
     let device = device.and_then(|device| {
         // A subject may have work left when its last append is answered.
         device.wait_until_quiet();
@@ -100,6 +107,8 @@ fn measure(
         records_per_s: loaded.per_s(),
         p50_us: quantile_us(0.5),
         p99_us: quantile_us(0.99),
+        p999_us: quantile_us(0.999),
+        stolen_percent,
         device,
         cpu_ns: cpu.own_ns(),
     });

@@ -9,12 +9,12 @@ use thalweg::{Config, Engine, OwnedShard, Partition, PartitionConfig, Record};
 
 use super::load::{Load, WRITERS, Workload};
 use super::{About, Driven, Peer, Result, Subject};
-use crate::bench::Bench;
+use crate::bench::{Bench, await_regrouping};
 use crate::load::{Loaded, histogram, note};
 
 const PACKAGE: Option<&str> = Some("thalweg");
 
-/// The row that ratios are taken to: callers share groups and sleep in `wait()`.
+/// The row that ratios are taken to: callers of `append_blocking`.
 pub(super) const WAIT: About = About { name: "thalweg", package: PACKAGE };
 /// As thalweg; the caller polls.
 const SPIN: About = About { name: "thalweg spin", package: PACKAGE };
@@ -26,13 +26,13 @@ const TICKETS: About = About { name: "thalweg tickets", package: PACKAGE };
 const SPREAD: About = About { name: "thalweg 1000 partitions", package: PACKAGE };
 const SPREAD_PARTITIONS: usize = 1000;
 
-/// Opens the styles that sleep in `wait()`, each with its own engine below the directory `parent`.
+/// Opens the styles that block, each with its own engine below the directory `parent`.
 pub(super) fn open_waiting(bench: &Bench<'_>, parent: &str) -> Result<Vec<Box<dyn Subject>>> {
     let engine = bench.engine(&format!("{parent}/one"), |_| {})?;
     let wait = Wait { partition: engine.create("log", PartitionConfig::default())?, _engine: engine };
     let engine = bench.engine(&format!("{parent}/spread"), |_| {})?;
     let partitions = crate::partitions::create(&engine, SPREAD_PARTITIONS, PartitionConfig::default())?;
-    Ok(vec![Box::new(Driven(wait)), Box::new(Spread { partitions, _engine: engine })])
+    Ok(vec![Box::new(Driven(wait)), Box::new(Spread { partitions, engine })])
 }
 
 /// Opens all styles. Those of the engine share one, and one partition.
@@ -56,20 +56,20 @@ impl Peer for Wait {
     }
 
     fn append(&self, _: usize, record: &[u8]) -> Result<()> {
-        self.partition.append(owned(record)).wait()?;
+        self.partition.append_blocking(record)?;
         Ok(())
     }
 
     fn append_batch(&self, _: usize, records: &[&[u8]]) -> Result<()> {
         let records: Vec<Record> = records.iter().map(|record| owned(record)).collect();
-        self.partition.append(records).wait()?;
+        self.partition.append_blocking(records)?;
         Ok(())
     }
 }
 
 struct Spread {
     partitions: Vec<Partition>,
-    _engine: Engine,
+    engine: Engine,
 }
 
 impl Subject for Spread {
@@ -82,11 +82,15 @@ impl Subject for Spread {
     }
 
     fn run(&mut self, _: Workload, load: &Load) -> Result<Loaded> {
-        let (mut partitions, mut tickets) = (self.partitions.iter().cycle(), Vec::new());
+        let mut partitions = self.partitions.iter().cycle();
         load.in_batches(|records| {
-            tickets.extend(records.iter().zip(&mut partitions).map(|(record, to)| to.append(owned(record))));
-            Ok(tickets.drain(..).try_for_each(|ticket| ticket.wait().map(drop))?)
+            let batches = records.iter().zip(&mut partitions).map(|(record, to)| (to, *record));
+            Ok(self.engine.append_many_blocking(batches).into_iter().try_for_each(|it| it.map(drop))?)
         })
+    }
+
+    fn rest(&self, after: Duration) -> Result<()> {
+        await_regrouping(&self.engine, after)
     }
 }
 

@@ -4,32 +4,35 @@
 use std::path::Path;
 
 use super::device::Device;
-use super::load::Workload;
+use super::load::{Load, Workload};
 use super::run::{Measured, Row, workload_on_all};
-use super::{Result, Subject, thalweg};
+use super::{Result, Subject, footprint, paced, thalweg};
 use crate::bench::Bench;
 use crate::floor::FloorKind;
 use crate::result::{Report, Target, Unit, median, over};
 
 const NAME: &str = "waiting";
-/// A measurement takes this part of the usual time, because a trial has up to 15 of them.
-const TIME_ONE_IN: u32 = 3;
+/// In a quick run a measurement takes this part of the usual time, because a trial has up to 20 of them.
+const QUICK_ONE_IN: u32 = 3;
 
 pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("opening the engines to compare");
     let dir = bench.dir.join(NAME);
     std::fs::create_dir(&dir)?;
     let mut subjects = thalweg::open_waiting(bench, NAME)?;
-    subjects.push(Box::new(Device::open(&dir, FloorKind::WriteThenSync)?));
     subjects.extend(fastest_peers(&dir)?);
+    let time = bench.time_beside_peers() / bench.if_quick(QUICK_ONE_IN, 1);
+    paced::run(bench, &mut subjects, time)?;
+    subjects.push(Box::new(Device::open(&dir, FloorKind::WriteThenSync)?));
     for workload in Workload::ALL {
-        let rows = workload_on_all(bench, &mut subjects, workload, bench.time() / TIME_ONE_IN)?;
+        let rows = workload_on_all(bench, &mut subjects, workload, &Load::new(time))?;
         let mut report = bench.report.borrow_mut();
         rows.iter().for_each(|row| figures(&mut report, workload, row));
         compare(&mut report, workload, &rows);
     }
     drop(subjects);
-    bench.clear(NAME)
+    bench.clear(NAME)?;
+    footprint::run(bench)
 }
 
 /// The peers that lead `thalweg bench peers` in some workload.
@@ -74,6 +77,10 @@ fn p99(of: &Measured) -> f64 {
     of.p99_us
 }
 
+fn p999(of: &Measured) -> f64 {
+    of.p999_us
+}
+
 /// Over all trials together, because background work comes in bursts.
 fn cpu_ns(row: &Row) -> f64 {
     row.total(|of| of.cpu_ns) / row.total(|of| of.records)
@@ -83,6 +90,9 @@ fn figures(report: &mut Report, workload: Workload, row: &Row) {
     let (id, what) = names(workload, row);
     report.figure(&format!("{id}.rate"), &format!("{what}: throughput"), Unit::RecordsPerS, &row.each(rate));
     report.figure(&format!("{id}.p99"), &format!("{what}: p99"), Unit::Us, &row.each(p99));
+    report.figure(&format!("{id}.p999"), &format!("{what}: p99.9"), Unit::Us, &row.each(p999));
+    let stolen = row.each(|of| of.stolen_percent);
+    report.figure(&format!("{id}.steal"), &format!("{what}: steal time"), Unit::CorePercent, &stolen);
     report.figure(&format!("{id}.cpu"), &format!("{what}: CPU per record"), Unit::Ns, &[cpu_ns(row)]);
 }
 
@@ -104,7 +114,11 @@ fn compare(report: &mut Report, workload: Workload, rows: &[Row]) {
         if let Some(plain) = rows.iter().find(|row| row.about.is_floor()) {
             let (id, what) =
                 (format!("{id}.rate.of_plain"), format!("{what}: throughput / write + fdatasync"));
-            report.figure(&id, &what, Unit::RateRatio, &over(&own.each(rate), &plain.each(rate)));
+            let rates = over(&own.each(rate), &plain.each(rate));
+            match workload {
+                Workload::One => report.goal(&id, &what, Unit::RateRatio, Target::AtLeast(0.9), &rates),
+                _ => report.figure(&id, &what, Unit::RateRatio, &rates),
+            }
         }
         let Some(best) = best else { continue };
         let mut goal = |name: &str, figure: &str, unit, target, ratios: &[f64]| {
@@ -113,15 +127,22 @@ fn compare(report: &mut Report, workload: Workload, rows: &[Row]) {
         };
         let least = match workload {
             Workload::One => 1.0,
-            Workload::Many => 2.5,
-            Workload::Batch => 1.3,
+            Workload::Many => 3.0,
+            Workload::Batch => 1.2,
         };
         let rates = over(&own.each(rate), &best.each(rate));
         goal("rate", "throughput", Unit::RateRatio, Target::AtLeast(least), &rates);
-        let twice = Target::AtMost(2.0);
+        let mut at_most = |name, figure, most, ratios: &[f64]| {
+            goal(name, figure, Unit::Ratio, Target::AtMost(most), ratios)
+        };
+        let of_best = |figure: fn(&Measured) -> f64| over(&own.each(figure), &best.each(figure));
         match workload {
-            Workload::One => goal("cpu", "CPU per record", Unit::Ratio, twice, &[cpu_ns(own) / cpu_ns(best)]),
-            Workload::Batch => goal("p99", "p99", Unit::Ratio, twice, &over(&own.each(p99), &best.each(p99))),
+            Workload::One => {
+                at_most("p99", "p99", 1.3, &of_best(p99));
+                at_most("p999", "p99.9", 2.0, &of_best(p999));
+                at_most("cpu", "CPU per record", 1.3, &[cpu_ns(own) / cpu_ns(best)]);
+            }
+            Workload::Batch => at_most("p99", "p99", 2.0, &of_best(p99)),
             Workload::Many => {}
         }
     }

@@ -88,6 +88,9 @@ enum BenchCommand {
     /// Internal: open Raft logs as specified on stdin and print the cost, for the `raft` benchmark
     #[command(hide = true)]
     ReopenRaft { dir: PathBuf },
+    /// Internal: make a small log as specified on stdin and print its cost, for the `waiting` benchmark
+    #[command(hide = true)]
+    SmallLog { dir: PathBuf },
     /// Internal: follow a shared tail and print when each record came, for the `embed` benchmark
     #[command(hide = true)]
     Follow { dir: PathBuf, count: usize },
@@ -105,6 +108,10 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         }
         Some(BenchCommand::ReopenRaft { dir }) => {
             peers::reopen_raft(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Some(BenchCommand::SmallLog { dir }) => {
+            peers::measure_small_log(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
         }
         Some(BenchCommand::Follow { dir, count }) => {

@@ -9,11 +9,11 @@ use crate::Result;
 use crate::bench::Bench;
 use crate::peers::About;
 use crate::peers::figures::device_total;
-use crate::peers::load::{RECORD_BYTES, Workload};
+use crate::peers::load::{Load, RECORD_BYTES, Workload};
 use crate::peers::run::{Row, workload_on_all};
 use crate::peers::thalweg::WAIT;
 use crate::peers::waiting::{best_peer, rate};
-use crate::result::{Report, Target, Unit, over};
+use crate::result::{Report, Target, Unit, median, over};
 
 pub(super) const MIB: f64 = (1 << 20) as f64;
 
@@ -24,7 +24,7 @@ type Count = (usize, &'static str);
 const GROUPS: [Count; 3] = [(1, "1 group"), (100, "100 groups"), (10_000, "10,000 groups")];
 /// Each load, with its target: Thalweg's throughput over that of the better raft-engine.
 const LOADS: [(Workload, Count, f64); 2] =
-    [(Workload::One, (1, "1 writer"), 1.0), (Workload::Many, (64, "64 writers"), 2.0)];
+    [(Workload::One, (1, "1 writer"), 1.1), (Workload::Many, (64, "64 writers"), 2.0)];
 /// The entries in all groups together when reopening is measured.
 const ENTRIES: u64 = 100_000;
 const ENTRIES_QUICK: u64 = 1000;
@@ -68,13 +68,33 @@ fn reopening(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Resu
         let what = format!("{what}: resident MiB added by reopening");
         report.figure(&format!("{id}.memory"), &what, Unit::Count, &mib);
     }
+    let (id, is_own) = (format!("raft.{groups}"), |setup: &Setup| setup.kind.about() == WAIT);
+    let mut goal = |name: &str, figure: &str, most: f64, of: fn(&Reopened) -> f64| {
+        let all = || {
+            setups.iter().zip(&trials).map(|(setup, trials)| (setup, Vec::from_iter(trials.iter().map(of))))
+        };
+        let best =
+            all().filter(|(setup, _)| !is_own(setup)).min_by(|a, b| median(&a.1).total_cmp(&median(&b.1)));
+        if let (Some((_, own)), Some((peer, best))) = (all().find(|(setup, _)| is_own(setup)), best) {
+            let what = format!("{what}: {figure} / best peer ({})", peer.kind.about().name);
+            report.goal(
+                &format!("{id}.{name}.of_peer"),
+                &what,
+                Unit::Ratio,
+                Target::AtMost(most),
+                &over(&own, &best),
+            );
+        }
+    };
+    goal("reopen", "time to reopen", 2.0, |trial| trial.seconds);
+    goal("memory", "memory added by reopening", 3.0, |trial| trial.resident_bytes as f64);
     Ok(())
 }
 
 fn saving(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Result<()> {
     let mut subjects = setups.iter().map(Setup::writers).collect::<Result<Vec<_>>>()?;
     for (workload, (writers, by), least) in LOADS {
-        let rows = workload_on_all(bench, &mut subjects, workload, bench.time())?;
+        let rows = workload_on_all(bench, &mut subjects, workload, &Load::new(bench.time_beside_peers()))?;
         let (id, what) = (format!("raft.{groups}.{writers}"), format!("{what}, {by}"));
         let mut report = bench.report.borrow_mut();
         rows.iter().for_each(|row| figures(&mut report, names(&id, &what, row.about), row));

@@ -83,7 +83,7 @@ impl Setup {
             Kind::Thalweg => {
                 let store = Store::open(&self.config, groups)?;
                 // It prepares its spare WAL file before the load, as raft-engine prefills its files.
-                store.settle()?;
+                store.settle(std::time::Duration::ZERO)?;
                 Ok(Box::new(Writers::new(about, store, groups)))
             }
             #[cfg(feature = "peers")]

@@ -10,7 +10,7 @@ use thalweg_raft::{Applied, Bytes, Entry, GroupLog, HardState, RaftStore, Saving
 
 use super::writers::{Logs, TERM, VOTE, batches};
 use crate::Result;
-use crate::bench::quiet;
+use crate::bench::{await_regrouping, quiet};
 use crate::peers::load::Load;
 
 /// Batches in flight while filling: 16 MiB, well below the default `limits.queue_bytes_max`.
@@ -51,7 +51,7 @@ impl Store {
             in_flight.drain(..excess).try_for_each(Saving::wait)?;
         }
         in_flight.into_iter().try_for_each(Saving::wait)?;
-        self.settle()
+        self.settle(Duration::ZERO)
     }
 
     /// Takes a snapshot at the end of each group, and compacts all entries, which must be committed.
@@ -79,15 +79,18 @@ impl Store {
 impl Logs for Store {
     fn save(&self, group: usize, record: &[u8]) -> Result<()> {
         let (Group { log, order }, data) = (&self.groups[group], record.to_vec());
-        let order = order.lock().map_err(|_| "a writer panicked")?;
-        let last = log.last_index();
-        let state = HardState::new(TERM, VOTE, last);
-        let saving = log.start_save(Some(state), &[Entry::new(TERM, last + 1, data)])?;
-        drop(order);
+        // As `GroupLog::save`, but the writers of one group take their indexes under a lock.
+        let saving = thalweg::burst_blocking(|| {
+            let _order = order.lock().map_err(|_| "a writer panicked")?;
+            let last = log.last_index();
+            let state = HardState::new(TERM, VOTE, last);
+            Result::Ok(log.start_save(Some(state), &[Entry::new(TERM, last + 1, data)])?)
+        })?;
         Ok(saving.wait()?)
     }
 
-    fn settle(&self) -> Result<()> {
+    fn settle(&self, after: Duration) -> Result<()> {
+        await_regrouping(self.engine.log(), after)?;
         quiet(self.engine.log())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use crate::Result;
 use crate::load::Loaded;
@@ -18,8 +19,9 @@ pub(super) trait Logs: Sync {
     /// both are durable. Several threads may save to one group at once.
     fn save(&self, group: usize, record: &[u8]) -> Result<()>;
 
-    /// Waits a bounded time for the background work that a load has caused.
-    fn settle(&self) -> Result<()> {
+    /// Waits for the background work of a load that took `after`.
+    fn settle(&self, after: Duration) -> Result<()> {
+        let _ = after;
         Ok(())
     }
 }
@@ -54,13 +56,14 @@ impl<L: Logs> Subject for Writers<L> {
     }
 
     fn run(&mut self, workload: Workload, load: &Load) -> Result<Loaded> {
-        let loaded = if workload == Workload::One {
-            load.one_by_one(|record| self.save(1, 0, record))?
-        } else {
-            load.by_threads(|writer, record| self.save(WRITERS, writer, record))?
-        };
-        self.logs.settle()?;
-        Ok(loaded)
+        match workload {
+            Workload::One => load.one_by_one(|record| self.save(1, 0, record)),
+            _ => load.by_threads(|writer, record| self.save(WRITERS, writer, record)),
+        }
+    }
+
+    fn rest(&self, after: Duration) -> Result<()> {
+        self.logs.settle(after)
     }
 }
 
