@@ -5,7 +5,7 @@ use thalweg_remote::store::ObjectStore;
 use crate::client::Isolation::Committed;
 use crate::client::Producer;
 use crate::scenarios::replicas::create_on;
-use crate::world::{Setup, Sim, network, pass, simulate, store, until};
+use crate::world::{Setup, Sim, network, pass, simulate, store};
 
 #[test]
 fn two_replicas_that_are_corrupt_in_different_places_serve_every_record() {
@@ -137,10 +137,14 @@ fn a_corrupt_replica_of_a_recovered_compacted_topic_is_copied_again() {
             ("segment.ms", "1000"),
         ];
         create_on(&old, &[2, 3], &settings).await;
-        for record in ["kept=0", "key=1", "key=2", "key=3"] {
+        // Compaction has to come before the upload.
+        old.cut_store();
+        for record in ["kept=0", "key=1", "key=2", "last=3"] {
             old.produce("t", 0, &[record]).await;
+            pass(3000).await;
         }
-        pass(15_000).await;
+        network::heal();
+        pass(20_000).await;
         old.nodes().for_each(|node| old.kill(node));
 
         let sim = old.recover().await;
@@ -157,7 +161,7 @@ fn a_corrupt_replica_of_a_recovered_compacted_topic_is_copied_again() {
         }
         sim.healthy().await;
         sim.stop(2).await;
-        assert_eq!(sim.read("t", 0, Committed).await[..3], ["kept=0", "key=3", "new=the record"]);
+        assert_eq!(sim.read("t", 0, Committed).await[..4], ["kept=0", "key=2", "last=3", "new=the record"]);
     });
 }
 
