@@ -72,6 +72,7 @@ fn a_crash_on_a_full_disk_is_never_taken_for_a_clean_close() {
         for clean_closes in 0..20 {
             let mut host = Sim::new(config.clone(), 1);
             host.open().await;
+            host.create("p").await;
             leave_room(&host, 0);
             for _ in 0..clean_closes {
                 host.end_and_open(true).await;

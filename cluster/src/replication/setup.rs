@@ -169,8 +169,8 @@ impl Local {
         Ok(Prepared::Ready(replica, info))
     }
 
-    /// Replaces the replica by an empty one, which starts where a new replica would. The leader knows no
-    /// epochs before that, where it reads from the object store. The replica must not be in the ISR.
+    /// Replaces the replica by an empty one, which starts where a new replica would. Earlier records are in
+    /// the object store, where epochs may fall at a recovery. The replica must not be in the ISR.
     pub(super) async fn rebuild(self, leader: Shape, trust: Trust) -> Result<Prepared, ReplicaError> {
         self.discard().await?;
         self.reconcile(leader, trust).await

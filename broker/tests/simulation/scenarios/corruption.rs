@@ -126,25 +126,16 @@ fn a_diverged_hybrid_copy_does_not_stand_in_for_a_lost_segment() {
     });
 }
 
-/// The leader knows no epochs for the gaps in the bucket, so a copy of those would fail again and again.
+/// The recovery's abort marker has a lower epoch than the records before it, so no replica can hold both.
 #[test]
-fn a_corrupt_replica_of_a_recovered_compacted_topic_is_copied_again() {
+fn a_corrupt_replica_of_a_recovered_topic_is_copied_again() {
     simulate(Setup::cluster(3).with_store(), async |old| {
-        let settings = [
-            ("cleanup.policy", "compact"),
-            ("remote.storage.enable", "true"),
-            ("min.cleanable.dirty.ratio", "0.01"),
-            ("segment.ms", "1000"),
-        ];
+        let settings =
+            [("cleanup.policy", "compact"), ("remote.storage.enable", "true"), ("segment.ms", "1000")];
         create_on(&old, &[2, 3], &settings).await;
-        // Compaction has to come before the upload.
-        old.cut_store();
-        for record in ["kept=0", "key=1", "key=2", "last=3"] {
-            old.produce("t", 0, &[record]).await;
-            pass(3000).await;
-        }
-        network::heal();
-        pass(20_000).await;
+        old.produce("t", 0, &["kept=0"]).await;
+        Producer::transactional(&old, "open").await.send("t", 0, &["open=1"]).await.unwrap();
+        pass(15_000).await;
         old.nodes().for_each(|node| old.kill(node));
 
         let sim = old.recover().await;
@@ -161,7 +152,7 @@ fn a_corrupt_replica_of_a_recovered_compacted_topic_is_copied_again() {
         }
         sim.healthy().await;
         sim.stop(2).await;
-        assert_eq!(sim.read("t", 0, Committed).await[..4], ["kept=0", "key=2", "last=3", "new=the record"]);
+        assert_eq!(sim.read("t", 0, Committed).await[..2], ["kept=0", "new=the record"]);
     });
 }
 

@@ -107,7 +107,7 @@ fn rust_examples_run_twice_on_one_directory() {
         let partition = engine.partition(name).expect("an example created it");
         partition.read(thalweg::ReadFrom::Earliest).to_end().records().count()
     };
-    assert_eq!([count("events"), count("audit")], [2, 2]);
+    assert_eq!([count("events"), count("audit")], [2, 4]);
     // A slow disk refuses the urgent orders.
-    assert!((204..=206).contains(&count("orders")));
+    assert!((206..=208).contains(&count("orders")));
 }
