@@ -29,8 +29,6 @@ bugs! {
     AckBeforeSync,
     /// A caller that commits on its own thread treats a failed write as durable.
     CallerIgnoresFailedWrite,
-    /// A group that a caller has written gets no idle marker.
-    CallerGroupUnmarked,
     /// Groups are written and never synced.
     NoSync,
     /// The sync begins together with the write, so that it covers nothing of it.

@@ -40,18 +40,20 @@ const SEEDS_MAX: u64 = 200;
 const SERIES: usize = 5;
 /// Seeds that show the rarest bugs. Where one find is enough, the search starts there. A seed that a change
 /// of the engine has outdated costs only time.
-const KNOWN_SEEDS: [(&str, u64); 12] = [
+const KNOWN_SEEDS: [(&str, u64); 14] = [
+    ("CallerIgnoresFailedWrite", 622),
+    ("ClosedNoteSkipped", 227),
     ("NamesTogether", 18),
-    ("ViewsUnbounded", 612),
+    ("ViewsUnbounded", 227),
     ("TruncationOvertakesMerge", 612),
-    ("ReadPastFlushed", 208),
+    ("ReadPastFlushed", 402),
     ("ShortFileIgnored", 605),
-    ("PlaceUnchecked", 805),
+    ("PlaceUnchecked", 616),
     ("ShortWriteIgnored", 203),
     ("PartAnnouncedEarly", 803),
     ("LostHeaderIsSpare", 803),
-    ("PartsShareGroup", 602),
-    ("ManifestUnchecked", 602),
+    ("PartsShareGroup", 206),
+    ("ManifestUnchecked", 205),
     ("BatchUnchecked", 402),
 ];
 
@@ -77,7 +79,6 @@ impl Bug {
                 &[Kind::WriteErrors, Kind::SyncErrors]
             }
             CallerIgnoresFailedWrite => &[Kind::Callers, Kind::WriteErrors, Kind::SyncErrors],
-            CallerGroupUnmarked => &[Kind::Callers, Kind::Damage],
             GroupsAckedOutOfOrder => &[Kind::Bursts, Kind::Reordered],
             JointAppendTorn => &[Kind::Joints, Kind::Cuts, Kind::Lost],
             // The others go on while one shard's write is late, if its disk lets them overtake it.

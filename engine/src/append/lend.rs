@@ -9,7 +9,6 @@ use crate::append::caller::{Host, Loan};
 use crate::append::committer::{Admission, Committer, Proof};
 use crate::append::formed::{InFlight, Writer};
 use crate::maintain::backlog::update_wal_backlog;
-use crate::planted::{Planted, planted};
 use crate::read::fetch::serve_deferred;
 
 impl<B: Backend> Committer<B> {
@@ -104,9 +103,7 @@ impl<B: Backend> Committer<B> {
             update_wal_backlog(&core, &core.state().wal);
             loan.submitted.iter().for_each(|submission| self.record_submission(submission));
             core.metrics.borrow_mut().groups_by_callers += loan.submitted.len() as u64;
-            if !planted(Planted::CallerGroupUnmarked) {
-                self.proof = Proof::Missing;
-            }
+            self.proof = Proof::Missing;
         }
         for group in &loan.published {
             core.metrics.borrow_mut().group_published(group);
