@@ -84,6 +84,27 @@ fn a_crash_on_a_full_disk_is_never_taken_for_a_clean_close() {
 }
 
 #[test]
+fn a_closed_log_opens_on_a_full_disk_with_many_settings_to_replay() {
+    block_on(async {
+        let mut config = Config::small("data");
+        config.wal.file_bytes = 4 << 20;
+        let mut host = Sim::new(config, 1);
+        host.open().await;
+        let partition = host.create("p").await;
+        for _ in 0..40 {
+            let settings = (0..100).map(|n| PartitionConfig { compact: n % 2 == 0, ..Default::default() });
+            for ticket in Vec::from_iter(settings.map(|it| partition.configure(it))) {
+                host.drive(ticket).await.unwrap();
+            }
+        }
+        host.close().await;
+        leave_room(&host, 0);
+        host.open().await;
+        assert_eq!(host.partition("p").id(), partition.id());
+    });
+}
+
+#[test]
 fn a_log_on_a_full_disk_opens_and_is_read() {
     on_disks(async |mut host| {
         let end = filled(&mut host, 1 << 20).await;

@@ -96,6 +96,10 @@ impl Change {
     pub(crate) fn clean_close(last: GroupNumber) -> [Change; 2] {
         [Change::Durable(last), Change::Durable(last)]
     }
+
+    pub(crate) fn ends_with_clean_close(changes: &[Change]) -> bool {
+        matches!(changes, [.., Change::Durable(first), Change::Durable(second)] if first == second)
+    }
 }
 
 /// A step from one revision of the manifest to the next.

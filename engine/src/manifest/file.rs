@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::read_settled;
 use crate::ids::ShardId;
@@ -284,8 +284,10 @@ impl<B: Backend> ManifestFile<B> {
         let (bytes, crc) = encode_any_edit(&edit, replicas, self.shard, self.directory, self.last_crc);
         let buf = AlignedBuf::padded(&bytes);
         let len = buf.len() as u64;
+        // The next open has to cancel the mark of a clean close, even if the disk is full by then.
+        let room = if Change::ends_with_clean_close(&edit.changes) { EDIT_ROOM_BYTES } else { 0 };
         // A full disk shows here, before anything depends on the edit.
-        self.reserve(self.end + len).await?;
+        self.reserve(self.end + len + room).await?;
         manifest.apply(&edit)?;
         self.replicas.apply(manifest, &edit.changes, replicas);
         if let Err(source) = self.append(buf).await {
@@ -310,11 +312,6 @@ impl<B: Backend> ManifestFile<B> {
         allocated.map_err(|source| ManifestError::Io { path: self.path(), source })?;
         self.reserved = len;
         Ok(())
-    }
-
-    /// Whether the usual room would remain after a small edit, also on a full disk.
-    pub(crate) async fn reserve_spare_edit(&mut self) -> bool {
-        self.reserve(self.end + BLOCK as u64 + EDIT_ROOM_BYTES).await.is_ok()
     }
 
     /// Whether its generation has more than the snapshot.

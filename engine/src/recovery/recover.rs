@@ -15,7 +15,7 @@ use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
 use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
-use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
+use crate::manifest::{Change, Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
 use crate::metrics::Metrics;
 use crate::recovery::footer::read_footer;
 use crate::recovery::open::AtomicsOfShard;
@@ -286,7 +286,8 @@ impl<B: Backend> Recovering<B> {
             self.scan.groups.retain(|group| group.header.number < cut);
             self.decision = Decision::Cut { fresh_file: true };
         }
-        let io = |source| RecoverError::Io { path: self.place.dir.clone(), source };
+        let dir = self.place.dir.clone();
+        let io = |source| RecoverError::Io { path: dir.clone(), source };
         let (mut state, groups) = self.found().replay(region)?;
         self.found().check_coverage(&state)?;
         let report = RecoveryReport {
@@ -317,12 +318,7 @@ impl<B: Backend> Recovering<B> {
         if fresh && let Some(active) = state.wal.active.take() {
             state.wal.full.push_back(active);
         }
-        // Any edit cancels the mark of a clean close. So does a new generation, which a full disk prevents.
-        let is_still_closed = self.loaded.is_closed && manifest_file.has_edits();
         let core = self.into_core(state, device, mailbox, Some(manifest_file));
-        if is_still_closed {
-            core.commit_manifest(Vec::new()).await?;
-        }
         if core.state().wal.active.is_none() {
             start_file(&core).await?;
         }
@@ -334,12 +330,20 @@ impl<B: Backend> Recovering<B> {
         Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation }) })
     }
 
-    async fn resume_manifest(&self) -> Result<ManifestFile<B>, ManifestError> {
+    async fn resume_manifest(&mut self) -> Result<ManifestFile<B>, ManifestError> {
         let ShardPlace { shard, superblock, dir } = &self.place;
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
         let StoredManifest { loaded, replicas, .. } = &self.loaded;
-        ManifestFile::resume_with(&self.reactor, dir, *shard, superblock.directory, loaded, replicas, proven)
-            .await
+        let (reactor, directory) = (&self.reactor, superblock.directory);
+        let mut file =
+            ManifestFile::resume_with(reactor, dir, *shard, directory, loaded, replicas, proven).await?;
+        // Any edit cancels the mark of a clean close. So does a new generation, which a full disk prevents.
+        if self.loaded.is_closed && file.has_edits() {
+            let manifest = &mut self.loaded.loaded.manifest;
+            let unchanged = Change::NextFile(manifest.next_file);
+            file.commit(manifest, vec![unchanged]).await?;
+        }
+        Ok(file)
     }
 
     /// Serves what was read as it is. An unfinished write is left out, and stays on the disk.

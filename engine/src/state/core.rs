@@ -105,26 +105,25 @@ impl<B: Backend> Core<B> {
     /// Tells the manifest that groups up to `durable` are durable.
     pub(crate) async fn record_durable(self: &Rc<Self>, durable: GroupNumber) {
         if self.manifest.lock().await.manifest.durable_group() < durable {
-            self.record_end(vec![Change::Durable(durable)]).await;
+            self.report_end(self.commit_manifest(vec![Change::Durable(durable)]).await);
         }
     }
 
     /// As [`record_durable`](Self::record_durable) for the shard's last group, after which it writes nothing.
     pub(crate) async fn record_close(self: &Rc<Self>, last: GroupNumber) {
-        // The next open has to cancel the mark, even if the disk is full by then.
-        let can_be_cancelled = match &mut self.manifest.lock().await.file {
-            Some(file) => file.reserve_spare_edit().await,
-            None => false,
-        };
-        match self.has_clean_wal && can_be_cancelled {
-            true => self.record_end(Change::clean_close(last).into()).await,
-            false => self.record_durable(last).await,
+        if self.has_clean_wal {
+            match self.commit_manifest(Change::clean_close(last).into()).await {
+                // The mark needs more space than the plain record.
+                Err(ManifestError::Io { .. }) => {}
+                committed => return self.report_end(committed),
+            }
         }
+        self.record_durable(last).await;
     }
 
-    async fn record_end(self: &Rc<Self>, changes: Vec<Change>) {
+    fn report_end(&self, committed: Result<(), ManifestError>) {
         // Without it the log is whole all the same; it is only less provable.
-        if let Err(error) = self.commit_manifest(changes).await {
+        if let Err(error) = committed {
             tracing::warn!(
                 shard = self.shard.0,
                 %error,
