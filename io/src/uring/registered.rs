@@ -184,13 +184,17 @@ impl BufferTable {
     /// # Errors
     /// The kernel took not all of it. Writes from the rest work, and cost more.
     pub(super) fn register(&mut self, submitter: &Submitter<'_>, region: &Arc<Region>) -> io::Result<()> {
+        let chunk = region.chunk_bytes();
+        if chunk > self.piece_bytes_max {
+            let reason = format!("a chunk of {chunk} B is over 1 GiB");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
+        }
         // Large pieces take fewer entries than the chunks that were only expected.
         let is_unused = |known: &Registered| known.entries.iter().all(Option::is_none);
         self.regions.retain(|known| !(Arc::ptr_eq(&known.region, region) && is_unused(known)));
         let at =
             self.regions.iter().position(|known| Arc::ptr_eq(&known.region, region)).unwrap_or_else(|| {
-                let chunk = region.chunk_bytes();
-                self.add_region(region, (self.piece_bytes_max / chunk).max(1) * chunk);
+                self.add_region(region, self.piece_bytes_max / chunk * chunk);
                 self.regions.len() - 1
             });
         (0..self.regions[at].entries.len())
@@ -289,6 +293,7 @@ mod tests {
         assert_eq!(found(&table, &second), [Some(3), Some(4)]);
         assert_eq!(table.bytes(), 18 * BLOCK);
         assert_eq!(found(&table, &Region::new(2 * BLOCK, 1).unwrap()), [None]);
+        assert!(table.register(&ring.submitter(), &Region::new(6 * BLOCK, 1).unwrap()).is_err());
     }
 
     #[test]
