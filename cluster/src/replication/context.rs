@@ -21,7 +21,10 @@ use crate::replication::{Replicas, ReplicationConfig};
 pub(super) enum Completion {
     Prepared(Box<Result<Prepared, ReplicaError>>),
     /// A leader has read its own log up to here.
-    Verified(Result<Offset, FetchError>),
+    Verified {
+        result: Result<Offset, FetchError>,
+        log_start: Offset,
+    },
     /// A replica has read its whole log for a reassignment. None if it has stopped early.
     Scanned(Option<Result<(), FetchError>>),
     /// [`Replicas::restore`] has covered a follower's log up to `end`, or has failed.

@@ -123,6 +123,11 @@ impl Leader {
         self.is_watching = false;
     }
 
+    /// A rebuilt replica starts here. Earlier records are in the object store, where epochs may fall.
+    pub(super) fn learn_start(&mut self, log_start: Offset) {
+        self.source.log_start = self.source.log_start.max(log_start.min(self.source.high_watermark));
+    }
+
     pub(super) fn start_read(&mut self, context: &mut Context, follower: NodeId) {
         if let Some(stream) = self.streams.get_mut(&follower) {
             stream.start_read(context, &self.source);

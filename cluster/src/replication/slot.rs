@@ -158,7 +158,8 @@ impl Slot {
                     self.report_corrupt(context);
                 }
             }
-            (Completion::Verified(result), Role::Leader(leader)) => {
+            (Completion::Verified { result, log_start }, Role::Leader(leader)) => {
+                leader.learn_start(log_start);
                 // A third replica may be intact. The followers then get no response, and ask the next leader.
                 let (is_corrupt, has_successor) =
                     (result.as_ref().is_err_and(is_corrupt), context.has_successor(self.key));

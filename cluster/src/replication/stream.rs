@@ -16,7 +16,7 @@ pub(super) struct Source {
     pub replica: Replica,
     /// As in a [`Handshake`].
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// When the epoch began.
+    /// As of the start of the epoch, or of the last verification.
     pub log_start: Offset,
     /// Of the writes that have started.
     pub log_end: Offset,

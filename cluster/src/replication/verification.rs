@@ -46,7 +46,9 @@ impl Verification {
     fn read(&self, context: &mut Context, source: &Source) {
         let (replica, next, bytes_max) = (source.replica.clone(), self.next, context.config.read_bytes);
         context.spawn(source.key, source.epoch, async move {
-            Completion::Verified(read_on(&replica, next, bytes_max).await)
+            let result = read_on(&replica, next, bytes_max).await;
+            let log_start = replica.describe().await.map_or(Offset(0), |info| info.log_start);
+            Completion::Verified { result, log_start }
         });
     }
 

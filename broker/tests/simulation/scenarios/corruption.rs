@@ -157,6 +157,35 @@ fn a_corrupt_replica_of_a_recovered_topic_is_copied_again() {
 }
 
 #[test]
+fn a_corrupt_replica_of_a_compacted_tiered_topic_is_copied_again_without_the_store() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        let settings = [
+            ("cleanup.policy", "compact"),
+            ("remote.storage.enable", "true"),
+            ("segment.ms", "1000"),
+            ("local.retention.ms", "1000"),
+        ];
+        create_on(&sim, &[2, 3], &settings).await;
+        sim.produce("t", 0, &["uploaded=0"]).await;
+        pass(20_000).await;
+        sim.cut_store();
+        sim.produce("t", 0, &["new=the record"]).await;
+        pass(3000).await;
+        sim.stop(3).await;
+        assert!(sim.disk(3).corrupt(".log", "the record") > 0);
+        sim.start(3).await;
+        for round in 0..6 {
+            sim.produce("t", 0, &[&format!("other={round}")]).await;
+            pass(3000).await;
+        }
+        sim.healthy().await;
+        network::heal();
+        sim.stop(2).await;
+        assert_eq!(sim.read("t", 0, Committed).await[..2], ["uploaded=0", "new=the record"]);
+    });
+}
+
+#[test]
 fn an_idle_leader_with_a_corrupt_batch_hands_over_before_it_forgets_the_producer() {
     simulate(Setup::cluster(3), async |sim| {
         create_on(&sim, &[2, 3], &[("segment.ms", "1000")]).await;
