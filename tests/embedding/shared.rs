@@ -138,6 +138,20 @@ fn a_reader_whose_files_have_been_recycled_misses_nothing() {
 }
 
 #[test]
+fn a_seek_by_time_in_files_that_have_been_recycled_skips_nothing() {
+    let directory = Directory::new();
+    let engine = open_small_files(&directory);
+    engine.share_tail(0).unwrap();
+    write_and_recycle(&engine, 50);
+    let attach = || SharedReader::attach(directory.path(), "rare", ReadFrom::Latest).unwrap().to_end();
+    for mut reader in [(); 8].map(|()| attach()) {
+        write_and_recycle(&engine, 100);
+        reader.seek(ReadFrom::Timestamp(1)).unwrap();
+        assert_eq!(reader.position(), Offset(0));
+    }
+}
+
+#[test]
 fn a_reader_whose_files_a_later_writer_has_recycled_skips_nothing() {
     let directory = Directory::new();
     let engine = open_small_files(&directory);

@@ -10,7 +10,8 @@ use crate::read::extents::{Extent, Place, extents};
 use crate::read::locate::{Target, may_reach};
 use crate::record::BatchView;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece};
-use crate::segment::{IndexEntry, ReadError, SegmentReader};
+use crate::segment::files::OpenSegment;
+use crate::segment::{IndexEntry, ReadError, SegmentReader, read_trailer};
 use crate::state::Core;
 use crate::state::partitions::{RunRef, TailEntry};
 
@@ -76,6 +77,9 @@ pub(super) async fn read_runs<B: Backend>(
         let segment = core.files.open(core.path(run.file), run.file).await.map_err(failure)?;
         let reader = SegmentReader::new(&core.scheduler, request.class(), segment.id(), segment.len());
         let index = core.files.index(&segment, &reader, run.first_entry, run.entry_count).await;
+        if core.is_read_only && matches!(target, Target::Timestamp(..)) {
+            check_not_recycled(core, run.file, &segment).await.map_err(failure)?;
+        }
         Ok(((*run, index.map_err(failure)?, segment), (run.file, reader)))
     };
     let (opened, files): (Vec<_>, Vec<_>) =
@@ -89,6 +93,20 @@ pub(super) async fn read_runs<B: Backend>(
             Ok(Read { pieces: Vec::new(), next: runs[0].end_offset, file: runs[0].file })
         }
         read => read,
+    }
+}
+
+/// A search by time trusts the index without reading the batches that it passes over. The index is another
+/// segment's if a writer has recycled the file.
+async fn check_not_recycled<B: Backend>(
+    core: &Core<B>,
+    file: FileNumber,
+    segment: &OpenSegment<B>,
+) -> Result<(), ReadError> {
+    let trailer = read_trailer(&core.reactor, segment.id(), segment.len()).await?;
+    match core.state().segments.get(&file).is_some_and(|it| it.meta.footer_crc == trailer.footer_crc) {
+        true => Ok(()),
+        false => Err(ReadError::new(segment.len(), "the segment does not match its manifest entry")),
     }
 }
 

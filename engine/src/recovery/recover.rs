@@ -434,6 +434,7 @@ impl<B: Backend> Recovering<B> {
             directory: place.superblock.directory,
             dir: place.dir,
             mailbox,
+            is_read_only: file.is_none(),
             state: StateCell::new(state),
             manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.loaded.manifest, file }),
             scheduler,

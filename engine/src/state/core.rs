@@ -54,6 +54,8 @@ pub(crate) struct Core<B: Backend> {
     pub wal_files_max: usize,
     /// Whether recovery found no remains of torn writes in the unused parts of the WAL.
     pub has_clean_wal: bool,
+    /// Another process may then be changing the files.
+    pub is_read_only: bool,
     pub maintenance_tasks: Cell<u32>,
     /// How many of them wait for work.
     pub idle_tasks: Cell<u32>,
