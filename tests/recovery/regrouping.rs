@@ -1,7 +1,8 @@
 //! WAL files that many partitions share are promoted in place under load, and regrouped later.
 
 use thalweg::{Partition, PartitionConfig, Record};
-use thalweg_tests::{Host, HostExt, Sim, block_on, small};
+use thalweg_io::sim::OpKind;
+use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
 use crate::contract::storing::{check_filled, value};
 
@@ -69,6 +70,23 @@ fn readers_of_scattered_segments_have_them_regrouped_and_no_more_made() {
         assert!(loaded.files_promoted == read.files_promoted && loaded.files_sealed > read.files_sealed);
         check_all(&mut host, 2 * RECORDS).await;
     });
+}
+
+#[test]
+fn verify_reads_a_scattered_segment_once() {
+    let reads = |idle_ms| {
+        block_on(async {
+            let mut host = open(4).await;
+            load(&mut host, 0).await;
+            host.pause(idle_ms).await;
+            host.close().await;
+            let before = host.disk.count(OpKind::Read);
+            assert!(simulated::verify(&host.disk).unwrap().is_clean());
+            host.disk.count(OpKind::Read) - before
+        })
+    };
+    let (scattered, regrouped) = (reads(0), reads(3000));
+    assert!(scattered <= 2 * regrouped, "{scattered} reads, and {regrouped} after regrouping");
 }
 
 #[test]

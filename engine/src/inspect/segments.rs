@@ -59,17 +59,16 @@ pub(super) async fn examine<B: Backend>(
         }
     };
     let mut window = Window::default();
-    for run in &footer.runs {
-        for entry in entries(&footer, run) {
-            // No more read-ahead than the least: a bad sector should cost few entries.
-            match reader.entry_bytes(&mut window, entry, &[]).await {
-                Ok(bytes) => {
-                    let mut whole = |_: usize, _: &BatchHeader| examined.batches += 1;
-                    let flaws = walk_entry(&bytes, run, entry, &mut whole);
-                    examined.flaws.extend(flaws);
-                }
-                Err(error) => examined.flaws.push(error),
+    let (entries, runs) = footer.in_file_order();
+    for (entry, run) in entries.iter().zip(runs) {
+        // No more read-ahead than the least: a bad sector should cost few entries.
+        match reader.entry_bytes(&mut window, entry, &[]).await {
+            Ok(bytes) => {
+                let mut whole = |_: usize, _: &BatchHeader| examined.batches += 1;
+                let flaws = walk_entry(&bytes, run, entry, &mut whole);
+                examined.flaws.extend(flaws);
             }
+            Err(error) => examined.flaws.push(error),
         }
     }
     examined.footer = Some(footer);

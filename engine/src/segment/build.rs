@@ -347,17 +347,15 @@ pub(crate) async fn check_segment<B: Backend>(
     check_footer(scheduler, file, trailer).await?;
     let reader = SegmentReader::new(scheduler, Class::Maintenance, file, trailer.file_bytes());
     let mut window = Window::default();
-    for run in &footer.runs {
+    let (entries, runs) = footer.in_file_order();
+    for (at, (entry, run)) in entries.iter().zip(runs).enumerate() {
         let bounds = Bounds { partition: run.partition, from: Offset(0), end: Offset(u64::MAX) };
-        for at in run.first_entry as usize..(run.first_entry + run.entry_count) as usize {
-            let entry = &footer.entries[at];
-            let bytes = reader.entry_bytes(&mut window, entry, &footer.entries[at + 1..]).await?;
-            let piece = Piece { bytes, position: entry.position };
-            let expected =
-                Expected { base: entry.base_offset, end: entry.end_offset, batches: entry.batches as usize };
-            cut_expected(&piece, &expected, &bounds, &mut Vec::new())
-                .map_err(|flaw| ReadError::new(flaw.position, flaw.reason))?;
-        }
+        let bytes = reader.entry_bytes(&mut window, entry, &entries[at + 1..]).await?;
+        let piece = Piece { bytes, position: entry.position };
+        let expected =
+            Expected { base: entry.base_offset, end: entry.end_offset, batches: entry.batches as usize };
+        cut_expected(&piece, &expected, &bounds, &mut Vec::new())
+            .map_err(|flaw| ReadError::new(flaw.position, flaw.reason))?;
     }
     Ok(())
 }

@@ -329,6 +329,19 @@ pub struct Footer {
     pub runs: Vec<Run>,
 }
 
+impl Footer {
+    /// The entries in the order of their bytes, and the run of each. Run after run, a reader would go through
+    /// a scattered segment once for each partition.
+    pub(crate) fn in_file_order(&self) -> (Vec<IndexEntry>, Vec<&Run>) {
+        let of =
+            |run: &Run| self.entries.iter().skip(run.first_entry as usize).take(run.entry_count as usize);
+        let mut all =
+            Vec::from_iter(self.runs.iter().flat_map(|run| of(run).map(move |entry| (*entry, run))));
+        all.sort_by_key(|(entry, _)| entry.position);
+        all.into_iter().unzip()
+    }
+}
+
 /// Reads entries and runs from the bytes at `trailer.footer_position`.
 ///
 /// # Errors
