@@ -1,7 +1,9 @@
 //! Callers that wait for each append: Thalweg, a plain write and `fdatasync`, and the fastest peers if the
 //! build has them.
 
+use std::fs::File;
 use std::path::Path;
+use std::time::Duration;
 
 use super::device::Device;
 use super::load::{Load, Workload};
@@ -14,6 +16,9 @@ use crate::result::{Report, Target, Unit, median, over};
 const NAME: &str = "waiting";
 /// In a quick run a measurement takes this part of the usual time, because a trial has up to 20 of them.
 const QUICK_ONE_IN: u32 = 3;
+/// raft-engine fills over a GB of files when it opens. A virtual disk then stalls for seconds after the
+/// flush, which would count against whichever engine is measured first.
+const SETTLE: Duration = Duration::from_secs(15);
 
 pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("opening the engines to compare");
@@ -21,6 +26,10 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     std::fs::create_dir(&dir)?;
     let mut subjects = thalweg::open_waiting(bench, NAME)?;
     subjects.extend(fastest_peers(&dir)?);
+    if cfg!(feature = "peers") {
+        rustix::fs::syncfs(File::open(&dir)?)?;
+        std::thread::sleep(bench.if_quick(Duration::ZERO, SETTLE));
+    }
     let time = bench.time_beside_peers() / bench.if_quick(QUICK_ONE_IN, 1);
     paced::run(bench, &mut subjects, time)?;
     subjects.push(Box::new(Device::open(&dir, FloorKind::WriteThenSync)?));
