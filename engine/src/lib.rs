@@ -115,6 +115,8 @@ pub use mailbox::request::ControlError;
 pub use mailbox::slot::block_on;
 pub use mailbox::watermarks::Watermarks;
 pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
+#[doc(hidden)]
+pub use maintain::scan::{KeyFilter, KeyScan};
 pub use metrics::{Latency, ShardStats};
 pub use record::{
     Batch, BatchView, DerivedState, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords,

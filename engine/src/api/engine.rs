@@ -343,7 +343,7 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64)
         ),
     });
     let identity = opened.first().map_or(0, |opened| opened.directory);
-    let log = Log::new(links.collect(), identity, limits.clone(), next_joint, config.derived_prefix());
+    let log = Log::new(links.collect(), identity, limits.clone(), next_joint, config.opaque.clone());
     for (name, id) in opened.iter().flat_map(|opened| &opened.partitions) {
         if !log.add_found(name.clone(), *id) {
             return Err(OpenError::TwoOfAName { name: name.to_string() });

@@ -21,7 +21,9 @@ use crate::mailbox::remote::UploadBacklog;
 use crate::mailbox::request::ControlError;
 use crate::mailbox::slot::{Driver, Slot};
 use crate::mailbox::write::ReplicaError;
+use crate::maintain::scan::KeyScan;
 use crate::metrics::ShardStats;
+use crate::record::OpaqueFormat;
 use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
 
@@ -37,7 +39,7 @@ pub(super) struct Inner {
     identity: u128,
     pub directory: Arc<Directory>,
     pub limits: Arc<LimitsConfig>,
-    derived_prefix: Option<&'static str>,
+    format: Option<OpaqueFormat>,
     /// Joint appends reach every mailbox in one order, which recovery relies on.
     pub joint: Mutex<()>,
     pub next_joint: AtomicU64,
@@ -57,7 +59,7 @@ impl Log {
         identity: u128,
         limits: Arc<LimitsConfig>,
         next_joint: u64,
-        derived_prefix: Option<&'static str>,
+        format: Option<OpaqueFormat>,
     ) -> Log {
         let directory = Arc::new(Directory::new(links.len()));
         let inner = Inner {
@@ -65,7 +67,7 @@ impl Log {
             identity,
             directory,
             limits,
-            derived_prefix,
+            format,
             joint: Mutex::new(()),
             next_joint: AtomicU64::new(next_joint),
             creating: Mutex::new(()),
@@ -191,7 +193,15 @@ impl Log {
     /// name.
     #[must_use]
     pub fn has_derived_state(&self, name: &str) -> bool {
-        self.inner.derived_prefix.is_some_and(|prefix| name.starts_with(prefix))
+        let prefix = self.inner.format.as_ref().and_then(|format| format.derived_prefix);
+        prefix.is_some_and(|prefix| name.starts_with(prefix))
+    }
+
+    /// Starts a compaction of batches that are kept outside this log, and have its format.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_scan(&self) -> KeyScan {
+        KeyScan::new(self.inner.format.clone())
     }
 
     /// Shards of this log.

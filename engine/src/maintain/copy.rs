@@ -10,10 +10,10 @@ use thalweg_io::{Backend, Reactor, View};
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset};
 use crate::maintain::MaintainError;
-use crate::maintain::compact::{Keep, KeyMap, Rule, compact_batch, transaction_of};
+use crate::maintain::compact::{Keep, Rule, compact_batch};
 use crate::maintain::merge::Stretch;
 use crate::maintain::pieces::piece_bytes;
-use crate::maintain::transactions::Transactions;
+use crate::maintain::scan::KeyScan;
 use crate::planted::{Planted, planted};
 use crate::record::cut::{Bounds, Piece, cut_piece};
 use crate::record::{BatchKind, BatchView, OpaqueFormat};
@@ -64,22 +64,14 @@ pub(super) async fn compaction_of<B: Backend>(
     if !stretch.compact {
         return Ok(None);
     }
-    let format = core.config.opaque.as_ref().map(OpaqueFormat::records);
-    let (mut keys, mut transactions) = (KeyMap::default(), Transactions::default());
-    let (mut without_format, mut first_transaction) = (false, None);
+    let (mut scan, mut without_format) = (KeyScan::new(core.config.opaque.clone()), false);
     // What is before `compacted_to` hides nothing that is left.
     for run in stretch.runs.iter().filter(|run| run.end_offset > stretch.compacted_to) {
         for_each_batch(core, stretch, run, stretch.log_start, windows, async |batch: BatchView| {
-            if let Some(part) = transaction_of(&batch, format) {
-                transactions.note(part, batch.base_offset());
-                first_transaction.get_or_insert(batch.base_offset());
-            } else if first_transaction.is_none() {
-                keys.note(&batch, format)?;
-            }
+            let flow = scan.note(&batch)?;
             yield_after(&core.reactor, &batch).await;
-            without_format = batch.header().kind == BatchKind::Opaque && format.is_none();
-            let full = keys.end().is_some() || without_format;
-            Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            without_format = batch.header().kind == BatchKind::Opaque && core.config.opaque.is_none();
+            Ok(if without_format { ControlFlow::Break(()) } else { flow })
         })
         .await?;
         if without_format {
@@ -87,58 +79,30 @@ pub(super) async fn compaction_of<B: Backend>(
             return Ok(None);
         }
     }
-    if let Some(from) = first_transaction {
-        note_committed_keys(core, stretch, from, &transactions, &mut keys, windows).await?;
+    let from = scan.first_transaction().unwrap_or(Offset(u64::MAX));
+    for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
+        for_each_batch(core, stretch, run, from, windows, async |batch: BatchView| {
+            let flow = scan.note_committed(&batch)?;
+            yield_after(&core.reactor, &batch).await;
+            Ok(flow)
+        })
+        .await?;
+        if scan.keys.end().is_some() {
+            break;
+        }
     }
     let seen_to = tombstone_horizon(&core.reactor, &core.state, stretch).min(stretch.tombstones_to);
     if let Some(state) = core.state_mut().compaction.get_mut(&stretch.partition) {
-        let waits = keys.end().is_some() && keys.end() == transactions.first_open();
+        let waits = scan.keys.end().is_some() && scan.keys.end() == scan.transactions.first_open();
         state.searched_to = stretch.runs.last().filter(|_| waits).map_or(Offset(0), |run| run.end_offset);
     }
     let now_ms = core.reactor.wall_ms();
     let before =
         |age_ms: Option<u64>| age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub_unsigned(age_ms));
     let PartitionConfig { tiered, retention, tombstone_age_ms, .. } = *stretch.config;
-    Ok(Some(Rule {
-        keys,
-        transactions,
-        log_end: stretch.log_end,
-        seen_to,
-        unread_from: Offset(u64::MAX).into(),
-        tombstones_before_ms: before(Some(tombstone_age_ms)),
-        // Of a tiered partition that says what may leave the disk, by whole runs, and not what is gone.
-        records_before_ms: before(retention.age_max_ms.filter(|_| !tiered)),
-    }))
-}
-
-/// Notes the keys from `from` on, once the outcomes of the transactions there are known.
-async fn note_committed_keys<B: Backend>(
-    core: &Rc<Core<B>>,
-    stretch: &Stretch,
-    from: Offset,
-    transactions: &Transactions,
-    keys: &mut KeyMap,
-    windows: &mut Windows,
-) -> Result<(), MaintainError> {
-    let (format, first_open) =
-        (core.config.opaque.as_ref().map(OpaqueFormat::records), transactions.first_open());
-    for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
-        for_each_batch(core, stretch, run, from, windows, async |batch: BatchView| {
-            let offset = batch.base_offset();
-            if first_open == Some(offset) {
-                keys.stop_at(offset);
-            } else if !transaction_of(&batch, format).is_some_and(|it| transactions.is_aborted(it, offset)) {
-                keys.note(&batch, format)?;
-            }
-            yield_after(&core.reactor, &batch).await;
-            Ok(if keys.end().is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        })
-        .await?;
-        if keys.end().is_some() {
-            break;
-        }
-    }
-    Ok(())
+    let rule = scan.into_filter(stretch.log_end, seen_to, before(Some(tombstone_age_ms))).rule;
+    // Of a tiered partition that says what may leave the disk, by whole runs, and not what is gone.
+    Ok(Some(Rule { records_before_ms: before(retention.age_max_ms.filter(|_| !tiered)), ..rule }))
 }
 
 /// Without their format nothing is to be gained from opaque batches in this life.

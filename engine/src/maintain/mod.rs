@@ -14,6 +14,7 @@ pub(crate) mod prepare;
 mod regroup;
 mod remove;
 mod retain;
+pub(crate) mod scan;
 pub(crate) mod scrub;
 mod seal;
 mod setbacks;
