@@ -100,9 +100,10 @@ pub(super) async fn compaction_of<B: Backend>(
     let before =
         |age_ms: Option<u64>| age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub_unsigned(age_ms));
     let PartitionConfig { tiered, retention, tombstone_age_ms, .. } = *stretch.config;
-    let rule = scan.into_filter(stretch.log_end, seen_to, before(Some(tombstone_age_ms))).rule;
+    let mut filter = scan.into_filter(stretch.log_end, seen_to, before(Some(tombstone_age_ms)));
     // Of a tiered partition that says what may leave the disk, by whole runs, and not what is gone.
-    Ok(Some(Rule { records_before_ms: before(retention.age_max_ms.filter(|_| !tiered)), ..rule }))
+    filter.expire_before(before(retention.age_max_ms.filter(|_| !tiered)));
+    Ok(Some(filter.rule))
 }
 
 /// Without their format nothing is to be gained from opaque batches in this life.

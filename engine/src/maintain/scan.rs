@@ -95,6 +95,11 @@ impl KeyFilter {
         self.rule.end(self.rule.log_end)
     }
 
+    /// Also removes the records that are older than this, except tombstones that must stay.
+    pub fn expire_before(&mut self, timestamp_ms: i64) {
+        self.rule.records_before_ms = timestamp_ms;
+    }
+
     /// What remains of a batch. One that its format cannot read stays whole.
     ///
     /// # Errors
