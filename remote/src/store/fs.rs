@@ -119,6 +119,10 @@ impl ObjectStore for Folder {
         self.blocking(Operation::Create, name, bytes.len(), move |place, name| place.create(name, &bytes))
     }
 
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        Box::pin(async { Ok(true) })
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.blocking(Operation::Get, name, 0, |place, name| place.read(name, None))
     }

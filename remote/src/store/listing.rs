@@ -59,19 +59,33 @@ pub(super) async fn list_of_pages(
     after: &str,
     max: usize,
 ) -> Result<Vec<ObjectInfo>, StoreError> {
-    let (mut found, mut tokens) = (BTreeMap::new(), BTreeSet::new());
-    let mut token = None;
+    let mut found = BTreeMap::new();
+    let keep = |object: ObjectInfo| {
+        found.insert(object.name.clone(), object);
+        if found.len() > max {
+            found.pop_last();
+        }
+    };
+    for_each_listed(store, prefix, after, max, keep).await?;
+    Ok(found.into_values().collect())
+}
+
+/// Shows at least what [`ObjectStore::list`] returns, in any order, without keeping it in memory.
+///
+/// # Errors
+/// The error of the first page that fails.
+pub(crate) async fn for_each_listed(
+    store: &dyn ObjectStore,
+    prefix: &str,
+    after: &str,
+    max: usize,
+    mut each: impl FnMut(ObjectInfo),
+) -> Result<(), StoreError> {
+    let (mut token, mut tokens) = (None, BTreeSet::new());
     loop {
         let Page { objects, next } = store.list_page(prefix, after, max, token.as_deref()).await?;
-        for object in objects {
-            if object.name.starts_with(prefix) && object.name.as_str() > after {
-                found.insert(object.name.clone(), object);
-            }
-            if found.len() > max {
-                found.pop_last();
-            }
-        }
-        let Some(next) = next else { return Ok(found.into_values().collect()) };
+        objects.into_iter().filter(|it| it.name.starts_with(prefix) && *it.name > *after).for_each(&mut each);
+        let Some(next) = next else { return Ok(()) };
         if !tokens.insert(next.clone()) {
             return Err(StoreError {
                 store: store.url().to_owned(),

@@ -109,6 +109,10 @@ impl ObjectStore for Memory {
         Box::pin(async move { self.create_now(name, bytes) })
     }
 
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        Box::pin(async { Ok(true) })
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move { self.read(Operation::Get, name) })
     }

@@ -25,10 +25,11 @@ use std::pin::Pin;
 use bytes::Bytes;
 
 pub use self::conditional::{PutOutcome, put_if_absent};
+pub(crate) use self::conditional::{not_conditional, require_conditional_create};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
 pub use self::listing::Page;
-pub(crate) use self::listing::{CONCURRENT_REQUESTS, delete_all};
+pub(crate) use self::listing::{CONCURRENT_REQUESTS, delete_all, for_each_listed};
 pub use self::memory::Memory;
 pub(crate) use self::multipart::parts_of;
 pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
@@ -83,6 +84,22 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// # Errors
     /// [`StoreError`]. The object may still have been created, or appear later.
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created>;
+
+    /// Whether [`create`](Self::create) refuses a name that exists. Fencing relies on it, and some
+    /// S3-compatible stores overwrite the object instead. The default implementation tries it with an object
+    /// below `trial/`. Only [`race`](race()) shows whether the refusal is atomic.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        Box::pin(async { conditional::creates_twice(self).await.map(|twice| !twice) })
+    }
+
+    /// Fails within seconds if the store is down. Only a store with longer timeouts implements it.
+    #[doc(hidden)]
+    fn probe(&self) -> StoreFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
 
     /// Performs one step of a multipart upload. The result is empty unless [`Multipart`] says otherwise.
     ///

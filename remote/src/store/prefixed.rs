@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Created, Multipart, ObjectInfo, ObjectStore, StoreFuture};
+use super::listing::list_of_pages;
+use super::{Created, Multipart, ObjectInfo, ObjectStore, Page, StoreFuture};
 
-/// Wrap it around a [`RetryingStore`](super::RetryingStore), not inside one: it lists all pages at once.
 pub(crate) struct Prefixed {
     store: Arc<dyn ObjectStore>,
     /// Ends with a slash.
@@ -47,6 +47,10 @@ impl ObjectStore for Prefixed {
         Box::pin(async move { self.store.multipart(&self.full(name), step).await })
     }
 
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        self.store.enforces_conditional_create()
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move { self.store.get(&self.full(name)).await })
     }
@@ -68,10 +72,20 @@ impl ObjectStore for Prefixed {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
+        Box::pin(list_of_pages(self, prefix, after, max))
+    }
+
+    fn list_page<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+        max: usize,
+        token: Option<&'a str>,
+    ) -> StoreFuture<'a, Page> {
         Box::pin(async move {
             let after = if after.is_empty() { String::new() } else { self.full(after) };
-            let listed = self.store.list(&self.full(prefix), &after, max).await?;
-            Ok(listed.into_iter().filter_map(|info| self.relative(info)).collect())
+            let Page { objects, next } = self.store.list_page(&self.full(prefix), &after, max, token).await?;
+            Ok(Page { objects: objects.into_iter().filter_map(|info| self.relative(info)).collect(), next })
         })
     }
 

@@ -25,12 +25,14 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use opendal::options::WriteOptions;
 use opendal::{Builder, ErrorKind, HttpTransporter, Metadata, OperationContext, Operator};
+use tokio::sync::OnceCell;
 
 use self::attest::Checksums;
 pub(super) use self::environment::Environment;
 use self::parts::{Dialect, S3Uploads, compose};
 pub(super) use self::services::open;
 use self::transport::{CHECKSUM, NoResponse, Transport};
+use super::conditional::creates_twice;
 use super::listing::list_of_pages;
 use super::multipart::staged;
 use super::{
@@ -47,6 +49,8 @@ pub(super) struct Remote {
     operator: Operator,
     dialect: Dialect,
     checksums: Checksums,
+    /// Set once the service has shown that it enforces conditional create.
+    is_conditional: OnceCell<()>,
 }
 
 impl Remote {
@@ -60,7 +64,8 @@ impl Remote {
     ) -> Result<Self, String> {
         let context = OperationContext::new().with_http_transport(HttpTransporter::new(transport));
         let operator = Operator::new(service).map_err(|error| error.message().to_owned())?;
-        Ok(Self { url, operator: operator.with_context(context), dialect, checksums: Checksums::default() })
+        let (checksums, is_conditional) = Default::default();
+        Ok(Self { url, operator: operator.with_context(context), dialect, checksums, is_conditional })
     }
 
     fn error(&self, operation: Operation, name: &str, error: &opendal::Error) -> StoreError {
@@ -180,6 +185,18 @@ impl ObjectStore for Remote {
         Box::pin(self.create_now(name, bytes))
     }
 
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        Box::pin(async {
+            // A store that fails is tried again, because its operator may change its settings.
+            let trial = async || if creates_twice(self).await.map_err(Some)? { Err(None) } else { Ok(()) };
+            self.is_conditional
+                .get_or_try_init(trial)
+                .await
+                .err()
+                .map_or(Ok(true), |it| it.map_or(Ok(false), Err))
+        })
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move {
             name::check(&self.url, Operation::Get, name, 0)?;
@@ -191,7 +208,7 @@ impl ObjectStore for Remote {
     fn attest<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
         Box::pin(async move {
             name::check(&self.url, Operation::Info, name, 0)?;
-            let Dialect::S3 = &self.dialect else { return Ok(None) };
+            let Dialect::S3 { has_checksums: true } = &self.dialect else { return Ok(None) };
             let attested = self.checksums.of(&self.operator, name).await;
             attested.map_err(|error| self.error(Operation::Info, name, &error))
         })
@@ -237,7 +254,7 @@ impl ObjectStore for Remote {
             name::check(&self.url, Operation::Multipart, name, 0)?;
             let (operator, failed) = (&self.operator, |error| self.error(Operation::Multipart, name, &error));
             match &self.dialect {
-                Dialect::S3 => S3Uploads::step(operator, name, step).await.map_err(failed),
+                Dialect::S3 { .. } => S3Uploads::step(operator, name, step).await.map_err(failed),
                 Dialect::Azure(blocks) => blocks.step(operator, name, step).await.map_err(failed),
                 Dialect::Google { .. } => {
                     staged(self, name, step, |all| compose(operator, name, all.to_vec()).map_err(failed))

@@ -27,6 +27,10 @@ use crate::throttle::LogThrottle;
 
 /// How many times faster than the minimum transfer rate a store is assumed to assemble parts.
 const COMPOSED_FASTER: usize = 8;
+/// A probe finds the store down when requests have failed for the first of these, or had no response for the
+/// second. A first response may have to wait for credentials.
+const PROBE_FAILING_MAX: Duration = Duration::from_millis(600);
+const PROBE_SILENT_MAX: Duration = Duration::from_secs(5);
 
 /// An object store that retries transient failures with exponential backoff, up to a deadline.
 ///
@@ -225,6 +229,29 @@ impl ObjectStore for RetryingStore {
             let created = created.await?;
             self.remember(name);
             Ok(created)
+        })
+    }
+
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        let request = Request { operation: Operation::Create, name: "trial/", bytes: Some(0) };
+        Box::pin(self.retry(request, |_| self.store.enforces_conditional_create()))
+    }
+
+    fn probe(&self) -> StoreFuture<'_, ()> {
+        Box::pin(async {
+            let (request, began) =
+                (Request { operation: Operation::List, name: "trial/", bytes: Some(0) }, Instant::now());
+            for failures in 0.. {
+                let listing = self.store.list_page(request.name, "", 1, None);
+                match self.attempt(&request, failures, began + PROBE_SILENT_MAX, listing).await {
+                    Err(error) if error.is_retryable() && began.elapsed() >= PROBE_FAILING_MAX => {
+                        return Err(error);
+                    }
+                    Err(error) if error.is_retryable() => sleep(PROBE_FAILING_MAX / 4).await,
+                    _ => break,
+                }
+            }
+            Ok(())
         })
     }
 

@@ -84,6 +84,7 @@ pub(super) const KEYS: &str =
 /// | `memory:` | each opened is another one, and empty |
 /// | `file:///path` | |
 /// | `s3://bucket/prefix` | `endpoint`, `region`, `style` (`path`, or `virtual` for the bucket as a host) |
+/// | | `sse`, `sse_kms_key_id`, `storage_class`, `checksums` (`true` or `false`) |
 /// | `gs://bucket/prefix` | `endpoint`; one with `http://` is for emulators, and is sent no credentials |
 /// | `azblob://container/prefix` | `account`, or `endpoint`; one with `http://` needs the account's key |
 ///

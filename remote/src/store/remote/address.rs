@@ -37,7 +37,7 @@ pub(super) fn endpoint_of(setting: &str, value: &str, scheme: &str) -> Result<St
 
 pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, OpenError> {
     let known: &[&str] = match scheme {
-        "s3" => &["endpoint", "region", "style"],
+        "s3" => &["endpoint", "region", "style", "sse", "sse_kms_key_id", "storage_class", "checksums"],
         "gs" => &["endpoint"],
         _ => &["account", "endpoint"],
     };

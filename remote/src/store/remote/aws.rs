@@ -5,6 +5,7 @@
 
 mod identity;
 mod profiles;
+mod uploads;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Uri};
@@ -14,6 +15,7 @@ use reqsign_core::{Error, HttpSend, Signer};
 
 use self::identity::Selector;
 use self::profiles::{Profile, Profiles};
+pub(super) use self::uploads::UploadHeaders;
 use super::address::{Parts, endpoint_of};
 use super::client::Clients;
 use super::credentials::{Source, context, reason};
@@ -57,16 +59,21 @@ pub(super) fn open(
     } else {
         Signer::new(context, source, aws::RequestSigner::new("s3", &region))
     };
-    // The service checks what it was sent before it keeps it.
-    let service = S3::default().bucket(&parts.bucket).root(&parts.prefix).checksum_algorithm("crc32c");
+    let service = S3::default().bucket(&parts.bucket).root(&parts.prefix);
     let mut service = service.region(&region).disable_config_load().skip_signature();
+    let has_checksums = settings.has_checksums(parts)?;
+    if has_checksums {
+        // The service checks what it was sent before it keeps it.
+        service = service.checksum_algorithm("crc32c");
+    }
     if let Some(endpoint) = &endpoint {
         service = service.endpoint(endpoint);
     }
     if is_virtual {
         service = service.enable_virtual_host_style();
     }
-    Ok((service, Dialect::S3, Transport::new(clients, Signing::Aws(signer))))
+    let transport = Transport::new(clients, Signing::Aws(signer)).with_headers(UploadHeaders::of(parts)?);
+    Ok((service, Dialect::S3 { has_checksums }, transport))
 }
 
 /// Whether the bucket is in S3 Express, which takes session credentials.
@@ -97,6 +104,18 @@ impl Settings<'_> {
         let value = self.env.get(&format!("AWS_{}", key.to_uppercase()));
         let value = value.or_else(|| self.profile.get(key)).or_else(|| self.profile.s3(key));
         value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// Whether requests carry the `x-amz-checksum-*` headers, which some S3-compatible stores reject.
+    fn has_checksums(&self, parts: &Parts) -> Result<bool, String> {
+        let configured = self.env.get("AWS_REQUEST_CHECKSUM_CALCULATION");
+        let configured = configured.or_else(|| self.profile.get("request_checksum_calculation"));
+        match parts.get("checksums") {
+            Some("true") => Ok(true),
+            Some("false") => Ok(false),
+            Some(_) => Err("checksums must be true or false".to_owned()),
+            None => Ok(!configured.is_some_and(|value| value.eq_ignore_ascii_case("when_required"))),
+        }
     }
 
     /// The configured endpoint of `s3` or `sts`.

@@ -39,7 +39,7 @@ pub(super) async fn page(
     };
     let get = |request| send(operator, request, Bytes::new());
     let page = match dialect {
-        Dialect::S3 => {
+        Dialect::S3 { .. } => {
             // S3 Express only takes prefixes that end with a slash.
             let folder = &prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)];
             let (url, query) =

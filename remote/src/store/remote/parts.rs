@@ -23,7 +23,9 @@ const COMPOSED_MAX: usize = 32;
 
 /// Which service it is, with what is needed for requests that opendal has no call for.
 pub(super) enum Dialect {
-    S3,
+    S3 {
+        has_checksums: bool,
+    },
     Azure(AzureBlocks),
     /// Takes parts as objects: see [`compose`].
     Google {

@@ -16,7 +16,9 @@ pub(in super::super) fn open(
 ) -> Result<Remote, OpenError> {
     let parts = take_apart(scheme, rest)?;
     let mut url = format!("{scheme}://{}/{}", parts.bucket, parts.prefix);
-    for (at, (name, value)) in parts.parameters.iter().enumerate() {
+    // The URL identifies the store to its owner, so it has only the parameters that say where that is.
+    let locates = |name: &str| matches!(name, "account" | "endpoint" | "region" | "style");
+    for (at, (name, value)) in parts.parameters.iter().filter(|(name, _)| locates(name)).enumerate() {
         url.extend([if at == 0 { "?" } else { "&" }, name, "=", value]);
     }
     let opened = match scheme {

@@ -15,6 +15,7 @@ use opendal::{Buffer, Error, ErrorKind, HttpBody, HttpTransport};
 use reqsign_core::Signer;
 use thalweg_io::priority::{STRETCH_BYTES, make_way};
 
+use super::aws::UploadHeaders;
 use super::client::{Clients, describe};
 use super::credentials::{is_retryable, reason};
 use super::requests::refusal;
@@ -53,11 +54,16 @@ pub(super) enum Signing {
 pub(super) struct Transport {
     client: reqwest::Client,
     signing: Signing,
+    upload_headers: UploadHeaders,
 }
 
 impl Transport {
     pub(super) fn new(clients: Clients, signing: Signing) -> Transport {
-        Transport { client: clients.proxied, signing }
+        Transport { client: clients.proxied, signing, upload_headers: UploadHeaders::default() }
+    }
+
+    pub(super) fn with_headers(self, upload_headers: UploadHeaders) -> Transport {
+        Transport { upload_headers, ..self }
     }
 
     async fn sign(&self, head: &mut http::request::Parts) -> opendal::Result<()> {
@@ -77,6 +83,7 @@ impl Transport {
 impl HttpTransport for Transport {
     async fn fetch(&self, request: Request<Buffer>) -> opendal::Result<Response<HttpBody>> {
         let (mut head, body) = request.into_parts();
+        self.upload_headers.add_to(&mut head);
         self.sign(&mut head).await?;
         let method = head.method.clone();
         let request =
