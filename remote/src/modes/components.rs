@@ -1,89 +1,14 @@
-//! What commits a partition's records, and what keeps them afterwards.
+//! The components of an open partition, and what keeps its records once they are committed.
 
-use std::ops::Range;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use thalweg::{Batch, Offset, Partition, ReplicaError};
+use thalweg::{Offset, Partition};
 
+use super::WalBackend;
 use crate::tier::Tier;
-use crate::wal::{BufferStrategy, WalError, WalPartition};
-
-/// What an acknowledgement promises.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Durability {
-    /// All that the mode offers. Readers see the records from then on.
-    #[default]
-    Committed,
-    /// For a hybrid partition, only the local disk. In the other modes it equals `Committed`.
-    Local,
-}
-
-/// Commits the records of one partition. The futures need a tokio runtime, and have no timeout.
-pub trait WalBackend: Send + Sync + 'static {
-    /// The partition, for readers.
-    fn partition(&self) -> &Partition;
-
-    /// Appends a batch, in the order of the calls. The future resolves to its offsets.
-    fn append(&self, batch: Batch, until: Durability) -> BoxFuture<'static, Result<Range<Offset>, WalError>>;
-
-    /// Waits for room, for as long as that is likely to come.
-    fn ready(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
-
-    /// Commits all earlier appends without further delay.
-    fn flush(&self) -> BoxFuture<'_, Result<(), WalError>>;
-}
-
-/// The disk's WAL.
-impl WalBackend for Partition {
-    fn partition(&self) -> &Partition {
-        self
-    }
-
-    fn append(&self, batch: Batch, _: Durability) -> BoxFuture<'static, Result<Range<Offset>, WalError>> {
-        let ticket = Partition::append(self, batch);
-        Box::pin(async {
-            Ok(ticket.await.map(|at| at.base_offset..at.end_offset()).map_err(ReplicaError::from)?)
-        })
-    }
-
-    fn flush(&self) -> BoxFuture<'_, Result<(), WalError>> {
-        Box::pin(async {
-            // A change of settings is ordered with the appends, and resolves when it is durable.
-            let config = self.describe().await.ok_or(WalError::Closed)?.config;
-            Ok(self.configure(config).await.map(drop)?)
-        })
-    }
-}
-
-/// The object WAL.
-impl WalBackend for WalPartition {
-    fn partition(&self) -> &Partition {
-        WalPartition::partition(self)
-    }
-
-    fn append(&self, batch: Batch, until: Durability) -> BoxFuture<'static, Result<Range<Offset>, WalError>> {
-        let (ticket, partition) = (WalPartition::append(self, batch, None), self.clone());
-        Box::pin(async move {
-            let offsets = ticket?.await?.remove(0);
-            if until == Durability::Committed || !partition.is_on_disk() {
-                partition.committed(offsets.end).await?;
-            }
-            Ok(offsets)
-        })
-    }
-
-    fn ready(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.room())
-    }
-
-    fn flush(&self) -> BoxFuture<'_, Result<(), WalError>> {
-        Box::pin(WalPartition::flush(self))
-    }
-}
+use crate::wal::{BufferStrategy, WalError, WalPartition, WriteThrough};
 
 /// Keeps committed records for the long term.
 pub trait SegmentBackend: Send + Sync + 'static {
@@ -133,10 +58,67 @@ pub struct Components {
     pub wal: Arc<dyn WalBackend>,
     /// Keeps them.
     pub segments: Arc<dyn SegmentBackend>,
-    /// Decides how long they wait for their commit.
+    /// Decides how long they wait for their upload. It has no effect in local mode, where the engine's
+    /// group commit does that.
     pub buffer: Arc<dyn BufferStrategy>,
-    /// The same as `wal`, unless the mode is local.
     pub(super) object_wal: Option<WalPartition>,
+    pub(super) has_own_buffer: bool,
+}
+
+impl Components {
+    /// Components of a program's own.
+    #[must_use]
+    pub fn new(
+        wal: Arc<dyn WalBackend>,
+        segments: Arc<dyn SegmentBackend>,
+        buffer: Arc<dyn BufferStrategy>,
+    ) -> Components {
+        Components { wal, segments, buffer, object_wal: None, has_own_buffer: false }
+    }
+
+    /// The built-in backend of a hybrid or diskless partition.
+    #[must_use]
+    pub fn object_wal(&self) -> Option<&WalPartition> {
+        self.object_wal.as_ref()
+    }
+
+    /// A factory's strategy takes precedence over the partition's options.
+    pub(super) fn apply_own_buffer(&self) {
+        self.object_wal
+            .iter()
+            .filter(|_| self.has_own_buffer)
+            .for_each(|wal| wal.set_buffer(self.buffer.clone()));
+    }
+}
+
+/// Those of local mode.
+impl From<Partition> for Components {
+    fn from(partition: Partition) -> Components {
+        Components::new(Arc::new(partition), Arc::new(LocalSegments), Arc::new(WriteThrough))
+    }
+}
+
+/// Those of hybrid and diskless mode.
+impl From<WalPartition> for Components {
+    fn from(partition: WalPartition) -> Components {
+        let both = Arc::new(partition.clone());
+        let components = Components::new(both.clone(), both, partition.buffer());
+        Components { object_wal: Some(partition), ..components }
+    }
+}
+
+/// Puts a program's own components in place of the built-in ones. `remote/examples/mirrored.rs` has one.
+pub trait ComponentFactory: Debug + Send + Sync + 'static {
+    /// The components of the partition that has `name` in its engine. They may wrap the `built_in` ones.
+    fn open<'a>(&'a self, name: &'a str, built_in: Components)
+    -> BoxFuture<'a, Result<Components, WalError>>;
+}
+
+/// The segments into which the object WAL is merged.
+impl SegmentBackend for WalPartition {
+    fn trim<'a>(&'a self, _: &'a Partition, to: Offset) -> BoxFuture<'a, Result<(), WalError>> {
+        Box::pin(WalPartition::trim(self, to))
+    }
 }
 
 impl WalPartition {

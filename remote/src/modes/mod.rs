@@ -6,9 +6,12 @@
 //! | hybrid | the disk, then the object WAL | the disk and the object store | [`Batching`] |
 //! | diskless | the object WAL | the object store | [`BatchingWithRing`] |
 //!
-//! Programs use [`ObjectLog`]. [`Storage`] is the factory below it, which the broker uses directly.
+//! Programs use [`ObjectLog`]. [`Storage`] is the factory below it, which the broker uses directly. A
+//! [`ComponentFactory`] puts a program's own components in place, and [`conformance`] tests them.
 
 mod components;
+pub mod conformance;
+mod copy;
 mod mode;
 mod object_cursors;
 mod object_log;
@@ -16,14 +19,17 @@ mod pending;
 mod registry;
 mod storage;
 mod table;
+mod wal_backend;
 
-pub use components::{Components, Durability, LocalSegments, SegmentBackend, WalBackend};
+pub use components::{ComponentFactory, Components, LocalSegments, SegmentBackend};
+pub use copy::PartitionCopy;
 pub use mode::{PartitionOptions, StorageMode};
 pub use object_log::{ObjectLog, ObjectLogConfig, ObjectPartition};
 pub use pending::Pending;
 pub(crate) use pending::block_on;
 pub use storage::{ModeStats, Storage, StorageConfig};
 pub use table::Table;
+pub use wal_backend::{Admission, Durability, WalBackend, WriteGuarantee, Written};
 
 pub use crate::wal::{
     Batching, BatchingWithRing, BufferStrategy, WalError, WalLimits, WalPartition, WalStats, WriteThrough,

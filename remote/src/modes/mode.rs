@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thalweg::{PartitionConfig, Retention};
 
+use crate::tier::KeyCompaction;
 use crate::wal::{BatchingWithRing, BufferStrategy, WriteThrough};
 
 /// Where a partition's records are committed.
@@ -74,6 +75,8 @@ pub struct PartitionOptions {
     pub disk: PartitionConfig,
     /// The batching of a hybrid or diskless partition, and the ring of a diskless one.
     pub buffering: BatchingWithRing,
+    /// Whether a hybrid or diskless partition keeps only the last record of each key. Default: no.
+    pub compaction: Option<KeyCompaction>,
 }
 
 impl PartitionOptions {
@@ -81,7 +84,7 @@ impl PartitionOptions {
     #[must_use]
     pub fn new(mode: StorageMode) -> PartitionOptions {
         let (retention, disk, buffering) = Default::default();
-        PartitionOptions { mode, retention, disk, buffering }
+        PartitionOptions { mode, retention, disk, buffering, compaction: None }
     }
 
     pub(super) fn buffer(&self) -> Arc<dyn BufferStrategy> {

@@ -13,7 +13,8 @@ use tokio::runtime::Handle;
 
 use super::object_cursors::{self, CURSORS, ObjectCursors};
 use super::{
-    Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig, StorageMode, Table,
+    ComponentFactory, Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig,
+    StorageMode, Table,
 };
 use crate::store::{ObjectStore, RetryConfig};
 use crate::subscriptions::{DurableLog, Operation, Subscription};
@@ -43,12 +44,22 @@ pub struct ObjectLogConfig {
     pub limits: WalLimits,
     /// How long an append or another change waits for the store. Default: 30 s.
     pub timeout: Duration,
+    /// Replaces components of each partition with the program's own. Default: none.
+    pub components: Option<Arc<dyn ComponentFactory>>,
 }
 
 impl Default for ObjectLogConfig {
     fn default() -> ObjectLogConfig {
         let (engine, requests, tier, limits) = Default::default();
-        ObjectLogConfig { data_dir: None, engine, requests, tier, limits, timeout: Duration::from_secs(30) }
+        ObjectLogConfig {
+            data_dir: None,
+            engine,
+            requests,
+            tier,
+            limits,
+            timeout: Duration::from_secs(30),
+            components: None,
+        }
     }
 }
 
@@ -125,7 +136,7 @@ impl ObjectLog {
     /// # Errors
     /// [`WalError`].
     pub fn open(store: Arc<dyn ObjectStore>, config: ObjectLogConfig) -> Result<ObjectLog, WalError> {
-        let ObjectLogConfig { data_dir, engine, requests, tier, limits, timeout } = config;
+        let ObjectLogConfig { data_dir, engine, requests, tier, limits, timeout, components } = config;
         let disk = data_dir.map(|data_dir| Engine::open(Config { data_dir, ..engine.clone() })).transpose();
         let disk = disk.map_err(|error| WalError::Invalid(error.to_string()))?;
         let storage = Arc::new(Storage::new(StorageConfig {
@@ -135,6 +146,7 @@ impl ObjectLog {
             tier,
             limits,
             engine,
+            components,
             ..StorageConfig::new(store)
         }));
         let (runtime, opener) = (storage.runtime()?.clone(), storage.clone());
@@ -196,7 +208,11 @@ impl ObjectLog {
             match open.and_then(|open| {
                 Some((open.components.object_wal.clone().filter(|wal| !wal.has_ended())?, open))
             }) {
-                Some((wal, open)) => storage.configure(&wal, &options).await.map(|()| open),
+                Some((wal, open)) => {
+                    storage.configure(&wal, &options).await?;
+                    open.components.apply_own_buffer();
+                    Ok(open)
+                }
                 None => inner.open(&storage, &name, entry, &options).await,
             }
         };
@@ -275,8 +291,11 @@ fn check(
             format!("partition {name:?} is {existing}, and its mode cannot change to {mode}")
         } else if mode != StorageMode::Diskless && !has_disk {
             format!("partition {name:?} cannot be {mode}: set the log's data_dir")
-        } else if options.disk.compact {
-            format!("partition {name:?} cannot be compacted: use the engine directly for that")
+        } else if options.disk.compact || (mode == StorageMode::Local && options.compaction.is_some()) {
+            format!(
+                "partition {name:?} cannot be compacted on disk: use the engine directly for that, or set \
+                 `compaction` for a hybrid or diskless one"
+            )
         } else {
             return Ok(());
         },
@@ -342,6 +361,8 @@ impl ObjectPartition {
 
     /// As [`append`](Self::append), with a choice of what to wait for.
     pub fn append_until(&self, batch: impl Into<Batch>, until: Durability) -> Pending<Range<Offset>> {
+        // A program's own backend may spawn tasks.
+        let _runtime = self.runtime.enter();
         self.run(self.components.wal.append(batch.into(), until))
     }
 

@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use thalweg::{Config, Engine, LeaderEpoch, Log, Offset};
+use thalweg::{Config, Engine, LeaderEpoch, Log, Offset, PartitionConfig};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::components::{Components, LocalSegments};
+use super::components::{ComponentFactory, Components};
 use super::registry::Registry;
-use super::{PartitionOptions, StorageMode};
+use super::{PartitionCopy, PartitionOptions, StorageMode};
 use crate::store::{Memory, ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats};
 use crate::threads::{Threads, spawn_blocking};
 use crate::tier::{self, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
@@ -45,6 +45,8 @@ pub struct StorageConfig {
     pub memory: Option<Log>,
     /// For a node of a cluster. Otherwise this process takes the store over, and is its only writer.
     pub roles: Option<Arc<dyn Roles>>,
+    /// Replaces components of the partitions that [`Storage::open`] opens.
+    pub components: Option<Arc<dyn ComponentFactory>>,
 }
 
 impl StorageConfig {
@@ -64,6 +66,7 @@ impl StorageConfig {
             engine,
             memory: None,
             roles: None,
+            components: None,
         }
     }
 }
@@ -210,19 +213,16 @@ impl Storage {
     /// # Errors
     /// [`WalError`].
     pub async fn open(&self, name: &str, options: &PartitionOptions) -> Result<Components, WalError> {
-        let buffer = options.buffer();
-        if options.mode != StorageMode::Local {
-            let wal = self.attach(name, options, None).await?;
-            let (segments, object_wal) = (wal.tier().clone(), Some(wal.clone()));
-            return Ok(Components { wal: Arc::new(wal), segments, buffer, object_wal });
-        }
-        let partition = open_or_create(self.inner.disk()?, name, options).await?;
-        Ok(Components {
-            wal: Arc::new(partition),
-            segments: Arc::new(LocalSegments),
-            buffer,
-            object_wal: None,
-        })
+        let built_in = match options.mode {
+            StorageMode::Local => open_or_create(self.inner.disk()?, name, options).await?.into(),
+            _ => Components::from(self.attach(name, options, None).await?),
+        };
+        let Some(factory) = &self.inner.config.components else { return Ok(built_in) };
+        let (object_wal, buffer) = (built_in.object_wal.clone(), built_in.buffer.clone());
+        let own = factory.open(name, built_in).await?;
+        let own = Components { object_wal, has_own_buffer: !Arc::ptr_eq(&buffer, &own.buffer), ..own };
+        own.apply_own_buffer();
+        Ok(own)
     }
 
     /// Opens or creates a hybrid or diskless partition, and takes it over from its earlier writers. In a
@@ -239,10 +239,30 @@ impl Storage {
         let Started { wal, log, .. } = self.started(options.mode).await?;
         let replica = open_or_create(log, name, options).await?.to_replica().await?;
         wal.tier().retain(replica.partition().id(), options.retention);
+        wal.tier().set_compaction(replica.partition().id(), options.compaction);
         let (epoch, is_on_disk) = (epoch.unwrap_or(wal.generation()), options.mode == StorageMode::Hybrid);
         let partition = wal.attach(replica, epoch, options.buffer(), is_on_disk).await?;
         self.warm(&partition);
         Ok(partition)
+    }
+
+    /// Creates an empty partition, to be filled with a copy of another and then opened in `mode`. Its records
+    /// go to the store's segments, so in local mode it is a tiered one. [`delete`](Self::delete) discards it.
+    ///
+    /// # Errors
+    /// [`WalError`].
+    pub async fn start_copy(&self, name: &str, mode: StorageMode) -> Result<PartitionCopy, WalError> {
+        self.register(name, &PartitionOptions::new(mode));
+        let (log, tier) = match self.inner.config.disk_tier.clone().filter(|_| mode != StorageMode::Diskless)
+        {
+            Some(tier) => (self.inner.disk()?, tier),
+            None if mode == StorageMode::Local => {
+                return Err(invalid("a copy in local mode needs tiered storage"));
+            }
+            None => self.started(mode).await.map(|started| (&started.log, started.wal.tier().clone()))?,
+        };
+        let config = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+        Ok(PartitionCopy::new(log.create_replica(name, config, None).await?, tier).await)
     }
 
     /// Reads the last merged records into the cache, unless the engine has them: consumers resume there.
@@ -271,6 +291,7 @@ impl Storage {
     ) -> Result<(), WalError> {
         partition.set_buffer(options.buffer());
         partition.tier().retain(partition.partition().id(), options.retention);
+        partition.tier().set_compaction(partition.partition().id(), options.compaction);
         Ok(partition.partition().configure(options.in_engine()).await.map(drop)?)
     }
 

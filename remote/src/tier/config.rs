@@ -109,6 +109,34 @@ impl TierConfig {
     }
 }
 
+/// When a partition is compacted by key in the store. The names in brackets are Kafka's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyCompaction {
+    /// How long readers can see a tombstone, in ms (`delete.retention.ms`). Default: a day.
+    pub tombstone_age_ms: u64,
+    /// Younger records are not compacted, in ms (`min.compaction.lag.ms`). Default: 0.
+    pub lag_ms: u64,
+    /// The share of new bytes from which a compaction is due (`min.cleanable.dirty.ratio`). Default: 50.
+    pub dirty_percent_min: u8,
+    /// Less than 1 MiB of new records waits so long, in ms (`segment.ms`). Default: an hour.
+    pub dirty_age_min_ms: u64,
+    /// New records wait no longer, however few, in ms (`max.compaction.lag.ms`). Default: no limit.
+    pub dirty_age_max_ms: u64,
+}
+
+impl Default for KeyCompaction {
+    fn default() -> KeyCompaction {
+        KeyCompaction {
+            tombstone_age_ms: 86_400_000,
+            lag_ms: 0,
+            dirty_percent_min: 50,
+            dirty_age_min_ms: 3_600_000,
+            dirty_age_max_ms: u64::MAX,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

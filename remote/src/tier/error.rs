@@ -8,7 +8,7 @@ use crate::leases::owner::{ClaimError, OwnedError};
 use crate::store::StoreError;
 
 /// Why a tiered storage operation failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum TierError {
     /// A request to the object store failed.
     #[error(transparent)]
@@ -133,16 +133,8 @@ impl TierError {
         self.is_retryable()
     }
 
-    /// A copy of the error if it stops the worker, to return to all later callers.
-    pub(crate) fn as_fatal(&self) -> Option<TierError> {
-        match self {
-            TierError::Fenced { store, owner, epoch, number } => {
-                let (store, owner, epoch, number) = (store.clone(), *owner, *epoch, *number);
-                Some(TierError::Fenced { store, owner, epoch, number })
-            }
-            TierError::LeaseLost(lost) => Some(TierError::LeaseLost(lost.clone())),
-            TierError::Panicked(message) => Some(TierError::Panicked(message.clone())),
-            _ => None,
-        }
+    /// Whether the error stops the worker.
+    pub(crate) fn is_fatal(&self) -> bool {
+        matches!(self, TierError::Fenced { .. } | TierError::LeaseLost(_) | TierError::Panicked(_))
     }
 }

@@ -1,33 +1,32 @@
 //! The public handle, which starts, controls and stops tiered storage for one log.
 
-use std::collections::BTreeMap;
+mod contents;
+
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg::{LeaderEpoch, Log, Offset, Partition, PartitionId, Retention, StateSnapshot};
+use thalweg::{Log, Offset, Partition, PartitionId, Retention};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::config::{TierConfig, TierConfigError};
+use super::commands::{Command, Commands, Job, Maintenance};
+use super::config::{KeyCompaction, TierConfig, TierConfigError};
 use super::error::TierError;
 use super::manifest::lease::{LeaseTerms, UploadLease};
 use super::manifest::log::{ManifestLog, SharedCatalog};
 use super::owner::Owner;
 use super::read::limit::ReadLimit;
-use super::read::ranges;
 use super::read::reader::Reader;
 use super::roles::{Roles, publish};
 use super::state::Archive;
 use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
-use super::worker::{Command, Job, Worker};
+use super::worker::Worker;
 use crate::modes::block_on;
-use crate::store::{ObjectStore, StoreError};
+use crate::store::ObjectStore;
 use crate::threads::Threads;
 
-/// Commands that may wait for the worker.
-const COMMANDS_MAX: usize = 64;
 /// Threads for uploads and remote reads. That work never runs on a shard's thread.
 const THREADS: usize = 2;
 
@@ -70,7 +69,8 @@ pub struct Tier {
     shared: Arc<Shared>,
     reader: Reader,
     archive: Arc<Archive>,
-    commands: mpsc::Sender<Command>,
+    commands: mpsc::UnboundedSender<Command>,
+    started_offline: bool,
     /// The background tasks, which are aborted on drop.
     _tasks: JoinSet<()>,
     /// Its own runtime, unless it runs in the caller's.
@@ -143,6 +143,12 @@ impl Tier {
         stored.end
     }
 
+    /// Whether the store was down at the start, so that the manifest came from its local copy.
+    #[must_use]
+    pub fn started_offline(&self) -> bool {
+        self.started_offline
+    }
+
     /// How often this log has read a shared store's manifest and told its replicas their ranges. That happens
     /// about once a second while the store responds.
     #[must_use]
@@ -172,33 +178,19 @@ impl Tier {
         self.shared.published_end(partition)
     }
 
-    /// Where each partition ends in the store, by name.
-    pub(crate) fn ends(&self) -> BTreeMap<String, Offset> {
-        self.catalog.read().partitions.values().map(|it| (it.meta.name.clone(), it.end())).collect()
+    /// Has this log upload a partition that no node leads yet, or no longer.
+    pub(crate) fn set_adopted(&self, partition: &str, is_adopted: bool) {
+        self.shared.set_adopted(partition, is_adopted);
     }
 
-    /// Where each of a partition's runs ends.
-    pub(crate) fn run_ends(&self, partition: PartitionId) -> Vec<Offset> {
-        let catalog = self.catalog.read();
-        catalog.of_id(partition).iter().flat_map(|it| &it.runs).map(|it| it.run.end_offset).collect()
+    /// Uploads a snapshot of a partition's derived state, unless the store has one that reaches `end`.
+    pub(crate) async fn store_state(&self, partition: PartitionId, end: Offset) -> Result<(), TierError> {
+        self.submit(Job::StoreState(partition, end)).await
     }
 
-    /// The leader epoch of the stored batch that ends at `end`, if there is one.
-    pub(crate) async fn epoch_before(
-        &self,
-        partition: PartitionId,
-        end: Offset,
-    ) -> Result<Option<LeaderEpoch>, StoreError> {
-        let found = {
-            let (catalog, last) = (self.catalog.read(), Offset(end.0.saturating_sub(1)));
-            let placed = catalog.locate(partition, thalweg::RemoteFrom::Offset(last));
-            placed.and_then(|placed| Some((placed.run, catalog.objects.get(&placed.file)?.meta)))
-        };
-        let Some((run, object)) = found else { return Ok(None) };
-        let index = ranges::index(&*self.store, &object, &run).await?;
-        let entry = Vec::from_iter(index.into_iter().find(|entry| entry.end_offset >= end));
-        let batches = ranges::batches(&*self.store, object.file, run.partition, &entry).await?;
-        Ok(batches.iter().find(|batch| batch.end_offset() == end).map(|batch| batch.header().leader_epoch))
+    /// Where the stored snapshot of a partition's derived state ends.
+    pub(crate) fn state_end(&self, partition: &Partition) -> Offset {
+        self.archive.end(partition.name())
     }
 
     /// As [`start`](Self::start) and its variants, but without blocking. Any executor can await it.
@@ -254,6 +246,8 @@ impl Tier {
         };
         let node = roles.is_some().then(|| log.clone());
         let mut manifest = ManifestLog::open_for(store.clone(), copy, owner, takes_over, node).await?;
+        manifest.check_store_early().await.map_err(TierError::from)?;
+        let started_offline = !manifest.has_met_store();
         manifest.lease =
             terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
         let catalog = manifest.catalog().clone();
@@ -262,7 +256,7 @@ impl Tier {
         let limit = ReadLimit::new(read_bytes_per_s);
         let reader =
             Reader::new(Handle::current(), store.clone(), catalog.clone(), config.cache_bytes, limit);
-        let (commands, taken) = mpsc::channel(COMMANDS_MAX);
+        let (commands, taken) = Commands::channel();
         let mut worker = Worker::new(
             log.clone(),
             store.clone(),
@@ -286,6 +280,7 @@ impl Tier {
             reader,
             archive,
             commands,
+            started_offline,
             _tasks: tasks,
             _threads: None,
         })
@@ -341,65 +336,6 @@ impl Tier {
         self.shared.pressure(&self.config)
     }
 
-    /// The offsets that the store has of a partition.
-    #[must_use]
-    pub fn remote_range(&self, partition: PartitionId) -> Option<Range<Offset>> {
-        self.catalog.read().of_id(partition).map(|kept| kept.meta.start..kept.end())
-    }
-
-    /// If the object with the record at `offset` no longer exists, the end of the partition's records in it.
-    /// This tells a lost object from an outage.
-    ///
-    /// # Errors
-    /// [`TierError`].
-    pub async fn end_of_lost_run(
-        &self,
-        partition: PartitionId,
-        offset: Offset,
-    ) -> Result<Option<Offset>, TierError> {
-        let locate = || self.catalog.read().locate(partition, thalweg::RemoteFrom::Offset(offset));
-        let Some(placed) = locate() else { return Ok(None) };
-        if self.store.info(&super::manifest::edit::object_name(placed.file)).await?.is_some() {
-            return Ok(None);
-        }
-        // A merge may have replaced the object.
-        self.refresh().await?;
-        Ok((locate() == Some(placed)).then_some(placed.run.end_offset))
-    }
-
-    /// Whether the store is known to have a snapshot of a partition's derived state.
-    #[must_use]
-    pub fn has_state_snapshot(&self, partition: &Partition) -> bool {
-        self.archive.snapshot(partition.name()).is_some()
-    }
-
-    /// The store's latest snapshot of a partition's [derived state](thalweg::DerivedState), or a cached one
-    /// that reaches `wanted`. If it ends earlier, the partition can read what the store has after it.
-    ///
-    /// # Errors
-    /// [`TierError`].
-    pub async fn state_snapshot(
-        &self,
-        partition: &Partition,
-        wanted: Offset,
-    ) -> Result<Option<StateSnapshot>, TierError> {
-        let (id, name) = (partition.id(), partition.name());
-        if self.shared.roles.is_some() && self.remote_range(id).is_none_or(|range| range.end < wanted) {
-            self.refresh().await?;
-        }
-        // A snapshot of this name would be that of a deleted partition.
-        if self.remote_range(id).is_none() {
-            return Ok(None);
-        }
-        if self.archive.end(name) < wanted {
-            self.archive.refresh().await?;
-        }
-        if self.shared.roles.is_some() {
-            self.attach(partition).await;
-        }
-        Ok(self.archive.snapshot(name))
-    }
-
     /// A copy of the remote manifest's current state.
     #[must_use]
     pub fn catalog(&self) -> super::manifest::catalog::Catalog {
@@ -418,6 +354,12 @@ impl Tier {
     /// within `check_interval_ms`, and is saved in the remote manifest.
     pub fn retain(&self, partition: PartitionId, retention: Retention) {
         self.shared.retain(partition, retention);
+    }
+
+    /// Has a partition compacted by key in the store, or no longer. It is not saved: set it after each start.
+    /// Unless the partition is also compacted on disk, the compacted records are then read from the store.
+    pub fn set_compaction(&self, partition: PartitionId, compaction: Option<KeyCompaction>) {
+        self.shared.set_compaction(partition, compaction);
     }
 
     /// Uploads all records that are flushed now, even if they are not due.
@@ -442,15 +384,16 @@ impl Tier {
     /// # Errors
     /// [`TierError`].
     pub async fn run_maintenance(&self) -> Result<(), TierError> {
-        self.submit(Job::Maintenance).await
+        self.submit(Job::Maintenance(Maintenance::Pass)).await
     }
 
-    /// Merges small objects into as few as the size limit allows, regardless of write amplification.
+    /// Merges small objects into as few as the size limit allows, regardless of write amplification, and
+    /// rewrites those that hold deleted records.
     ///
     /// # Errors
     /// [`TierError`]. Completed merges remain.
     pub async fn compact_objects(&self) -> Result<(), TierError> {
-        self.submit(Job::CompactObjects).await
+        self.submit(Job::Maintenance(Maintenance::CompactObjects)).await
     }
 
     /// Gives each partition one object of its own: one for each 16 GiB, and another for what came after a
@@ -460,7 +403,7 @@ impl Tier {
     /// [`TierError`]. A later call resumes from the uploaded parts, even after a restart, unless garbage
     /// collection has removed them.
     pub async fn make_single_objects(&self) -> Result<(), TierError> {
-        self.submit(Job::SingleObjects).await
+        self.submit(Job::Maintenance(Maintenance::SingleObjects)).await
     }
 
     /// The former name of [`remote_range`](Self::remote_range).
@@ -490,7 +433,7 @@ impl Tier {
 
     async fn submit(&self, job: Job) -> Result<(), TierError> {
         let (reply, replied) = oneshot::channel();
-        let sent = self.commands.send(Command { job, reply }).await;
+        let sent = self.commands.send(Command { job, reply });
         match (sent, replied.await) {
             (Ok(()), Ok(done)) => done,
             _ => Err(TierError::Stopped),

@@ -5,15 +5,16 @@
 //! | `upload` | Chooses the records that are due and writes them as objects. |
 //! | `manifest` | Records which offsets are in which object, and fences stale owners. |
 //! | `read` | Serves offsets that are no longer on disk. |
-//! | `maintenance` | Applies retention, merges and scrubs objects, and collects garbage. |
+//! | `maintenance` | Applies retention, merges, compacts and scrubs objects, and collects garbage. |
 //! | `state` | Stores snapshots of what a program derives from the records. |
 //! | `roles` | Shares one store among the nodes of a cluster. |
 //! | `owner` | Finds out whether another owner has taken the store. |
 //! | `recovery` | Verifies a store, and rebuilds a log from it. |
 //!
-//! [`Tier`] is the handle. One task per log (`worker.rs`) runs uploads and maintenance. A record may leave
+//! [`Tier`] is the handle. One task per log (`schedule.rs`) runs uploads and maintenance. A record may leave
 //! the disk only after its object is verified and the remote manifest refers to it.
 
+mod commands;
 mod config;
 mod error;
 mod handle;
@@ -24,12 +25,14 @@ mod panics;
 mod read;
 mod recovery;
 mod roles;
+mod schedule;
 mod state;
 mod status;
+mod trim;
 mod upload;
 mod worker;
 
-pub use config::{TierConfig, TierConfigError};
+pub use config::{KeyCompaction, TierConfig, TierConfigError};
 pub use error::TierError;
 pub use handle::{Ownership, StartError, Tier};
 pub use maintenance::offline_gc::{UnusedObject, delete_unused, find_unused};

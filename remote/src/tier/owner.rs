@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use super::error::TierError;
 use super::manifest::edit::{Edit, edit_name};
-use super::manifest::log::{SharedCatalog, VERSIONS, decode_version};
+use super::manifest::log::SharedCatalog;
+use super::manifest::versions::{VERSIONS, decode_version};
 use super::roles::Roles;
 use crate::store::ObjectStore;
 

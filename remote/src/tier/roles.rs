@@ -113,7 +113,8 @@ impl Worker {
     }
 
     /// Drops the entries of deleted partitions. A partition that this node lacks may well be on another.
-    pub(crate) async fn drop_deleted(&mut self, roles: &dyn Roles) -> Result<(), TierError> {
+    pub(crate) async fn drop_deleted(&mut self) -> Result<(), TierError> {
+        let Some(roles) = self.shared.roles.clone() else { return Ok(()) };
         let entries: BTreeMap<_, _> = self
             .manifest
             .catalog()

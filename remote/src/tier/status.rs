@@ -1,6 +1,6 @@
 //! Counters and the upload backlog, which the worker writes and the handle reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -10,7 +10,7 @@ use serde::Serialize;
 use thalweg::{Offset, PartitionId, Retention, UploadBacklog};
 use tokio::time::Instant;
 
-use super::config::TierConfig;
+use super::config::{KeyCompaction, TierConfig};
 use super::manifest::log::SharedCatalog;
 use super::roles::Roles;
 use super::upload::object::Uploaded;
@@ -76,10 +76,13 @@ struct Counters {
     measured: Option<Instant>,
     /// How much of partitions is to be kept in all.
     retentions: BTreeMap<PartitionId, Retention>,
+    compactions: BTreeMap<PartitionId, KeyCompaction>,
     /// In a cluster, the remote range that each replica was last told.
     published: BTreeMap<PartitionId, Range<Offset>>,
     /// A partition that is being uploaded, whichever node leads it.
     borrowed: Option<PartitionId>,
+    /// Partitions that this log uploads, whatever its roles say.
+    adopted: BTreeSet<String>,
     warnings: LogThrottle,
     /// Whether a failure was logged, and no upload has succeeded since.
     has_warned: bool,
@@ -118,6 +121,16 @@ impl Shared {
     /// Whether this log uploads the partition of that name.
     pub(crate) fn uploads(&self, partition: &str) -> bool {
         self.roles.as_ref().is_none_or(|roles| roles.leads(partition))
+            || self.lock().adopted.contains(partition)
+    }
+
+    pub(crate) fn set_adopted(&self, partition: &str, is_adopted: bool) {
+        let adopted = &mut self.lock().adopted;
+        if is_adopted {
+            adopted.insert(partition.to_owned())
+        } else {
+            adopted.remove(partition)
+        };
     }
 
     pub(crate) fn borrowed(&self) -> Option<PartitionId> {
@@ -201,6 +214,18 @@ impl Shared {
 
     pub(crate) fn retention(&self, partition: PartitionId) -> Option<Retention> {
         self.lock().retentions.get(&partition).copied()
+    }
+
+    pub(crate) fn set_compaction(&self, partition: PartitionId, compaction: Option<KeyCompaction>) {
+        let compactions = &mut self.lock().compactions;
+        match compaction {
+            Some(compaction) => compactions.insert(partition, compaction),
+            None => compactions.remove(&partition),
+        };
+    }
+
+    pub(crate) fn compaction(&self, partition: PartitionId) -> Option<KeyCompaction> {
+        self.lock().compactions.get(&partition).copied()
     }
 
     pub(crate) fn merged(&self, objects: usize) {

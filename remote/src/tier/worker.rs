@@ -1,58 +1,30 @@
-//! The single task per log that runs upload rounds, commands from the handle, and maintenance.
+//! The state of the single task per log that uploads and maintains, and its ownership of the manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::AtomicU32;
 
 use thalweg::{FileNumber, Log, Offset, PartitionId};
-use tokio::sync::mpsc::error::TryRecvError;
-use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::commands::Commands;
 use super::config::TierConfig;
 use super::error::TierError;
+use super::maintenance::gc::Garbage;
+use super::maintenance::key_compaction::Compactions;
+use super::maintenance::purge::Purge;
 use super::maintenance::scrub::ScrubPosition;
 use super::manifest::catalog::Catalog;
 use super::manifest::edit::{Change, TieredPartition};
 use super::manifest::log::ManifestLog;
-use super::manifest::shared::is_outdated;
-use super::panics::catch_panic;
 use super::read::check::Check;
 use super::read::reader::Reader;
 use super::state::{Archive, Staged};
 use super::status::Shared;
 use super::upload::backlog::measure;
 use super::upload::round::Round;
-use crate::store::{Failure, ObjectStore};
-
-/// The delay before failed work is retried.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-
-/// A job that the handle requests.
-#[derive(Clone, Copy)]
-pub(crate) enum Job {
-    /// Drop the records below an offset.
-    Trim(PartitionId, Offset),
-    /// Upload all flushed records, even if they are not due.
-    Flush,
-    /// The same for one partition, even if another node leads it.
-    FlushPartition(PartitionId),
-    /// Read the manifest again, and check that this log may write it.
-    Refresh,
-    /// Run the periodic maintenance jobs now.
-    Maintenance,
-    /// Merge small objects into as few as possible.
-    CompactObjects,
-    /// Give each partition one object.
-    SingleObjects,
-}
-
-/// A job, and the channel that gets its result once it is durable.
-pub(crate) struct Command {
-    pub job: Job,
-    pub reply: oneshot::Sender<Result<(), TierError>>,
-}
+use crate::store::ObjectStore;
 
 pub(crate) struct Worker {
     pub(crate) log: Log,
@@ -63,27 +35,34 @@ pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) staged: Staged,
-    commands: mpsc::Receiver<Command>,
+    pub(crate) commands: Commands,
+    /// When the next upload round is due.
+    pub(crate) upload_at: Instant,
+    /// Whether the last turn was an upload round, so that the next is a command's.
+    pub(crate) has_uploaded: bool,
     /// Objects named since the worker started.
-    pub(crate) objects: u32,
+    pub(crate) objects: Arc<AtomicU32>,
     /// Whether this process has taken ownership of the manifest, with a new epoch.
     pub(crate) owns: bool,
     /// In a cluster, the epoch in the names of this process's objects.
     pub(crate) own_epoch: Option<u32>,
     pub(crate) refreshed_at: Instant,
     /// Set after a failure: a commit may have succeeded without the shards knowing.
-    in_doubt: bool,
+    pub(crate) in_doubt: bool,
     /// The shard that was first in the last round. It rotates, so that no shard starves.
     pub(crate) first_shard: usize,
     /// For each shard, the partition that was planned last, for the same reason.
     pub(crate) last_turns: Vec<PartitionId>,
     /// New partitions whose metadata has been uploaded.
     pub(crate) announced: BTreeSet<PartitionId>,
-    maintained_at: Instant,
-    /// Merging was interrupted to let uploads run.
-    pub(crate) merging: bool,
-    /// Unreferenced objects, and when each was first seen.
-    pub(crate) unreferenced: BTreeMap<String, Instant>,
+    pub(crate) maintained_at: Instant,
+    /// Maintenance passes in which this log was the one that maintains the store.
+    pub(crate) passes: u64,
+    /// Whether the last pass has left objects to rewrite.
+    pub(crate) is_rewriting: bool,
+    pub(crate) compactions: Compactions,
+    pub(crate) purge: Purge,
+    pub(crate) garbage: Garbage,
     /// The object that was scrubbed last.
     pub(crate) scrubbed: FileNumber,
     /// The scrub of the next object, if that is too large for one pass.
@@ -106,7 +85,7 @@ impl Worker {
         reader: Reader,
         config: TierConfig,
         shared: Arc<Shared>,
-        commands: mpsc::Receiver<Command>,
+        commands: Commands,
     ) -> Worker {
         let last_turns = vec![PartitionId(0); log.shards()];
         Worker {
@@ -119,7 +98,9 @@ impl Worker {
             config,
             shared,
             commands,
-            objects: 0,
+            upload_at: Instant::now(),
+            has_uploaded: false,
+            objects: Arc::default(),
             owns: false,
             own_epoch: None,
             refreshed_at: Instant::now(),
@@ -128,8 +109,11 @@ impl Worker {
             last_turns,
             announced: BTreeSet::new(),
             maintained_at: Instant::now(),
-            merging: false,
-            unreferenced: BTreeMap::new(),
+            passes: 0,
+            is_rewriting: false,
+            compactions: Compactions::default(),
+            purge: Purge::default(),
+            garbage: Garbage::default(),
             scrubbed: FileNumber(0),
             checking: None,
             scrubbing: None,
@@ -184,86 +168,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Runs until the handle is dropped. After fencing or a panic, it only rejects commands.
-    pub(crate) async fn run(mut self) {
-        let look_again = Duration::from_millis((self.config.upload_age_max_ms / 4).clamp(20, 1000));
-        let (mut next_look, mut looked) = (Instant::now(), false);
-        loop {
-            // Alternate between commands and uploads, so that neither starves.
-            let rest = next_look.saturating_duration_since(Instant::now());
-            let command = match std::mem::take(&mut looked).then(|| self.commands.try_recv()) {
-                Some(Ok(command)) => Some(Some(command)),
-                Some(Err(TryRecvError::Disconnected)) => Some(None),
-                _ if rest.is_zero() => None,
-                _ => tokio::time::timeout(rest, self.commands.recv()).await.ok(),
-            };
-            let (done, reply) = match command {
-                Some(None) => return,
-                Some(Some(Command { job, reply })) => (catch_panic(self.execute(job)).await, Some(reply)),
-                None => {
-                    let done = catch_panic(self.background_step()).await;
-                    let rest = match &done {
-                        Ok(true) => Duration::ZERO,
-                        Ok(false) => look_again,
-                        Err(error) if self.is_overtaken(error) => look_again / 10,
-                        Err(_) => RETRY_AFTER,
-                    };
-                    (next_look, looked) = (Instant::now() + rest, true);
-                    (done.map(drop), None)
-                }
-            };
-            let done = self.explain(done).await;
-            if let Err(error) = &done {
-                self.in_doubt = true;
-                if !self.is_overtaken(error) {
-                    self.shared.failed(error);
-                }
-            }
-            let fatal = done.as_ref().err().and_then(TierError::as_fatal);
-            if let Some(reply) = reply {
-                let _ = reply.send(done);
-            }
-            if let Some(fatal) = fatal {
-                tracing::error!(error = %fatal, "uploads have stopped; new records stay on disk only");
-                if matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_)) {
-                    self.shared.fenced();
-                }
-                self.manifest.lease = None; // release it: the next owner is waiting
-                return self.refuse_all(&fatal).await;
-            }
-        }
-    }
-
-    fn is_overtaken(&self, error: &TierError) -> bool {
-        self.shared.roles.is_some() && is_outdated(error)
-    }
-
-    /// Reports fencing as the cause if an object is missing because a new owner deleted it.
-    async fn explain(&self, done: Result<(), TierError>) -> Result<(), TierError> {
-        let is_missing = matches!(&done, Err(TierError::Store(error)) if error.failure == Failure::NotFound);
-        if is_missing
-            && self.owns
-            && self.shared.roles.is_none()
-            && let Err(fatal) = catch_panic(self.manifest.check_owner()).await
-            && let TierError::Fenced { owner, .. } = fatal
-            // Otherwise it is our own commit, whose response was lost.
-            && owner != self.log.identity()
-        {
-            return Err(fatal);
-        }
-        done
-    }
-
-    /// Fails all further commands with the error that stopped the worker.
-    async fn refuse_all(&mut self, fatal: &TierError) {
-        while let Some(Command { reply, .. }) = self.commands.recv().await {
-            fatal.as_fatal().map(|error| reply.send(Err(error)));
-        }
-    }
-
     /// Resolves a failed commit before planning from the manifest. During an outage this costs one small
     /// request, instead of building objects that cannot be uploaded.
-    async fn catch_up(&mut self) -> Result<(), TierError> {
+    pub(crate) async fn catch_up(&mut self) -> Result<(), TierError> {
         if self.shared.roles.is_some() {
             self.follow(self.in_doubt).await?;
         } else if self.in_doubt && self.owns {
@@ -274,53 +181,6 @@ impl Worker {
         }
         self.in_doubt = false;
         Ok(())
-    }
-
-    async fn execute(&mut self, job: Job) -> Result<(), TierError> {
-        const RETRIES_MAX: u32 = 8;
-        for _ in 0..RETRIES_MAX {
-            match self.attempt(job).await {
-                Err(error) if self.is_overtaken(&error) => self.in_doubt = true,
-                done => return done,
-            }
-        }
-        self.attempt(job).await
-    }
-
-    async fn attempt(&mut self, job: Job) -> Result<(), TierError> {
-        self.in_doubt |= self.shared.roles.is_some();
-        self.catch_up().await?;
-        match job {
-            Job::Trim(id, to) => self.trim(id, to).await,
-            Job::Flush => self.flush(None).await,
-            Job::FlushPartition(id) => {
-                self.shared.set_borrowed(Some(id));
-                let flushed = self.flush(Some(id)).await;
-                self.shared.set_borrowed(None);
-                flushed
-            }
-            Job::Refresh if self.shared.roles.is_some() => Ok(()),
-            Job::Refresh => {
-                self.take_ownership().await?;
-                self.manifest.check_owner().await
-            }
-            Job::Maintenance => self.run_maintenance().await,
-            Job::CompactObjects => self.compact_objects().await,
-            Job::SingleObjects => self.make_singles().await,
-        }
-    }
-
-    /// Runs one upload round, and any maintenance that is due. Returns whether more work is waiting.
-    async fn background_step(&mut self) -> Result<bool, TierError> {
-        self.catch_up().await?;
-        let more = matches!(self.upload(None).await?, Round::Progressed);
-        if self.maintained_at.elapsed() >= Duration::from_millis(self.config.check_interval_ms) {
-            self.maintained_at = Instant::now();
-            self.run_maintenance().await?;
-        } else if std::mem::take(&mut self.merging) {
-            self.merging = self.merge_next().await?;
-        }
-        Ok(more || self.merging)
     }
 
     /// Uploads the flushed records of all partitions, or of `only` one.
@@ -392,39 +252,6 @@ impl Worker {
         for ticket in told {
             ticket.await;
         }
-    }
-
-    /// Updates a partition's manifest entry, if it has one.
-    async fn change(
-        &mut self,
-        id: PartitionId,
-        change: impl FnOnce(&mut TieredPartition),
-    ) -> Result<(), TierError> {
-        if self.shared.roles.is_some() {
-            // That may read newer versions, so it comes before the entry is copied.
-            self.take_ownership().await?;
-        }
-        let known = self.manifest.catalog().read().of_id(id).map(|kept| kept.meta.clone());
-        let Some(before) = known else { return Ok(()) };
-        let mut meta = before.clone();
-        change(&mut meta);
-        if meta != before {
-            self.take_ownership().await?;
-            self.manifest.commit(vec![Change::Partition(meta)]).await?;
-            self.publish_ranges([id].into_iter()).await;
-        }
-        Ok(())
-    }
-
-    async fn trim(&mut self, id: PartitionId, to: Offset) -> Result<(), TierError> {
-        if to > Offset(0) {
-            // Without an entry, a recovery would start the partition at 0 and reuse the trimmed offsets.
-            self.ensure_entry(id).await?;
-        }
-        self.cover_with_state(id, to).await?;
-        self.change(id, |meta| meta.start = meta.start.max(to)).await?;
-        // The trim may have moved the remote end to that of the snapshot.
-        self.upload_states().await
     }
 
     /// Applies the log's partition deletions and setting changes to the manifest.

@@ -12,6 +12,9 @@ use super::partition::Attached;
 /// Appends wait this long for room while nothing is committed. After that they are refused at once.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
+/// How long producers get to send the appends that follow their acknowledgements.
+const FOLLOW_UP: Duration = Duration::from_millis(5);
+
 /// What the next object will hold.
 pub(super) struct Waiting {
     /// By [`Attached::id`].
@@ -30,13 +33,15 @@ pub(super) struct Buffer {
     pub bytes: u64,
     /// When an append first found no room since the last commit.
     full_since: Option<Instant>,
+    pub flushed_at: Option<Instant>,
+    pub committed_at: Option<Instant>,
 }
 
 impl Buffer {
     /// Counts an append. Returns whether the next flush is due earlier than before.
     pub(super) fn add(&mut self, partition: &Arc<Attached>, bytes: u64, now: Instant) -> bool {
         let (strategy, before) = (partition.strategy(), self.waiting.as_ref().map(|it| it.due_at));
-        let due_at = now + strategy.timeout();
+        let due_at = self.due_at(now, strategy.timeout());
         let waiting = self.waiting.get_or_insert_with(|| Waiting {
             partitions: BTreeMap::new(),
             bytes: 0,
@@ -50,6 +55,16 @@ impl Buffer {
         waiting.uploads_max = waiting.uploads_max.min(strategy.uploads_max());
         waiting.due_at = waiting.due_at.min(if waiting.bytes >= waiting.batch_bytes { now } else { due_at });
         before != Some(waiting.due_at)
+    }
+
+    /// A producer with few requests in flight appends only after a commit, and would otherwise wait for the
+    /// timeout and the upload in turns. Flushes stay a timeout apart, so the store gets no more requests.
+    fn due_at(&self, now: Instant, timeout: Duration) -> Instant {
+        match self.flushed_at.zip(self.committed_at).filter(|(_, committed_at)| now < *committed_at + timeout)
+        {
+            Some((flushed_at, _)) => (flushed_at + timeout).max(now + FOLLOW_UP).min(now + timeout),
+            None => now + timeout,
+        }
     }
 
     /// Makes the next flush due now.

@@ -16,7 +16,7 @@ use super::partition::{Attached, Attachment};
 use super::unmerged::Object;
 use super::writer::Writer;
 use super::{BufferStrategy, WalError, WalPartition, cleanup, takeover};
-use crate::store::ObjectStore;
+use crate::store::{ObjectStore, require_conditional_create};
 use crate::throttle::LogThrottle;
 use crate::tier::{Owner, Roles, Tier};
 
@@ -76,6 +76,10 @@ pub(super) struct Shared {
     pub ownership: Ownership,
     /// The owner of the manifest that has the metadata of these partitions, if that is not in this WAL.
     root: Option<Owner>,
+    /// How many checks of `root` have begun.
+    root_checks: AtomicU64,
+    /// The number and the outcome of the last one.
+    last_root_check: tokio::sync::Mutex<(u64, Result<(), WalError>)>,
     pub claims: tokio::sync::Mutex<Claims>,
     pub fenced_streams: FencedStreams,
     attached: Mutex<BTreeMap<u64, Arc<Attached>>>,
@@ -133,7 +137,13 @@ impl Shared {
     /// manifest before it lists the claims, so it finds any claim that precedes a successful check.
     pub(super) async fn check_root(&self) -> Result<(), WalError> {
         let Some(root) = &self.root else { return Ok(()) };
-        let checked = root.check().await.map_err(WalError::from);
+        // Callers share a check that has begun after their call.
+        let (begun, last) = (&self.root_checks, &self.last_root_check);
+        let (before, mut last) = (begun.load(Ordering::SeqCst), last.lock().await);
+        if last.0 <= before {
+            *last = (begun.fetch_add(1, Ordering::SeqCst) + 1, root.check().await.map_err(WalError::from));
+        }
+        let checked = last.1.clone();
         if matches!(checked, Err(WalError::Fenced)) {
             self.set_fenced();
         }
@@ -172,6 +182,7 @@ impl Wal {
         limits: WalLimits,
         may_own: impl Future<Output = Result<(), WalError>>,
     ) -> Result<Wal, WalError> {
+        require_conditional_create(&*store).await?;
         let stream = StreamId { writer: fastrand::u64(..), number: 0 };
         let (mut claims, fenced_streams) = (Claims::new(stream), FencedStreams::default());
         let mut generation = LeaderEpoch(0);
@@ -187,6 +198,8 @@ impl Wal {
             limits,
             ownership,
             root,
+            root_checks: AtomicU64::new(0),
+            last_root_check: (0, Ok(())).into(),
             claims: claims.into(),
             fenced_streams,
             attached: Mutex::default(),

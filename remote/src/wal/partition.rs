@@ -182,6 +182,11 @@ impl WalPartition {
         self.state().committed()
     }
 
+    /// How its appends are buffered.
+    pub(crate) fn buffer(&self) -> Arc<dyn BufferStrategy> {
+        self.state().strategy()
+    }
+
     /// Changes how later appends are buffered.
     pub fn set_buffer(&self, strategy: Arc<dyn BufferStrategy>) {
         *self.state().strategy.write().unwrap_or_else(PoisonError::into_inner) = strategy;

@@ -119,6 +119,7 @@ impl Writer {
             self.confirmed += 1;
             object.runs.iter().for_each(|run| run.partition.commit(run.end));
             self.unmerged.push(object);
+            self.wal.buffer().committed_at = Some(Instant::now());
             self.release(reserved);
             self.wal.count(|stats| stats.flushes += 1);
             self.wal.floor.send_if_modified(|it| std::mem::replace(it, (self.stream, floor)) != *it);
@@ -162,6 +163,7 @@ impl Writer {
 
     async fn flush(&mut self) {
         let waiting = self.wal.buffer().waiting.take();
+        self.wal.buffer().flushed_at = Some(Instant::now());
         let (partitions, reserved) = waiting.map(|it| (it.partitions, it.bytes)).unwrap_or_default();
         let mut read = join_all(partitions.into_values().map(|it| read_unsent(&self.wal, it))).await;
         read.retain(|(_, batches)| !batches.is_empty());

@@ -6,20 +6,12 @@
 //! unreferenced.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
-use bytes::Bytes;
-use thalweg::manifest::SegmentKind;
-use thalweg::segment::{IndexEntry, SegmentImage};
-use thalweg::{FileNumber, ShardId};
-use tokio::task::JoinSet;
+use thalweg::FileNumber;
 
-use crate::store::{ObjectStore, StoreError};
+use super::rewrite::Stretch;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, Object, PartitionEntry, Placed};
-use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun, object_name};
-use crate::tier::read::ranges::{cut, cut_index, index_range};
-use crate::tier::upload::object::{corrupt, empty_image, send};
 use crate::tier::worker::Worker;
 
 /// A run is short if this many fit in an object.
@@ -28,8 +20,6 @@ const SHORT: u64 = 16;
 const OBJECTS_MAX: u64 = 64;
 /// Least average number of runs that become one, to justify rewriting their bytes.
 const GAIN_MIN: usize = 4;
-/// Parts of an object that are so near to each other are read together.
-const GAP_BYTES: u64 = 64 << 10;
 
 /// What becomes one object.
 #[derive(Debug, PartialEq, Eq)]
@@ -166,115 +156,16 @@ impl Worker {
             picked
         };
         let Some(Clustered { partitions, files }) = picked else { return Ok(true) };
-        match self.make_one(partitions, &files).await {
-            Err(TierError::Store(error)) if error.is_loss() => self.find_corrupt(&files).await,
-            done => done.map(|()| true),
+        let stretches = {
+            let catalog = self.manifest.catalog().read();
+            Vec::from_iter(partitions.iter().map(|(number, runs)| Stretch::of(&catalog, *number, runs)))
+        };
+        match self.rewrite(stretches).await {
+            Ok(is_committed) => self.shared.merged(is_committed.into()),
+            Err(TierError::Store(error)) if error.is_loss() => return self.find_corrupt(&files).await,
+            Err(error) => return Err(error),
         }
-    }
-
-    async fn make_one(
-        &mut self,
-        partitions: Vec<(u32, Vec<Placed>)>,
-        files: &[FileNumber],
-    ) -> Result<(), TierError> {
-        let mut parts = self.read_parts(&partitions).await?;
-        let mut image = empty_image(self.config.object_bytes_max as usize);
-        for (_, runs) in &partitions {
-            let (first, last) = (&runs[0].run, &runs[runs.len() - 1].run);
-            image.begin_run(first.partition, first.base_offset);
-            for placed in runs {
-                let part = parts.iter_mut().find(|part| part.meta.file == placed.file);
-                let copied = part
-                    .ok_or_else(|| "internal error: the object was not loaded".to_owned())
-                    .and_then(|part| part.copy_next(placed, &mut image));
-                copied.map_err(|reason| corrupt(&*self.store, &object_name(placed.file), &reason))?;
-            }
-            image.end_run(last.end_offset);
-        }
-        let mut identity = self.next_object(ShardId(0), SegmentKind::Merged);
-        identity.created_ms =
-            self.manifest.catalog().read().merged_created_ms(files).unwrap_or(identity.created_ms);
-        let made = send(&*self.store.clone(), image, identity).await?;
-        let runs = partitions.iter().zip(&made.runs);
-        let runs = runs.map(|((number, _), run)| TieredRun { partition: *number, run: *run }).collect();
-        let added = Change::Added { object: made.object, runs, replaces: files.to_vec() };
-        self.manifest.commit(vec![added]).await?;
-        self.shared.merged(1);
-        Ok(())
-    }
-
-    /// Reads what these partitions have in each object, all objects side by side.
-    async fn read_parts(&self, partitions: &[(u32, Vec<Placed>)]) -> Result<Vec<ObjectPart>, TierError> {
-        let files: BTreeSet<_> =
-            partitions.iter().flat_map(|(_, runs)| runs).map(|placed| placed.file).collect();
-        let mut reading = JoinSet::new();
-        for file in files {
-            let of_file = partitions.iter().flat_map(|(_, runs)| runs).filter(|placed| placed.file == file);
-            let runs: Vec<_> = of_file.copied().collect();
-            let meta = self.manifest.catalog().read().objects.get(&file).map(|object| object.meta);
-            let Some(meta) = meta else { continue };
-            let store = self.store.clone();
-            reading.spawn(async move { ObjectPart::read(&*store, meta, &runs).await });
-        }
-        let mut parts = Vec::new();
-        while let Some(read) = reading.join_next().await {
-            parts.push(read.map_err(|_| TierError::Stopped)??);
-        }
-        Ok(parts)
-    }
-}
-
-/// Some runs of an object, in memory.
-struct ObjectPart {
-    meta: ObjectMeta,
-    entries: std::vec::IntoIter<IndexEntry>,
-    /// Where each piece is in the object, by position.
-    pieces: Vec<(u64, Bytes)>,
-}
-
-impl ObjectPart {
-    /// Reads runs that follow each other in the object's order, if not without others between them.
-    async fn read(
-        store: &dyn ObjectStore,
-        meta: ObjectMeta,
-        runs: &[Placed],
-    ) -> Result<ObjectPart, StoreError> {
-        let name = object_name(meta.file);
-        let start = runs.first().map_or(0, |placed| index_range(&meta, &placed.run).start);
-        let end = runs.last().map_or(0, |placed| index_range(&meta, &placed.run).end);
-        let index = store.get_range(&name, start..end).await?;
-        let mut entries = Vec::new();
-        for placed in runs {
-            let of_run = cut_index(&index, start, &meta, &placed.run);
-            entries.extend(of_run.map_err(|reason| corrupt(store, &name, &reason))?);
-        }
-        let mut ranges: Vec<Range<u64>> = Vec::new();
-        for entry in &entries {
-            let (start, end) = (entry.position, entry.position + u64::from(entry.bytes));
-            match ranges.last_mut() {
-                Some(range) if (range.end..=range.end + GAP_BYTES).contains(&start) => range.end = end,
-                _ => ranges.push(start..end),
-            }
-        }
-        let mut pieces = Vec::with_capacity(ranges.len());
-        for range in ranges {
-            pieces.push((range.start, store.get_range(&name, range).await?));
-        }
-        Ok(ObjectPart { meta, entries: entries.into_iter(), pieces })
-    }
-
-    /// Copies the next run, each batch checked.
-    fn copy_next(&mut self, placed: &Placed, image: &mut SegmentImage) -> Result<(), String> {
-        for _ in 0..placed.run.entry_count {
-            let entry = self.entries.next().ok_or("the object's index is truncated")?;
-            let at = self.pieces.partition_point(|(start, _)| *start <= entry.position);
-            let (start, piece) = at
-                .checked_sub(1)
-                .and_then(|at| self.pieces.get(at))
-                .ok_or("the object's index refers to bytes that were not read")?;
-            cut(piece, *start, placed.run.partition, &entry)?.iter().for_each(|batch| image.add(batch));
-        }
-        Ok(())
+        Ok(true)
     }
 }
 
@@ -283,8 +174,8 @@ mod tests {
     use thalweg::segment::Run;
 
     use super::*;
-    use crate::tier::manifest::edit::Edit;
     use crate::tier::manifest::edit::tests::{object, partition, run};
+    use crate::tier::manifest::edit::{Change, Edit, ObjectMeta, TieredRun};
 
     const BYTES: u64 = 1_000_000;
 

@@ -1,81 +1,319 @@
-//! Key compaction of remote data.
+//! Compacts partitions by key in the store, from its objects alone. The log that uploads a partition does so.
 //!
-//! The store has every value that a compacted partition's keys ever had. When that is much larger than the
-//! compacted data on disk, or is partly corrupt, one commit replaces all of it with a new upload from disk.
+//! It scans the keys of the records that are new since the last compaction, and then rewrites the partition
+//! from its start, an object at a time. An old value therefore leaves the store before its tombstone does,
+//! and an interruption loses nothing but work.
 
-use thalweg::manifest::SegmentKind;
-use thalweg::{PartitionId, ShardId, UploadBacklog};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join_all;
+use thalweg::segment::ReadError;
+use thalweg::{BatchView, KeyFilter, KeyScan, Offset, PartitionId};
+use thalweg_io::wall_ms;
+use tokio::time::Instant;
+
+use super::rewrite::Stretch;
+use super::sources::Sources;
+use crate::store::{ObjectStore, StoreError};
+use crate::tier::config::KeyCompaction;
 use crate::tier::error::TierError;
-use crate::tier::manifest::edit::{Change, TieredRun};
-use crate::tier::upload::object::Uploaded;
-use crate::tier::upload::pipeline::Completed;
-use crate::tier::upload::plan::plan;
+use crate::tier::manifest::catalog::{Catalog, PartitionEntry, Placed};
+use crate::tier::manifest::edit::object_name;
+use crate::tier::upload::object::corrupt;
 use crate::tier::worker::Worker;
 
-/// Remote data is rewritten when it exceeds this multiple of the local size, plus `MORE_BYTES`.
-const TIMES_MAX: u64 = 4;
-const MORE_BYTES: u64 = 4 << 20;
+/// Fewer new bytes wait for `KeyCompaction::dirty_age_min_ms`: each compaction costs a dozen requests.
+const DIRTY_BYTES_MIN: u64 = 1 << 20;
+/// Partitions are compacted side by side while their new bytes stay below this, which bounds their keys.
+const DIRTY_BYTES_AT_ONCE: u64 = 32 << 20;
+
+/// What this process remembers of a partition. Without it, all records count as new.
+#[derive(Default)]
+struct Progress {
+    compacted_to: Offset,
+    /// The records in the runs that start before it. A repair from a disk may bring old values back.
+    records: u64,
+    /// A transaction has no marker before this offset, so the next compaction needs later records.
+    searched_to: Offset,
+    /// Tombstones before it have been in a compacted log for long enough that readers have seen them.
+    seen_to: Offset,
+    /// The values that those before this offset delete were gone at that time.
+    next_seen: Option<(Offset, Instant)>,
+}
+
+fn records_before(kept: &PartitionEntry, end: Offset) -> u64 {
+    kept.runs.iter().take_while(|it| it.run.base_offset < end).map(|it| it.run.records).sum()
+}
+
+impl Progress {
+    fn seen_to(&mut self, end: Offset, age_ms: u64) -> Offset {
+        if age_ms == 0 {
+            return end;
+        } else if let Some((to, _)) =
+            self.next_seen.take_if(|it| it.1.elapsed() >= Duration::from_millis(age_ms))
+        {
+            self.seen_to = to;
+        }
+        self.seen_to
+    }
+}
+
+/// A compaction whose keys are known.
+struct Running {
+    id: PartitionId,
+    /// The lock only makes the worker `Sync`.
+    filter: tokio::sync::Mutex<KeyFilter>,
+    /// The filter changes nothing from here on.
+    end: Offset,
+    /// The records before it have passed the filter.
+    next: Offset,
+    scanned_to: Offset,
+    /// What the filter was made with.
+    settings: KeyCompaction,
+}
+
+#[derive(Default)]
+pub(crate) struct Compactions {
+    progress: BTreeMap<PartitionId, Progress>,
+    due: VecDeque<PartitionId>,
+    running: Vec<Running>,
+}
+
+impl Compactions {
+    /// Makes all of a partition's records count as new.
+    pub(super) fn forget(&mut self, id: PartitionId) {
+        self.progress.remove(&id);
+        self.running.retain(|it| it.id != id);
+    }
+}
+
+/// Consecutive runs from the first on, as many as become one of at most `bytes_max`, and at least one.
+fn first_stretch(catalog: &Catalog, kept: &PartitionEntry, runs: &[Placed], bytes_max: u64) -> Stretch {
+    let mut bytes = 0;
+    let fits = |placed: &&Placed| {
+        bytes += placed.run.bytes;
+        bytes <= bytes_max && placed.run.partition == runs[0].run.partition
+    };
+    Stretch::of(catalog, kept.meta.number, &runs[..runs.iter().take_while(fits).count().max(1)])
+}
+
+/// Shows the batches from `from` on to `visit`, until that has enough.
+async fn visit_from(
+    store: &dyn ObjectStore,
+    stretches: &[Stretch],
+    from: Offset,
+    mut visit: impl FnMut(&BatchView) -> Result<ControlFlow<()>, ReadError>,
+) -> Result<(), StoreError> {
+    for stretch in stretches {
+        if stretch.offsets.end <= from {
+            continue;
+        }
+        let sources = Sources::read(store, std::slice::from_ref(stretch)).await?;
+        for (object, placed) in &stretch.runs {
+            let mut reader = sources.reader(store, object, &placed.run).await?;
+            while let Some(batches) = reader.next().await? {
+                for batch in batches.iter().filter(|batch| batch.end_offset() > from) {
+                    let flow =
+                        visit(batch).map_err(|it| corrupt(store, &object_name(object.file), &it.to_string()));
+                    if flow?.is_break() {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn scan(
+    store: Arc<dyn ObjectStore>,
+    dirty: Vec<Stretch>,
+    from: Offset,
+    mut keys: KeyScan,
+) -> Result<KeyScan, StoreError> {
+    visit_from(&*store, &dirty, from, |batch| keys.note(batch)).await?;
+    if let Some(from) = keys.first_transaction() {
+        visit_from(&*store, &dirty, from, |batch| keys.note_committed(batch)).await?;
+    }
+    Ok(keys)
+}
 
 impl Worker {
-    pub(crate) async fn compact_keys(&mut self) -> Result<(), TierError> {
-        let compacted: Vec<_> = {
-            let catalog = self.manifest.catalog().read();
-            let large = catalog
-                .partitions
-                .values()
-                .filter(|kept| kept.meta.config.compact && self.shared.uploads(&kept.meta.name));
-            large.filter(|kept| kept.bytes() > MORE_BYTES).map(|kept| kept.meta.id).collect()
+    /// The runs that may be compacted, split into those that were and those that are new.
+    fn ripe_runs<'a>(
+        &self,
+        catalog: &Catalog,
+        kept: &'a PartitionEntry,
+        settings: &KeyCompaction,
+    ) -> (&'a [Placed], &'a [Placed]) {
+        let (newest_ms, end) =
+            (wall_ms().saturating_sub_unsigned(settings.lag_ms), self.removable_to(&kept.meta));
+        let is_ripe = |placed: &&Placed| {
+            placed.run.end_offset <= end && (settings.lag_ms == 0 || catalog.newest_ms(placed) <= newest_ms)
         };
-        for id in compacted {
-            self.rewrite_partition(id, |kept, on_disk| kept > TIMES_MAX * on_disk + MORE_BYTES).await?;
+        let ripe = &kept.runs[..kept.runs.iter().take_while(is_ripe).count()];
+        let compacted_to =
+            self.compactions.progress.get(&kept.meta.id).map_or(Offset(0), |it| it.compacted_to);
+        ripe.split_at(ripe.partition_point(|placed| placed.run.end_offset <= compacted_to))
+    }
+
+    fn is_compaction_due(&self, catalog: &Catalog, kept: &PartitionEntry) -> bool {
+        let settings = self.shared.compaction(kept.meta.id).filter(|_| self.shared.uploads(&kept.meta.name));
+        let Some(settings) = settings else { return false };
+        let (clean, dirty) = self.ripe_runs(catalog, kept, &settings);
+        let searched_to = self.compactions.progress.get(&kept.meta.id).map_or(Offset(0), |it| it.searched_to);
+        if dirty.last().is_none_or(|last| last.run.end_offset <= searched_to)
+            || clean.iter().chain(dirty).any(|placed| self.damaged.contains(&placed.file))
+        {
+            return false;
+        }
+        let [clean_bytes, dirty_bytes] =
+            [clean, dirty].map(|runs| runs.iter().map(|it| it.run.bytes).sum::<u64>());
+        let age_ms = wall_ms().saturating_sub(catalog.objects[&dirty[0].file].meta.created_ms).max(0) as u64;
+        let is_dirty =
+            100 * dirty_bytes >= u64::from(settings.dirty_percent_min) * (clean_bytes + dirty_bytes);
+        is_dirty && (dirty_bytes >= DIRTY_BYTES_MIN || age_ms >= settings.dirty_age_min_ms)
+            || age_ms >= settings.dirty_age_max_ms
+    }
+
+    /// Queues the partitions that are due for [`compact_next`](Self::compact_next), behind those that wait.
+    pub(super) fn find_compactions(&mut self) {
+        let catalog = self.manifest.catalog().read();
+        let Compactions { due, running, .. } = &self.compactions;
+        let waiting = BTreeSet::from_iter(due.iter().copied().chain(running.iter().map(|it| it.id)));
+        let others = catalog.partitions.values().filter(|kept| !waiting.contains(&kept.meta.id));
+        let due =
+            Vec::from_iter(others.filter(|it| self.is_compaction_due(&catalog, it)).map(|it| it.meta.id));
+        self.compactions.due.extend(due);
+        self.compactions.progress.retain(|id, _| catalog.of_id(*id).is_some());
+    }
+
+    /// Scans the next partitions, or rewrites a part of each that was scanned. False if there are none.
+    pub(super) async fn compact_next(&mut self) -> Result<bool, TierError> {
+        if !self.compactions.running.is_empty() {
+            self.rewrite_running().await?;
+        } else if !self.compactions.due.is_empty() {
+            self.scan_due().await?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    async fn scan_due(&mut self) -> Result<(), TierError> {
+        let (mut partitions, mut scans, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while scans.len() < self.config.uploads_max as usize
+            && bytes < DIRTY_BYTES_AT_ONCE
+            && let Some(id) = self.compactions.due.pop_front()
+        {
+            let catalog = self.manifest.catalog().read();
+            let Some((kept, settings)) = catalog.of_id(id).zip(self.shared.compaction(id)) else { continue };
+            if let Some(progress) = self.compactions.progress.get_mut(&id)
+                && records_before(kept, progress.compacted_to) > progress.records
+            {
+                progress.compacted_to = Offset(0);
+            }
+            let (mut dirty, mut stretches) = (self.ripe_runs(&catalog, kept, &settings).1, Vec::new());
+            let Some(end) = dirty.last().map(|last| last.run.end_offset) else { continue };
+            while !dirty.is_empty() {
+                let stretch = first_stretch(&catalog, kept, dirty, self.config.object_bytes_max);
+                (dirty, bytes) = (&dirty[stretch.runs.len()..], bytes + stretch.bytes());
+                stretches.push(stretch);
+            }
+            let from = self.compactions.progress.get(&id).map_or(Offset(0), |it| it.compacted_to);
+            partitions.push((id, settings, end));
+            scans.push(scan(self.store.clone(), stretches, from.max(kept.meta.start), self.log.key_scan()));
+        }
+        let scanned = self.while_uploading(join_all(scans)).await?;
+        for ((id, settings, end), keys) in partitions.into_iter().zip(scanned) {
+            let Ok(keys) = keys.inspect_err(|error| self.shared.failed(error)) else { continue };
+            let seen_to =
+                self.compactions.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
+            let before = |age_ms| wall_ms().saturating_sub_unsigned(age_ms);
+            let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
+            // Retention drops whole runs, and a compaction joins old records to new ones.
+            if let Some(age_ms) = self.shared.retention(id).and_then(|it| it.age_max_ms) {
+                filter.expire_before(before(age_ms));
+            }
+            self.compactions.running.push(Running {
+                id,
+                end: filter.end(),
+                filter: filter.into(),
+                next: Offset(0),
+                scanned_to: end,
+                settings,
+            });
         }
         Ok(())
     }
 
-    /// Replaces a partition's remote data, if all of it is on disk and `is_due` accepts the remote and local
-    /// sizes. Returns false if it must be retried.
-    pub(crate) async fn rewrite_partition(
-        &mut self,
-        id: PartitionId,
-        is_due: fn(u64, u64) -> bool,
-    ) -> Result<bool, TierError> {
-        let kept = self.manifest.catalog().read().of_id(id).cloned();
-        let Some(kept) = kept else { return Ok(true) };
-        let partition = self.log.partition(&kept.meta.name).ok().filter(|found| found.id() == id);
-        let Some(partition) = partition else { return Ok(true) };
-        let Some(info) = partition.describe().await else { return Ok(true) };
-        // After a recovery, older records are only in the store.
-        let all_on_disk = info.local_start <= kept.meta.start;
-        if !all_on_disk || !is_due(kept.bytes(), info.bytes) {
-            return Ok(true);
+    /// A compaction that fails ends, because its filter has passed records that have not been replaced.
+    async fn rewrite_running(&mut self) -> Result<(), TierError> {
+        let (epoch, mut steps) = (self.manifest.catalog().read().epoch, Vec::new());
+        for mut running in std::mem::take(&mut self.compactions.running) {
+            let Some(stretch) = self.next_stretch(&running) else { continue };
+            let (rewrite, end) = (self.start_rewrite(std::slice::from_ref(&stretch)), stretch.offsets.end);
+            steps.push(async move {
+                let from = std::mem::replace(&mut running.next, end);
+                (rewrite.compact(stretch, from, running.filter.get_mut()).await, running)
+            });
         }
-        let (name, from, to) = (info.name.as_str().into(), info.local_start, kept.end());
-        let all = UploadBacklog { partition: id, name, from, to, bytes: info.bytes };
-        let plans = plan(vec![all], id, self.config.object_bytes_max, usize::MAX);
-        let mut replaces: Vec<_> = kept.runs.iter().map(|placed| placed.file).collect();
-        replaces.dedup();
-        let mut changes = Vec::new();
-        let plans = plans.into_iter().map(|plan| (ShardId(0), plan)).collect();
-        let mut pipeline = self.start_uploads(plans, SegmentKind::Merged, None);
-        while let Some(Completed { uploaded, failure }) = pipeline.next().await {
-            failure.iter().for_each(|error| self.shared.failed(error));
-            let runs = |made: &Uploaded| {
-                made.runs.iter().map(|run| TieredRun { partition: kept.meta.number, run: *run }).collect()
-            };
-            changes.extend(uploaded.iter().map(|made| Change::Added {
-                object: made.object,
-                runs: runs(made),
-                replaces: std::mem::take(&mut replaces),
-            }));
+        let (mut rewritten, mut changed, mut going_on) = (Vec::new(), Vec::new(), Vec::new());
+        for (outcome, running) in self.while_uploading(join_all(steps)).await? {
+            match outcome {
+                _ if !self.is_wanted(&running) => {}
+                Ok(None) => going_on.push(running),
+                Ok(Some(objects)) => _ = (rewritten.push(objects), changed.push(running)),
+                Err(error) => self.shared.failed(&error),
+            }
         }
-        // If a compaction ran during the upload, the objects may have a value but lack its tombstone.
-        let merged = partition.describe().await.map(|info| info.merged);
-        if !pipeline.is_complete() || changes.is_empty() || merged != Some(info.merged) {
-            return Ok(false);
+        let are_committed = self.commit_rewrites(epoch, rewritten, Vec::new()).await?;
+        going_on.extend(changed.into_iter().zip(are_committed).filter_map(|(it, is_in)| is_in.then_some(it)));
+        for running in going_on {
+            match running.next < running.end {
+                true => self.compactions.running.push(running),
+                false => self.finish_compaction(running).await,
+            }
         }
-        self.manifest.commit(changes).await?;
+        Ok(())
+    }
+
+    /// Whether the settings still allow what the filter removes.
+    fn is_wanted(&self, running: &Running) -> bool {
+        let (before, now) = (&running.settings, self.shared.compaction(running.id));
+        now.is_some_and(|it| it.tombstone_age_ms <= before.tombstone_age_ms && it.lag_ms <= before.lag_ms)
+    }
+
+    fn next_stretch(&self, running: &Running) -> Option<Stretch> {
+        let catalog = self.manifest.catalog().read();
+        let kept = catalog.of_id(running.id).filter(|it| self.shared.uploads(&it.meta.name))?;
+        let runs = &kept.runs[kept.runs.partition_point(|it| it.run.end_offset <= running.next)..];
+        let runs =
+            &runs[..runs.partition_point(|it| it.run.base_offset < running.end).max(1).min(runs.len())];
+        (!runs.is_empty()).then(|| first_stretch(&catalog, kept, runs, self.config.object_bytes_max))
+    }
+
+    async fn finish_compaction(&mut self, Running { id, end, scanned_to, .. }: Running) {
+        if let Some(progress) = self.compactions.progress.get_mut(&id) {
+            progress.searched_to = if end <= progress.compacted_to { scanned_to } else { Offset(0) };
+            progress.compacted_to = end;
+            progress.next_seen.get_or_insert((end, Instant::now()));
+            progress.records =
+                self.manifest.catalog().read().of_id(id).map_or(0, |it| records_before(it, end));
+        }
         self.publish_ranges([id].into_iter()).await;
-        Ok(true)
+        // Readers get the engine's copy while it has one, so one that is not compacted has to go.
+        let name = self.manifest.catalog().read().of_id(id).map(|kept| kept.meta.name.clone());
+        if let Some(partition) =
+            name.and_then(|name| self.log.partition(&name).ok()).filter(|it| it.id() == id)
+            && (self.shared.roles.is_none() || self.shared.published_end(id) >= end)
+            && partition.describe().await.is_some_and(|info| !info.config.compact && info.local_start < end)
+            && let Err(error) = partition.save_and_trim(end).await
+        {
+            tracing::warn!(name = partition.name(), %error, "cannot drop local records after a compaction");
+        }
     }
 }

@@ -9,7 +9,7 @@ use crate::tier::manifest::catalog::{Catalog, Object};
 use crate::tier::worker::Worker;
 
 impl Worker {
-    /// Merges all neighbours that fit into one object.
+    /// Merges all neighbours that fit into one object, and rewrites the others if they hold deleted records.
     pub(crate) async fn compact_objects(&mut self) -> Result<(), TierError> {
         let groups = pick_all(&self.manifest.catalog().read(), self.config.object_bytes_max);
         if !groups.is_empty() {
@@ -17,6 +17,11 @@ impl Worker {
         }
         for files in groups {
             self.merge(&files).await?;
+        }
+        self.find_deleted_records().await?;
+        while let Some(file) = self.purge.next() {
+            self.take_ownership().await?;
+            self.merge(&[file]).await?;
         }
         Ok(())
     }

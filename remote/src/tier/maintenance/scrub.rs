@@ -8,17 +8,17 @@ use std::sync::Arc;
 use thalweg::manifest::SegmentKind;
 use thalweg::{FileNumber, Log, PartitionId, ShardId};
 
-use crate::store::StoreError;
+use crate::store::{ObjectStore, StoreError};
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::PartitionEntry;
-use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun};
+use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun, object_name};
 use crate::tier::read::check::Check;
 use crate::tier::status::Shared;
 use crate::tier::upload::object::{BuiltObject, build_object, send, verify};
 use crate::tier::upload::plan::{Part, Plan};
 use crate::tier::worker::Worker;
 
-/// Bytes scrubbed per pass, during which uploads wait. Most objects are smaller.
+/// Bytes scrubbed per pass. Most objects are smaller.
 const TURN_BYTES: u64 = 64 << 20;
 
 /// The next local segment to scrub.
@@ -50,6 +50,24 @@ async fn scrub_segment(log: Log, shared: Arc<Shared>, mut place: ScrubPosition) 
     place
 }
 
+/// Reads more of a large object. Returns whether that was all, and the check if it has to go on.
+async fn read_on(
+    store: Arc<dyn ObjectStore>,
+    object: ObjectMeta,
+    begun: Option<Check>,
+) -> (Result<bool, StoreError>, Option<Check>) {
+    let mut check = match begun {
+        Some(check) => check,
+        None => match Check::begin(&*store, object, &[]).await {
+            Ok(check) => check,
+            Err(error) => return (Err(error), None),
+        },
+    };
+    let read = check.go_on(&*store, TURN_BYTES).await;
+    let is_over = read.as_ref().map_or_else(StoreError::is_loss, |is_all| *is_all);
+    (read, (!is_over).then_some(check))
+}
+
 impl Worker {
     /// Begins to read the next segment on disk again, unless the last one is still being read: a large one
     /// takes a while, and uploads do not wait for it.
@@ -73,7 +91,11 @@ impl Worker {
         if object.bytes <= TURN_BYTES {
             self.scrub_object(&object).await?;
         } else {
-            match self.read_on(object).await {
+            let (store, begun) =
+                (self.store.clone(), self.checking.take().filter(|check| check.object == object));
+            let read;
+            (read, self.checking) = self.while_uploading(read_on(store, object, begun)).await?;
+            match read {
                 Ok(false) => return Ok(last),
                 read => self.judge(&object, read.map(drop)).await?,
             }
@@ -81,26 +103,17 @@ impl Worker {
         Ok(object.file)
     }
 
-    /// Reads more of a large object. Returns whether that was all.
-    async fn read_on(&mut self, object: ObjectMeta) -> Result<bool, StoreError> {
-        let mut check = match self.checking.take().filter(|check| check.object == object) {
-            Some(check) => check,
-            None => Check::begin(&*self.store, object, &[]).await?,
-        };
-        let read = check.go_on(&*self.store, TURN_BYTES).await;
-        let is_over = read.as_ref().map_or_else(StoreError::is_loss, |is_all| *is_all);
-        self.checking = (!is_over).then_some(check);
-        read
-    }
-
     /// Verifies an object, and replaces it if it is corrupt.
     pub(crate) async fn scrub_object(&mut self, object: &ObjectMeta) -> Result<(), TierError> {
-        let read = verify(&*self.store, object).await;
+        let (store, meta) = (self.store.clone(), *object);
+        let read = self.while_uploading(async move { verify(&*store, &meta).await }).await?;
         self.judge(object, read).await
     }
 
     async fn judge(&mut self, object: &ObjectMeta, read: Result<(), StoreError>) -> Result<(), TierError> {
         match read {
+            // Another node has removed it meanwhile.
+            _ if !self.manifest.catalog().read().objects.contains_key(&object.file) => {}
             Ok(()) => {
                 self.damaged.remove(&object.file);
                 self.shared.scrubbed(true);
@@ -166,6 +179,17 @@ impl Worker {
         self.send_instead(file, plan, &numbers).await
     }
 
+    /// Whether these objects have more records than the one they replace. Deleted keys could come back.
+    fn adds_records(&self, file: FileNumber, changes: &[Change]) -> bool {
+        let catalog = self.manifest.catalog().read();
+        let old = catalog.partitions.values().flat_map(|kept| &kept.runs).filter(|it| it.file == file);
+        let new = changes.iter().flat_map(|change| match change {
+            Change::Added { runs, .. } => runs.as_slice(),
+            _ => &[],
+        });
+        new.map(|it| it.run.records).sum::<u64>() > old.map(|it| it.run.records).sum()
+    }
+
     /// Uploads a plan in place of an object, as several objects if it is large. `numbers` maps partition ids
     /// to their numbers in the manifest.
     async fn send_instead(
@@ -181,7 +205,7 @@ impl Worker {
             let Some(image) = image.filter(|_| unfinished.iter().all(|(_, error)| error.is_none())) else {
                 return Ok(());
             };
-            let identity = self.next_object(ShardId(0), SegmentKind::Merged);
+            let identity = self.object_names().next(ShardId(0), SegmentKind::Merged);
             let made = send(&*self.store.clone(), image, identity).await?;
             plan.retain_mut(|part| {
                 let sent = made.runs.iter().find(|run| run.partition == part.partition);
@@ -197,6 +221,14 @@ impl Worker {
                 // It may take minutes: new records do not wait for that.
                 self.upload(None).await?;
             }
+        }
+        if self.adds_records(file, &changes) {
+            tracing::error!(
+                object = object_name(file),
+                "cannot replace a corrupt object, because the disk has records that compaction has removed \
+                 from it; restore the object from a backup"
+            );
+            return Ok(());
         }
         changes.push(Change::Removed(file));
         self.manifest.commit(changes).await?;

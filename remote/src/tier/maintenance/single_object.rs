@@ -118,7 +118,8 @@ impl Worker {
         let first = single.runs[0].0;
         let files: Vec<_> = single.runs.iter().map(|(object, _)| object.file).collect();
         let created_ms = self.manifest.catalog().read().merged_created_ms(&files).unwrap_or(first.created_ms);
-        let identity = ObjectIdentity { created_ms, ..self.next_object(ShardId(0), SegmentKind::Merged) };
+        let identity =
+            ObjectIdentity { created_ms, ..self.object_names().next(ShardId(0), SegmentKind::Merged) };
         if !single.has_parts() {
             return self.copy(single, identity, None).await;
         }

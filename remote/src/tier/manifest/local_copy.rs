@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 
 use super::catalog::Catalog;
 use super::edit::edit_name;
-use super::log::{VERSIONS, decode_version, last_number, load};
+use super::versions::{VERSIONS, decode_version, last_number, load};
 use crate::store::{CONCURRENT_REQUESTS, ObjectStore, PutOutcome, StoreError, delete_all, put_if_absent};
 use crate::tier::error::TierError;
 
@@ -40,17 +40,14 @@ impl CatalogCopy {
     /// # Errors
     /// [`TierError`].
     pub(crate) async fn load(&self, url: &str) -> Result<Option<Catalog>, TierError> {
-        if self.last == 0 || self.place().await?.as_deref() != Some(url.as_bytes()) {
+        if self.last == 0 || !self.is_of(url).await? {
             return Ok(None);
         }
         load(&*self.folder).await.map(Some)
     }
 
-    async fn place(&self) -> Result<Option<Bytes>, StoreError> {
-        match self.folder.info(PLACE).await? {
-            Some(_) => self.folder.get(PLACE).await.map(Some),
-            None => Ok(None),
-        }
+    pub(crate) async fn is_of(&self, url: &str) -> Result<bool, StoreError> {
+        Ok(self.folder.info(PLACE).await?.is_some() && self.folder.get(PLACE).await? == url.as_bytes())
     }
 
     /// Remembers where the store is from now on.
@@ -58,7 +55,7 @@ impl CatalogCopy {
     /// # Errors
     /// [`StoreError`].
     pub(crate) async fn belongs_to(&self, url: &str) -> Result<(), StoreError> {
-        if self.place().await?.as_deref() != Some(url.as_bytes()) {
+        if !self.is_of(url).await? {
             self.folder.delete(PLACE).await?;
             self.folder.create(PLACE, Bytes::copy_from_slice(url.as_bytes())).await?;
         }

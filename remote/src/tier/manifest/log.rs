@@ -1,19 +1,23 @@
-//! The sequence of manifest versions: loading it, committing to it, and fencing.
+//! Commits to the sequence of manifest versions, and fencing.
 //!
 //! A commit is the conditional create of the next version's object. A writer that finds another writer's
 //! object there has been fenced, whatever its clock or lease says.
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use thalweg::Log;
+use tokio::time::timeout;
 
 use super::catalog::{Catalog, Conflict};
-use super::edit::{Change, Edit, edit_name};
+use super::edit::{Change, Edit, ObjectMeta, edit_name};
 use super::lease::{UploadLease, head};
 use super::local_copy::{CatalogCopy, delete_versions};
-use crate::store::{CONCURRENT_REQUESTS, Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
+use super::versions::{VERSIONS, decode_version, last_number, load};
+use crate::store::{
+    Failure, ObjectStore, PutOutcome, StoreError, not_conditional, put_if_absent, require_conditional_create,
+};
 use crate::tier::error::TierError;
 
 /// Most versions between two snapshots.
@@ -23,8 +27,7 @@ const DELTA_BYTES_MIN: usize = 1 << 20;
 /// How often a new owner catches up with unknown versions, from its own last process or the previous owner.
 /// It races with every node of a cluster that still runs.
 const CATCH_UPS_MAX: u32 = 100;
-/// The prefix of the versions' objects.
-pub(crate) const VERSIONS: &str = "catalog/";
+const EARLY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The manifest's state, shared with readers.
 #[derive(Clone, Default)]
@@ -76,6 +79,7 @@ pub(crate) struct ManifestLog {
     takes_over: bool,
     /// Whether the manifest has been loaded from the store. Until then the state is that of the local copy.
     met: bool,
+    is_store_checked: bool,
     /// Whether the local copy belongs to another manifest. It is kept until the first commit succeeds.
     stale: bool,
     pub(super) catalog: SharedCatalog,
@@ -86,6 +90,8 @@ pub(crate) struct ManifestLog {
     snapshot_bytes: usize,
     /// The last committed version and its bytes.
     last: (u64, Bytes),
+    /// Objects that this process has removed from the manifest, until garbage collection takes them.
+    removed: Vec<ObjectMeta>,
     /// Checked before each commit, and updated after it.
     pub(crate) lease: Option<UploadLease>,
 }
@@ -119,6 +125,7 @@ impl ManifestLog {
             owner,
             takes_over,
             met: false,
+            is_store_checked: false,
             stale: false,
             planned_epoch: None,
             catalog: SharedCatalog { node, ..SharedCatalog::default() },
@@ -126,9 +133,16 @@ impl ManifestLog {
             delta_bytes: usize::MAX,
             snapshot_bytes: 0,
             last: (0, Bytes::new()),
+            removed: Vec::new(),
             lease: None,
         };
-        match load(&*manifest.store).await {
+        let probed =
+            if manifest.copy.last() > 0 && !takes_over { manifest.store.probe().await } else { Ok(()) };
+        let loaded = match probed {
+            Err(error) if manifest.copy.is_of(manifest.store.url()).await? => Err(error.into()),
+            _ => load(&*manifest.store).await,
+        };
+        match loaded {
             Err(TierError::Store(error)) if error.is_retryable() && !takes_over => {
                 let kept = manifest.copy.load(manifest.store.url()).await?.ok_or(error.clone())?;
                 tracing::warn!(
@@ -140,6 +154,32 @@ impl ManifestLog {
             loaded => manifest.adopt(loaded?).await?,
         }
         Ok(manifest)
+    }
+
+    /// Whether the state is that of the store, and not of the local copy.
+    pub(crate) fn has_met_store(&self) -> bool {
+        self.met
+    }
+
+    /// A store that ignores the condition of a commit would let a fenced owner overwrite its successor's.
+    pub(crate) async fn check_store(&mut self) -> Result<(), StoreError> {
+        if !self.is_store_checked {
+            require_conditional_create(&*self.store).await?;
+            self.is_store_checked = true;
+        }
+        Ok(())
+    }
+
+    /// Refuses an unsuitable store at the start. Any other failure is left to the first commit.
+    pub(crate) async fn check_store_early(&mut self) -> Result<(), StoreError> {
+        let trial = timeout(EARLY_CHECK_TIMEOUT, self.store.enforces_conditional_create());
+        if self.met
+            && let Ok(Ok(enforces)) = trial.await
+        {
+            self.is_store_checked = enforces;
+            return if enforces { Ok(()) } else { Err(not_conditional(&*self.store)) };
+        }
+        Ok(())
     }
 
     /// Adopts the store's manifest, if it is consistent with the local copy.
@@ -264,11 +304,22 @@ impl ManifestLog {
     /// # Errors
     /// [`TierError`]. If the outcome is unknown, the commit is retried before the next one.
     pub(crate) async fn commit(&mut self, changes: Vec<Change>) -> Result<(), TierError> {
+        let removed = Vec::from_iter(changes.iter().filter_map(|change| match change {
+            Change::Removed(file) => self.catalog.read().objects.get(file).map(|object| object.meta),
+            _ => None,
+        }));
         if self.catalog.node.is_some() {
-            return self.commit_shared(changes, false).await.map(drop);
+            self.commit_shared(changes, false).await?;
+        } else {
+            let epoch = self.catalog.read().epoch;
+            self.step(epoch, changes).await?;
         }
-        let epoch = self.catalog.read().epoch;
-        self.step(epoch, changes).await
+        self.removed.extend(removed);
+        Ok(())
+    }
+
+    pub(crate) fn take_removed(&mut self) -> Vec<ObjectMeta> {
+        std::mem::take(&mut self.removed)
     }
 
     /// Makes sure of the lease, if one is needed.
@@ -299,6 +350,7 @@ impl ManifestLog {
     }
 
     async fn step(&mut self, epoch: u32, changes: Vec<Change>) -> Result<(), TierError> {
+        self.check_store().await?;
         self.hold().await?;
         self.settle().await?;
         // A log that opens during an outage sees only the copy, so it must lag by at most one version.
@@ -409,67 +461,6 @@ impl ManifestLog {
 pub(super) fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
     let Catalog { owner, epoch, number, .. } = *catalog;
     TierError::Fenced { store: store.url().to_owned(), owner, epoch, number }
-}
-
-/// Decodes a version, and returns it with its checksum.
-///
-/// # Errors
-/// [`TierError::Damaged`].
-pub(crate) fn decode_version(
-    store: &dyn ObjectStore,
-    name: &str,
-    bytes: &[u8],
-) -> Result<(Edit, u32), TierError> {
-    Edit::decode(bytes).map_err(|error| TierError::Damaged {
-        store: store.url().to_owned(),
-        name: name.to_owned(),
-        reason: error.to_string(),
-    })
-}
-
-/// The last version in a store.
-///
-/// # Errors
-/// [`StoreError`].
-pub(crate) async fn last_number(store: &dyn ObjectStore) -> Result<Option<u64>, StoreError> {
-    let steps = store.list(VERSIONS, "", usize::MAX).await?;
-    Ok(steps.iter().filter_map(|step| step.name.strip_prefix(VERSIONS)?.parse().ok()).max())
-}
-
-/// Loads the catalog that a store has. An empty store has an empty one.
-///
-/// # Errors
-/// [`TierError`].
-pub(crate) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> {
-    const TRIES_MAX: u32 = 5;
-    for last_try in (0..TRIES_MAX).map(|at| at + 1 == TRIES_MAX) {
-        let Some(last) = last_number(store).await? else { return Ok(Catalog::default()) };
-        match load_to(store, last).await {
-            // The owner committed a new snapshot and deleted the versions that were being read.
-            Err(TierError::Store(error)) if error.failure == Failure::NotFound && !last_try => {}
-            // The bytes may have been corrupted in transit.
-            Err(TierError::Damaged { .. }) if !last_try => {}
-            loaded => return loaded,
-        }
-    }
-    unreachable!("the last try returns")
-}
-
-async fn load_to(store: &dyn ObjectStore, last: u64) -> Result<Catalog, TierError> {
-    let read = |number| async move {
-        let name = edit_name(number);
-        decode_version(store, &name, &store.get(&name).await?)
-    };
-    let (newest, crc) = read(last).await?;
-    let mut catalog = Catalog::default();
-    // There may be hundreds, and each takes a round trip.
-    for first in (newest.snapshot..last).step_by(CONCURRENT_REQUESTS) {
-        for (edit, crc) in try_join_all((first..last).take(CONCURRENT_REQUESTS).map(read)).await? {
-            catalog.apply(&edit, crc)?;
-        }
-    }
-    catalog.apply(&newest, crc)?;
-    Ok(catalog)
 }
 
 #[cfg(test)]

@@ -10,3 +10,4 @@ pub(crate) mod lease;
 pub(crate) mod local_copy;
 pub(crate) mod log;
 pub(crate) mod shared;
+pub(crate) mod versions;

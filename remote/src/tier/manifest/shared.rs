@@ -9,7 +9,8 @@ use futures_util::future::try_join_all;
 
 use super::catalog::{Conflict, PartitionEntry, partitions_of};
 use super::edit::{Change, Edit, edit_name};
-use super::log::{ManifestLog, PendingCommit, VERSIONS, decode_version, fenced, load};
+use super::log::{ManifestLog, PendingCommit, fenced};
+use super::versions::{VERSIONS, decode_version, load};
 use crate::store::{CONCURRENT_REQUESTS, PutOutcome, put_if_absent};
 use crate::tier::error::TierError;
 
@@ -108,6 +109,7 @@ impl ManifestLog {
             partitions_of(&changes).iter().map(|number| catalog.partitions.get(number).cloned()).collect()
         };
         let before = touched(self);
+        self.check_store().await?;
         for _ in 0..ATTEMPTS_MAX {
             self.check_planned_epoch()?;
             if self.pending.is_some() || touched(self) != before || self.repeats_a_name(&changes) {

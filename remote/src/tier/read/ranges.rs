@@ -27,7 +27,8 @@ pub(crate) async fn read<T>(
 ) -> Result<T, StoreError> {
     let (name, mut reason) = (object_name(file), String::new());
     for _ in 0..READS {
-        let bytes = store.get_range(&name, range.clone()).await?;
+        let bytes =
+            if range.is_empty() { Bytes::new() } else { store.get_range(&name, range.clone()).await? };
         let checked = match range.start + bytes.len() as u64 == range.end {
             true => check(bytes),
             false => Err(format!("received {} B, but bytes {range:?} were requested", bytes.len())),
@@ -102,14 +103,22 @@ pub(crate) async fn batches(
     entries: &[IndexEntry],
 ) -> Result<Vec<BatchView>, StoreError> {
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(Vec::new()) };
-    let all = |bytes: Bytes| {
-        let mut batches = Vec::new();
-        for entry in entries {
-            batches.extend(cut(&bytes, first.position, partition, entry)?);
-        }
-        Ok(batches)
-    };
+    let all = |bytes: Bytes| cut_all(&bytes, first.position, partition, entries);
     read(store, file, first.position..last.position + u64::from(last.bytes), all).await
+}
+
+/// As [`cut`], for several entries.
+pub(crate) fn cut_all(
+    bytes: &[u8],
+    start: u64,
+    partition: PartitionId,
+    entries: &[IndexEntry],
+) -> Result<Vec<BatchView>, String> {
+    let mut batches = Vec::new();
+    for entry in entries {
+        batches.extend(cut(bytes, start, partition, entry)?);
+    }
+    Ok(batches)
 }
 
 /// The batches of an entry, out of the bytes of an object from `start` on.

@@ -1,71 +1,46 @@
-//! Serves fetches for offsets that are no longer on disk, with a cache and read-ahead.
+//! Serves fetches for offsets that are no longer on disk.
 //!
-//! A fetch costs at most two requests: the run's index, and one piece of the run. Both are cached, and
-//! concurrent readers share a request. A very long index costs more, because it is first narrowed by binary
-//! search.
+//! A lone fetch costs at most two requests: the run's index, and one piece of the run. A very long index
+//! costs more, because it is first narrowed by binary search. While many partitions of an object are read,
+//! requests take whole blocks of it instead, so that it is read once for all of them.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quick_cache::sync::{Cache, DefaultLifecycle};
-use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use bytes::Bytes;
+use futures_util::future::join_all;
 use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run};
 use thalweg::{BatchView, FileNumber, Offset, PartitionId, RemoteFetch, RemoteFrom, RemoteLog};
 use tokio::runtime::Handle;
 
+use super::cache::{Index, Need, ObjectCache, ReadError};
+use super::demand::{Ahead, Demand};
 use super::limit::ReadLimit;
 use super::ranges;
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
-use crate::tier::manifest::catalog::Placed;
+use crate::tier::manifest::catalog::{Object, Placed};
 use crate::tier::manifest::log::SharedCatalog;
 
-/// Bytes that are read as one piece, unless a single entry of the index has more: four entries of small
-/// batches, each a little over 64 KiB.
-const PIECE_BYTES_MAX: u64 = 320 << 10;
-/// Bytes of an index that are read and cached as one: with a piece, less than 1 MiB. They tell of 768 MiB.
+/// The size of a block, and of a piece unless a single index entry has more. A consumer's fetch takes 1 MiB.
+const PIECE_BYTES_MAX: u64 = 960 << 10;
+/// Nor are they more than one part in so many of the cache.
+const PIECE_ONE_IN: u64 = 16;
+/// What is read of a piece for a fetch that may need no more: four entries of small batches.
+const SMALL_BYTES_MAX: u64 = 320 << 10;
+/// Bytes of an index that are read and cached as one; with a small piece, under 1 MiB. They cover 768 MiB.
 const INDEX_BYTES_MAX: u64 = 576 << 10;
 /// Nor are they more than one part in so many of the cache: what does not stay is read for each fetch.
 const INDEX_ONE_IN: u64 = 8;
-/// Pieces that are asked for ahead of a reader that goes on where it was: 2 MiB of small batches.
-const AHEAD_PIECES: usize = 8;
-/// The share of the cache for entries that were used more than once. Read-ahead waits in the rest; with the
-/// default of 3% it would be evicted before its reader arrived.
-const HOT_PART: f64 = 0.5;
-/// One reader is ahead by one part in so many of the cache at most.
+/// Read-ahead starts at this size, and doubles with each sequential fetch.
+const AHEAD_BYTES_MIN: u64 = 2 << 20;
+/// All readers together are ahead by at most one part in so many of the cache.
 const AHEAD_ONE_IN: u64 = 4;
-/// How many reader positions are remembered, to detect sequential reads.
-const PLACES_MAX: usize = 4096;
+/// One reader is ahead by at most so many runs.
+const AHEAD_RUNS_MAX: usize = 16;
 
-/// What is cached, by object and first entry of the run; an index also by its entries, a piece by its place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Key {
-    Index(FileNumber, u32, u32),
-    Piece(FileNumber, u32, usize),
-}
-
-/// The entries of a run, piece by piece.
-type Index = Arc<[Vec<IndexEntry>]>;
-
-#[derive(Clone)]
-enum Cached {
-    Index(Index),
-    Piece(Arc<[BatchView]>),
-}
-
-#[derive(Clone)]
-struct ByBytes;
-
-impl Weighter<Key, Cached> for ByBytes {
-    fn weight(&self, _: &Key, cached: &Cached) -> u64 {
-        let bytes: usize = match cached {
-            Cached::Index(index) => index.iter().map(|entries| entries.capacity() * ENTRY_BYTES).sum(),
-            Cached::Piece(batches) => batches.iter().map(|batch| batch.bytes().len() + 64).sum(),
-        };
-        bytes as u64 + 128
-    }
-}
+/// If a request for it fails, the fetch that needs the bytes repeats it.
+const READ_AHEAD: Need<'static> = Need { is_wanted: &|| true, is_limited: true };
 
 /// Reads from the store on behalf of the shards. Clones share their state.
 #[derive(Clone)]
@@ -73,26 +48,10 @@ pub(crate) struct Reader(Arc<Inner>);
 
 struct Inner {
     runtime: Handle,
-    store: Arc<dyn ObjectStore>,
     catalog: SharedCatalog,
-    cache: Cache<Key, Cached, ByBytes>,
-    limit: ReadLimit,
-    /// Where fetches would go on, and the first piece of that run which was not asked for ahead.
-    places: Mutex<BTreeMap<(PartitionId, Offset), usize>>,
+    cache: ObjectCache,
+    demand: Mutex<Demand>,
     warnings: LogThrottle,
-}
-
-/// Why a read failed.
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("the fetch was cancelled")]
-    Cancelled,
-    #[error("object {0} is no longer in the remote manifest")]
-    Deleted(FileNumber),
-    #[error("internal error: the cache entry has the wrong type")]
-    WrongType,
 }
 
 fn bytes_of(entries: &[IndexEntry]) -> u64 {
@@ -107,20 +66,40 @@ fn reaches(entry: &IndexEntry, from: RemoteFrom) -> bool {
     }
 }
 
-fn in_pieces(entries: Vec<IndexEntry>) -> Index {
-    let mut pieces: Vec<Vec<IndexEntry>> = Vec::new();
-    for entry in entries {
-        match pieces.last_mut() {
-            Some(last) if bytes_of(last) + u64::from(entry.bytes) <= PIECE_BYTES_MAX => last.push(entry),
-            _ => pieces.push(vec![entry]),
-        }
-    }
-    pieces.into()
+/// Where consecutive entries, at least one, are in their object.
+fn range_of(entries: &[IndexEntry]) -> Range<u64> {
+    let last = &entries[entries.len() - 1];
+    entries[0].position..last.position.saturating_add(last.bytes.into())
+}
+
+fn in_pieces(entries: &[IndexEntry], bytes_max: u64) -> impl Iterator<Item = &[IndexEntry]> {
+    let mut bytes = 0;
+    entries.chunk_by(move |before, entry| {
+        bytes += u64::from(before.bytes);
+        let fits = bytes + u64::from(entry.bytes) <= bytes_max;
+        bytes *= u64::from(fits);
+        fits
+    })
+}
+
+/// The first batches from `from` on that fit into `bytes_max`, and at least one.
+fn take_batches(batches: Vec<BatchView>, from: RemoteFrom, bytes_max: u32) -> Vec<BatchView> {
+    let begins = |batch: &BatchView| match from {
+        RemoteFrom::Offset(offset) => batch.end_offset() > offset,
+        RemoteFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
+    };
+    let mut bytes = 0;
+    let fits = |batch: &BatchView| {
+        let is_first = bytes == 0;
+        bytes += batch.bytes().len();
+        is_first || bytes <= bytes_max as usize
+    };
+    batches.into_iter().skip_while(|batch| !begins(batch)).take_while(fits).collect()
 }
 
 impl RemoteLog for Reader {
     fn fetch(&self, fetch: RemoteFetch) {
-        self.0.limit.set_guaranteed(fetch.bytes_per_s_min());
+        self.0.cache.limit.set_guaranteed(fetch.bytes_per_s_min());
         let reader = self.clone();
         self.0.runtime.spawn(async move { reader.answer(fetch).await });
     }
@@ -134,19 +113,24 @@ impl Reader {
         cache_bytes: u64,
         limit: ReadLimit,
     ) -> Reader {
-        let items = (cache_bytes / (64 << 10)).max(64) as usize;
-        let mut options = OptionsBuilder::new();
-        // Undivided: two threads use it, and a piece may have some MiB.
-        options
-            .shards(1)
-            .hot_allocation(HOT_PART)
-            .estimated_items_capacity(items)
-            .weight_capacity(cache_bytes);
-        let options = options.build().expect("both capacities are given");
-        let cache =
-            Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
-        let (places, warnings) = Default::default();
-        Reader(Arc::new(Inner { runtime, store, catalog, cache, limit, places, warnings }))
+        let (cache, demand) = (ObjectCache::new(store, cache_bytes, limit), Mutex::new(Demand::new()));
+        Reader(Arc::new(Inner { runtime, catalog, cache, demand, warnings: LogThrottle::default() }))
+    }
+
+    fn demand(&self) -> MutexGuard<'_, Demand> {
+        self.0.demand.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn piece_bytes(&self) -> u64 {
+        PIECE_BYTES_MAX.min(self.0.cache.capacity() / PIECE_ONE_IN)
+    }
+
+    fn index_bytes(&self) -> u64 {
+        INDEX_BYTES_MAX.min(self.0.cache.capacity() / INDEX_ONE_IN)
+    }
+
+    fn object(&self, file: FileNumber) -> Result<Object, ReadError> {
+        self.0.catalog.read().objects.get(&file).copied().ok_or(ReadError::Deleted(file))
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
@@ -215,40 +199,76 @@ impl Reader {
             }
             from => from,
         };
-        let (ref placed, index) = self.index_around(*placed, from, || fetch.is_wanted()).await?;
-        let piece = index.partition_point(|entries| !entries.iter().any(|each| reaches(each, from)));
-        if piece == index.len() {
-            return Ok((Vec::new(), placed.run.end_offset));
-        }
-        let mut asked_to = 0;
-        if let RemoteFrom::Offset(offset) = fetch.from()
-            && let Some(before) = self.went_on(fetch.partition(), offset)
-        {
-            asked_to = if self.0.limit.is_crowded() { before } else { self.reach(&index, piece + 1) };
-            // Read each piece ahead only once: when readers evict each other's pieces, repeating makes it
-            // worse.
-            self.read_ahead(fetch.partition(), placed, &index, before.max(piece + 1)..asked_to);
-        }
-        let found = self.piece(placed, &index, piece, Some(fetch)).await?;
-        let begins = |batch: &&BatchView| match from {
-            RemoteFrom::Offset(offset) => batch.end_offset() > offset,
-            RemoteFrom::Timestamp(ms) => batch.header().max_timestamp_ms >= ms,
+        let (id, object) = (fetch.partition(), self.object(placed.file)?);
+        self.demand().note(id, placed.file);
+        // Timestamp lookups are exempt from the rate limit: a client makes one per partition.
+        let position = if let RemoteFrom::Offset(offset) = fetch.from() { Some(offset) } else { None };
+        let need = Need { is_wanted: &|| fetch.is_wanted(), is_limited: position.is_some() };
+        let (part, index) = self.index_around(*placed, from, need).await?;
+        let mut ahead = position.and_then(|offset| self.demand().take(id, offset));
+        let has_start = |entries: &[IndexEntry]| entries.iter().any(|each| reaches(each, from));
+        let at = index.partition_point(|entries| !has_start(entries));
+        let Some(piece) = index.get(at) else {
+            self.demand().remember(id, part.run.end_offset, ahead.unwrap_or_default());
+            return Ok((Vec::new(), part.run.end_offset));
         };
-        let (mut batches, mut left) = (Vec::new(), u64::from(fetch.bytes_max()));
-        for batch in found.iter().skip_while(|batch| !begins(batch)) {
-            let len = batch.bytes().len() as u64;
-            if !batches.is_empty() && len > left {
-                break;
-            }
-            left = left.saturating_sub(len);
-            batches.push(batch.clone());
+        if let Some(ahead) = &mut ahead {
+            self.read_ahead(id, (&object, &part), &index, at + 1, ahead);
         }
-        let last = batches.last().map_or(placed.run.end_offset, BatchView::end_offset);
+        let small = in_pieces(piece, SMALL_BYTES_MAX).find(|entries| has_start(entries)).unwrap_or(piece);
+        // What a fetch leaves of a piece must stay in the cache until the next one.
+        let may_stay = 2 * self.demand().readers() * self.piece_bytes() <= self.0.cache.capacity();
+        let is_whole = ahead.is_some() && (may_stay || 2 * u64::from(fetch.bytes_max()) >= bytes_of(piece))
+            || self.0.cache.has(part.file, &[range_of(piece)])
+            || self.shared_blocks(&object, &part.run, piece).is_some();
+        let entries = if is_whole { piece } else { small };
+        let batches = self.batches(&object, &part.run, entries, from, fetch.bytes_max(), need).await?;
+        let last = batches.last().map_or(part.run.end_offset, BatchView::end_offset);
         // Behind the last batch a run may cover offsets without records.
         let ends = index.iter().flatten().next_back().is_none_or(|entry| entry.end_offset <= last);
-        let next = if ends { placed.run.end_offset.max(last) } else { last };
-        self.remember(fetch.partition(), next, if ends { 0 } else { asked_to });
+        let next = if ends { part.run.end_offset.max(last) } else { last };
+        self.demand().remember(id, next, ahead.unwrap_or_default());
         Ok((batches, next))
+    }
+
+    /// The checked batches that a fetch takes from entries that are read as one.
+    async fn batches(
+        &self,
+        object: &Object,
+        run: &Run,
+        entries: &[IndexEntry],
+        from: RemoteFrom,
+        bytes_max: u32,
+        need: Need<'_>,
+    ) -> Result<Vec<BatchView>, ReadError> {
+        let within = self.requests_for(object, run, entries);
+        let rest = &entries[entries.partition_point(|each| !reaches(each, from)).min(entries.len() - 1)..];
+        // The fetch may begin at the end of the first entry.
+        let wanted = in_pieces(rest, u64::from(rest[0].bytes) + u64::from(bytes_max)).next().unwrap_or(rest);
+        let range = range_of(wanted);
+        let check = |bytes: Bytes| ranges::cut_all(&bytes, range.start, run.partition, wanted);
+        let batches = self.0.cache.decode(object.meta.file, range.clone(), &within, need, check).await?;
+        Ok(take_batches(batches, from, bytes_max))
+    }
+
+    /// The ranges of the requests that bring these entries.
+    fn requests_for(&self, object: &Object, run: &Run, entries: &[IndexEntry]) -> Vec<Range<u64>> {
+        let own = vec![range_of(entries)];
+        match self.0.cache.has(object.meta.file, &own) {
+            true => own,
+            false => self.shared_blocks(object, run, entries).unwrap_or(own),
+        }
+    }
+
+    /// The blocks with these entries of a short run, if those are cached or other readers want them too.
+    fn shared_blocks(&self, object: &Object, run: &Run, entries: &[IndexEntry]) -> Option<Vec<Range<u64>>> {
+        let (size, range, file) = (self.piece_bytes(), range_of(entries), object.meta.file);
+        if run.bytes >= size || range.end > object.meta.bytes {
+            return None;
+        }
+        let starts = (range.start / size * size..range.end).step_by(size as usize);
+        let blocks = Vec::from_iter(starts.map(|start| start..object.meta.bytes.min(start + size)));
+        (self.demand().is_shared(file, object.live_runs) || self.0.cache.has(file, &blocks)).then_some(blocks)
     }
 
     /// The part of a run in which a fetch begins, and its index. All fetches find the same parts.
@@ -256,14 +276,13 @@ impl Reader {
         &self,
         Placed { file, mut run }: Placed,
         from: RemoteFrom,
-        wanted: impl Fn() -> bool + Copy,
+        need: Need<'_>,
     ) -> Result<(Placed, Index), ReadError> {
-        let bytes_max = INDEX_BYTES_MAX.min(self.0.cache.capacity() / INDEX_ONE_IN);
-        while u64::from(run.entry_count) * ENTRY_BYTES as u64 > bytes_max {
+        while u64::from(run.entry_count) * ENTRY_BYTES as u64 > self.index_bytes() {
             let half = run.entry_count / 2;
             let first_entry = run.first_entry.saturating_add(half);
             let middle = Run { first_entry: first_entry - 1, entry_count: 1, ..run };
-            let middle = self.index(&Placed { file, run: middle }, wanted).await?[0][0];
+            let middle = self.index(&Placed { file, run: middle }, need).await?[0][0];
             run = if reaches(&middle, from) {
                 Run { entry_count: half, end_offset: middle.end_offset, ..run }
             } else {
@@ -276,98 +295,86 @@ impl Reader {
             };
         }
         let part = Placed { file, run };
-        Ok((part, self.index(&part, wanted).await?))
+        Ok((part, self.index(&part, need).await?))
     }
 
-    /// The index of a run. `wanted` is checked just before the request, because the fetch may have been
-    /// cancelled while it waited.
-    async fn index(&self, placed: &Placed, wanted: impl Fn() -> bool) -> Result<Index, ReadError> {
-        let key = Key::Index(placed.file, placed.run.first_entry, placed.run.entry_count);
-        let read = async { if wanted() { self.read_index(placed).await } else { Err(ReadError::Cancelled) } };
-        let cached = self.0.cache.get_or_insert_async(&key, read).await?;
-        if let Cached::Index(index) = cached { Ok(index) } else { Err(ReadError::WrongType) }
+    async fn index(&self, placed: &Placed, need: Need<'_>) -> Result<Index, ReadError> {
+        self.0.cache.index(placed, self.read_index(placed, need)).await
     }
 
-    async fn read_index(&self, placed: &Placed) -> Result<Cached, ReadError> {
-        let object = self.0.catalog.read().objects.get(&placed.file).copied();
-        let Some(object) = object else {
-            return Err(ReadError::Deleted(placed.file));
+    async fn read_index(&self, Placed { file, run }: &Placed, need: Need<'_>) -> Result<Index, ReadError> {
+        let Object { meta, live_runs, .. } = self.object(*file)?;
+        // A small object is one block, which its records will need too.
+        let footer = if meta.bytes <= self.piece_bytes() { 0 } else { meta.footer_position }..meta.bytes;
+        let is_shared = live_runs > 1
+            && self.demand().readers() > 1
+            && meta.bytes.saturating_sub(meta.footer_position) <= self.index_bytes();
+        let entries = if is_shared && run.entry_count > 0 {
+            let own = ranges::index_range(&meta, run);
+            let check = |bytes: Bytes| ranges::cut_index(&bytes, own.start, &meta, run);
+            // Only records count against the rate limit.
+            let need = Need { is_limited: need.is_limited && footer.start == 0, ..need };
+            self.0.cache.decode(*file, own.clone(), &[footer], need, check).await?
+        } else if (need.is_wanted)() {
+            ranges::index(&*self.0.cache.store, &meta, run).await?
+        } else {
+            return Err(ReadError::Cancelled);
         };
-        let entries = ranges::index(&*self.0.store, &object.meta, &placed.run).await;
-        Ok(Cached::Index(in_pieces(entries?)))
+        Ok(in_pieces(&entries, self.piece_bytes()).map(<[IndexEntry]>::to_vec).collect())
     }
 
-    /// A piece of a run: whole batches, checked. Without a `fetch` it is read ahead.
-    async fn piece(
+    /// Requests what follows a sequential reader's piece, from the piece `first` of its run on. Each piece is
+    /// requested once: when readers evict each other's pieces, repeating makes it worse.
+    fn read_ahead(
         &self,
-        placed: &Placed,
+        id: PartitionId,
+        (object, part): (&Object, &Placed),
         index: &Index,
-        piece: usize,
-        fetch: Option<&RemoteFetch>,
-    ) -> Result<Arc<[BatchView]>, ReadError> {
-        let key = Key::Piece(placed.file, placed.run.first_entry, piece);
-        let read = async {
-            if fetch.is_some_and(|fetch| !fetch.is_wanted()) {
-                return Err(ReadError::Cancelled);
-            }
-            // Timestamp lookups are exempt from the rate limit: a client makes one per partition, in
-            // sequence. A read that has waited for the limit goes ahead even if its fetch was cancelled, so
-            // that the retry finds it cached.
-            if !fetch.is_some_and(|fetch| matches!(fetch.from(), RemoteFrom::Timestamp(_))) {
-                self.0.limit.take(bytes_of(&index[piece])).await;
-            }
-            self.read_piece(placed, &index[piece]).await
-        };
-        let cached = self.0.cache.get_or_insert_async(&key, read).await?;
-        if let Cached::Piece(batches) = cached { Ok(batches) } else { Err(ReadError::WrongType) }
-    }
-
-    async fn read_piece(&self, placed: &Placed, entries: &[IndexEntry]) -> Result<Cached, ReadError> {
-        let batches = ranges::batches(&*self.0.store, placed.file, placed.run.partition, entries).await;
-        Ok(Cached::Piece(batches?.into()))
-    }
-
-    /// If this fetch continues an earlier one, the end of that one's read-ahead.
-    fn went_on(&self, partition: PartitionId, from: Offset) -> Option<usize> {
-        let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
-        places.remove(&(partition, from))
-    }
-
-    fn remember(&self, partition: PartitionId, next: Offset, asked_to: usize) {
-        let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
-        if places.len() >= PLACES_MAX {
-            places.clear(); // they are back with the next fetch
+        first: usize,
+        ahead: &mut Ahead,
+    ) {
+        // Blocks also bring the runs of partitions that nobody reads.
+        let is_shared = self.demand().is_shared(part.file, object.live_runs);
+        let takers = self.demand().readers().max(if is_shared { object.live_runs.into() } else { 0 });
+        ahead.window =
+            (2 * ahead.window).max(AHEAD_BYTES_MIN).min(self.0.cache.capacity() / AHEAD_ONE_IN / takers);
+        if self.0.cache.limit.is_crowded() {
+            return;
         }
-        places.insert((partition, next), asked_to);
+        let bytes_in = |pieces: &[Vec<IndexEntry>]| pieces.iter().map(|it| bytes_of(it)).sum::<u64>();
+        let (mut offsets, mut left) = (part.run.base_offset..part.run.end_offset, ahead.window);
+        let mut unread = bytes_in(&index[..first])..bytes_in(index);
+        for _ in 0..=AHEAD_RUNS_MAX {
+            // A piece that is far larger than the window would be evicted before its reader came back.
+            if self.piece_bytes().min(unread.end) > 2 * ahead.window {
+                return;
+            }
+            let (from, to) = (offsets.start, unread.end.min(unread.start + left));
+            let (run, at) = ahead.requested.max((from, unread.start));
+            if run == from && at < to {
+                ahead.requested = (from, to);
+                self.0.runtime.spawn(self.clone().read_pieces(id, from, at..to));
+            }
+            left -= to - unread.start;
+            let next = self.0.catalog.read().locate(id, RemoteFrom::Offset(offsets.end));
+            let Some(Placed { run, .. }) = next.filter(|_| left > 0) else { return };
+            (offsets, unread) = (offsets.end..run.end_offset, 0..run.bytes);
+        }
     }
 
-    /// The end of the pieces that are read ahead, `from` being the first.
-    fn reach(&self, index: &Index, from: usize) -> usize {
-        let mut bytes = 0;
-        let fits = |piece: &&Vec<IndexEntry>| {
-            bytes += bytes_of(piece);
-            bytes <= self.0.cache.capacity() / AHEAD_ONE_IN
-        };
-        from + index.iter().skip(from).take(AHEAD_PIECES).take_while(fits).count()
-    }
-
-    /// Asks for some pieces, and for the index of the run behind this one when its end is near.
-    fn read_ahead(&self, id: PartitionId, placed: &Placed, index: &Index, pieces: Range<usize>) {
-        for piece in pieces.clone() {
-            let key = Key::Piece(placed.file, placed.run.first_entry, piece);
-            if self.0.cache.peek(&key).is_none() {
-                let (reader, placed, index) = (self.clone(), *placed, index.clone());
-                // If this fails, the fetch that needs the piece requests it again.
-                self.0.runtime.spawn(async move { drop(reader.piece(&placed, &index, piece, None).await) });
-            }
-        }
-        if index.len() <= pieces.end {
-            let end = RemoteFrom::Offset(placed.run.end_offset);
-            let next = self.0.catalog.read().locate(id, end);
-            if let Some(next) = next {
-                let reader = self.clone();
-                self.0.runtime.spawn(async move { drop(reader.index_around(next, end, || true).await) });
-            }
-        }
+    /// Brings the pieces into the cache that begin within these bytes of the run at `from`.
+    async fn read_pieces(self, id: PartitionId, from: Offset, bytes: Range<u64>) -> Option<()> {
+        let placed = self.0.catalog.read().locate(id, RemoteFrom::Offset(from))?;
+        self.demand().note(id, placed.file);
+        let (part, index) = self.index_around(placed, RemoteFrom::Offset(from), READ_AHEAD).await.ok()?;
+        let (object, start) = (self.object(part.file).ok()?, index.first()?[0].position);
+        let pieces = index.iter().filter(|piece| bytes.contains(&piece[0].position.saturating_sub(start)));
+        let mut requests = Vec::from_iter(pieces.map(|piece| self.requests_for(&object, &part.run, piece)));
+        requests.retain(|ranges| !self.0.cache.has(part.file, ranges));
+        join_all(Vec::from_iter(
+            requests.iter().map(|ranges| self.0.cache.get(part.file, ranges, READ_AHEAD)),
+        ))
+        .await;
+        Some(())
     }
 }

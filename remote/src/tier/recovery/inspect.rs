@@ -13,7 +13,7 @@ use crate::store::{ObjectStore, StoreError};
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
-use crate::tier::manifest::log::load;
+use crate::tier::manifest::versions::load;
 use crate::tier::read::check::check;
 use crate::tier::read::ranges;
 

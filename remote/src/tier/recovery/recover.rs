@@ -9,7 +9,8 @@ use crate::store::ObjectStore;
 use crate::tier::OBJECT_WAL_OWNER;
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{Change, TieredPartition};
-use crate::tier::manifest::log::{ManifestLog, VERSIONS};
+use crate::tier::manifest::log::ManifestLog;
+use crate::tier::manifest::versions::VERSIONS;
 
 /// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]

@@ -119,26 +119,30 @@ impl Worker {
         Ok(self.archive.write(bundle).await?)
     }
 
-    /// Uploads a snapshot that covers the records before `to`, with the records up to its end.
-    pub(crate) async fn cover_with_state(&mut self, id: PartitionId, to: Offset) -> Result<(), TierError> {
-        let meta = self.manifest.catalog().read().of_id(id).map(|kept| kept.meta.clone());
-        let uncovered = meta.filter(|meta| self.removable_to(meta) < to);
-        let Some(partition) = uncovered.and_then(|meta| self.with_derived_state(&meta.name, id)) else {
+    /// Uploads snapshots that cover the records before these offsets, with the records up to their ends.
+    pub(crate) async fn cover_with_states(
+        &mut self,
+        starts: &BTreeMap<PartitionId, Offset>,
+    ) -> Result<(), TierError> {
+        let uncovered = Vec::from_iter(starts.iter().filter_map(|(id, start)| {
+            let meta = self.manifest.catalog().read().of_id(*id)?.meta.clone();
+            self.with_derived_state(&meta.name, *id).filter(|_| self.removable_to(&meta) < *start)
+        }));
+        uncovered.iter().for_each(|partition| drop(self.staged.snapshots.remove(&partition.id())));
+        self.stage(uncovered.clone()).await;
+        let end = |it: &Partition| Some((it.id(), self.staged.snapshots.get(&it.id())?.1.end));
+        let ends = BTreeMap::from_iter(uncovered.iter().filter_map(end));
+        if ends.is_empty() {
             return Ok(());
-        };
-        self.staged.snapshots.remove(&id);
-        self.stage(vec![partition.clone()]).await;
-        let Some((_, snapshot)) = self.staged.snapshots.get(&id) else { return Ok(()) };
-        match self.flush_to([(id, snapshot.end)].into()).await {
+        }
+        match self.flush_to(ends.clone()).await {
             // Corrupt records must not prevent their own deletion.
             Ok(()) | Err(TierError::Unread(_)) => self.upload_states().await?,
             Err(error) => return Err(error),
         }
-        // A node that has lost the partition meanwhile has uploaded nothing.
-        match self.shared.uploads(partition.name()) {
-            true => Ok(()),
-            false => Err(TierError::Unread(FetchError::NoSuchPartition(id))),
-        }
+        // A node that has lost a partition meanwhile has uploaded nothing.
+        let lost = uncovered.iter().find(|it| ends.contains_key(&it.id()) && !self.shared.uploads(it.name()));
+        lost.map_or(Ok(()), |it| Err(TierError::Unread(FetchError::NoSuchPartition(it.id()))))
     }
 
     /// The offset up to which records may leave the store.

@@ -1,8 +1,12 @@
 //! Builds one object from the log, uploads it and verifies it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::{Run, SegmentIdentity, SegmentImage};
 use thalweg::{FetchError, FetchOptions, FileNumber, Log, Partition, PartitionId, ShardId};
+use thalweg_io::wall_ms;
 
 use super::plan::{Part, Plan};
 use crate::store::{Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
@@ -35,6 +39,21 @@ pub(crate) struct ObjectIdentity {
 impl From<ObjectIdentity> for SegmentIdentity {
     fn from(ObjectIdentity { file, directory, shard, kind, created_ms }: ObjectIdentity) -> SegmentIdentity {
         SegmentIdentity { file, directory, shard, kind, created_ms, sequence_end: 0 }
+    }
+}
+
+/// Numbers new objects. The epoch in the upper half makes a number unique across owners and restarts.
+pub(crate) struct ObjectNames {
+    pub epoch: u32,
+    pub directory: u128,
+    pub count: Arc<AtomicU32>,
+}
+
+impl ObjectNames {
+    pub(crate) fn next(&self, shard: ShardId, kind: SegmentKind) -> ObjectIdentity {
+        let number = self.count.fetch_add(1, Ordering::Relaxed) + 1;
+        let file = FileNumber(u64::from(self.epoch) << 32 | u64::from(number));
+        ObjectIdentity { file, directory: self.directory, shard, kind, created_ms: wall_ms() }
     }
 }
 

@@ -72,17 +72,18 @@ impl Worker {
     /// Starts uploading `uploads_max` objects at a time while the next ones are built. Once an upload has
     /// succeeded, no plan is started later than `within` from now.
     pub(crate) fn start_uploads(
-        &mut self,
+        &self,
         plans: Vec<(ShardId, Plan)>,
         kind: SegmentKind,
         within: Option<Duration>,
     ) -> UploadPipeline {
+        let names = self.object_names();
         UploadPipeline {
             log: self.log.clone(),
             store: self.store.clone(),
             config: self.config.clone(),
             roles: self.shared.roles.clone(),
-            waiting: plans.into_iter().map(|(shard, plan)| (self.next_object(shard, kind), plan)).collect(),
+            waiting: plans.into_iter().map(|(shard, plan)| (names.next(shard, kind), plan)).collect(),
             until: within.map(|within| Instant::now() + within),
             progressed: false,
             slots: Arc::new(Semaphore::new(self.config.uploads_max as usize)),

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::Run;
-use thalweg::{FetchError, FileNumber, Offset, PartitionId, ShardId, UploadBacklog};
-use thalweg_io::wall_ms;
+use thalweg::{FetchError, Offset, PartitionId, ShardId, UploadBacklog};
 
 use super::backlog::measure;
-use super::object::{ObjectIdentity, Uploaded};
+use super::object::{ObjectNames, Uploaded};
 use super::plan::{Plan, is_due, last_turn, plan};
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Conflict, PartitionEntry};
@@ -105,29 +104,27 @@ impl Worker {
         self.conclude(progressed, failure)
     }
 
-    /// Gives a tiered partition that has never been uploaded an empty entry in the manifest.
-    pub(crate) async fn ensure_entry(&mut self, id: PartitionId) -> Result<(), TierError> {
-        if self.manifest.catalog().read().of_id(id).is_some() {
+    /// Gives those of these tiered partitions that have never been uploaded empty entries in the manifest.
+    pub(crate) async fn ensure_entries(&mut self, mut ids: BTreeSet<PartitionId>) -> Result<(), TierError> {
+        ids.retain(|id| self.manifest.catalog().read().of_id(*id).is_none());
+        if ids.is_empty() {
             return Ok(());
         }
-        let Some(found) = self.log.partitions().into_iter().find(|it| it.id() == id) else { return Ok(()) };
-        if !found.describe().await.is_some_and(|info| info.config.tiered) {
-            return Ok(());
+        let mut planned = BTreeMap::new();
+        for found in self.log.partitions().into_iter().filter(|it| ids.contains(&it.id())) {
+            if found.describe().await.is_some_and(|info| info.config.tiered) {
+                let (partition, name, from, to) = (found.id(), found.name().into(), Offset(0), Offset(0));
+                planned.insert(partition, UploadBacklog { partition, name, from, to, bytes: 0 });
+            }
         }
-        let (name, from, to) = (found.name().into(), Offset(0), Offset(0));
-        let planned = BTreeMap::from([(id, UploadBacklog { partition: id, name, from, to, bytes: 0 })]);
-        while !self.prepare(&planned).await? {}
-        let number = {
-            // Preparing may have read newer versions.
-            let catalog = self.manifest.catalog().read();
-            catalog.of_id(id).is_none().then(|| catalog.next_partition())
-        };
-        if let Some(number) = number
-            && let Some(meta) = self.describe(&planned[&id], None, number).await
-        {
-            self.manifest.commit(vec![Change::Partition(meta)]).await?;
+        while !planned.is_empty() && !self.prepare(&planned).await? {}
+        // Preparing may have read newer versions.
+        planned.retain(|id, _| self.manifest.catalog().read().of_id(*id).is_none());
+        let (first, mut changes) = (self.manifest.catalog().read().next_partition(), Vec::new());
+        for (number, each) in (first..).zip(planned.values()) {
+            changes.extend(self.describe(each, None, number).await.map(Change::Partition));
         }
-        Ok(())
+        if changes.is_empty() { Ok(()) } else { self.manifest.commit(changes).await }
     }
 
     /// Does what must precede the planned uploads. Returns false if they have to be planned again.
@@ -176,13 +173,9 @@ impl Worker {
         }
     }
 
-    /// Numbers the next object. The epoch in the upper half makes the number unique across owners and
-    /// restarts.
-    pub(crate) fn next_object(&mut self, shard: ShardId, kind: SegmentKind) -> ObjectIdentity {
-        self.objects += 1;
+    pub(crate) fn object_names(&self) -> ObjectNames {
         let epoch = self.own_epoch.unwrap_or_else(|| self.manifest.catalog().read().epoch);
-        let file = FileNumber(u64::from(epoch) << 32 | u64::from(self.objects));
-        ObjectIdentity { file, directory: self.log.identity(), shard, kind, created_ms: wall_ms() }
+        ObjectNames { epoch, directory: self.log.identity(), count: self.objects.clone() }
     }
 
     /// The manifest changes for new objects: new partitions, and each run that continues its partition. Other

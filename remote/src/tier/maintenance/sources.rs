@@ -1,0 +1,108 @@
+//! Reads the runs that maintenance copies: short ones with a few requests per object, long ones as a stream.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use thalweg::segment::{IndexEntry, Run};
+use thalweg::{BatchView, FileNumber};
+
+use super::rewrite::Stretch;
+use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
+use crate::tier::manifest::edit::ObjectMeta;
+use crate::tier::read::ranges::{self, cut, cut_index, index_range};
+
+/// Parts of an object that are so near to each other are read together.
+const GAP_BYTES: u64 = 64 << 10;
+/// A longer run is not held in memory as a whole.
+const RUN_BYTES_MAX: u64 = 8 << 20;
+
+/// The batches of short runs, by their object and their first index entry.
+#[derive(Default)]
+pub(super) struct Sources(BTreeMap<(FileNumber, u32), Vec<BatchView>>);
+
+impl Sources {
+    /// Reads the short runs among these, from several objects at a time.
+    pub(super) async fn read(store: &dyn ObjectStore, stretches: &[Stretch]) -> Result<Sources, StoreError> {
+        let mut by_object: BTreeMap<FileNumber, (ObjectMeta, Vec<Run>)> = BTreeMap::new();
+        for (object, placed) in stretches.iter().flat_map(|stretch| &stretch.runs) {
+            if (1..=RUN_BYTES_MAX).contains(&placed.run.bytes) {
+                by_object.entry(object.file).or_insert((*object, Vec::new())).1.push(placed.run);
+            }
+        }
+        let reads =
+            Vec::from_iter(by_object.into_values().map(|(object, runs)| read_runs(store, object, runs)));
+        let read: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENT_REQUESTS).try_collect().await?;
+        Ok(Sources(read.into_iter().flatten().collect()))
+    }
+
+    pub(super) async fn reader<'a>(
+        &self,
+        store: &'a dyn ObjectStore,
+        object: &ObjectMeta,
+        run: &Run,
+    ) -> Result<RunReader<'a>, StoreError> {
+        let held = if run.bytes == 0 {
+            Some(Vec::new())
+        } else {
+            self.0.get(&(object.file, run.first_entry)).cloned()
+        };
+        let entries = if held.is_some() { Vec::new() } else { ranges::index(store, object, run).await? };
+        Ok(RunReader { store, file: object.file, run: *run, held, entries, done: 0 })
+    }
+}
+
+/// The batches of one run, each checked.
+pub(super) struct RunReader<'a> {
+    store: &'a dyn ObjectStore,
+    file: FileNumber,
+    run: Run,
+    held: Option<Vec<BatchView>>,
+    entries: Vec<IndexEntry>,
+    done: usize,
+}
+
+impl RunReader<'_> {
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<BatchView>>, StoreError> {
+        let Some(near) = self.entries[self.done..].chunk_by(ranges::are_near).next() else {
+            return Ok(self.held.take());
+        };
+        self.done += near.len();
+        ranges::batches(self.store, self.file, self.run.partition, near).await.map(Some)
+    }
+}
+
+/// Reads runs that are in the object's order, though others may lie between them.
+async fn read_runs(
+    store: &dyn ObjectStore,
+    object: ObjectMeta,
+    runs: Vec<Run>,
+) -> Result<BTreeMap<(FileNumber, u32), Vec<BatchView>>, StoreError> {
+    let range = index_range(&object, &runs[0]).start..index_range(&object, &runs[runs.len() - 1]).end;
+    let decode = |bytes: Bytes| -> Result<Vec<(Run, IndexEntry)>, String> {
+        let mut entries = Vec::new();
+        for run in &runs {
+            entries.extend(cut_index(&bytes, range.start, &object, run)?.into_iter().map(|it| (*run, it)));
+        }
+        Ok(entries)
+    };
+    let entries = ranges::read(store, object.file, range.clone(), decode).await?;
+    let bytes_of =
+        |entry: &IndexEntry| -> Range<u64> { entry.position..entry.position + u64::from(entry.bytes) };
+    let is_near = |a: &(Run, IndexEntry), b: &(Run, IndexEntry)| {
+        b.1.position.checked_sub(bytes_of(&a.1).end).is_some_and(|gap| gap <= GAP_BYTES)
+    };
+    let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for near in Vec::from_iter(entries.chunk_by(is_near)) {
+        let range = near[0].1.position..bytes_of(&near[near.len() - 1].1).end;
+        let check = |bytes: Bytes| -> Result<Vec<Vec<BatchView>>, String> {
+            near.iter().map(|(run, entry)| cut(&bytes, range.start, run.partition, entry)).collect()
+        };
+        let found = ranges::read(store, object.file, range.clone(), check).await?;
+        for ((run, _), found) in near.iter().zip(found) {
+            batches.entry((object.file, run.first_entry)).or_default().extend(found);
+        }
+    }
+    Ok(batches)
+}
