@@ -83,6 +83,9 @@ impl Controller {
             }
             Request::Reassign(key, target) => self.reassign(key, target),
             Request::CompleteReassignment { key, version } => self.complete_reassignment(key, version),
+            Request::SwitchStorage { key, is_external, min_isr } => {
+                self.switch_storage(key, is_external, min_isr)
+            }
             Request::ElectPreferred(key) => self.elect_preferred(key),
             Request::ElectUnclean(key) => self.elect_unclean(key),
             Request::SetMinIsr(topic, min_isr) => Ok(self.set_min_isr(topic, min_isr)),
@@ -319,6 +322,21 @@ impl Controller {
     fn complete_reassignment(&self, key: PartitionKey, version: u64) -> Decision {
         let mut assignment = self.assignment_at(key, version)?;
         self.complete_if_in_sync(&mut assignment);
+        self.settle(&mut assignment);
+        Ok(vec![next_version(key, assignment)])
+    }
+
+    fn switch_storage(&self, key: PartitionKey, is_external: bool, min_isr: usize) -> Decision {
+        let before = self.assignment(key)?;
+        // One that is down is electable too if the minimum needs it, as when it is fenced.
+        let mut isr = before.replicas.clone();
+        let mut assignment = Assignment { is_external, min_isr, unclean_epoch: None, ..before };
+        while isr.len() > assignment.isr_len_min()
+            && let Some(down) = isr.iter().rposition(|node| !self.image.is_alive(*node))
+        {
+            isr.remove(down);
+        }
+        (assignment.isr, assignment.epoch) = (isr, LeaderEpoch(assignment.epoch.0 + 1));
         self.settle(&mut assignment);
         Ok(vec![next_version(key, assignment)])
     }

@@ -136,6 +136,16 @@ pub enum Request {
         /// The version of the assignment that the request is based on.
         version: u64,
     },
+    /// A complete copy in an object store takes a partition's place. Every live node of the partition can
+    /// continue from it, so all are in sync. The sender has checked that it is not being reassigned.
+    SwitchStorage {
+        /// The partition.
+        key: PartitionKey,
+        /// Whether it is [external](crate::image::Assignment::is_external) from now on.
+        is_external: bool,
+        /// The topic's `min.insync.replicas`.
+        min_isr: usize,
+    },
 }
 
 /// Why the controller changed nothing.

@@ -24,6 +24,7 @@ pub struct Founding {
     data_dir: PathBuf,
     identity: Identity,
     external: BTreeSet<u128>,
+    external_partitions: BTreeSet<PartitionKey>,
 }
 
 impl Founding {
@@ -39,12 +40,22 @@ impl Founding {
         let cluster = ClusterId { id: cluster_id.to_owned(), founder: log.identity(), generation: 0 };
         let identity = Identity { node, cluster, stage: Stage::Incomplete };
         identity.save(data_dir)?;
-        Ok(Founding { data_dir: data_dir.to_owned(), identity, external: BTreeSet::new() })
+        Ok(Founding {
+            data_dir: data_dir.to_owned(),
+            identity,
+            external: BTreeSet::new(),
+            external_partitions: BTreeSet::new(),
+        })
     }
 
     /// Makes the partitions of a topic [external](Assignment::is_external).
     pub fn set_external(&mut self, topic: u128) {
         self.external.insert(topic);
+    }
+
+    /// As [`set_external`](Self::set_external), for one partition.
+    pub fn set_external_partition(&mut self, key: PartitionKey) {
+        self.external_partitions.insert(key);
     }
 
     /// Assigns all partitions to this node, and appends the broker's `records`. Each partition comes with its
@@ -66,7 +77,7 @@ impl Founding {
         for (key, min_isr, seen) in partitions {
             let restored = before.image.partitions.get(key).map_or(0, |it| it.epoch.0 + EPOCH_LEAP);
             let epoch = LeaderEpoch(seen.0.max(restored) + 1);
-            let is_external = self.external.contains(&key.topic);
+            let is_external = self.external.contains(&key.topic) || self.external_partitions.contains(key);
             image.partitions.insert(
                 *key,
                 Assignment { epoch, is_external, ..Assignment::new(vec![id], vec![id], *min_isr) },

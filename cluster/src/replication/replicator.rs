@@ -263,14 +263,18 @@ impl Replicator {
         let slot = self.slots.entry(key).or_insert_with(|| Slot::new(key, Proof::Complete));
         let led =
             |slot: &Slot| if let Role::Leader(leader) = &slot.role { Some(engine_id(leader)) } else { None };
-        let before = led(slot);
+        let (before, epoch) = (led(slot), slot.epoch);
         slot.follow_metadata(&mut self.context);
         if let Some(id) = before.filter(|_| led(slot).is_none()) {
             self.led.remove(&id);
             self.handovers.insert(key);
         }
-        if slot.name.is_none() && !matches!(slot.role, Role::Removed | Role::Deleted) {
-            slot.name = Some(self.context.replicas.locate(key).0).filter(|name| !name.is_empty());
+        // A partition that has been external in between has a replica of another name.
+        if (slot.name.is_none() || slot.epoch != epoch) && !matches!(slot.role, Role::Removed | Role::Deleted)
+        {
+            slot.name = Some(self.context.replicas.locate(key).0)
+                .filter(|name| !name.is_empty())
+                .or(slot.name.take());
         }
         self.touched.insert(key);
         if let Some((from, message)) = self.early.remove(&key) {
