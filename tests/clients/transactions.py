@@ -2,12 +2,14 @@
 
     target/clients/venv/bin/python3 tests/clients/transactions.py --thalweg BINARY [--full] [--kills N]
 
-This file runs the tests. They are in txn_bank.py, txn_storage.py, txn_protocol.py and txn_admin.py.
+This file runs the tests. They are in txn_bank.py, txn_storage.py, txn_protocol.py, txn_modes.py and
+txn_admin.py.
 """
 
 from functools import partial
 
 import txn_admin
+import txn_modes
 import txn_protocol
 import txn_storage
 from bucket import minio
@@ -33,6 +35,7 @@ TIMEOUT = txn_protocol.a_transaction_times_out_under_a_new_coordinator
 #: Each on one kind of deployment. The simulation of whole brokers covers the others, and a lost disk.
 DEFAULT = [
     ("cluster", [bank]),
+    ("single", [txn_modes.modes_change_under_transactions_and_kills]),
     ("single", STORAGE),
     ("single", PROTOCOL),
     ("single", [TIMEOUT, COMPACTION]),
@@ -42,6 +45,7 @@ FULL = [
     ("single", [txn_storage.aborted_records_stay_hidden_after_a_lost_disk]),
     ("single", [bank]),
     ("stateless", [bank]),
+    ("cluster", [txn_modes.modes_change_under_transactions_and_kills]),
     ("cluster", [*PROTOCOL, TIMEOUT, *STORAGE, COMPACTION]),
     ("stateless", [*PROTOCOL, TIMEOUT, *STORAGE]),
 ]

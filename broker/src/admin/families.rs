@@ -35,6 +35,9 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(survey.history.as_ref().map(history).into_iter().flatten());
     families.extend(survey.remote.iter().flat_map(remote::families));
     families.extend(modes::families(&survey.modes));
+    let help = "Partitions that are not in their topic's storage mode yet.";
+    let to_move = gauge("storage_partitions_to_move", help, None, [(Vec::new(), survey.partitions_to_move)]);
+    families.extend(survey.history.as_ref().map(|_| to_move));
     families.extend(survey.cluster.iter().flat_map(cluster::families));
     families
 }

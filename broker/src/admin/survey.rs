@@ -37,6 +37,8 @@ pub(super) struct Survey {
     pub history: Option<TierStatus>,
     pub remote: Option<RemoteStats>,
     pub modes: Vec<ModeStats>,
+    /// The partitions of all topics that are not in their topic's mode yet.
+    pub partitions_to_move: u64,
     pub cluster: Option<ClusterFigures>,
 }
 
@@ -146,7 +148,24 @@ impl Survey {
         let cluster = ClusterFigures::of(broker, deadline).await;
         let modes = broker.modes.as_ref().map(|modes| modes.storage.stats()).unwrap_or_default();
         let producers = (broker.topics.producers.count() as u64, broker.topics.producers.evicted());
-        Survey { shards, topics, groups, transactions, producers, history, remote, modes, cluster }
+        let partitions_to_move = broker
+            .topics
+            .topics()
+            .iter()
+            .map(|it| broker.topics.registry.partitions_to_move(it) as u64)
+            .sum();
+        Survey {
+            shards,
+            topics,
+            groups,
+            transactions,
+            producers,
+            history,
+            remote,
+            modes,
+            partitions_to_move,
+            cluster,
+        }
     }
 }
 

@@ -53,7 +53,11 @@ impl Catalog {
         only_check: bool,
     ) -> Result<(), Rejection> {
         let policy = self.policy.clone();
-        self.journal.execute(ConfigureTopic { policy, name: name.into(), edits, only_check }).await?
+        let may_change_mode =
+            self.local.get().map_or(self.journal.takes_commands(), |local| local.modes.is_some());
+        self.journal
+            .execute(ConfigureTopic { policy, name: name.into(), edits, only_check, may_change_mode })
+            .await?
     }
 
     pub(crate) async fn configure_defaults(

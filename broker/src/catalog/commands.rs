@@ -11,11 +11,11 @@ use uuid::Uuid;
 use crate::catalog::offsets_topic::OFFSETS_TOPIC;
 use crate::catalog::placement::Placement;
 use crate::catalog::{
-    EPOCHS, KEYS, NewPartitions, PRODUCERS, Rejection, Scope, TopicError, TopicPolicy, TopicRecord,
+    EPOCHS, KEYS, NewPartitions, PRODUCERS, Rejection, STORAGE, Scope, TopicError, TopicPolicy, TopicRecord,
 };
 use crate::metadata::{Change, Command, Draft, LOG_STARTS};
 use crate::refusal::Refusal;
-use crate::settings::{Defaults, Edits, Settings, SettingsError, check_name};
+use crate::settings::{Defaults, Edits, MODE, Settings, SettingsError, check_name};
 use crate::topology::default_replication_factor;
 
 pub(super) fn topic(draft: &mut Draft<'_>, name: &str) -> Result<TopicRecord, TopicError> {
@@ -26,7 +26,7 @@ fn put_topic(draft: &mut Draft<'_>, name: &str, record: &TopicRecord) {
     draft.write(Change::put(format!("{KEYS}{name}"), record));
 }
 
-fn defaults(draft: &mut Draft<'_>, policy: &TopicPolicy) -> Arc<Defaults> {
+pub(super) fn defaults(draft: &mut Draft<'_>, policy: &TopicPolicy) -> Arc<Defaults> {
     let mut stored = |scope: Scope| draft.get(scope.key()).unwrap_or_default();
     Arc::new(Defaults {
         broker: stored(Scope::Broker),
@@ -132,7 +132,7 @@ impl Command for DeleteTopic {
             return Err(TopicError::Unknown(name.clone()).into());
         }
         draft.assign(Request::DeleteTopic(id.as_u128()));
-        for prefix in [PRODUCERS, LOG_STARTS, EPOCHS] {
+        for prefix in [PRODUCERS, LOG_STARTS, EPOCHS, STORAGE] {
             draft.delete_all(format!("{prefix}{id}"));
         }
         draft.write(Change::delete(format!("{KEYS}{name}")));
@@ -146,6 +146,9 @@ pub(crate) struct ConfigureTopic {
     pub name: String,
     pub edits: Edits,
     pub only_check: bool,
+    /// Whether every node can move partitions to another storage mode.
+    #[serde(default)]
+    pub may_change_mode: bool,
 }
 
 impl Command for ConfigureTopic {
@@ -158,6 +161,17 @@ impl Command for ConfigureTopic {
         let edited = self.edits.apply(&before)?;
         self.policy.check_settings(&edited)?;
         record.settings = edited.with_defaults(&defaults).replacing(&before)?;
+        if record.created_as.is_some() {
+            record.settings = record.settings.after_mode_change()?;
+        }
+        if record.settings.mode() != before.mode() {
+            if !self.may_change_mode {
+                let rule =
+                    "can change only in a running broker, and in a cluster once all nodes are upgraded";
+                return Err(SettingsError::new(MODE, record.settings.mode().name(), rule).into());
+            }
+            record.created_as.get_or_insert(before.mode());
+        }
         if self.only_check {
             return Ok(());
         }

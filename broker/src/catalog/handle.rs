@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::catalog::local::LocalPartitions;
 use crate::catalog::modes::Modes;
 use crate::catalog::registry::Registry;
-use crate::catalog::{EPOCHS, KEYS, PRODUCERS, Prepared, Scope, Topic, TopicError, TopicPolicy};
+use crate::catalog::{EPOCHS, KEYS, PRODUCERS, Prepared, STORAGE, Scope, Topic, TopicError, TopicPolicy};
 use crate::groups::Groups;
 use crate::metadata::{Found, Journal, JournalError};
 use crate::partition::ProducerStates;
@@ -53,7 +53,7 @@ impl Catalog {
         producers: Arc<ProducerStates>,
     ) -> Result<Catalog, JournalError> {
         let registry = Arc::new(Registry::new(policy.defaults.clone()));
-        let prefixes = [Scope::Cluster.key(), Scope::Broker.key(), KEYS, EPOCHS, PRODUCERS];
+        let prefixes = [Scope::Cluster.key(), Scope::Broker.key(), KEYS, EPOCHS, PRODUCERS, STORAGE];
         registry.follow(&journal.adopt(found, &prefixes), Prepared::new())?;
         Ok(Catalog {
             registry,

@@ -3,21 +3,25 @@
 //! A topic exists when its record is in the metadata log. Its partitions are created before that record is
 //! written, and removed after it is deleted, so a crash leaves only partitions that no topic has.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::future::{BoxFuture, join_all};
-use thalweg::{AppendError, ControlError, Log, Offset, Partition};
+use thalweg::{AppendError, ControlError, Log, Offset, Partition, PartitionConfig};
 use thalweg_cluster::image::PartitionKey;
+use thalweg_remote::modes::StorageMode;
 use uuid::Uuid;
 
-use crate::catalog::modes::Modes;
+use crate::catalog::modes::{Modes, SINGLE};
 use crate::catalog::registry::Registry;
-use crate::catalog::{Catalog, EPOCHS, Followed, KEYS, PRODUCERS, Prepared, Topic, TopicRecord, key_of};
+use crate::catalog::{
+    Catalog, EPOCHS, Followed, KEYS, PRODUCERS, Prepared, Retired, Topic, TopicRecord, key_of,
+};
 use crate::groups::Groups;
-use crate::metadata::{Change, Journal, JournalError, View, partition_record_key};
-use crate::partition::{Commit, Contents, Deployment, Leader, LeaderEpochs, ProducerStates, TopicPartition};
+use crate::metadata::{Change, Journal, JournalError, View, commit_all, partition_record_key};
+use crate::partition::{Contents, Deployment, Leader, LeaderEpochs, ProducerStates, TopicPartition};
 use crate::producers::ProducersSnapshot;
 use crate::settings::{Settings, name_in_engine, of_replica};
 use crate::tiering::History;
@@ -64,12 +68,12 @@ impl LocalPartitions {
         };
         local.remove_leftovers().await?;
         local.serve_modes();
-        for topic in catalog.topics().iter().filter(|it| !it.settings.commits_to_store()) {
-            let indexes = 0..topic.partitions.len() as i32;
-            let missing = indexes
-                .clone()
-                .filter(|it| log.partition(&name_in_engine(&topic.name, *it)).is_err())
-                .count();
+        for topic in catalog.topics() {
+            let keys = local.local_keys(&topic);
+            let is_missing = |key: &&PartitionKey| {
+                local.registry.locate(**key).is_none_or(|(_, name)| log.partition(&name).is_err())
+            };
+            let missing = keys.iter().filter(is_missing).count();
             if missing > 0 {
                 // They were not in the object store that the log was recovered from, or were removed by hand.
                 tracing::error!(
@@ -77,10 +81,9 @@ impl LocalPartitions {
                     partitions = missing,
                     "the records of partitions are missing; recreating them empty"
                 );
-                local.begun_anew.extend((missing == indexes.len()).then(|| topic.name.to_string()));
+                local.begun_anew.extend((missing == topic.partitions.len()).then(|| topic.name.to_string()));
             }
-            let opened = local.open_partitions(&topic.name, topic.id, indexes, &topic.settings).await?;
-            local.registry.replace_partitions([(topic.id, opened)].into());
+            local.open_partitions(&topic, keys).await?;
         }
         for topic in catalog.topics() {
             local.configure(&topic).await?;
@@ -90,7 +93,7 @@ impl LocalPartitions {
 
     pub(super) fn use_history(&self, history: Arc<History>) {
         self.history.get_or_init(|| history);
-        self.registry.topics().iter().for_each(|topic| self.set_retention(topic));
+        self.registry.topics().iter().for_each(|topic| self.set_retention(topic, &self.local_keys(topic)));
     }
 
     fn pending(&self) -> MutexGuard<'_, Pending> {
@@ -102,10 +105,12 @@ impl LocalPartitions {
         let Some(modes) = &self.modes else { return };
         let (journal, producers) = (self.journal.clone(), self.producers.clone());
         modes.serve(&self.registry, move |key, open| {
-            let (commit, marks) = (Commit::Store(open?.clone()), open?.watermarks().clone());
+            let (storage, marks) = (open?.clone().into(), open?.watermarks().clone());
             let contents = Contents::Batches { seed: journal.get(&partition_record_key(PRODUCERS, key)) };
-            let (index, deployment) = (key.index.cast_signed(), Deployment::Single(LeaderEpochs::default()));
-            Some(TopicPartition::led_by(Leader::new(index, commit, marks, deployment, contents, &producers)))
+            let epochs = leader_epochs(&journal, key.topic).into_iter().nth(key.index as usize);
+            let (index, deployment) =
+                (key.index.cast_signed(), Deployment::Single(epochs.unwrap_or_default()));
+            Some(TopicPartition::led_by(Leader::new(index, storage, marks, deployment, contents, &producers)))
         });
     }
 
@@ -122,36 +127,59 @@ impl LocalPartitions {
         Ok(())
     }
 
-    /// Opens partitions of a local topic, and creates those that are missing.
-    async fn open_partitions(
+    /// Those of a topic's partitions that are in local mode.
+    fn local_keys(&self, topic: &Topic) -> Vec<PartitionKey> {
+        let is_local = |key: &PartitionKey| !self.registry.settings_of(topic, key.index).commits_to_store();
+        topic.partitions.iter().map(|it| key_of(topic, it.index)).filter(is_local).collect()
+    }
+
+    /// Opens local partitions of a topic that exists, and shows them to requests.
+    async fn open_partitions(&self, topic: &Topic, keys: Vec<PartitionKey>) -> Result<(), ControlError> {
+        let epochs = leader_epochs(&self.journal, topic.id.as_u128());
+        let opening = keys.into_iter().filter_map(|key| {
+            let config = self.registry.settings_of(topic, key.index).of_partition();
+            let epochs = epochs.get(key.index as usize).cloned().unwrap_or_default();
+            Some(self.open_partition(key, self.registry.locate(key)?.1, config, epochs))
+        });
+        let opened = join_all(Vec::from_iter(opening)).await.into_iter().collect::<Result<_, _>>()?;
+        self.registry.replace_partitions([(topic.id, opened)].into());
+        Ok(())
+    }
+
+    /// Opens a local partition, or creates it.
+    async fn open_partition(
         &self,
-        topic: &str,
-        id: Uuid,
-        indexes: Range<i32>,
-        settings: &Settings,
-    ) -> Result<Vec<TopicPartition>, ControlError> {
-        let epochs: Vec<LeaderEpochs> = self.journal.get(&format!("{EPOCHS}{id}")).unwrap_or_default();
-        let (epochs, config) = (&epochs, settings.of_partition());
-        let open = |index: i32| async move {
-            let name = name_in_engine(topic, index);
-            let log = match self.log.partition(&name) {
-                Ok(log) => log,
-                Err(_) => self.log.start_create(&name, config).await?,
-            };
-            let marks = log.watermarks().await.ok_or(AppendError::Closed)?;
-            let contents = Contents::Batches { seed: self.seed(id, index, marks.flushed()).await };
-            let deployment = Deployment::Single(epochs.get(index as usize).cloned().unwrap_or_default());
-            let leader = Leader::new(index, Commit::Local(log), marks, deployment, contents, &self.producers);
-            Ok(TopicPartition::led_by(leader))
+        key: PartitionKey,
+        name: String,
+        config: PartitionConfig,
+        epochs: LeaderEpochs,
+    ) -> Result<TopicPartition, ControlError> {
+        let log = match self.log.partition(&name) {
+            Ok(log) => log,
+            Err(_) => self.log.start_create(&name, config).await?,
         };
-        join_all(indexes.map(open)).await.into_iter().collect()
+        // A copy from another mode was written as a replica.
+        if self.registry.copied_to(key).is_some() {
+            commit_all(&log.to_replica().await.map_err(|_| AppendError::Closed)?).await;
+        }
+        let marks = log.watermarks().await.ok_or(AppendError::Closed)?;
+        let contents = Contents::Batches { seed: self.seed(key, marks.flushed()).await };
+        let (index, storage) = (key.index.cast_signed(), self.producers.tier.components(log));
+        Ok(TopicPartition::led_by(Leader::new(
+            index,
+            storage,
+            marks,
+            Deployment::Single(epochs),
+            contents,
+            &self.producers,
+        )))
     }
 
     /// The producer snapshot that an earlier release has left for a partition. One that describes records
     /// beyond the log's `end` is deleted at once, because it would seem valid when new records have taken
     /// those offsets.
-    async fn seed(&self, topic: Uuid, index: i32, end: Offset) -> Option<ProducersSnapshot> {
-        let key = format!("{PRODUCERS}{topic}/{index}");
+    async fn seed(&self, key: PartitionKey, end: Offset) -> Option<ProducersSnapshot> {
+        let key = partition_record_key(PRODUCERS, key);
         let seed: ProducersSnapshot = self.journal.get(&key)?;
         let is_deleted =
             seed.end_offset > end.0 && self.journal.write(vec![Change::delete(key)]).await.is_ok();
@@ -168,37 +196,76 @@ impl LocalPartitions {
         let first = self.registry.topic_by_id(record.id).map_or(0, |it| it.partitions.len() as i32);
         let indexes = first..record.partitions.cast_signed();
         let settings = record.settings.with_defaults(&self.registry.read().defaults);
+        let config =
+            record.created_as.map_or(settings.of_partition(), |mode| settings.while_in(mode).of_partition());
         // An earlier topic of this name may have left records there.
         self.remove_partitions(name, indexes.clone()).await?;
-        let opened = self.open_partitions(name, record.id, indexes.clone(), &settings).await;
+        let keys = indexes.clone().map(|index| PartitionKey::new(record.id.as_u128(), index.cast_unsigned()));
+        let open = |key: PartitionKey| {
+            self.open_partition(
+                key,
+                name_in_engine(name, key.index.cast_signed()),
+                config,
+                LeaderEpochs::default(),
+            )
+        };
+        let opened: Result<Vec<_>, _> =
+            join_all(Vec::from_iter(keys.clone().map(open))).await.into_iter().collect();
         if opened.is_err() {
             let _ = self.remove_partitions(name, indexes).await;
         }
-        let key = |it: &TopicPartition| PartitionKey::new(record.id.as_u128(), it.index.cast_unsigned());
-        Ok(opened?.into_iter().map(|partition| (key(&partition), partition)).collect())
+        Ok(keys.zip(opened?).collect())
     }
 
     /// Gives a topic's settings to whatever stores its partitions.
     async fn configure(&self, topic: &Topic) -> Result<(), ControlError> {
-        if topic.settings.commits_to_store() {
-            self.modes.iter().for_each(|modes| modes.lead(topic));
-            return Ok(());
-        }
-        self.set_retention(topic);
-        let changes =
-            Vec::from_iter(topic.partitions.iter().map(|it| configure_partition(it.log(), &topic.settings)));
-        join_all(changes).await.into_iter().collect()
+        self.modes.iter().for_each(|modes| modes.lead(topic));
+        self.configure_local(topic, self.local_keys(topic)).await
     }
 
-    /// Tells tiered storage how much of a local topic to keep in all.
-    fn set_retention(&self, topic: &Topic) {
-        let settings = &topic.settings;
-        if let Some(history) =
-            self.history.get().filter(|_| settings.is_tiered() && !settings.commits_to_store())
-        {
-            let retention = settings.retention();
-            topic.partitions.iter().for_each(|it| history.retain(it.log().id(), retention));
+    async fn configure_local(&self, topic: &Topic, keys: Vec<PartitionKey>) -> Result<(), ControlError> {
+        self.set_retention(topic, &keys);
+        let partitions =
+            keys.iter().filter_map(|key| topic.partition(key.index.cast_signed())).filter(|it| it.is_led());
+        let configure = |it: &Arc<TopicPartition>| {
+            configure_partition(it.log().clone(), self.registry.settings_of(topic, it.index.cast_unsigned()))
+        };
+        join_all(Vec::from_iter(partitions.map(configure))).await.into_iter().collect()
+    }
+
+    /// Tells tiered storage how much of local partitions to keep in all, and whether to compact them.
+    fn set_retention(&self, topic: &Topic, keys: &[PartitionKey]) {
+        let Some(history) = self.history.get() else { return };
+        for key in keys {
+            let (settings, partition) =
+                (self.registry.settings_of(topic, key.index), topic.partition(key.index.cast_signed()));
+            if let Some(partition) = partition.filter(|it| it.is_led()) {
+                if settings.is_tiered() {
+                    history.retain(partition.log().id(), settings.retention());
+                }
+                history.tier().set_compaction(partition.log().id(), settings.key_compaction());
+            }
         }
+    }
+
+    /// Opens the copy that has replaced a partition, and deletes what it has replaced.
+    async fn replace(&self, Retired { key, name, mode }: Retired) -> Result<(), ControlError> {
+        self.modes.iter().for_each(|modes| modes.retire(key));
+        if let Some(topic) = self.registry.topic_by_id(Uuid::from_u128(key.topic)) {
+            self.modes.iter().for_each(|modes| modes.set_role(&topic, key.index.cast_signed(), SINGLE));
+            if !self.registry.settings_of(&topic, key.index).commits_to_store() {
+                self.open_partitions(&topic, vec![key]).await?;
+                self.configure_local(&self.registry.topic_by_id(topic.id).unwrap_or(topic), vec![key])
+                    .await?;
+            }
+        }
+        if mode == StorageMode::Local
+            && let Some(modes) = &self.modes
+        {
+            // Tiered storage drops it from the store with the next metadata, which must name its successor.
+            modes.after_metadata_upload(delete_retired(self.log.clone(), self.registry.clone(), key, name));
+        }
+        Ok(())
     }
 
     /// Removes what is stored for a deleted topic. The next start retries what fails.
@@ -218,7 +285,26 @@ impl LocalPartitions {
     }
 }
 
-async fn configure_partition(log: &Partition, settings: &Settings) -> Result<(), ControlError> {
+/// Deletes a local partition that a copy has replaced. The next start retries what fails.
+async fn delete_retired(log: Log, registry: Arc<Registry>, key: PartitionKey, name: String) {
+    let deleting = {
+        // A name without an id goes with its topic, and a new topic may then have it.
+        let (known, has_id) = (registry.read(), of_replica(&name).is_some_and(|(.., id)| id.is_some()));
+        (has_id || known.names.contains_key(&Uuid::from_u128(key.topic))).then(|| log.start_delete(&name))
+    };
+    if let Some(Ok(deleting)) = deleting
+        && let Err(error) = deleting.await
+    {
+        tracing::warn!(partition = name, %error, "could not remove a partition that has changed its mode");
+    }
+}
+
+/// A topic has them from its first recovery on.
+fn leader_epochs(journal: &Journal, topic: u128) -> Vec<LeaderEpochs> {
+    journal.get(&format!("{EPOCHS}{}", Uuid::from_u128(topic))).unwrap_or_default()
+}
+
+async fn configure_partition(log: Partition, settings: Cow<'_, Settings>) -> Result<(), ControlError> {
     let (config, info) = (settings.of_partition(), log.describe());
     log.set_compaction_trigger(settings.compaction_trigger()).await;
     if info.await.ok_or(AppendError::Closed)?.config != config {
@@ -256,13 +342,16 @@ impl View for LocalPartitions {
     }
 
     fn finish(&self) -> BoxFuture<'_, Result<(), JournalError>> {
-        let Followed { configured, deleted } = std::mem::take(&mut self.pending().followed);
+        let Followed { configured, deleted, retired } = std::mem::take(&mut self.pending().followed);
         Box::pin(async move {
+            // One topic that fails must not leave the others with their old settings.
+            let mut outcome = Ok(());
+            for replaced in join_all(Vec::from_iter(retired.into_iter().map(|it| self.replace(it)))).await {
+                outcome = outcome.and(replaced);
+            }
             for topic in deleted {
                 self.remove(&topic).await;
             }
-            // One topic that fails must not leave the others with their old settings.
-            let mut outcome = Ok(());
             for id in configured {
                 let Some(topic) = self.registry.topic_by_id(id) else { continue };
                 outcome = outcome.and(self.configure(&topic).await);

@@ -14,6 +14,7 @@ mod policy;
 mod producers;
 mod record;
 mod registry;
+pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
 mod topic;
@@ -25,6 +26,7 @@ pub(crate) use placement::NewPartitions;
 pub(crate) use policy::{NO_STORE, TopicPolicy};
 pub(crate) use producers::DeleteSeeds;
 pub(crate) use record::{EPOCHS, KEYS, PRODUCERS, Scope, TopicRecord, stored_defaults};
-pub(crate) use registry::{Followed, Prepared};
+pub(crate) use registry::{Followed, Prepared, Retired};
+pub(crate) use storage::{STORAGE, StorageRecord};
 pub(crate) use topic::key_of;
 pub use topic::{Rules, Topic};

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::catalog::{Catalog, Topic, TopicError};
 use crate::metadata::PARTITION;
-use crate::partition::{Commit, Contents, Deployment, Leader, LeaderEpochs, TopicPartition};
+use crate::partition::{Contents, Deployment, Leader, LeaderEpochs, TopicPartition};
 use crate::refusal::Refusal;
 use crate::settings::Settings;
 use crate::topology::GROUPS;
@@ -32,8 +32,8 @@ impl Catalog {
         let closed = || ControlError::from(AppendError::Closed);
         let partition = log.partition(PARTITION).map_err(|_| closed())?;
         let marks = partition.watermarks().await.ok_or_else(closed)?;
-        let (commit, deployment) = (Commit::Local(partition), Deployment::Single(LeaderEpochs::default()));
-        let leader = Leader::new(0, commit, marks, deployment, Contents::Groups, &self.producers);
+        let (storage, deployment) = (partition.into(), Deployment::Single(LeaderEpochs::default()));
+        let leader = Leader::new(0, storage, marks, deployment, Contents::Groups, &self.producers);
         self.set_offsets_topic(vec![TopicPartition::led_by(leader)]);
         self.registry.write().lists_offsets_topic = has_groups;
         if self.topic(OFFSETS_TOPIC).is_some() {

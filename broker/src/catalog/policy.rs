@@ -69,11 +69,7 @@ impl TopicPolicy {
 
     /// The settings that a new topic gets, if it can have them.
     pub(crate) fn settings_of_new_topic(&self, given: Settings) -> Result<Settings, SettingsError> {
-        let settings = given.for_new_topic()?;
-        if !self.has_disk && settings.compacts() {
-            let rule = "a compacted topic needs a disk, and the broker is stateless";
-            return Err(SettingsError::new("cleanup.policy", settings.value("cleanup.policy"), rule));
-        }
+        let settings = given.for_new_topic();
         self.check_settings(&settings).and(settings.check_together()).map(|()| settings)
     }
 

@@ -1,6 +1,7 @@
 //! What the metadata log stores about topics.
 
 use serde::{Deserialize, Serialize};
+use thalweg_remote::modes::StorageMode;
 use uuid::Uuid;
 
 use crate::metadata::{Change, Found, JournalError};
@@ -69,16 +70,26 @@ pub(crate) struct TopicRecord {
     /// deleted topic of the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub named_by_id: bool,
-    /// Whether it is hybrid or diskless. Builds without those modes refuse this field, and would otherwise
-    /// take the topic for a local one that has lost its records.
+    /// Whether it was created hybrid or diskless. Builds without those modes refuse this field, and would
+    /// otherwise take the topic for a local one that has lost its records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_store: bool,
+    /// Once `storage.mode` has changed, the mode of the partitions that have not moved, and of new ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_as: Option<StorageMode>,
 }
 
 impl TopicRecord {
     pub(crate) fn new(id: Uuid, partitions: u32, settings: &Settings) -> TopicRecord {
         // The store may still have records of a deleted topic of the same name.
         let in_store = settings.commits_to_store();
-        TopicRecord { id, partitions, settings: settings.clone(), named_by_id: in_store, in_store }
+        TopicRecord {
+            id,
+            partitions,
+            settings: settings.clone(),
+            named_by_id: in_store,
+            in_store,
+            created_as: None,
+        }
     }
 }

@@ -1,14 +1,16 @@
 //! The topics in memory, which follow the metadata log.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thalweg_cluster::image::PartitionKey;
+use thalweg_remote::modes::StorageMode;
 use uuid::Uuid;
 
-use crate::catalog::{KEYS, Scope, Topic, TopicRecord};
+use crate::catalog::{KEYS, STORAGE, Scope, StorageRecord, Topic, TopicRecord};
 use crate::groups::Topics;
-use crate::metadata::{Change, JournalError};
+use crate::metadata::{Change, JournalError, partition_of_record};
 use crate::partition::TopicPartition;
 use crate::settings::{Defaults, Settings, of_replica, replica_name};
 
@@ -20,6 +22,14 @@ pub(crate) struct Followed {
     /// The ids of the topics that are new, or whose settings or partitions may have changed.
     pub configured: Vec<Uuid>,
     pub deleted: Vec<Arc<Topic>>,
+    pub retired: Vec<Retired>,
+}
+
+/// A partition's replica that a copy in another storage mode has replaced.
+pub(crate) struct Retired {
+    pub key: PartitionKey,
+    pub name: String,
+    pub mode: StorageMode,
 }
 
 /// Partitions that were opened ahead of their topic's record, and appear together with it.
@@ -31,6 +41,9 @@ pub(super) struct Known {
     pub by_name: BTreeMap<Arc<str>, Arc<Topic>>,
     pub names: HashMap<Uuid, Arc<str>>,
     pub named_by_id: HashSet<Uuid>,
+    /// The first mode of each topic whose mode has changed, and where its partitions are.
+    created_as: HashMap<Uuid, StorageMode>,
+    storage: HashMap<PartitionKey, StorageRecord>,
     /// Rises with every change.
     pub version: u64,
     /// The view `__consumer_offsets`, and whether it is among all topics yet.
@@ -42,6 +55,55 @@ impl Known {
     fn put(&mut self, topic: Arc<Topic>) {
         self.names.insert(topic.id, topic.name.clone());
         self.by_name.insert(topic.name.clone(), topic);
+    }
+
+    fn topic_by_id(&self, id: Uuid) -> Option<&Arc<Topic>> {
+        self.by_name.get(self.names.get(&id)?)
+    }
+
+    /// The mode that a partition is in, and the name of its replicas.
+    fn locate(&self, topic: &Topic, index: u32) -> (StorageMode, String) {
+        let current =
+            self.storage.get(&PartitionKey::new(topic.id.as_u128(), index)).and_then(|it| it.current);
+        let id = current.map(|it| it.id).or(self.named_by_id.get(&topic.id).copied());
+        (self.mode_of(topic, index), replica_name(&topic.name, index, id))
+    }
+
+    fn mode_of(&self, topic: &Topic, index: u32) -> StorageMode {
+        let Some(first) = self.created_as.get(&topic.id) else { return topic.settings.mode() };
+        let current =
+            self.storage.get(&PartitionKey::new(topic.id.as_u128(), index)).and_then(|it| it.current);
+        current.map_or(*first, |it| it.mode)
+    }
+
+    fn follow_storage(&mut self, key: PartitionKey, record: Option<StorageRecord>, followed: &mut Followed) {
+        let topic = self.topic_by_id(Uuid::from_u128(key.topic)).cloned();
+        let before = topic.as_ref().map(|topic| self.locate(topic, key.index));
+        match record {
+            Some(record) => self.storage.insert(key, record),
+            None => self.storage.remove(&key),
+        };
+        if let Some((topic, (mode, name))) = topic.zip(before)
+            && self.locate(&topic, key.index).1 != name
+        {
+            topic.partition(key.index.cast_signed()).into_iter().for_each(|partition| partition.retire());
+            self.replace_partitions(topic.id, vec![TopicPartition::elsewhere(key.index.cast_signed())]);
+            followed.retired.push(Retired { key, name, mode });
+        }
+    }
+
+    fn replace_partitions(&mut self, id: Uuid, replacements: Vec<TopicPartition>) {
+        let Some(topic) = self.topic_by_id(id) else { return };
+        let mut partitions = topic.partitions.clone();
+        for partition in replacements {
+            if let Some(place) = partitions.get_mut(partition.index as usize) {
+                partition.publish();
+                *place = Arc::new(partition);
+            }
+        }
+        let topic =
+            Topic { partitions, name: topic.name.clone(), settings: topic.settings.clone(), ..**topic };
+        self.put(Arc::new(topic));
     }
 
     fn follow_topic(
@@ -59,11 +121,15 @@ impl Known {
             Some(before) => {
                 self.names.remove(&before.id);
                 self.named_by_id.remove(&before.id);
+                self.created_as.remove(&before.id);
                 followed.deleted.push(before);
             }
             None => {}
         }
-        let Some(TopicRecord { id, partitions: count, settings, named_by_id, .. }) = record else { return };
+        let Some(TopicRecord { id, partitions: count, settings, named_by_id, created_as, .. }) = record
+        else {
+            return;
+        };
         for index in partitions.len() as u32..count {
             let partition = prepared.remove(&PartitionKey::new(id.as_u128(), index));
             partition.iter().for_each(TopicPartition::publish);
@@ -72,6 +138,7 @@ impl Known {
         }
         self.put(Arc::new(Topic::new(name.into(), id, settings.with_defaults(&self.defaults), partitions)));
         self.named_by_id.extend(named_by_id.then_some(id));
+        self.created_as.extend(created_as.map(|mode| (id, mode)));
         followed.configured.push(id);
     }
 
@@ -106,8 +173,7 @@ impl Registry {
     }
 
     pub(super) fn topic_by_id(&self, id: Uuid) -> Option<Arc<Topic>> {
-        let known = self.read();
-        known.names.get(&id).and_then(|name| known.by_name.get(name)).cloned()
+        self.read().topic_by_id(id).cloned()
     }
 
     pub(super) fn topics(&self) -> Vec<Arc<Topic>> {
@@ -124,6 +190,8 @@ impl Registry {
         for change in changes {
             if let Some(name) = change.key.strip_prefix(KEYS) {
                 self.write().follow_topic(name, change.parse()?, &mut prepared, &mut followed);
+            } else if let Some(key) = partition_of_record(STORAGE, &change.key) {
+                self.write().follow_storage(key, change.parse()?, &mut followed);
             } else if let Some(scope) = Scope::ALL.into_iter().find(|it| it.key() == change.key) {
                 self.write().follow_defaults(scope, change.parse()?.unwrap_or_default(), &mut followed);
             }
@@ -134,27 +202,68 @@ impl Registry {
     /// Replaces partitions whose leadership has come or gone, with one copy of each topic.
     pub(crate) fn replace_partitions(&self, by_topic: HashMap<Uuid, Vec<TopicPartition>>) {
         let mut known = self.write();
-        for (id, replacements) in by_topic {
-            let Some(topic) = known.names.get(&id).and_then(|name| known.by_name.get(name)) else { continue };
-            let mut partitions = topic.partitions.clone();
-            for partition in replacements {
-                if let Some(place) = partitions.get_mut(partition.index as usize) {
-                    partition.publish();
-                    *place = Arc::new(partition);
-                }
-            }
-            let topic =
-                Topic { partitions, name: topic.name.clone(), settings: topic.settings.clone(), ..**topic };
-            known.put(Arc::new(topic));
-        }
+        by_topic.into_iter().for_each(|(id, replacements)| known.replace_partitions(id, replacements));
     }
 
     /// The topic of a partition, and the name of its replicas in the engine.
     pub(crate) fn locate(&self, key: PartitionKey) -> Option<(Arc<Topic>, String)> {
-        let topic = self.topic_by_id(Uuid::from_u128(key.topic))?;
-        let id = Some(topic.id).filter(|id| self.read().named_by_id.contains(id));
-        let name = replica_name(&topic.name, key.index, id);
-        Some((topic, name))
+        let known = self.read();
+        let topic = known.topic_by_id(Uuid::from_u128(key.topic))?;
+        Some((topic.clone(), known.locate(topic, key.index).1))
+    }
+
+    /// The settings that apply to a partition. They differ from its topic's while that changes its mode.
+    pub(crate) fn settings_of<'a>(&self, topic: &'a Topic, index: u32) -> Cow<'a, Settings> {
+        match self.read().mode_of(topic, index) {
+            mode if mode == topic.settings.mode() => Cow::Borrowed(&topic.settings),
+            mode => Cow::Owned(topic.settings.while_in(mode)),
+        }
+    }
+
+    pub(crate) fn has_changed_mode(&self, topic: &Topic) -> bool {
+        self.read().created_as.contains_key(&topic.id)
+    }
+
+    /// If a partition is a copy from another mode, the offset up to which that is in the object store.
+    pub(crate) fn copied_to(&self, key: PartitionKey) -> Option<u64> {
+        Some(self.read().storage.get(&key)?.current?.copied_to)
+    }
+
+    /// How many of a topic's partitions are not in its mode yet.
+    pub(crate) fn partitions_to_move(&self, topic: &Topic) -> usize {
+        let (known, mode) = (self.read(), topic.settings.mode());
+        let count = if known.created_as.contains_key(&topic.id) { topic.partitions.len() as u32 } else { 0 };
+        (0..count).filter(|index| known.mode_of(topic, *index) != mode).count()
+    }
+
+    /// The partitions that are not in their topic's mode, or that have an abandoned copy.
+    pub(super) fn changing(&self) -> Vec<PartitionKey> {
+        let (known, mut keys) = (self.read(), Vec::new());
+        for topic in known.created_as.keys().filter_map(|id| known.topic_by_id(*id)) {
+            let (mode, id) = (topic.settings.mode(), topic.id.as_u128());
+            let has_copy = |key| known.storage.get(&key).is_some_and(|it| it.next.is_some());
+            let all = (0..topic.partitions.len() as u32).map(|index| PartitionKey::new(id, index));
+            keys.extend(all.filter(|key| known.mode_of(topic, key.index) != mode || has_copy(*key)));
+        }
+        keys.sort_unstable();
+        keys
+    }
+
+    /// Whether a replica is a copy that some leader is filling.
+    pub(crate) fn is_copy(&self, replica: &str) -> bool {
+        let next = || {
+            let (topic, index, id) = of_replica(replica)?;
+            let key = PartitionKey::new(self.topic(topic)?.id.as_u128(), index);
+            self.read().storage.get(&key)?.next.filter(|next| Some(next.id) == id)
+        };
+        next().is_some()
+    }
+
+    /// Whether a replica has the name of a topic whose mode has changed.
+    pub(crate) fn may_be_retired(&self, replica: &str) -> bool {
+        of_replica(replica)
+            .and_then(|(topic, ..)| self.topic(topic))
+            .is_some_and(|it| self.has_changed_mode(&it))
     }
 
     /// The inverse of [`locate`](Self::locate): none for a replica of a deleted topic.

@@ -125,6 +125,11 @@ impl Journal {
         if let Target::Led(_, node) = &self.target { Some(node.feature_level()) } else { None }
     }
 
+    /// Whether this is the metadata log of a cluster whose feature level has commands.
+    pub(crate) fn takes_commands(&self) -> bool {
+        matches!(&self.target, Target::Cluster(node) if node.can_execute())
+    }
+
     /// Whether this node has stopped leading the partition.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(&self.target, Target::Led(leadership, _) if leadership.has_ended())

@@ -16,6 +16,12 @@ pub(crate) fn partition_record_key(prefix: &str, key: PartitionKey) -> String {
     format!("{prefix}{}/{}", Uuid::from_u128(key.topic), key.index)
 }
 
+/// The inverse of [`partition_record_key`].
+pub(crate) fn partition_of_record(prefix: &str, key: &str) -> Option<PartitionKey> {
+    let (topic, index) = key.strip_prefix(prefix)?.split_once('/')?;
+    Some(PartitionKey::new(topic.parse::<Uuid>().ok()?.as_u128(), index.parse().ok()?))
+}
+
 /// Tells all replicas of a partition to drop the records before `start`.
 pub(crate) async fn set_log_start(node: &Node, partition: PartitionKey, start: u64) -> Result<(), Refusal> {
     Journal::of_cluster(node.clone()).execute(SetLogStart { partition, start }).await?

@@ -18,7 +18,9 @@ pub(crate) use command::{Command, Draft, Initialize, Refusals, refusals, validat
 pub(crate) use execute::CommitError;
 pub use journal::{Journal, PARTITION};
 pub(crate) use journal::{REPLICATION_TIMEOUT, commit_all};
-pub(crate) use log_starts::{LOG_STARTS, SetLogStart, partition_record_key, set_log_start};
+pub(crate) use log_starts::{
+    LOG_STARTS, SetLogStart, partition_of_record, partition_record_key, set_log_start,
+};
 pub use producer_ids::ProducerIds;
 pub(crate) use producer_ids::TakeProducerIds;
 pub(crate) use view::View;

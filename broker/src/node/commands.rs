@@ -8,6 +8,7 @@ use thalweg_cluster::node::Proposal;
 
 use crate::catalog::DeleteSeeds;
 use crate::catalog::commands::{ConfigureDefaults, ConfigureTopic, CreateTopic, DeleteTopic, GrowTopic};
+use crate::catalog::storage::{BeginCopy, SwitchToCopy};
 use crate::metadata::{Initialize, SetLogStart, TakeProducerIds, validate_encoded};
 use crate::quotas::AlterQuotas;
 use crate::security::commands::{AlterUsers, CreateAcls, DeleteAcls};
@@ -25,6 +26,8 @@ pub(super) fn validate(
         validate_encoded::<DeleteTopic>,
         validate_encoded::<ConfigureTopic>,
         validate_encoded::<ConfigureDefaults>,
+        validate_encoded::<BeginCopy>,
+        validate_encoded::<SwitchToCopy>,
         validate_encoded::<SetLogStart>,
         validate_encoded::<Assign>,
         validate_encoded::<CreateAcls>,

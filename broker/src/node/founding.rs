@@ -7,14 +7,15 @@ use std::sync::Arc;
 use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig, block_on};
 use thalweg_cluster::image::{NodeId, PartitionKey};
 use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
+use thalweg_remote::modes::StorageMode;
 use thalweg_remote::tier::catalog::Catalog;
 use thalweg_remote::tier::read_catalog;
 use tokio::runtime::Builder;
 use tokio::task::unconstrained;
 
-use crate::catalog::{EPOCHS, KEYS, TopicRecord, stored_defaults};
+use crate::catalog::{EPOCHS, KEYS, STORAGE, StorageRecord, TopicRecord, stored_defaults};
 use crate::config::{BrokerConfig, ConfigError};
-use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
+use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key};
 use crate::node::cluster::with_cluster_defaults;
 use crate::node::{BrokerError, ClusterError, cluster_id, open_engine};
 use crate::partition::LeaderEpochs;
@@ -131,11 +132,16 @@ fn partitions(
     let mut all = Vec::from_iter(
         (0..GROUP_PARTITIONS as u32).map(|index| (PartitionKey::new(GROUPS, index), 2, LeaderEpoch(0))),
     );
-    for (_, TopicRecord { id, partitions, settings, in_store, .. }) in found.take(KEYS)? {
-        if in_store {
-            founding.set_external(id.as_u128());
+    let storage: HashMap<String, StorageRecord> = found.take(STORAGE)?.into_iter().collect();
+    for (_, topic) in found.take::<TopicRecord>(KEYS)? {
+        let (id, partitions) = (topic.id, topic.partitions);
+        for key in (0..partitions).map(|index| PartitionKey::new(id.as_u128(), index)) {
+            if topic.location(storage.get(&partition_record_key("", key))).0 != StorageMode::Local {
+                founding.set_external_partition(key);
+            }
         }
-        let (min_isr, epochs) = (settings.with_defaults(&defaults).min_isr(), epochs.get(&id.to_string()));
+        let (min_isr, epochs) =
+            (topic.settings.with_defaults(&defaults).min_isr(), epochs.get(&id.to_string()));
         all.extend((0..partitions).map(|index| {
             let epoch = epochs.and_then(|all| all.get(index as usize)).map_or(0, LeaderEpochs::current);
             (PartitionKey::new(id.as_u128(), index), min_isr, LeaderEpoch(epoch.cast_unsigned()))

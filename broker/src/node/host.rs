@@ -14,12 +14,12 @@ use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};
 use uuid::Uuid;
 
 use crate::catalog::modes::Role;
-use crate::catalog::{Followed, PRODUCERS, Prepared, Topic, key_of};
-use crate::metadata::{Change, Journal, JournalError, LOG_STARTS, partition_record_key};
+use crate::catalog::{Followed, PRODUCERS, Prepared, Retired, Topic, key_of};
+use crate::metadata::{Change, Journal, JournalError, LOG_STARTS, partition_of_record, partition_record_key};
 use crate::node::commands;
 use crate::node::replicas::{Open, OpenReplicas, Wanted};
 use crate::node::roles::Led;
-use crate::partition::{Commit, Contents, Deployment, Leader, TopicPartition};
+use crate::partition::{Contents, Deployment, Leader, Replicated, TopicPartition};
 use crate::producers::ProducersSnapshot;
 use crate::services::Broker;
 use crate::settings::of_replica;
@@ -46,10 +46,10 @@ impl BrokerHost {
             let (node, led, producers) = (node.clone(), led.clone(), broker.topics.producers.clone());
             modes.serve(&broker.topics.registry, move |key, open| {
                 led.set(key, open.map(|wal| wal.partition().name().into()));
-                let (commit, marks) = (Commit::Store(open?.clone()), open?.watermarks().clone());
+                let (storage, marks) = (open?.clone().into(), open?.watermarks().clone());
                 let (index, deployment) = (key.index.cast_signed(), Deployment::cluster(&node, key, 0));
                 let contents = Contents::Batches { seed: seed(&node, key) };
-                let leader = Leader::new(index, commit, marks, deployment, contents, &producers);
+                let leader = Leader::new(index, storage, marks, deployment, contents, &producers);
                 Some(TopicPartition::led_by(leader))
             });
         }
@@ -64,11 +64,7 @@ impl BrokerHost {
         let changes = Vec::from_iter(records.iter().cloned().map(Change::from));
         self.broker.metadata.apply(&changes)?;
         for change in &changes {
-            let partition = change.key.strip_prefix(LOG_STARTS).and_then(|rest| {
-                let (topic, index) = rest.split_once('/')?;
-                Some(PartitionKey::new(topic.parse::<Uuid>().ok()?.as_u128(), index.parse().ok()?))
-            });
-            if let Some(partition) = partition
+            if let Some(partition) = partition_of_record(LOG_STARTS, &change.key)
                 && let Some(start) = change.parse()?
             {
                 self.replicas.trim(partition, start);
@@ -91,6 +87,7 @@ impl BrokerHost {
     fn lead_topic(&self, key: PartitionKey, leadership: Leadership) -> Option<TopicPartition> {
         let replicas = &self.replicas;
         let (marks, is_tiered) = replicas.lock().get(&key).map(|it| (it.marks.clone(), it.config.tiered))?;
+        let is_tiered = is_tiered || self.broker.topics.registry.copied_to(key).is_some();
         // As a follower it may have been behind when the records were deleted.
         if let Some(start) = self.log_start(key).filter(|start| *start > marks.local_start().0) {
             let (host, leadership) = (self.clone(), leadership.clone());
@@ -108,8 +105,9 @@ impl BrokerHost {
             GROUPS => Contents::Groups,
             _ => Contents::Batches { seed: seed(&self.node, key) },
         };
-        let (index, commit) = (key.index.cast_signed(), Commit::Replicas(leadership));
-        let leader = Leader::new(index, commit, marks, deployment, contents, &self.broker.topics.producers);
+        let producers = &self.broker.topics.producers;
+        let (index, storage) = (key.index.cast_signed(), producers.tier.components(Replicated(leadership)));
+        let leader = Leader::new(index, storage, marks, deployment, contents, producers);
         Some(TopicPartition::led_by(leader))
     }
 
@@ -132,9 +130,22 @@ impl BrokerHost {
     }
 
     fn follow_external_topic(&self, topic: &Topic) {
-        if topic.settings.commits_to_store() {
+        if let Some(modes) = self.broker.modes.as_ref().filter(|_| self.is_registered.load(Ordering::Relaxed))
+        {
+            modes.maintain_copies(topic);
+        }
+        if topic.settings.commits_to_store() || self.broker.topics.registry.has_changed_mode(topic) {
             topic.partitions.iter().for_each(|it| self.follow_external(key_of(topic, it.index)));
         }
+    }
+
+    /// Gives up a partition's replica, because a copy in another mode has taken its place.
+    fn retire(&self, Retired { key, name, .. }: &Retired) {
+        self.broker.modes.iter().for_each(|modes| modes.retire(*key));
+        self.replicas.lock().remove(key);
+        self.led.set(*key, None);
+        // The replicator does so too, unless this node was away while the partition was external.
+        self.broker.log.start_delete(name).into_iter().for_each(|deleting| drop(tokio::spawn(deleting)));
     }
 
     /// Loads the groups and transactions of a partition, once all that earlier leaders wrote is committed.
@@ -181,9 +192,11 @@ impl Replicas for BrokerHost {
             if let Some(open) = replicas.lock().get(&key).filter(|_| of_replica(partition.name()).is_some()) {
                 host.broker.topics.producers.prepare(&partition, &open.marks);
             }
-            let deleted_to = Offset(host.log_start(key).unwrap_or(0));
-            let Some(history) = &host.broker.history else { return deleted_to };
-            history.attach(&partition).await.max(deleted_to)
+            // This node's remote manifest may not have the copy yet.
+            let start =
+                Offset(host.log_start(key).max(host.broker.topics.registry.copied_to(key)).unwrap_or(0));
+            let Some(history) = &host.broker.history else { return start };
+            history.attach(&partition).await.max(start)
         })
     }
 
@@ -229,6 +242,7 @@ impl Host for BrokerHost {
             Ok(followed) => followed,
             Err(error) => return node.fail(NodeError::Metadata(error.to_string())),
         };
+        followed.retired.iter().for_each(|retired| self.retire(retired));
         for key in partitions {
             self.follow_external(*key);
             match *key == METADATA || node.assignment(*key).is_some_and(|it| it.replicas.contains(&node.id()))
@@ -276,6 +290,10 @@ impl Host for BrokerHost {
     fn lead(&self, changes: Vec<(PartitionKey, Option<Leadership>)>) {
         let mut by_topic: HashMap<Uuid, Vec<TopicPartition>> = HashMap::new();
         for (key, leadership) in changes {
+            // It has been retired already, and its successor may be open.
+            if leadership.is_none() && self.node.assignment(key).is_some_and(|it| it.is_external) {
+                continue;
+            }
             self.led.set(key, leadership.as_ref().map(|it| it.partition().name().into()));
             let partition = |leadership: Option<Leadership>| {
                 let led = leadership.and_then(|leadership| self.lead_topic(key, leadership));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use thalweg::{CompactionTrigger, Partition, PartitionConfig, Retention, Watermarks};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{METADATA, METADATA_NAME, Node};
+use thalweg_remote::tier::KeyCompaction;
 
 use crate::services::Broker;
 use crate::topology::{GROUPS, GROUPS_PREFIX};
@@ -22,6 +23,8 @@ pub(super) struct Wanted {
     trigger: CompactionTrigger,
     /// On disk and in the object store together.
     retention: Retention,
+    /// In the object store.
+    compaction: Option<KeyCompaction>,
 }
 
 impl Wanted {
@@ -33,21 +36,29 @@ impl Wanted {
                 tiered: broker.history.is_some(),
                 ..PartitionConfig::default()
             };
-            Wanted { name, config, trigger: CompactionTrigger::default(), retention: Retention::default() }
+            let (trigger, retention) = Default::default();
+            Wanted { name, config, trigger, retention, compaction: None }
         };
         let mut wanted = match key {
             METADATA => internal(METADATA_NAME.to_owned()),
             PartitionKey { topic: GROUPS, index, .. } => internal(format!("{GROUPS_PREFIX}{index}")),
             _ => {
                 let (topic, name) = broker.topics.registry.locate(key)?;
-                let settings = &topic.settings;
+                let settings = broker.topics.registry.settings_of(&topic, key.index);
                 let (config, trigger) = (settings.of_partition(), settings.compaction_trigger());
-                Wanted { name, config, trigger, retention: settings.retention() }
+                Wanted {
+                    name,
+                    config,
+                    trigger,
+                    retention: settings.retention(),
+                    compaction: settings.key_compaction(),
+                }
             }
         };
         // A replica that is away must still get the tombstones, or it would keep deleted values for ever.
         if wanted.config.compact && node.assignment(key).is_none_or(|it| it.isr.len() < it.replicas.len()) {
             wanted.config.tombstone_age_ms = u64::MAX;
+            wanted.compaction.iter_mut().for_each(|it| it.tombstone_age_ms = u64::MAX);
         }
         Some(wanted)
     }
@@ -84,9 +95,15 @@ impl OpenReplicas {
     pub(super) fn configure(&self, broker: &Broker, node: &Node, key: PartitionKey) {
         let mut all = self.lock();
         let Some(open) = all.get_mut(&key) else { return };
-        let Some(Wanted { name, config, trigger, retention }) = Wanted::of(broker, node, key) else { return };
-        if let Some(history) = broker.history.as_ref().filter(|_| config.tiered) {
-            history.retain(open.partition.id(), retention);
+        let Some(Wanted { name, config, trigger, retention, compaction }) = Wanted::of(broker, node, key)
+        else {
+            return;
+        };
+        if let Some(history) = &broker.history {
+            if config.tiered {
+                history.retain(open.partition.id(), retention);
+            }
+            history.tier().set_compaction(open.partition.id(), compaction);
         }
         if std::mem::replace(&mut open.trigger, trigger) != trigger {
             tokio::spawn(open.partition.set_compaction_trigger(trigger));

@@ -18,6 +18,8 @@ type Names = (HashMap<PartitionKey, Arc<str>>, HashSet<Arc<str>>);
 #[derive(Default)]
 pub(super) struct Led {
     names: Mutex<Names>,
+    /// For replicas that may be retired, the end of the metadata when they were first found to be unknown.
+    retired_by: Mutex<HashMap<String, Offset>>,
     /// Tiered storage starts before the broker exists.
     pub broker: OnceLock<Weak<Broker>>,
 }
@@ -32,6 +34,22 @@ impl Led {
         let broker = self.broker.get()?.upgrade()?;
         broker.metadata.sync().await.ok()?;
         Some(broker)
+    }
+
+    /// Leaves out the replicas that a recovery would need: the store lacks the metadata that names their
+    /// successors in another storage mode.
+    async fn retain_obsolete(&self, broker: &Broker, partitions: &mut Vec<String>) {
+        let Some(metadata) = broker.modes.as_ref().and_then(|modes| modes.metadata()) else { return };
+        let Some(end) = metadata.end().await else { return partitions.clear() };
+        let mut retired_by = self.retired_by.lock().unwrap_or_else(PoisonError::into_inner);
+        partitions.retain(|name| {
+            let is_needed = broker.topics.registry.may_be_retired(name)
+                && !metadata.is_stored(*retired_by.entry(name.clone()).or_insert(end));
+            if !is_needed {
+                retired_by.remove(name);
+            }
+            !is_needed
+        });
     }
 
     /// Records the name of a replica that this node leads now, or that it does not lead it.
@@ -72,12 +90,16 @@ impl Roles for Led {
     fn deleted(&self, mut partitions: Vec<String>) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
             let Some(broker) = self.broker.get().and_then(Weak::upgrade) else { return Vec::new() };
-            let is_unknown =
-                |name: &String| of_replica(name).is_some() && broker.topics.registry.key_of(name).is_none();
+            let registry = &broker.topics.registry;
+            // In this order, because a copy becomes the partition.
+            let is_unknown = |name: &String| {
+                of_replica(name).is_some() && !registry.is_copy(name) && registry.key_of(name).is_none()
+            };
             partitions.retain(is_unknown);
             // This node's metadata may be older than the manifest, and lack a topic that is new.
             let is_current = !partitions.is_empty() && self.synced().await.is_some();
             partitions.retain(|name| is_current && is_unknown(name));
+            self.retain_obsolete(&broker, &mut partitions).await;
             partitions
         })
     }

@@ -233,5 +233,12 @@ async fn maintain(broker: Arc<Broker>) {
         }
     };
     let topics = &broker.topics;
-    tokio::join!(watching, topics.producers.maintain(), topics.report_corruption(), topics.delete_seeds());
+    let changing = OptionFuture::from(broker.modes.as_ref().map(|modes| topics.change_modes(modes)));
+    tokio::join!(
+        watching,
+        changing,
+        topics.producers.maintain(),
+        topics.report_corruption(),
+        topics.delete_seeds()
+    );
 }

@@ -99,7 +99,8 @@ pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, 
     groups.forget_gone(|topic| topics.readable(topic).is_some() && !topics.has_begun_anew(topic)).await;
     broker.security.initialize().await?;
     if let Some(modes) = modes {
-        modes.start_single(&topics.topics()).await;
+        let is_store_down = history.as_ref().is_some_and(|it| it.tier().started_offline());
+        modes.start_single(&topics.topics(), is_store_down).await;
     }
     Ok(broker)
 }

@@ -6,14 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use thalweg::Ack;
+use thalweg_remote::modes::Admission;
 
 use crate::batch::BatchHeader;
 use crate::clock::now_ms;
-use crate::partition::{Appending, Commit, Leader, Placed};
+use crate::partition::{Appending, Leader, Placed};
 use crate::producers::{Stamp, Verdict};
 
 /// An append that waits looks again after this long: the buffer that was full may have room by now.
-const RECHECK_AFTER: Duration = Duration::from_millis(100);
+pub(super) const RECHECK_AFTER: Duration = Duration::from_millis(100);
 
 /// What an acknowledgement needs beyond the append.
 pub(crate) struct Confirmation {
@@ -31,18 +32,13 @@ impl Confirmation {
 impl Leader {
     /// Refuses a write with `acks=all` that could not be committed.
     pub(crate) fn check_can_commit(&self) -> Result<(), ResponseError> {
-        match &self.commit {
-            Commit::Replicas(leadership) if !leadership.has_enough_replicas() => {
-                Err(ResponseError::NotEnoughReplicas)
-            }
-            _ => Ok(()),
-        }
+        if self.wal().can_commit() { Ok(()) } else { Err(ResponseError::NotEnoughReplicas) }
     }
 
     /// None if the append is enough for these `acks`. Memory alone is not worth an acknowledgement.
     pub(crate) fn confirmation(self: &Arc<Self>, acks: i16) -> Option<Confirmation> {
-        let needs_commit = acks == -1 || !self.commit.is_on_disk();
-        let is_needed = acks != 0 && !matches!(self.commit, Commit::Local(_));
+        let needs_commit = acks == -1 || !self.is_on_disk();
+        let is_needed = acks != 0 && !self.commits_locally();
         is_needed.then(|| Confirmation { leader: self.clone(), needs_commit })
     }
 
@@ -55,11 +51,14 @@ impl Leader {
         now_ms: i64,
         verified: Option<Stamp>,
     ) -> Appending {
-        if self.commit.should_wait() {
+        if self.wal().admission() == Admission::Wait {
             return Appending::Waiting;
         }
         // The engine gives offsets in the order in which appends arrive: the lock makes it that of sequences.
         let Ok(mut producers) = self.producers() else { return Appending::Waiting };
+        if self.is_sealed() {
+            return Appending::Waiting;
+        }
         if let Err(error) = producers.check_transaction(header, verified) {
             return Appending::Done(Err(error));
         }
@@ -78,7 +77,7 @@ impl Leader {
             }
             Verdict::InFlight => Appending::Waiting,
             // A full buffer refuses every new batch alike, and may have refused this one's predecessor.
-            Verdict::OutOfOrder { .. } if self.commit.is_full() => {
+            Verdict::OutOfOrder { .. } if self.wal().admission() != Admission::Open => {
                 Appending::Done(Err(ResponseError::KafkaStorageError))
             }
             refused @ (Verdict::OutOfOrder { .. } | Verdict::Fenced { .. }) => {
@@ -97,7 +96,7 @@ impl Leader {
     ) -> Result<Placed, ResponseError> {
         self.load().await?;
         loop {
-            self.commit.room().await;
+            self.wal().ready().await;
             // Asked for before the look, so that an end in between is not missed.
             let ended = self.ended.notified();
             // The response must carry the time that the batch was stamped with.
@@ -105,7 +104,10 @@ impl Leader {
             match self.append(header, bytes.clone(), ack, now, verified) {
                 Appending::UnderWay(under_way) => return under_way.await,
                 Appending::Done(done) => return done,
-                Appending::Waiting if self.commit.should_wait() => {}
+                Appending::Waiting if self.is_sealed() && self.has_ended() => {
+                    return Err(ResponseError::NotLeaderOrFollower);
+                }
+                Appending::Waiting if self.wal().admission() == Admission::Wait => {}
                 Appending::Waiting => drop(tokio::time::timeout(RECHECK_AFTER, ended).await),
             }
         }

@@ -1,15 +1,17 @@
 //! An append in flight.
 
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{Ack, Batch, Offset};
+use thalweg::{Ack, AppendOptions, Batch, Offset, ReplicaError};
+use thalweg_remote::modes::{WalError, Written};
 
+use crate::errors;
 use crate::partition::Leader;
-use crate::partition::commit::Write;
 
 /// Where a batch went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +32,23 @@ impl Leader {
         ack: Ack,
     ) -> Guarded {
         let batch = Batch::Opaque { count, max_timestamp_ms, bytes };
-        let ticket = self.commit.append(batch, place.expected_offset().map(Offset), ack);
+        let ticket = self
+            .wal()
+            .write(batch, AppendOptions { ack, expected_offset: place.expected_offset().map(Offset) });
         Guarded(Some(UnderWay { partition: self.clone(), ticket, place }))
+    }
+
+    /// What a client is told when a write has failed.
+    #[cold]
+    fn write_failed(&self, error: &WalError) -> ResponseError {
+        tracing::debug!(%error, "an append failed");
+        match error {
+            WalError::Engine(ReplicaError::Append(error)) if self.commits_locally() => {
+                errors::of_append(error)
+            }
+            WalError::Engine(error) => errors::of_replica(error),
+            error => errors::of_wal(error),
+        }
     }
 }
 
@@ -52,7 +69,7 @@ pub struct Guarded(Option<UnderWay>);
 
 struct UnderWay {
     partition: Arc<Leader>,
-    ticket: Write,
+    ticket: Written,
     place: crate::producers::Ticket,
 }
 
@@ -68,18 +85,18 @@ impl Future for Guarded {
 }
 
 impl UnderWay {
-    fn end(self, answer: Result<Offset, ResponseError>) -> Result<Placed, ResponseError> {
+    fn end(self, answer: Result<Range<Offset>, WalError>) -> Result<Placed, ResponseError> {
         let UnderWay { partition, place, .. } = self;
         let appended_ms = place.appended_ms();
         let mut producers = partition.producers()?;
         let placed = match answer {
-            Ok(Offset(base_offset)) => {
+            Ok(Range { start: Offset(base_offset), .. }) => {
                 producers.appended(place, base_offset);
                 Ok(Placed { base_offset, appended_ms })
             }
             Err(error) => {
                 producers.failed(place);
-                Err(error)
+                Err(partition.write_failed(&error))
             }
         };
         drop(producers);

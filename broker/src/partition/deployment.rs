@@ -4,14 +4,14 @@ use std::cmp::Ordering;
 use std::sync::atomic::AtomicU64;
 
 use kafka_protocol::ResponseError;
-use thalweg::{BatchView, FetchError, LeaderEpoch};
+use thalweg::{BatchView, FetchError, LeaderEpoch, ReplicaInfo};
 use thalweg_cluster::image::{FEATURE_LEVEL_2, PartitionKey};
 use thalweg_cluster::node::Node;
 use thalweg_cluster::replication::is_corrupt;
 
 use crate::errors;
 use crate::metadata::{LOG_STARTS, partition_record_key};
-use crate::partition::{Commit, Leader, LeaderEpochs};
+use crate::partition::{Leader, LeaderEpochs};
 
 pub(crate) enum Deployment {
     /// The epochs are kept apart from the batches.
@@ -56,8 +56,12 @@ impl Leader {
     pub(super) fn epoch(&self) -> i32 {
         match &self.deployment {
             Deployment::Single(epochs) => epochs.current(),
-            Deployment::Cluster { .. } => self.commit.epoch().0.0.cast_signed(),
+            Deployment::Cluster { .. } => self.wal().epoch().0.0.cast_signed(),
         }
+    }
+
+    async fn describe_replica(&self) -> Option<ReplicaInfo> {
+        self.wal().replica()?.describe().await
     }
 
     /// Fences a client whose metadata has another epoch. A negative one means that it does not know any.
@@ -79,13 +83,13 @@ impl Leader {
 
     /// The epoch in which the record at `offset` was appended, or will be.
     pub(super) async fn epoch_of(&self, offset: i64) -> i32 {
-        let (_, epoch_start) = self.commit.epoch();
+        let (_, epoch_start) = self.wal().epoch();
         if let Deployment::Single(epochs) = &self.deployment {
             return epochs.of_offset(offset);
         } else if offset >= epoch_start.0 as i64 {
             return self.epoch();
         }
-        let epochs = self.commit.describe_replica().await.map(|info| info.epochs).unwrap_or_default();
+        let epochs = self.describe_replica().await.map(|info| info.epochs).unwrap_or_default();
         let found = epochs.iter().rfind(|(_, start)| start.0 as i64 <= offset);
         found.map_or(0, |(epoch, _)| epoch.0.cast_signed())
     }
@@ -95,7 +99,7 @@ impl Leader {
         if let Deployment::Single(epochs) = &self.deployment {
             return Ok(epochs.end_of(epoch, self.high_watermark()).map(|end| (epoch, end)));
         }
-        let info = self.commit.describe_replica().await.ok_or(ResponseError::NotLeaderOrFollower)?;
+        let info = self.describe_replica().await.ok_or(ResponseError::NotLeaderOrFollower)?;
         self.check_leadership()?;
         if epoch == self.epoch() {
             return Ok(Some((epoch, info.log_end.0 as i64)));
@@ -107,14 +111,16 @@ impl Leader {
 
     /// What a client is told when a read has failed. A corrupt replica is replaced, if there is another.
     pub(super) fn read_failed(&self, error: &FetchError) -> ResponseError {
+        if self.has_ended() {
+            return ResponseError::NotLeaderOrFollower;
+        }
         let Deployment::Cluster { key, node, .. } = &self.deployment else { return errors::of_fetch(error) };
         match error {
-            _ if self.commit.has_ended() => ResponseError::NotLeaderOrFollower,
             // The partition has moved, or this node has truncated it as a follower since.
             FetchError::NoSuchPartition(_) | FetchError::BeyondEnd { .. } => {
                 ResponseError::NotLeaderOrFollower
             }
-            _ if matches!(self.commit, Commit::Store(_)) => errors::of_fetch(error),
+            _ if self.storage.object_wal().is_some() => errors::of_fetch(error),
             _ if is_corrupt(error) && node.assignment(*key).is_some_and(|it| it.isr.len() > 1) => {
                 tracing::error!(%error, "a replica is corrupt; it will be copied again from another node");
                 node.report_corrupt(*key);

@@ -32,6 +32,11 @@ impl TopicPartition {
         self.leader.iter().for_each(|leader| leader.publish());
     }
 
+    /// Called when a copy in another storage mode has taken its place.
+    pub(crate) fn retire(&self) {
+        self.leader.iter().for_each(|leader| leader.retire());
+    }
+
     /// What serves requests, if this broker may do so now.
     pub(crate) fn leader(&self) -> Result<&Arc<Leader>, ResponseError> {
         let leader = self.leader.as_ref().ok_or(ResponseError::NotLeaderOrFollower)?;
@@ -50,7 +55,7 @@ impl TopicPartition {
 
     /// The disk space of the replica that `info` describes.
     pub(crate) fn disk_bytes(&self, info: &PartitionInfo) -> u64 {
-        if self.leader.as_ref().is_none_or(|leader| leader.commit.is_on_disk()) { info.bytes } else { 0 }
+        if self.leader.as_ref().is_none_or(|leader| leader.is_on_disk()) { info.bytes } else { 0 }
     }
 
     /// Whether this broker leads it. A single broker does, except while it opens a hybrid or diskless one. If
@@ -66,7 +71,7 @@ impl TopicPartition {
     /// Unless this broker [leads](Self::is_led) the partition.
     #[must_use]
     pub fn log(&self) -> &Partition {
-        self.leader.as_ref().expect("the broker leads the partition").commit.log()
+        self.leader.as_ref().expect("the broker leads the partition").log()
     }
 
     /// First offset kept.

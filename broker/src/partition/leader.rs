@@ -1,17 +1,19 @@
 //! One epoch of this broker as a partition's leader.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 
 use kafka_protocol::ResponseError;
-use thalweg::{Offset, Watermarks};
+use thalweg::{Offset, Partition, Watermarks};
+use thalweg_remote::modes::{Components, WalBackend, WalError, WriteGuarantee};
 use tokio::sync::Notify;
 
+use crate::errors;
 use crate::mutex::lock;
 use crate::partition::state::{LoadError, ReplicaState, Role};
-use crate::partition::{Commit, Deployment, ProducerStates, TierLink};
+use crate::partition::{Deployment, ProducerStates, TierLink};
 use crate::producers::{Producers, ProducersSnapshot};
 
 /// What the engine's partition holds.
@@ -25,12 +27,12 @@ pub(crate) enum Contents {
 /// The interface for produce, fetch, offsets, DeleteRecords and markers.
 pub(crate) struct Leader {
     pub index: i32,
-    pub(super) commit: Commit,
+    pub(super) storage: Components,
     pub(super) deployment: Deployment,
     pub(super) marks: Watermarks,
     pub(super) tier: TierLink,
     /// None for the records of groups, which have no producers.
-    state: Option<Arc<ReplicaState>>,
+    pub(super) state: Option<Arc<ReplicaState>>,
     /// Continues the replica's state with the appends of this epoch, including those in flight.
     producers: OnceLock<Arc<Mutex<Producers>>>,
     /// An append has ended.
@@ -41,32 +43,58 @@ pub(crate) struct Leader {
 
 impl std::fmt::Debug for Leader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Leader").field(&self.commit).finish()
+        f.debug_tuple("Leader").field(&self.log().name()).finish()
     }
 }
 
 impl Leader {
     pub(crate) fn new(
         index: i32,
-        commit: Commit,
+        storage: Components,
         marks: Watermarks,
         deployment: Deployment,
         contents: Contents,
         states: &ProducerStates,
     ) -> Leader {
-        let tier =
-            if let Commit::Store(wal) = &commit { TierLink::to(wal.tier()) } else { states.tier.clone() };
+        let tier = storage.object_wal().map_or_else(|| states.tier.clone(), |wal| TierLink::to(wal.tier()));
         let has_seed = matches!(contents, Contents::Batches { seed: Some(_) }).into();
         let (state, producers) = match contents {
             Contents::Groups => (None, OnceLock::from(Arc::default())),
             Contents::Batches { seed } => {
-                let state = states.of(commit.log(), &marks, commit.is_on_disk());
+                let state = states.of(
+                    storage.wal.partition(),
+                    &marks,
+                    storage.wal.guarantee() != WriteGuarantee::Memory,
+                );
                 state.assign(Role::Leader(tier.clone()), seed);
                 (Some(state), OnceLock::new())
             }
         };
         let (ended, published_at) = Default::default();
-        Leader { index, commit, deployment, marks, tier, state, producers, ended, published_at, has_seed }
+        Leader { index, storage, deployment, marks, tier, state, producers, ended, published_at, has_seed }
+    }
+
+    pub(super) fn wal(&self) -> &dyn WalBackend {
+        &*self.storage.wal
+    }
+
+    /// The engine's partition.
+    pub(crate) fn log(&self) -> &Partition {
+        self.wal().partition()
+    }
+
+    pub(super) fn is_on_disk(&self) -> bool {
+        self.wal().guarantee() != WriteGuarantee::Memory
+    }
+
+    /// Whether a record is committed when the engine has flushed it.
+    pub(super) fn commits_locally(&self) -> bool {
+        self.wal().guarantee() == WriteGuarantee::Committed
+    }
+
+    /// It becomes true before anything of a later epoch reaches the log.
+    pub(super) fn has_ended(&self) -> bool {
+        self.wal().has_ended() || self.state.as_ref().is_some_and(|state| state.is_retired.load(SeqCst))
     }
 
     pub(super) fn holds_groups(&self) -> bool {
@@ -83,8 +111,8 @@ impl Leader {
     }
 
     /// Whatever was read from the log before this succeeds belongs to this epoch.
-    pub(super) fn check_leadership(&self) -> Result<(), ResponseError> {
-        match self.commit.has_ended() || self.deployment.is_isolated() {
+    pub(crate) fn check_leadership(&self) -> Result<(), ResponseError> {
+        match self.has_ended() || self.deployment.is_isolated() {
             true => Err(ResponseError::NotLeaderOrFollower),
             false => Ok(()),
         }
@@ -93,12 +121,17 @@ impl Leader {
     /// Resolves when the records before `end` are committed. It has no timeout.
     pub(super) async fn committed(&self, end: u64) -> Result<(), ResponseError> {
         // The engine's high watermark proves nothing for a replica, which may be following by now.
-        if end == 0 || (matches!(self.commit, Commit::Local(_)) && end <= self.marks.high_watermark().0) {
+        if end == 0 || (self.commits_locally() && end <= self.marks.high_watermark().0) {
             return Ok(());
         }
         tokio::select! {
             biased;
-            committed = self.commit.committed(Offset(end - 1)) => committed,
+            committed = self.wal().committed(Offset(end)) => committed.map_err(|error| match error {
+                WalError::Read(error) if self.commits_locally() && !self.has_ended() => {
+                    errors::of_fetch(&error)
+                }
+                _ => ResponseError::NotLeaderOrFollower,
+            }),
             () = self.deployment.isolated() => Err(ResponseError::NotLeaderOrFollower),
         }
     }
@@ -125,7 +158,7 @@ impl Leader {
         let loaded = Box::pin(state.load()).await;
         self.check_leadership()?;
         let Err(error) = loaded else { return self.producers().map(drop) };
-        tracing::warn!(partition = self.commit.log().name(), %error, "cannot load the producer state");
+        tracing::warn!(partition = self.log().name(), %error, "cannot load the producer state");
         Err(match error {
             LoadError::Read(error) if self.read_failed(&error) == ResponseError::NotLeaderOrFollower => {
                 ResponseError::NotLeaderOrFollower
@@ -141,7 +174,7 @@ impl Leader {
 
     /// Whether the metadata log has a seed that no later leader will need.
     pub(crate) fn has_obsolete_seed(&self) -> bool {
-        let log = self.commit.log();
+        let log = self.log();
         self.has_seed.load(Relaxed)
             && self.state.as_ref().is_some_and(|state| state.is_self_contained())
             && self

@@ -4,13 +4,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
-use thalweg::{Offset, ReadFrom};
+use thalweg::{Offset, ReadFrom, ReplicaError};
+use thalweg_remote::modes::WalError;
 use tokio::time::timeout;
 
 use crate::batch::find_by_time;
 use crate::errors;
 use crate::metadata::set_log_start;
-use crate::partition::{Commit, Deployment, Isolation, Leader};
+use crate::partition::{Deployment, Isolation, Leader};
 
 /// How long a request waits for a new leader to learn the high watermark.
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +59,7 @@ impl Leader {
     }
 
     pub(crate) fn high_watermark(&self) -> i64 {
-        self.marks.high_watermark().max(self.commit.confirmed().unwrap_or_default()).0 as i64
+        self.marks.high_watermark().max(self.wal().high_watermark().unwrap_or_default()).0 as i64
     }
 
     /// Whether the log start is certain. With an old remote manifest, a new leader does not know that the
@@ -71,10 +72,10 @@ impl Leader {
 
     /// Waits until the high watermark is no lower than what an earlier leader has reported (KIP-207).
     async fn has_watermark(&self) -> Result<bool, ResponseError> {
-        if self.commit.confirmed().is_some() {
+        if self.wal().high_watermark().is_some() {
             return Ok(true);
         }
-        let (_, epoch_start) = self.commit.epoch();
+        let (_, epoch_start) = self.wal().epoch();
         timeout(WATERMARK_TIMEOUT, self.committed(epoch_start.0))
             .await
             .map_or(Ok(false), |it| it.map(|()| true))
@@ -96,7 +97,7 @@ impl Leader {
             OffsetQuery::Earliest => Some((self.log_start(), -1)),
             OffsetQuery::EarliestLocal => Some((self.local_start(), -1)),
             OffsetQuery::LatestTiered => {
-                let range = self.tier.get().and_then(|tier| tier.remote_range(self.commit.log().id()));
+                let range = self.tier.get().and_then(|tier| tier.remote_range(self.log().id()));
                 range.filter(|range| range.end.0 > 0).map(|range| (range.end.0 as i64 - 1, -1))
             }
             OffsetQuery::MaxTimestamp => self.latest_time().await?.filter(is_visible),
@@ -112,7 +113,7 @@ impl Leader {
         &self,
         timestamp_ms: i64,
     ) -> Result<Option<(i64, i64)>, ResponseError> {
-        let mut reader = self.commit.log().read(ReadFrom::Timestamp(timestamp_ms)).to_end();
+        let mut reader = self.log().read(ReadFrom::Timestamp(timestamp_ms)).to_end();
         while let Some(found) = reader.next_batch().await {
             let found = found.map_err(|error| self.read_failed(&error))?;
             let (base_offset, newest_ms) = (found.base_offset().0 as i64, found.header().max_timestamp_ms);
@@ -156,35 +157,35 @@ impl Leader {
             timeout(LOAD_TIMEOUT, self.load()).await.map_err(|_| ResponseError::RequestTimedOut)??;
             self.trim(to).await?;
         }
+        // The copy that is about to replace this partition may lack the trim.
+        if self.is_sealed() {
+            return Err(ResponseError::NotLeaderOrFollower);
+        }
         Ok(self.log_start())
     }
 
     /// Whether the store lacks a trim, as when an earlier attempt has reached only the replicas.
     async fn store_starts_before(&self, to: Offset) -> bool {
-        let log = self.commit.log();
+        let log = self.log();
         let tier = self.tier.holding(log).await;
         tier.is_some_and(|tier| tier.remote_range(log.id()).map_or(Offset(0), |range| range.start) < to)
     }
 
     /// Once a step may have taken effect, the outcome of a failure is unknown, and is reported as a timeout.
     async fn trim(&self, to: Offset) -> Result<(), ResponseError> {
-        let log = self.commit.log();
-        let unknown = |error: &dyn std::error::Error| {
-            tracing::warn!(partition = log.name(), %error, "could not finish deleting records");
-            ResponseError::RequestTimedOut
-        };
-        if let Commit::Store(wal) = &self.commit {
-            return wal.trim(to).await.map_err(|error| unknown(&error));
-        }
-        if let Deployment::Cluster { node, key, .. } = &self.deployment {
+        let log = self.log();
+        let is_replicated = self.storage.object_wal().is_none();
+        if let (Deployment::Cluster { node, key, .. }, true) = (&self.deployment, is_replicated) {
             set_log_start(node, *key, to.0).await.map_err(|refusal| refusal.error())?;
         }
-        let tier = self.tier.holding(log).await;
-        if let Some(tier) = &tier {
-            tier.trim(log.id(), to).await.map_err(|error| unknown(&error))?;
-        }
-        let is_only_step = tier.is_none() && matches!(self.deployment, Deployment::Single(_));
-        let trimmed = log.save_and_trim(to).await.map(drop);
-        trimmed.map_err(|error| if is_only_step { errors::of_control(&error) } else { unknown(&error) })
+        let is_only_step = self.commits_locally() && self.tier.holding(log).await.is_none();
+        self.storage.segments.trim(log, to).await.map_err(|error| match error {
+            _ if self.is_sealed() => ResponseError::NotLeaderOrFollower,
+            WalError::Engine(ReplicaError::Control(error)) if is_only_step => errors::of_control(&error),
+            error => {
+                tracing::warn!(partition = log.name(), %error, "could not finish deleting records");
+                ResponseError::RequestTimedOut
+            }
+        })
     }
 }

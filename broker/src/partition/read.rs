@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use thalweg::{BatchView, FetchOptions, Fetched, Offset};
 
-use crate::partition::{Commit, Leader, offsets_records};
+use crate::partition::{Leader, offsets_records};
 
 /// Which records a consumer sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,10 +55,10 @@ impl Leader {
             Box::pin(self.stable(from)).await?;
         }
         // The engine would go on waiting after the end of the leadership.
-        if options.wait && !matches!(self.commit, Commit::Local(_)) {
+        if options.wait && !self.commits_locally() {
             self.committed(from.0 + 1).await?;
         }
-        let mut fetched = self.commit.log().fetch(from, options).await.map_err(|it| self.read_failed(&it))?;
+        let mut fetched = self.log().fetch(from, options).await.map_err(|it| self.read_failed(&it))?;
         if isolation == Isolation::ReadCommitted {
             // Taken after the read. Without an open transaction it is the high watermark, which covers it.
             let end = Offset(self.stable_offset() as u64);
@@ -67,7 +67,7 @@ impl Leader {
         }
         // As a follower, the log would have transactions that this epoch knows nothing of.
         self.check_leadership()?;
-        if let Commit::Store(wal) = &self.commit
+        if let Some(wal) = self.storage.object_wal()
             && !fetched.batches.is_empty()
         {
             wal.count_read(!self.is_cold(from));
@@ -78,7 +78,7 @@ impl Leader {
     /// The log start, the last stable offset and the high watermark for a fetch response. One without
     /// records tells the consumer that it is at the end, which a new leader does not know yet.
     pub(crate) fn fetch_offsets(&self, has_records: bool) -> Result<[i64; 3], ResponseError> {
-        if !has_records && self.commit.confirmed().is_none() {
+        if !has_records && self.wal().high_watermark().is_none() {
             return Err(ResponseError::NotLeaderOrFollower);
         }
         let offsets = [self.log_start(), self.stable_offset(), self.high_watermark()];

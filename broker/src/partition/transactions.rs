@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
 use thalweg::{Ack, FetchOptions, Offset, OpaqueTransaction};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::batch::{self, BatchHeader, transaction_part};
 use crate::clock::now_ms;
-use crate::partition::Leader;
+use crate::partition::append::RECHECK_AFTER;
+use crate::partition::{Guarded, Leader};
 use crate::producers::{ActiveProducer, Marker, ProducerEpoch, Search};
 use crate::protocol::StoredBatch;
 
@@ -46,16 +47,29 @@ impl Leader {
     pub(crate) async fn write_marker(self: &Arc<Self>, marker: &Marker) -> Result<(), ResponseError> {
         self.load().await?;
         self.check_can_commit()?;
-        self.commit.room().await;
-        let (Marker { producer, is_commit, stamp }, now) = (*marker, now_ms());
-        let bytes = batch::marker((producer.id, producer.epoch), is_commit, stamp.coordinator_epoch, now);
-        let appending = {
-            let mut producers = self.producers()?;
-            // Only consumers would otherwise drop the transactions that have ended.
-            producers.stable_offset(self.high_watermark() as u64);
-            self.submit(producers.begin_marker(marker, now)?, bytes, (1, now), Ack::Flushed)
+        let appending = loop {
+            self.wal().ready().await;
+            let unsealed = self.ended.notified();
+            if let Some(appending) = self.submit_marker(marker)? {
+                break appending;
+            }
+            self.check_leadership()?;
+            let _ = timeout(RECHECK_AFTER, unsealed).await;
         };
         self.committed(appending.await?.base_offset + 1).await
+    }
+
+    /// None while the partition is sealed.
+    fn submit_marker(self: &Arc<Self>, marker: &Marker) -> Result<Option<Guarded>, ResponseError> {
+        let (Marker { producer, is_commit, stamp }, now) = (*marker, now_ms());
+        let bytes = batch::marker((producer.id, producer.epoch), is_commit, stamp.coordinator_epoch, now);
+        let mut producers = self.producers()?;
+        if self.is_sealed() {
+            return Ok(None);
+        }
+        // Only consumers would otherwise drop the transactions that have ended.
+        producers.stable_offset(self.high_watermark() as u64);
+        Ok(Some(self.submit(producers.begin_marker(marker, now)?, bytes, (1, now), Ack::Flushed)))
     }
 
     /// Aborts a transaction that no coordinator will end (KIP-664).
@@ -117,8 +131,7 @@ impl Leader {
             let undecided = searches.iter_mut().filter(|it| it.is_aborted.is_none());
             let undecided = Vec::from_iter(undecided);
             let Some(from) = undecided.iter().map(|it| it.to).min() else { return Ok(()) };
-            let reading =
-                self.commit.log().fetch(Offset(from), FetchOptions { wait: true, ..Default::default() });
+            let reading = self.log().fetch(Offset(from), FetchOptions { wait: true, ..Default::default() });
             let fetched = reading.await.map_err(|error| self.read_failed(&error))?;
             let parts = fetched.batches.iter().map(|it| (it.base_offset().0, transaction_part(it.body())));
             let markers = Vec::from_iter(parts.filter_map(|(offset, part)| match part? {

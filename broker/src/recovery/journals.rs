@@ -6,10 +6,11 @@ use bytes::Bytes;
 use thalweg::{FetchError, LeaderEpoch, Log, Offset, Partition, PartitionConfig};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{self, skip_lost_epochs};
+use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::Tier;
 
-use crate::catalog::{EPOCHS, KEYS, PRODUCERS, TopicRecord};
+use crate::catalog::{EPOCHS, KEYS, PRODUCERS, STORAGE, StorageRecord, TopicRecord};
 use crate::clock::now_ms;
 use crate::groups::{self, group_of_key};
 use crate::metadata::{
@@ -150,19 +151,22 @@ impl Journals {
         let epochs = self.skip_cluster_epochs(tier).await?;
         let (metadata, mut all) = (&self.all[0].values, Vec::new());
         let snapshots = BTreeMap::<_, ProducersSnapshot>::from_iter(metadata.read(PRODUCERS)?);
+        let storage = BTreeMap::<_, StorageRecord>::from_iter(metadata.read(STORAGE)?);
         let has_transactions = metadata.has_key(|key| key == IN_USE);
         for (name, topic) in &self.topics {
             for key in keys_of(topic) {
+                let (mode, id) = topic.location(storage.get(&partition_record_key("", key)));
+                let in_store = mode != StorageMode::Local;
                 // The transactions that began before a snapshot had ended, but a tiered partition may have
                 // lost their markers.
                 let snapshot = snapshots.get(&partition_record_key("", key));
-                let snapshot = snapshot.filter(|_| topic.in_store || !has_transactions);
+                let snapshot = snapshot.filter(|_| in_store || !has_transactions);
                 let epoch =
                     if self.has_assignments { epochs.get(&key).copied() } else { Some(LeaderEpoch(0)) };
                 all.push(Wanted {
                     key,
-                    name: replica_name(name, key.index, topic.named_by_id.then_some(topic.id)),
-                    in_store: epoch.filter(|_| topic.in_store).map(|epoch| (topic.settings.mode(), epoch)),
+                    name: replica_name(name, key.index, id),
+                    in_store: epoch.filter(|_| in_store).map(|epoch| (mode, epoch)),
                     seed: snapshot.cloned(),
                 });
             }
@@ -274,14 +278,14 @@ fn limit_to_ends(
     Ok(())
 }
 
-/// Starts a new leader epoch in each local partition. The others have lost nothing that consumers saw.
+/// Starts a new leader epoch in each partition that may be local. The others have lost nothing that was read.
 pub(super) fn raise_leader_epochs(
     metadata: &mut Found,
     topics: &BTreeMap<String, TopicRecord>,
     tails: &Tails,
 ) -> Result<(), JournalError> {
     let mut stored = BTreeMap::<_, Vec<LeaderEpochs>>::from_iter(metadata.take(EPOCHS)?);
-    for topic in topics.values().filter(|topic| !topic.in_store) {
+    for topic in topics.values().filter(|topic| !topic.in_store || topic.created_as.is_some()) {
         let mut all = stored.remove(&topic.id.to_string()).unwrap_or_default();
         all.resize(topic.partitions as usize, LeaderEpochs::default());
         keys_of(topic).zip(&mut all).for_each(|(key, epochs)| epochs.raise(end(tails, key)));

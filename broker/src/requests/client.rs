@@ -13,6 +13,7 @@ use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, Timed};
 use crate::protocol::{self, FetchAnswer, Refused, Request};
 use crate::quotas::Rate;
+use crate::requests::produce::Producing;
 use crate::requests::{Call, Caller, fetch, produce, room};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
@@ -20,7 +21,7 @@ use crate::services::Broker;
 use crate::session::{Principal, Session};
 use crate::transport::frame::Frame;
 use crate::transport::outgoing::Held;
-use crate::transport::queue::{Answer, Answering, Kind, ready};
+use crate::transport::queue::{Answer, Answering, Begun, Kind, Submitting, ready};
 
 /// The client of one connection.
 pub(crate) struct Client {
@@ -134,13 +135,34 @@ impl Prepared {
     }
 
     /// Begins to answer it.
-    pub(crate) fn begin(self, metrics: &Arc<Metrics>) -> Answering {
-        let (mut kind, mut bytes, mut leave) = (self.kind(), self.bytes(), self.leave);
-        let answer = match self.what {
-            What::Request(call, request) => {
-                let timed = Timed::begin(metrics, request.key);
-                let waits = matches!(request.body, RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_));
-                let answer = begin(call, request, self.frame, timed, &mut kind, &mut bytes);
+    pub(crate) fn begin(self, metrics: &Arc<Metrics>) -> Begun {
+        let (kind, bytes, mut leave) = (self.kind(), self.bytes(), self.leave);
+        let answer: BoxFuture<'static, Answer> = match self.what {
+            What::Request(call, Request { key, correlation_id, body, .. }) => {
+                let (timed, frame) = (Timed::begin(metrics, key), self.frame);
+                let waits = matches!(body, RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_));
+                let answer: BoxFuture<'static, Answer> = match body {
+                    RequestKind::Produce(request) => {
+                        let producing = thalweg::burst(|| produce::begin(&call, &request));
+                        let (wants_answer, paused_until) = (request.acks != 0, call.meter.produced(bytes));
+                        return Produce {
+                            call,
+                            correlation_id,
+                            wants_answer,
+                            paused_until,
+                            timed,
+                            bytes,
+                            leave,
+                        }
+                        .proceed(producing);
+                    }
+                    RequestKind::Fetch(request) => {
+                        Box::pin(fetch_within_quota(call, correlation_id, request, bytes, timed))
+                    }
+                    other => Box::pin(async move {
+                        room::answer(&call, key, correlation_id, other, frame, timed).await
+                    }),
+                };
                 if waits { with_leave_until_it_waits(answer, leave.take()) } else { answer }
             }
             What::Login(login, request) => {
@@ -150,7 +172,7 @@ impl Prepared {
             What::Token(login, token) => Box::pin(take_token(login, token)),
             What::Refused(answer) => ready(answer),
         };
-        Answering { answer, kind, bytes, leave }
+        Begun::Answering(Answering { answer, kind, bytes, leave })
     }
 }
 
@@ -169,46 +191,48 @@ fn with_leave_until_it_waits(
     }))
 }
 
-fn begin(
+/// What a produce request needs besides its batches.
+struct Produce {
     call: Call,
-    request: Request,
-    frame: Bytes,
+    correlation_id: i32,
+    wants_answer: bool,
+    paused_until: Option<Instant>,
     timed: Timed,
-    kind: &mut Kind,
-    bytes: &mut usize,
-) -> BoxFuture<'static, Answer> {
-    let Request { key, version, correlation_id, body, .. } = request;
-    match body {
-        RequestKind::Produce(request) => {
-            let wants_answer = request.acks != 0;
-            let producing = thalweg::burst(|| produce::begin(&call, &request));
-            *bytes = frame.len().max(producing.batch_bytes());
-            let paused_until = call.meter.produced(frame.len());
-            if !producing.has_begun() || producing.is_throttled() || paused_until.is_some() {
-                // What follows has to wait: for a pause, or because it could overtake batches of this one.
-                *kind = Kind::Change;
+    bytes: usize,
+    leave: Option<OwnedSemaphorePermit>,
+}
+
+impl Produce {
+    fn proceed(self, mut producing: Producing) -> Begun {
+        if !producing.has_begun() {
+            let needs_turn = producing.needs_turn();
+            let work = Box::pin(async move {
+                producing.submit_more(&self.call).await;
+                self.proceed(producing)
+            });
+            return Begun::Submitting(Submitting { work, needs_turn });
+        }
+        let Produce { call, correlation_id, wants_answer, paused_until, timed, bytes, leave } = self;
+        // What follows has to wait for a pause.
+        let kind =
+            if producing.is_throttled() || paused_until.is_some() { Kind::Change } else { Kind::Produce };
+        let bytes = bytes.max(producing.batch_bytes());
+        let answer = Box::pin(async move {
+            let (mut answer, invalid) = producing.finish(&call).await;
+            timed.end_with(answer.errors());
+            answer.throttle_ms = answer.throttle_ms.max(call.meter.throttle_ms(Rate::Producer, paused_until));
+            if !wants_answer {
+                return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };
             }
-            Box::pin(async move {
-                let (mut answer, invalid) = producing.finish(&call).await;
-                timed.end_with(answer.errors());
-                answer.throttle_ms =
-                    answer.throttle_ms.max(call.meter.throttle_ms(Rate::Producer, paused_until));
-                if !wants_answer {
-                    return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };
-                }
-                let frame = protocol::encode_produce_naming(correlation_id, version, &answer, &invalid);
-                // It takes more than the frame, which may have to wait.
-                drop((answer, invalid));
-                match frame {
-                    Ok(frame) => Answer { paused_until, ..room::send_frame(&call, frame).await },
-                    Err(error) => room::broken(&error),
-                }
-            })
-        }
-        RequestKind::Fetch(request) => {
-            Box::pin(fetch_within_quota(call, correlation_id, request, frame.len(), timed))
-        }
-        other => Box::pin(async move { room::answer(&call, key, correlation_id, other, frame, timed).await }),
+            let frame = protocol::encode_produce_naming(correlation_id, call.version, &answer, &invalid);
+            // It takes more than the frame, which may have to wait.
+            drop((answer, invalid));
+            match frame {
+                Ok(frame) => Answer { paused_until, ..room::send_frame(&call, frame).await },
+                Err(error) => room::broken(&error),
+            }
+        });
+        Begun::Answering(Answering { answer, kind, bytes, leave })
     }
 }
 

@@ -7,7 +7,8 @@ use kafka_protocol::messages::delete_records_response::{
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 
-use crate::requests::Call;
+use crate::refusal::Refusal;
+use crate::requests::{Call, parts};
 use crate::security::{Operation, Resource};
 
 /// As an offset to delete before: all there is.
@@ -16,15 +17,22 @@ const ALL: i64 = -1;
 pub(crate) async fn answer(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     // A node that lags would decide from old ACLs and settings.
     let is_current = call.broker.metadata.sync().await.is_ok();
-    let mut topics = Vec::new();
+    let mut parts = Vec::new();
+    for topic in &request.topics {
+        parts.extend(topic.partitions.iter().map(|asked| async move {
+            let deleted = if is_current {
+                delete(call, &topic.name, asked).await
+            } else {
+                Err(ResponseError::RequestTimedOut)
+            };
+            deleted.map_err(Refusal::of)
+        }));
+    }
+    let (mut outcomes, mut topics) = (parts::run_all(parts).await.into_iter(), Vec::new());
     for topic in request.topics {
         let mut partitions = Vec::new();
-        for asked in topic.partitions {
+        for (asked, deleted) in topic.partitions.iter().zip(&mut outcomes) {
             let result = DeleteRecordsPartitionResult::default().with_partition_index(asked.partition_index);
-            let deleted = match is_current {
-                true => delete(call, &topic.name, &asked).await,
-                false => Err(ResponseError::RequestTimedOut),
-            };
             partitions.push(match deleted {
                 Ok(start) => result.with_low_watermark(start),
                 Err(error) => result.with_low_watermark(-1).with_error_code(error.code()),

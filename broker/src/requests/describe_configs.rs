@@ -19,6 +19,8 @@ use crate::topology::RESOURCE_TYPE;
 
 /// The number of the boolean type in DescribeConfigs.
 const BOOLEAN: i8 = 1;
+/// Listed while some partitions of a topic are not in its mode yet.
+const PARTITIONS_TO_MOVE: &str = "storage.mode.partitions.remaining";
 
 pub(crate) async fn answer(call: &Call, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
     let mut seen = HashSet::new();
@@ -62,7 +64,11 @@ fn describe(
             let one = |setting: &'static Definition| {
                 entry(request, setting, setting.name, topic.settings.sources_of_topic(setting))
             };
-            return Ok(DEFINITIONS.iter().filter_map(one).collect());
+            let moving =
+                Some(call.broker.topics.registry.partitions_to_move(&topic)).filter(|count| *count > 0);
+            let moving =
+                moving.map(|count| read_only_entry(PARTITIONS_TO_MOVE, Kind::Int.code(), count.to_string()));
+            return Ok(DEFINITIONS.iter().filter_map(one).chain(moving).collect());
         }
         ConfigResource::Broker(scope) => scope,
     };
@@ -127,12 +133,14 @@ fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult>
         ("offsets.retention.minutes", int, (groups.offsets_retention_ms / 60_000).to_string()),
         ("socket.request.max.bytes", int, config.limits.request_bytes_max().to_string()),
     ];
-    settings.into_iter().map(|(name, config_type, value)| {
-        DescribeConfigsResourceResult::default()
-            .with_name(name.into())
-            .with_value(Some(value.into()))
-            .with_read_only(true)
-            .with_config_source(Source::File as i8)
-            .with_config_type(config_type)
-    })
+    settings.into_iter().map(|(name, config_type, value)| read_only_entry(name, config_type, value))
+}
+
+fn read_only_entry(name: &'static str, config_type: i8, value: String) -> DescribeConfigsResourceResult {
+    DescribeConfigsResourceResult::default()
+        .with_name(name.into())
+        .with_value(Some(value.into()))
+        .with_read_only(true)
+        .with_config_source(Source::File as i8)
+        .with_config_type(config_type)
 }

@@ -30,6 +30,8 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// Partitions that are read from at the same time: what one request can have in memory beyond its limit.
 const AT_ONCE: usize = 16;
+/// The same for partitions that wait for an object store. Those that share an object share its requests.
+const COLD_AT_ONCE: usize = 64;
 
 /// How long an object store is waited for if there is something without it; and if there is nothing, longer
 /// than one that answers takes, and shorter than clients wait.
@@ -142,12 +144,14 @@ pub(crate) async fn answer(
 
 async fn load_transactions(call: &Call, places: &mut [Place]) {
     let unknown = places.iter_mut().filter(|it| it.partition.as_ref().is_some_and(|it| !it.is_loaded()));
-    let loading =
-        futures_util::stream::iter(Vec::from_iter(unknown)).for_each_concurrent(AT_ONCE, |place| async {
+    let loading = futures_util::stream::iter(Vec::from_iter(unknown)).for_each_concurrent(
+        COLD_AT_ONCE,
+        |place| async {
             let Some(partition) = &place.partition else { return };
             place.answer.error =
                 call.load_transactions(partition).await.err().map_or(0, |error| error.code());
-        });
+        },
+    );
     let _ = tokio::time::timeout(ANY, loading).await;
     for place in places.iter_mut().filter(|it| it.answer.error == 0) {
         if place.partition.as_ref().is_some_and(|partition| !partition.is_loaded()) {
@@ -160,7 +164,7 @@ async fn find_aborted(places: &mut [Place]) -> AbortedTransactions {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let with_transactions = Vec::from_iter(places.iter_mut().filter(|place| place.has_transactions()));
     let searching =
-        futures_util::stream::iter(with_transactions).for_each_concurrent(AT_ONCE, |place| async {
+        futures_util::stream::iter(with_transactions).for_each_concurrent(COLD_AT_ONCE, |place| async {
             let Some(partition) = &place.partition else { return };
             match partition.aborted_among(&mut place.answer.batches, deadline).await {
                 Ok(aborted) => place.aborted = aborted,
@@ -244,7 +248,8 @@ async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &
     'all: while !ready.is_empty() && bytes < most && budget.left() > 0 {
         let cold = ready[0].is_cold();
         let alike = ready.iter().take_while(|place| place.is_cold() == cold).count();
-        let now: Vec<_> = ready.drain(..alike.min(AT_ONCE).min(most - bytes)).collect();
+        let now: Vec<_> =
+            ready.drain(..alike.min(if cold { COLD_AT_ONCE } else { AT_ONCE }).min(most - bytes)).collect();
         let share = ((most - bytes) / now.len()).max(1);
         let reads = now.into_iter().map(|place| place.read(share, false));
         if !cold {

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
 use crate::partition::{Isolation, OffsetQuery};
 use crate::refusal::duplicates;
-use crate::requests::Call;
+use crate::requests::{Call, parts};
 use crate::security::{Operation, Resource};
 
 pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
@@ -18,14 +18,20 @@ pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffs
         named.extend(topic.partitions.iter().map(|asked| (&topic.name, asked.partition_index)));
     }
     let repeated = duplicates(named.into_iter());
-    let mut topics = Vec::new();
+    let (isolation, repeated) = (Isolation::of_level(request.isolation_level), &repeated);
+    let mut parts = Vec::new();
+    for topic in &request.topics {
+        parts.extend(topic.partitions.iter().map(|asked| async move {
+            match repeated.contains(&(&topic.name, asked.partition_index)) {
+                true => Err(ResponseError::InvalidRequest),
+                false => find(call, &topic.name, asked, isolation).await,
+            }
+        }));
+    }
+    let (mut outcomes, mut topics) = (parts::run_each(parts).await.into_iter(), Vec::new());
     for topic in &request.topics {
         let mut partitions = Vec::new();
-        for asked in &topic.partitions {
-            let found = match repeated.contains(&(&topic.name, asked.partition_index)) {
-                true => Err(ResponseError::InvalidRequest),
-                false => find(call, &topic.name, asked, Isolation::of_level(request.isolation_level)).await,
-            };
+        for (asked, found) in topic.partitions.iter().zip(&mut outcomes) {
             let (offset, timestamp, epoch) = found.unwrap_or(None).unwrap_or((-1, -1, -1));
             let result = ListOffsetsPartitionResponse::default()
                 .with_partition_index(asked.partition_index)

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ProduceRequest, TransactionalId};
 use thalweg::Ack;
+use tokio::time::timeout_at;
 use uuid::Uuid;
 
 use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, validate};
@@ -45,7 +46,7 @@ const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A response names the invalid records of at most this many batches.
 const NAMED_BATCHES_MAX: usize = 32;
 /// Partitions whose producer state one request loads at once.
-const LOADING_MAX: usize = 16;
+const LOADING_MAX: usize = 64;
 
 /// A request whose batches are being appended.
 pub(crate) struct Producing {
@@ -54,12 +55,15 @@ pub(crate) struct Producing {
     invalid: RecordErrors,
     pending: Vec<Pending>,
     ack: Ack,
+    began_at: Instant,
     deadline: Instant,
     acks: i16,
     /// When to stop waiting for the other replicas or for the object store.
     commit_by: Instant,
     /// See `RefusedBatches::drained_at`.
     drained_at: Instant,
+    /// Whether the batches that are left can be submitted only when all earlier requests have ended.
+    needs_turn: bool,
     transactional_id: Option<TransactionalId>,
     /// The ids of the response's topics, in a transaction.
     topic_ids: Vec<Uuid>,
@@ -97,10 +101,9 @@ impl State {
         }
     }
 
-    /// The partition and the batch, if that is blocked and is in a transaction.
-    fn blocked_in_transaction(&self) -> Option<&(Arc<Leader>, Validated)> {
-        let State::Blocked(blocked) = self else { return None };
-        Some(&**blocked).filter(|(_, batch)| batch.header.is_transactional())
+    /// The partition and the batch, if that is blocked.
+    fn blocked(&self) -> Option<&(Arc<Leader>, Validated)> {
+        if let State::Blocked(blocked) = self { Some(blocked) } else { None }
     }
 }
 
@@ -116,10 +119,12 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         invalid: RecordErrors::new(),
         pending: Vec::with_capacity(1),
         ack: if request.acks == 0 { Ack::Accepted } else { Ack::Flushed },
+        began_at: now,
         deadline: now + timeout.max(TIMEOUT_MIN),
         acks: request.acks,
         commit_by: now + timeout.max(COMMIT_TIMEOUT_MIN),
         drained_at: call.refused_batches.drained_at(),
+        needs_turn: false,
         transactional_id: request.transactional_id.clone(),
         topic_ids: Vec::new(),
     };
@@ -222,7 +227,7 @@ impl Producing {
             Ok(Some(batch)) => self.submit(place, partition, batch, &policy),
             Err(invalid) => self.reject(place, invalid),
             Ok(None) => {
-                *budget = None;
+                (*budget, self.needs_turn) = (None, true);
                 let sequences = Sequences::read(&bytes);
                 let state = State::Unvalidated(Box::new((partition.clone(), bytes, policy)));
                 self.pending.push(Pending {
@@ -247,6 +252,7 @@ impl Producing {
         let now = if policy.append_time { header.max_timestamp_ms } else { now_ms() };
         let (sequences, append_time) = (Sequences::of(header), policy.append_time);
         let may_overtake = sequences.is_some() && !partition.was_published_before(self.drained_at);
+        self.needs_turn |= may_overtake;
         let appending = match may_overtake || partition.needs_verification(header) {
             true => Appending::Waiting,
             false => partition.append(header, bytes.clone(), self.ack, now, None),
@@ -288,6 +294,31 @@ impl Producing {
         self.pending.iter().all(|one| matches!(one.state, State::InFlight(_) | State::Done(_)))
     }
 
+    pub(crate) fn needs_turn(&self) -> bool {
+        self.needs_turn
+    }
+
+    /// Submits more batches. If it [needs its turn](Self::needs_turn), that is all of them.
+    pub(crate) async fn submit_more(&mut self, call: &Call) {
+        let has_turn = std::mem::replace(&mut self.needs_turn, true);
+        if has_turn {
+            call.refused_batches.set_drained(self.began_at);
+            self.inherit_failures(call);
+            self.submit_deferred(call).await;
+        }
+        let verified = self.submit_blocked(call).await;
+        if has_turn && !self.has_begun() {
+            self.append_blocked(call, verified).await;
+        }
+        // The next request must know of them.
+        for one in std::mem::take(&mut self.pending) {
+            match one.state {
+                State::Done(Err(error)) => self.fail(call, one.place, one.sequences, error),
+                _ => self.pending.push(one),
+            }
+        }
+    }
+
     /// Bytes of the batches as they are stored.
     pub(crate) fn batch_bytes(&self) -> usize {
         self.pending.iter().map(|one| one.load.bytes as usize).sum()
@@ -299,9 +330,8 @@ impl Producing {
         self.answer.throttle_ms > 0
     }
 
-    /// Fails the batches whose predecessors have failed while this request waited for its turn.
+    /// Fails the batches whose predecessors have failed while this request waited.
     fn inherit_failures(&mut self, call: &Call) {
-        call.refused_batches.set_drained();
         for one in &mut self.pending {
             if let (State::Blocked(_) | State::Unvalidated(_), Some(batch)) = (&one.state, one.sequences)
                 && let Some(error) =
@@ -331,47 +361,56 @@ impl Producing {
         }
     }
 
-    /// Has the coordinator verify the blocked batches of a transaction, and submits them all at once.
-    async fn verify(&mut self, call: &Call) -> Option<Stamp> {
-        let blocked =
-            || self.pending.iter().filter_map(|one| Some((one.place, one.state.blocked_in_transaction()?)));
-        let producer_of =
-            |header: &BatchHeader| ProducerEpoch { id: header.producer_id, epoch: header.producer_epoch };
-        let (id, producer) = (self.transactional_id.as_ref()?, producer_of(&blocked().next()?.1.1.header));
-        let participants: Participants = blocked()
+    /// Has the coordinator verify the blocked batches of a transaction, if there are any.
+    async fn verify(&mut self, call: &Call) -> Option<(ProducerEpoch, Result<Stamp, ResponseError>)> {
+        let blocked = self.pending.iter().filter_map(|one| Some((one.place, one.state.blocked()?)));
+        let blocked = Vec::from_iter(blocked.filter(|(_, (_, batch))| batch.header.is_transactional()));
+        let (id, producer) = (self.transactional_id.as_ref()?, producer_of(&blocked.first()?.1.1.header));
+        let participants: Participants = blocked
+            .iter()
             .map(|(place, (it, _))| Participant::Partition(self.topic_ids[place.0], it.index))
             .collect();
         let may_add = call.version >= ADDS_PARTITIONS_SINCE;
-        let verified =
-            transactions::verify(&call.broker.transactions, id, producer, participants, may_add).await;
-        for one in &mut self.pending {
-            let Some((partition, Validated { header, bytes })) = one.state.blocked_in_transaction() else {
-                continue;
-            };
-            let now = if one.append_time { header.max_timestamp_ms } else { now_ms() };
-            let appending = match verified {
-                _ if producer_of(header) != producer => Appending::Done(Err(ResponseError::InvalidRecord)),
-                Ok(stamp) => partition.append(header, bytes.clone(), self.ack, now, Some(stamp)),
-                Err(error) => Appending::Done(Err(error)),
-            };
-            if let Some(state) = State::of(appending) {
-                one.state = state;
+        Some((
+            producer,
+            transactions::verify(&call.broker.transactions, id, producer, participants, may_add).await,
+        ))
+    }
+
+    /// Submits the batches that wait only for their partition's producer state or for their coordinator.
+    async fn submit_blocked(&mut self, call: &Call) -> Option<Stamp> {
+        let unknown =
+            Vec::from_iter(self.pending.iter().filter_map(|one| Some(one.state.blocked()?.0.clone())));
+        // Each may have to read from the object store. `append_blocked` reports a failure.
+        let loading = futures_util::stream::iter(unknown)
+            .for_each_concurrent(LOADING_MAX, |partition| async move { _ = partition.load().await });
+        _ = timeout_at(self.deadline.into(), loading).await;
+        let verified = self.verify(call).await;
+        self.inherit_failures(call);
+        thalweg::burst(|| {
+            for one in &mut self.pending {
+                let Some((partition, Validated { header, bytes })) = one.state.blocked() else { continue };
+                let now = if one.append_time { header.max_timestamp_ms } else { now_ms() };
+                let stamp = match verified.filter(|_| header.is_transactional()) {
+                    Some((producer, _)) if producer_of(header) != producer => {
+                        Err(ResponseError::InvalidRecord)
+                    }
+                    verified => verified.map(|(_, stamp)| stamp).transpose(),
+                };
+                let appending = match stamp {
+                    Ok(stamp) => partition.append(header, bytes.clone(), self.ack, now, stamp),
+                    Err(error) => Appending::Done(Err(error)),
+                };
+                if let Some(state) = State::of(appending) {
+                    one.state = state;
+                }
             }
-        }
-        verified.ok()
+        });
+        verified?.1.ok()
     }
 
     /// Appends the blocked batches in order, before any commit is awaited, so that they share their commits.
-    async fn append_blocked(&mut self, call: &Call) {
-        let unknown = self.pending.iter().filter_map(|one| match &one.state {
-            State::Blocked(blocked) => Some(blocked.0.clone()),
-            _ => None,
-        });
-        // Each may have to read from the object store. The append below reports a failure.
-        let loading = futures_util::stream::iter(Vec::from_iter(unknown))
-            .for_each_concurrent(LOADING_MAX, |partition| async move { _ = partition.load().await });
-        call.alarm.until(self.deadline, Box::pin(loading)).await;
-        let verified = self.verify(call).await;
+    async fn append_blocked(&mut self, call: &Call, verified: Option<Stamp>) {
         for one in &mut self.pending {
             let placed = match &mut one.state {
                 // A blocked batch may be waiting for this one.
@@ -387,13 +426,9 @@ impl Producing {
         }
     }
 
-    /// The response, when every batch is durable or has failed, or the request has timed out.
+    /// The response, when every batch is durable or has failed, or the request has timed out. It must
+    /// [have begun](Self::has_begun).
     pub(crate) async fn finish(mut self, call: &Call) -> (ProduceAnswer, RecordErrors) {
-        if !self.has_begun() {
-            self.inherit_failures(call);
-            Box::pin(self.submit_deferred(call)).await;
-            Box::pin(self.append_blocked(call)).await;
-        }
         let mut stored = Load::default();
         for mut one in std::mem::take(&mut self.pending) {
             let placed = match &mut one.state {
@@ -424,6 +459,10 @@ impl Producing {
         }
         (self.answer, self.invalid)
     }
+}
+
+fn producer_of(header: &BatchHeader) -> ProducerEpoch {
+    ProducerEpoch { id: header.producer_id, epoch: header.producer_epoch }
 }
 
 /// The topic's name and the partition's index at a position in the response.

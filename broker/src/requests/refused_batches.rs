@@ -75,9 +75,9 @@ impl RefusedBatches {
         self.lock().drained_at
     }
 
-    /// Called by a request that no other one of the connection runs beside.
-    pub(super) fn set_drained(&self) {
-        self.lock().drained_at = Instant::now();
+    /// Called by a request that began at `began_at`, when all before it have ended.
+    pub(super) fn set_drained(&self, began_at: Instant) {
+        self.lock().drained_at = began_at;
     }
 
     /// The error of the batch before this one, if that was refused. The caller must refuse this one too.

@@ -7,9 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thalweg::{CompactionTrigger, PartitionConfig, Retention};
 use thalweg_remote::modes::{PartitionOptions, StorageMode};
+use thalweg_remote::tier::KeyCompaction;
 
 use crate::batch::Compression;
 use crate::settings::definitions::{DEFINITIONS, Definition, Setting};
+
+const TIERED: &str = "remote.storage.enable";
 
 /// Whose time a record carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -221,7 +224,7 @@ impl Settings {
     /// Whether only the last record of each key is kept.
     #[must_use]
     pub fn compacts(&self) -> bool {
-        self.mode() == StorageMode::Local && has_compact(self.value("cleanup.policy"))
+        self.value("cleanup.policy").split(',').any(|policy| policy.trim() == "compact")
     }
 
     /// Where records are committed.
@@ -235,20 +238,13 @@ impl Settings {
         self.mode() != StorageMode::Local
     }
 
-    /// The settings of a topic that is created now. A compacted one stays local unless it asks otherwise.
-    pub(crate) fn for_new_topic(mut self) -> Result<Settings, SettingsError> {
-        let (mode, compacts) = (self.value(MODE).to_owned(), has_compact(self.value("cleanup.policy")));
-        if compacts && self.commits_to_store() {
-            return Err(self.cannot_compact());
-        } else if !compacts && mode != StorageMode::Local.name() {
+    /// The settings of a topic that is created now: it keeps its mode when the broker's default changes.
+    pub(crate) fn for_new_topic(mut self) -> Settings {
+        let mode = self.value(MODE).to_owned();
+        if mode != StorageMode::Local.name() {
             self.own.insert(MODE.to_owned(), mode);
         }
-        Ok(self)
-    }
-
-    fn cannot_compact(&self) -> SettingsError {
-        let rule = format!("a {} topic cannot be compacted: that needs storage.mode=local", self.mode());
-        SettingsError::new("cleanup.policy", self.value("cleanup.policy"), rule)
+        self
     }
 
     /// These settings in place of a topic's `before`. If they leave the mode out, the topic keeps it.
@@ -256,14 +252,32 @@ impl Settings {
         if let Some(mode) = before.own.get(MODE) {
             self.own.entry(MODE.to_owned()).or_insert_with(|| mode.clone());
         }
-        if self.mode() != before.mode() {
-            let rule = format!("the mode of a {} topic cannot change: copy it to a new topic", before.mode());
-            return Err(SettingsError::new(MODE, self.mode().name(), rule));
-        }
-        if self.commits_to_store() && self.own.get("cleanup.policy").is_some_and(|it| has_compact(it)) {
-            return Err(self.cannot_compact());
+        if self.mode() == StorageMode::Local && before.commits_to_store() {
+            // Its earlier records stay in the store.
+            self.own.insert(TIERED.to_owned(), "true".to_owned());
         }
         self.check_together().and(self.check_after(before)).map(|()| self)
+    }
+
+    /// These settings for a topic whose mode has changed: it stays tiered, because the store has its records.
+    pub(crate) fn after_mode_change(mut self) -> Result<Settings, SettingsError> {
+        if !self.commits_to_store()
+            && self.own.entry(TIERED.to_owned()).or_insert("true".to_owned()) != "true"
+        {
+            let rule =
+                "cannot be disabled after a change of storage.mode: records are only in the object store";
+            return Err(SettingsError::new(TIERED, "false", rule));
+        }
+        Ok(self)
+    }
+
+    /// The settings of a partition that is still in an earlier `mode`. It keeps its tombstones, because its
+    /// copy may have the values that they delete.
+    pub(crate) fn while_in(&self, mode: StorageMode) -> Settings {
+        let mut settings = self.clone();
+        settings.own.insert(MODE.to_owned(), mode.name().to_owned());
+        settings.own.insert("delete.retention.ms".to_owned(), i64::MAX.to_string());
+        settings
     }
 
     /// How a hybrid or diskless topic is stored.
@@ -271,6 +285,7 @@ impl Settings {
         let (mut options, number) =
             (PartitionOptions::new(self.mode()), |name| self.number(name).unsigned_abs());
         (options.retention, options.disk) = (self.retention(), self.of_partition());
+        options.compaction = self.key_compaction();
         let batching = &mut options.buffering.batching;
         batching.batch_bytes = number("remote.storage.batch.size");
         batching.timeout = Duration::from_millis(number("remote.storage.batch.timeout.ms"));
@@ -297,7 +312,7 @@ impl Settings {
     /// Whether records go to the object store too.
     #[must_use]
     pub fn is_tiered(&self) -> bool {
-        self.commits_to_store() || self.value("remote.storage.enable") == "true"
+        self.commits_to_store() || self.value(TIERED) == "true"
     }
 
     /// Whether a topic that has had the settings `before` may have these.
@@ -310,7 +325,7 @@ impl Settings {
         }
         let rule = "cannot be disabled while cleanup.policy includes compact: deleted keys could reappear \
             from the object store. Copy the records to a new topic instead";
-        Err(SettingsError { key: "remote.storage.enable".into(), value: "false".into(), rule: rule.into() })
+        Err(SettingsError::new(TIERED, "false", rule))
     }
 
     /// How much is kept in all, on disk and elsewhere.
@@ -346,7 +361,7 @@ impl Settings {
         // Unless they are set the engine cuts by what suits the device.
         let set = |name| self.is_given(name).then(|| bound(name)).flatten();
         PartitionConfig {
-            compact: self.compacts(),
+            compact: self.compacts() && !self.commits_to_store(),
             retention: self.local_retention(),
             tombstone_age_ms: bound("delete.retention.ms").unwrap_or(u64::MAX),
             compact_lag_ms: bound("min.compaction.lag.ms").unwrap_or(0),
@@ -365,15 +380,24 @@ impl Settings {
         trigger
     }
 
+    /// When the topic's partitions are compacted in the object store.
+    pub(crate) fn key_compaction(&self) -> Option<KeyCompaction> {
+        let (mut compaction, config) = (KeyCompaction::default(), self.of_partition());
+        (compaction.tombstone_age_ms, compaction.lag_ms) = (config.tombstone_age_ms, config.compact_lag_ms);
+        if let Some(ratio) = self.compaction_trigger().dirty_ratio_min {
+            compaction.dirty_percent_min = (100.0 * ratio) as u8;
+        }
+        compaction.dirty_age_min_ms =
+            config.segment_age_max_ms.unwrap_or(u64::MAX).min(compaction.dirty_age_min_ms);
+        compaction.dirty_age_max_ms = self.half_compaction_lag_ms().unwrap_or(u64::MAX);
+        (self.compacts() && self.is_tiered()).then_some(compaction)
+    }
+
     /// A record may spend half of `max.compaction.lag.ms` waiting to be sealed, and half after that.
     fn half_compaction_lag_ms(&self) -> Option<u64> {
         let lag_ms = self.number("max.compaction.lag.ms");
         (self.compacts() && lag_ms < i64::MAX).then(|| lag_ms.unsigned_abs().div_ceil(2))
     }
-}
-
-fn has_compact(policies: &str) -> bool {
-    policies.split(',').any(|policy| policy.trim() == "compact")
 }
 
 fn find(key: &str) -> Result<&'static Definition, String> {

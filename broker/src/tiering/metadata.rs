@@ -1,6 +1,7 @@
 //! Uploads the metadata log ahead of its schedule.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use thalweg::{Log, Offset};
 use thalweg_remote::tier::catalog::Conflict;
@@ -9,6 +10,8 @@ use tokio::sync::Mutex;
 
 use crate::metadata::PARTITION;
 use crate::tiering::History;
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct MetadataUploads {
     log: Log,
@@ -27,11 +30,24 @@ impl MetadataUploads {
         Some(self.log.partition(PARTITION).ok()?.watermarks().await?.high_watermark())
     }
 
+    pub(crate) fn is_stored(&self, end: Offset) -> bool {
+        let range = self.log.partition(PARTITION).ok().and_then(|it| self.tier.remote_range(it.id()));
+        range.is_some_and(|range| range.end >= end)
+    }
+
+    /// Uploads all changes that this broker has applied. It waits out an outage.
+    pub(crate) async fn upload_all(&self) {
+        let Some(end) = self.end().await else { return };
+        while !matches!(self.upload_to(end).await, Ok(true)) {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
     /// Uploads the metadata unless the store has it up to `end`. Returns whether it has that now. Any node
     /// may do this, so it does not depend on the controller or its version.
     pub(crate) async fn upload_to(&self, end: Offset) -> Result<bool, TierError> {
         let Ok(partition) = self.log.partition(PARTITION) else { return Ok(false) };
-        let is_stored = || self.tier.remote_range(partition.id()).is_some_and(|range| range.end >= end);
+        let is_stored = || self.is_stored(end);
         if is_stored() {
             return Ok(true);
         }

@@ -55,7 +55,22 @@ pub(crate) struct Answering {
     /// Bytes of the request, or of its batches if they grew when they were compressed again.
     pub bytes: usize,
     /// The leave to keep those in memory.
+    #[expect(dead_code, reason = "held until the request ends")]
     pub leave: Option<OwnedSemaphorePermit>,
+}
+
+/// A produce request with batches that are not submitted yet. A later request could overtake them,
+/// and therefore waits.
+pub(crate) struct Submitting {
+    pub work: BoxFuture<'static, Begun>,
+    /// Whether `work` must wait until the requests before it have ended.
+    pub needs_turn: bool,
+}
+
+/// A request that has begun.
+pub(crate) enum Begun {
+    Submitting(Submitting),
+    Answering(Answering),
 }
 
 /// How a request goes together with others.
@@ -84,6 +99,8 @@ pub(crate) enum Turn {
 #[derive(Default)]
 pub(crate) struct Queue {
     answering: VecDeque<Answering>,
+    /// It comes after those.
+    submitting: Option<Submitting>,
     bytes: usize,
 }
 
@@ -92,6 +109,7 @@ impl Queue {
     pub(crate) fn turn(&self) -> Turn {
         // Nothing begins behind a request of another kind, so only the last can be one.
         match self.answering.back() {
+            _ if self.submitting.is_some() => Turn::Behind,
             None => Turn::First,
             Some(last) if last.kind == Kind::Produce => Turn::Beside,
             Some(_) => Turn::Behind,
@@ -109,13 +127,18 @@ impl Queue {
         }
     }
 
-    pub(crate) fn push(&mut self, answering: Answering) {
-        self.bytes += answering.bytes;
-        self.answering.push_back(answering);
+    pub(crate) fn push(&mut self, begun: Begun) {
+        match begun {
+            Begun::Submitting(submitting) => self.submitting = Some(submitting),
+            Begun::Answering(answering) => {
+                self.bytes += answering.bytes;
+                self.answering.push_back(answering);
+            }
+        }
     }
 
     /// The answers that are there, as one, so that they leave in one write; waits for the first, for ever if
-    /// there is none. May be dropped at any time.
+    /// there is none. The answer is empty if only the turn has changed. May be dropped at any time.
     pub(crate) async fn next(&mut self) -> Answer {
         poll_fn(|context| {
             let mut together: Option<Answer> = None;
@@ -141,16 +164,25 @@ impl Queue {
             if self.answering.is_empty() {
                 self.answering.shrink_to(IDLE_SLOTS);
             }
+            if together.is_none()
+                && let Some(Submitting { work, needs_turn }) = &mut self.submitting
+                && (!*needs_turn || self.answering.is_empty())
+                && let Poll::Ready(begun) = work.as_mut().poll(context)
+            {
+                self.submitting = None;
+                self.push(begun);
+                return Poll::Ready(Answer::default());
+            }
             together.map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 
     /// The client has gone: finishes what must be finished.
-    pub(crate) async fn abandon(self) {
-        for one in self.answering.into_iter().filter(|one| one.kind != Kind::Look) {
-            let _ = one.answer.await;
-            drop(one.leave);
+    pub(crate) async fn abandon(mut self) {
+        self.answering.retain(|one| one.kind != Kind::Look);
+        while self.turn() != Turn::First {
+            self.next().await;
         }
     }
 }
@@ -167,11 +199,15 @@ mod tests {
 
     use super::*;
 
-    fn produced(answer: BoxFuture<'static, Answer>) -> Answering {
-        Answering { answer, kind: Kind::Produce, bytes: 10, leave: None }
+    fn begun(kind: Kind, answer: BoxFuture<'static, Answer>) -> Begun {
+        Begun::Answering(Answering { answer, kind, bytes: 10, leave: None })
     }
 
-    fn said(text: &'static str, close: Option<&str>) -> Answering {
+    fn produced(answer: BoxFuture<'static, Answer>) -> Begun {
+        begun(Kind::Produce, answer)
+    }
+
+    fn said(text: &'static str, close: Option<&str>) -> Begun {
         let close = close.map(str::to_owned);
         produced(ready(Answer { pieces: vec![text.into()], close, ..Answer::default() }))
     }
@@ -191,6 +227,21 @@ mod tests {
         let last = queue.next().now_or_never().unwrap();
         assert_eq!((last.pieces, last.close.as_deref()), (vec!["c".into(), "d".into()], Some("enough")));
         assert_eq!((queue.answering.len(), queue.bytes), (1, 10));
+    }
+
+    #[test]
+    fn a_request_holds_others_back_only_until_it_is_submitted() {
+        for needs_turn in [false, true] {
+            let (mut queue, (commit, committed)) = (Queue::default(), tokio::sync::oneshot::channel());
+            queue.push(produced(committed.map(Result::unwrap).boxed()));
+            queue.push(Begun::Submitting(Submitting { work: async { said("b", None) }.boxed(), needs_turn }));
+            assert_eq!(queue.turn(), Turn::Behind);
+            assert_eq!(queue.next().now_or_never().is_none(), needs_turn);
+            assert_eq!(queue.turn(), if needs_turn { Turn::Behind } else { Turn::Beside });
+            commit.send(Answer { pieces: vec!["a".into()], ..Answer::default() }).unwrap();
+            let answers = Vec::from_iter(std::iter::from_fn(|| queue.next().now_or_never()));
+            assert_eq!(Vec::from_iter(answers.into_iter().flat_map(|it| it.pieces)), ["a", "b"]);
+        }
     }
 
     #[test]
@@ -216,8 +267,8 @@ mod tests {
     fn who_has_gone_leaves_when_his_changes_are_made() {
         let mut queue = Queue::default();
         let (made, change) = tokio::sync::oneshot::channel();
-        queue.push(Answering { kind: Kind::Change, ..produced(change.map(Result::unwrap).boxed()) });
-        queue.push(Answering { kind: Kind::Look, ..produced(std::future::pending().boxed()) });
+        queue.push(begun(Kind::Change, change.map(Result::unwrap).boxed()));
+        queue.push(begun(Kind::Look, std::future::pending().boxed()));
         let mut leaving = Box::pin(queue.abandon());
         assert!((&mut leaving).now_or_never().is_none());
         made.send(Answer::default()).unwrap();

@@ -27,6 +27,9 @@ pub(super) struct TopicInfo {
     settings: Option<Vec<Setting>>,
     /// None for the same reason.
     storage_mode: Option<StorageMode>,
+    /// The partitions that are not in that mode yet, while there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partitions_to_move: Option<u32>,
 }
 
 #[derive(Debug, Serialize)]
@@ -59,7 +62,9 @@ impl TopicInfo {
             .with_context(|| format!("topic {name:?}: the broker's response does not mention it"))?;
         let starts = offsets(cluster, &places, At::Start).await?;
         let ends = offsets(cluster, &places, At::End).await?;
-        let settings = changed(cluster, name).await?;
+        let mut settings = changed(cluster, name).await?;
+        let partitions_to_move = settings.iter().flatten().find_map(Setting::partitions_to_move);
+        settings.iter_mut().for_each(|all| all.retain(|it| it.partitions_to_move().is_none()));
         let is_tiered = settings.iter().flatten().any(Setting::is_tiering);
         let on_disk = match is_tiered {
             true => offsets(cluster, &places, At::DiskStart).await?,
@@ -86,6 +91,7 @@ impl TopicInfo {
             id: topic.topic_id.to_string(),
             partitions: topic.partitions.into_iter().map(partition).collect(),
             storage_mode: settings.as_ref().map(|all| all.iter().find_map(Setting::mode).unwrap_or_default()),
+            partitions_to_move,
             settings,
         })
     }
@@ -106,6 +112,9 @@ impl TopicInfo {
             out.line(format_args!("  WAL backend      {wal}"))?;
             out.line(format_args!("  segment backend  {segments}"))?;
             out.line(format_args!("  buffer strategy  {buffer}"))?;
+            if let Some(count) = self.partitions_to_move {
+                out.line(format_args!("  still to move    {count} of {} partitions", self.partitions.len()))?;
+            }
         }
         out.line("")?;
         let or_unknown = |offset: Option<i64>| offset.map_or("-".to_owned(), |offset| offset.to_string());

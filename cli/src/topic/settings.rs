@@ -52,6 +52,11 @@ impl Setting {
         self.value.as_ref().filter(|_| self.key == "storage.mode")?.parse().ok()
     }
 
+    /// How many partitions are not in the topic's storage mode yet, if this says so.
+    pub(super) fn partitions_to_move(&self) -> Option<u32> {
+        self.value.as_ref().filter(|_| self.key == "storage.mode.partitions.remaining")?.parse().ok()
+    }
+
     /// Whether it sends the topic's records to an object store.
     pub(super) fn is_tiering(&self) -> bool {
         (self.key == "remote.storage.enable" && self.value.as_deref() == Some("true"))

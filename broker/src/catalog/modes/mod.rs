@@ -3,6 +3,7 @@
 //! Each of their partitions has a task that opens it when this broker leads it, and closes it afterwards.
 //! Opening needs the store, so until then requests see a partition that is led elsewhere, and retry.
 
+mod change;
 mod partition;
 
 use std::collections::{HashMap, HashSet};
@@ -23,7 +24,6 @@ use crate::catalog::registry::Registry;
 use crate::catalog::{Topic, key_of};
 use crate::mutex::lock;
 use crate::partition::TopicPartition;
-use crate::settings::replica_name;
 use crate::tiering::MetadataUploads;
 
 /// How long a start, or the creation of a topic, waits for the object store.
@@ -42,6 +42,8 @@ pub(crate) enum Role {
     /// Another node leads it.
     Standby,
     Deleted,
+    /// A copy in another mode has taken its place.
+    Retired,
 }
 
 /// Makes a partition available to requests, or unavailable.
@@ -50,21 +52,25 @@ type Show = Arc<dyn Fn(PartitionKey, Option<&WalPartition>) + Send + Sync>;
 type Wanted = (Role, PartitionOptions);
 
 /// A single broker keeps its leader epochs apart from its batches.
-const SINGLE: Role = Role::Leader(LeaderEpoch(0));
+pub(super) const SINGLE: Role = Role::Leader(LeaderEpoch(0));
 
 #[derive(Default)]
 struct Partitions {
     controls: HashMap<PartitionKey, Control>,
     tasks: JoinSet<()>,
+    /// Tasks that a shutdown does not wait for.
+    background: JoinSet<()>,
     /// The modes that this broker has begun to start.
     started: HashSet<StorageMode>,
+    /// Whether it has begun to start those that were in use earlier.
+    has_started_used: bool,
 }
 
 pub(crate) struct Modes {
     pub storage: Arc<Storage>,
     /// None on a stateless broker, whose metadata is committed in the store.
     metadata: Option<Arc<MetadataUploads>>,
-    show: OnceLock<Show>,
+    served: OnceLock<(Arc<Registry>, Show)>,
     partitions: Mutex<Partitions>,
 }
 
@@ -76,12 +82,24 @@ async fn keep_starting(storage: Weak<Storage>, mode: StorageMode) {
     }
 }
 
+async fn start_if_used(storage: Weak<Storage>, mode: StorageMode) {
+    while let Some(strong) = storage.upgrade() {
+        match strong.has_writers(mode).await {
+            Ok(false) => return,
+            Ok(true) => break,
+            Err(_) => drop(strong),
+        }
+        sleep(STORE_TIMEOUT).await;
+    }
+    keep_starting(storage, mode).await;
+}
+
 impl Modes {
     pub(crate) fn new(storage: Storage, metadata: Option<MetadataUploads>) -> Arc<Modes> {
         Arc::new(Modes {
             storage: Arc::new(storage),
             metadata: metadata.map(Arc::new),
-            show: OnceLock::new(),
+            served: OnceLock::new(),
             partitions: Mutex::default(),
         })
     }
@@ -92,52 +110,103 @@ impl Modes {
         registry: &Arc<Registry>,
         lead: impl Fn(PartitionKey, Option<&WalPartition>) -> Option<TopicPartition> + Send + Sync + 'static,
     ) {
-        let registry = registry.clone();
-        self.show.get_or_init(|| {
-            Arc::new(move |key, open| {
-                let partition =
-                    lead(key, open).unwrap_or_else(|| TopicPartition::elsewhere(key.index.cast_signed()));
-                registry.replace_partitions([(Uuid::from_u128(key.topic), vec![partition])].into());
-            })
+        let shown = registry.clone();
+        let show: Show = Arc::new(move |key, open| {
+            let partition =
+                lead(key, open).unwrap_or_else(|| TopicPartition::elsewhere(key.index.cast_signed()));
+            shown.replace_partitions([(Uuid::from_u128(key.topic), vec![partition])].into());
         });
+        self.served.get_or_init(|| (registry.clone(), show));
+    }
+
+    /// Lets the store's maintenance delete the partitions that are not registered. A recovery needs a retired
+    /// one until the store has the metadata that names its successor.
+    fn set_complete(&self, topics: &[Arc<Topic>]) {
+        let has_changed =
+            |topic| self.served.get().is_some_and(|(registry, _)| registry.has_changed_mode(topic));
+        if self.metadata.is_none() || !topics.iter().any(|topic| has_changed(topic)) {
+            return self.storage.set_complete();
+        }
+        let storage = self.storage.clone();
+        self.after_metadata_upload(async move { storage.set_complete() });
+    }
+
+    /// Runs a task in the background, once the store has all metadata that this broker has applied.
+    pub(super) fn after_metadata_upload(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (metadata, background) = (self.metadata.clone(), &mut lock(&self.partitions).background);
+        while background.try_join_next().is_some() {}
+        background.spawn(async move {
+            if let Some(metadata) = metadata {
+                metadata.upload_all().await;
+            }
+            task.await;
+        });
+    }
+
+    /// Starts the modes that may have copies of a topic's partitions, so that unused ones leave the store.
+    pub(crate) fn maintain_copies(&self, topic: &Topic) {
+        if !self.served.get().is_some_and(|(registry, _)| registry.has_changed_mode(topic)) {
+            return;
+        }
+        let partitions = &mut *lock(&self.partitions);
+        self.start(&mut partitions.started, topic.settings.mode());
+        if !std::mem::replace(&mut partitions.has_started_used, true) {
+            for mode in [StorageMode::Hybrid, StorageMode::Diskless] {
+                tokio::spawn(start_if_used(Arc::downgrade(&self.storage), mode));
+            }
+        }
+    }
+
+    fn start(&self, started: &mut HashSet<StorageMode>, mode: StorageMode) {
+        if started.insert(mode) {
+            tokio::spawn(keep_starting(Arc::downgrade(&self.storage), mode));
+        }
+    }
+
+    pub(crate) fn metadata(&self) -> Option<&MetadataUploads> {
+        self.metadata.as_deref()
     }
 
     /// Waits for the partitions of a single broker, all of which it [leads](Self::lead) by now. If the store
     /// is unreachable, local topics are served meanwhile.
-    pub(crate) async fn start_single(&self, topics: &[Arc<Topic>]) {
-        self.storage.set_complete();
-        if timeout(STORE_TIMEOUT, join_all(topics.iter().map(|topic| self.opened(topic)))).await.is_err() {
+    pub(crate) async fn start_single(&self, topics: &[Arc<Topic>], is_store_down: bool) {
+        self.set_complete(topics);
+        let patience = if is_store_down { Duration::ZERO } else { STORE_TIMEOUT };
+        if timeout(patience, join_all(topics.iter().map(|topic| self.opened(topic)))).await.is_err() {
             tracing::warn!(
                 "hybrid and diskless topics are unavailable until they have been read from the store"
             );
         }
     }
 
-    /// On a single broker, opens the partitions of a topic or applies its new settings.
+    /// On a single broker, opens the hybrid and diskless partitions of a topic, or applies its new settings.
     pub(crate) fn lead(&self, topic: &Topic) {
+        self.maintain_copies(topic);
         (0..topic.partitions.len() as i32).for_each(|index| self.set_role(topic, index, SINGLE));
     }
 
-    /// Does nothing for a local topic.
+    /// Does nothing for a local partition.
     pub(crate) fn set_role(&self, topic: &Topic, index: i32, role: Role) {
-        let (options, key) = (topic.settings.storage(), key_of(topic, index));
-        let Some(show) = self.show.get().filter(|_| options.mode != StorageMode::Local) else { return };
-        let name = replica_name(&topic.name, key.index, Some(topic.id));
+        let Some((registry, show)) = self.served.get() else { return };
+        let key = key_of(topic, index);
+        let options = registry.settings_of(topic, key.index).storage();
+        let Some((_, name)) = registry.locate(key).filter(|_| options.mode != StorageMode::Local) else {
+            return;
+        };
         self.storage.register(&name, &options);
-        let Partitions { controls, tasks, started } = &mut *lock(&self.partitions);
+        let Partitions { controls, tasks, started, .. } = &mut *lock(&self.partitions);
         while tasks.try_join_next().is_some() {}
         // The controller maintains the mode's objects, even if it leads none of its partitions.
-        if started.insert(options.mode) {
-            tokio::spawn(keep_starting(Arc::downgrade(&self.storage), options.mode));
-        }
+        self.start(started, options.mode);
         let control = controls.entry(key).or_insert_with(|| {
             let (wanted, epoch) = (watch::Sender::new((role, options)), watch::Sender::new(None));
-            let (storage, metadata, show) = (self.storage.clone(), self.metadata.clone(), show.clone());
+            let (storage, metadata) = (self.storage.clone(), self.metadata.clone());
+            let show = Arc::new(Mutex::new(Some(show.clone())));
             tasks.spawn(
-                Supervisor { storage, metadata, show, key, name, epoch: epoch.clone() }
+                Supervisor { storage, metadata, show: show.clone(), key, name, epoch: epoch.clone() }
                     .run(wanted.subscribe()),
             );
-            Control { wanted, epoch, changed_at: Instant::now() }
+            Control { wanted, epoch, show, changed_at: Instant::now() }
         });
         if control.wanted.send_if_modified(|before| std::mem::replace(before, (role, options)) != *before) {
             control.changed_at = Instant::now();
@@ -148,6 +217,13 @@ impl Modes {
         if let Some(control) = lock(&self.partitions).controls.remove(&key) {
             control.wanted.send_modify(|(role, _)| *role = Role::Deleted);
         }
+    }
+
+    /// Closes and deletes a partition that a copy has replaced. Its task no longer touches the registry.
+    pub(crate) fn retire(&self, key: PartitionKey) {
+        let Some(control) = lock(&self.partitions).controls.remove(&key) else { return };
+        lock(&control.show).take().into_iter().for_each(|show| show(key, None));
+        control.wanted.send_modify(|(role, _)| *role = Role::Retired);
     }
 
     /// Whether a partition that this broker is to lead is open, or takes too long to be waited for.

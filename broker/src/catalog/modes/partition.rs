@@ -1,6 +1,6 @@
 //! The task that opens and closes one hybrid or diskless partition.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thalweg::{LeaderEpoch, Offset};
@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::catalog::modes::{Role, STORE_TIMEOUT, Show, Wanted};
+use crate::mutex::lock;
 use crate::tiering::MetadataUploads;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -20,12 +21,14 @@ pub(super) struct Control {
     pub changed_at: Instant,
     /// The epoch in which the partition is open.
     pub epoch: watch::Sender<Option<LeaderEpoch>>,
+    pub show: Arc<Mutex<Option<Show>>>,
 }
 
 pub(super) struct Supervisor {
     pub storage: Arc<Storage>,
     pub metadata: Option<Arc<MetadataUploads>>,
-    pub show: Show,
+    /// None once the partition is retired.
+    pub show: Arc<Mutex<Option<Show>>>,
     pub key: PartitionKey,
     pub name: String,
     pub epoch: watch::Sender<Option<LeaderEpoch>>,
@@ -47,7 +50,7 @@ impl Supervisor {
             }
             let (role, options) = *wanted.borrow_and_update();
             let outcome = match role {
-                Role::Deleted => return drop(self.delete(options, None).await),
+                Role::Deleted | Role::Retired => return drop(self.delete(role, options, None).await),
                 _ if wanted.has_changed().is_err() => return,
                 Role::Leader(epoch) => self.lead(epoch, recorded, options, &mut wanted).await,
                 Role::Standby => storage.drop_local_copy(&self.name, options.mode).await,
@@ -104,8 +107,9 @@ impl Supervisor {
             }
         };
         self.show(None);
-        if wanted.borrow().0 == Role::Deleted {
-            return self.delete(options, Some(&partition)).await;
+        let role = wanted.borrow().0;
+        if matches!(role, Role::Deleted | Role::Retired) {
+            return self.delete(role, options, Some(&partition)).await;
         }
         // Producers that still wait learn the outcome, and retry with the next leader.
         let _ = partition.close().await;
@@ -124,15 +128,23 @@ impl Supervisor {
         }
     }
 
-    async fn delete(&self, options: PartitionOptions, open: Option<&WalPartition>) -> Result<(), WalError> {
+    async fn delete(
+        &self,
+        role: Role,
+        options: PartitionOptions,
+        open: Option<&WalPartition>,
+    ) -> Result<(), WalError> {
         // A recovery would otherwise bring the topic back without some of its records.
-        let _ = timeout(STORE_TIMEOUT, self.upload_metadata(self.metadata_end().await)).await;
+        if let Some(metadata) = &self.metadata {
+            let patience = if role == Role::Retired { Duration::MAX } else { STORE_TIMEOUT };
+            let _ = timeout(patience, metadata.upload_all()).await;
+        }
         self.storage.delete(&self.name, options.mode, open).await
     }
 
     /// Makes the partition available to requests, or unavailable.
     fn show(&self, open: Option<&WalPartition>) {
-        (self.show)(self.key, open);
+        lock(&self.show).iter().for_each(|show| show(self.key, open));
         self.epoch.send_replace(open.map(WalPartition::epoch));
     }
 }

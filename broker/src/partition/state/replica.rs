@@ -87,6 +87,10 @@ pub(in crate::partition) struct ReplicaState {
     pub(super) wanted: AtomicU64,
     pub(super) is_loading: AtomicBool,
     pub(super) is_deleted: AtomicBool,
+    /// Whether appends wait, because a copy in another storage mode is about to take the replica's place.
+    pub(in crate::partition) is_sealed: AtomicBool,
+    /// Whether that has happened.
+    pub(in crate::partition) is_retired: AtomicBool,
 }
 
 impl ReplicaState {
@@ -114,6 +118,8 @@ impl ReplicaState {
             wanted: AtomicU64::new(0),
             is_loading: AtomicBool::new(false),
             is_deleted: AtomicBool::new(false),
+            is_sealed: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
         });
         drop(log.set_derived_state(state.clone()));
         state

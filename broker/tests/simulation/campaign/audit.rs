@@ -57,8 +57,8 @@ async fn check_logs(run: &Run) {
 pub(super) async fn after_recovery(run: &Run, uploaded: Time) {
     for partition in run.plan.partitions() {
         let survives = match partition.topic {
-            topic if topic.commits_to_store() => now(),
-            topic if topic.is_tiered() => uploaded,
+            topic if topic.commits_to_store() && !run.plan.changes_modes => now(),
+            topic if topic.commits_to_store() || topic.is_tiered() => uploaded,
             _ => 0,
         };
         scan(run, partition, survives, Some(uploaded)).await;

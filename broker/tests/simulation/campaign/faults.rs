@@ -52,7 +52,12 @@ impl Fault {
             StoreOutage | FlakyStore => plan.has_store,
             DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
             KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
-            CorruptDisk => plan.kind == Kind::Cluster && plan.has_topic(|topic| !topic.commits_to_store()),
+            // Only replicas repair each other.
+            CorruptDisk => {
+                plan.kind == Kind::Cluster
+                    && !plan.changes_modes
+                    && plan.has_topic(|topic| !topic.commits_to_store())
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use super::faults::Fault;
 use crate::client::To;
 use crate::world::{Kind, Setup};
 
-/// A topic's name says how it is stored.
+/// A topic's name says how it is stored at first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     Local,
@@ -17,15 +17,26 @@ pub(crate) enum Topic {
     TieredCompacted,
     Hybrid,
     Diskless,
+    HybridCompacted,
+    DisklessCompacted,
 }
 
 impl Topic {
     pub(super) fn name(self) -> &'static str {
-        ["local", "compacted", "tiered", "tiered-compacted", "hybrid", "diskless"][self as usize]
+        [
+            "local",
+            "compacted",
+            "tiered",
+            "tiered-compacted",
+            "hybrid",
+            "diskless",
+            "hybrid-compacted",
+            "diskless-compacted",
+        ][self as usize]
     }
 
     pub(super) fn is_compacted(self) -> bool {
-        matches!(self, Topic::Compacted | Topic::TieredCompacted)
+        self.name().ends_with("compacted")
     }
 
     pub(super) fn is_tiered(self) -> bool {
@@ -33,7 +44,11 @@ impl Topic {
     }
 
     pub(super) fn commits_to_store(self) -> bool {
-        matches!(self, Topic::Hybrid | Topic::Diskless)
+        self.mode() != "local"
+    }
+
+    fn mode(self) -> &'static str {
+        ["hybrid", "diskless"].into_iter().find(|mode| self.name().starts_with(mode)).unwrap_or("local")
     }
 
     /// Records are sealed, compacted and removed from the disk within seconds.
@@ -44,9 +59,9 @@ impl Topic {
             (self.is_compacted(), "delete.retention.ms", "2000"),
             (self.is_compacted(), "min.cleanable.dirty.ratio", "0.01"),
             (self.is_tiered(), "remote.storage.enable", "true"),
-            (self.is_tiered() || self == Topic::Hybrid, "local.retention.ms", "2000"),
-            (self.commits_to_store(), "storage.mode", self.name()),
-            (self == Topic::Diskless, "remote.storage.read.cache.size", "1000"),
+            (self.is_tiered() || self.mode() == "hybrid", "local.retention.ms", "2000"),
+            (self.commits_to_store(), "storage.mode", self.mode()),
+            (self.mode() == "diskless", "remote.storage.read.cache.size", "1000"),
         ];
         all.into_iter().filter_map(|(applies, key, value)| applies.then_some((key, value))).collect()
     }
@@ -86,11 +101,13 @@ pub(super) struct Plan {
     pub faults: Vec<Fault>,
     /// A successor takes over from the bucket after this many faults.
     pub recovers_after: Option<usize>,
+    /// Whether an administrator keeps changing the topics' storage modes.
+    pub changes_modes: bool,
 }
 
 impl Plan {
     pub(super) fn new(seed: u64) -> Plan {
-        use Topic::{Compacted, Diskless, Hybrid, Local, Tiered, TieredCompacted};
+        use Topic::*;
         let mut random = Rng::with_seed(seed).fork();
         let (kind, nodes) = match random.u32(..10) {
             0..3 => (Kind::Single, 1),
@@ -100,9 +117,18 @@ impl Plan {
         };
         let has_store = kind == Kind::Stateless || random.u32(..4) > 0;
         let possible: &[Topic] = match (kind, has_store) {
-            (Kind::Stateless, _) => &[Diskless],
+            (Kind::Stateless, _) => &[Diskless, DisklessCompacted],
             (_, false) => &[Local, Compacted],
-            (_, true) => &[Local, Compacted, Tiered, TieredCompacted, Hybrid, Diskless],
+            (_, true) => &[
+                Local,
+                Compacted,
+                Tiered,
+                TieredCompacted,
+                Hybrid,
+                Diskless,
+                HybridCompacted,
+                DisklessCompacted,
+            ],
         };
         let topics =
             random.choose_multiple(possible, 2).into_iter().map(|it| (*it, random.i32(1..=2))).collect();
@@ -116,6 +142,7 @@ impl Plan {
             topics,
             faults: Vec::new(),
             recovers_after: None,
+            changes_modes: has_store && kind != Kind::Stateless && random.u32(..5) < 2,
         };
         let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));
         plan.faults = (0..random.usize(4..9)).map(|_| **random.choice(&possible).unwrap()).collect();

@@ -47,6 +47,7 @@ const BUGS: &[Bug] = &[
         can_show: |plan| {
             plan.kind == Kind::Single
                 && plan.recovers_after == Some(0)
+                && !plan.changes_modes
                 && !plan.has_topic(|topic| !topic.commits_to_store())
         },
     },

@@ -18,6 +18,7 @@ use thalweg_cluster::node::ClusterStatus;
 use uuid::Uuid;
 
 use super::{Client, Result, To, check, retry, text};
+use crate::world::until;
 
 const TOPIC_RESOURCE: i8 = 2;
 const TIMEOUT_MS: i32 = 30_000;
@@ -94,6 +95,23 @@ impl Client {
         self.describe(node, (TOPIC_RESOURCE, topic), key).await
     }
 
+    /// How many partitions are not in the topic's storage mode yet.
+    pub(crate) async fn partitions_to_move(&self, node: i32, topic: &str) -> Result<u32> {
+        let count = self.config(node, topic, "storage.mode.partitions.remaining").await?;
+        Ok(count.parse().unwrap_or(0))
+    }
+
+    /// Waits until every node knows that all partitions are in this mode.
+    pub(crate) async fn await_mode(&self, topic: &str, mode: &str) {
+        for node in self.nodes() {
+            until(&format!("{topic} is {mode}"), async || {
+                self.config(node, topic, "storage.mode").await.is_ok_and(|it| it == mode)
+                    && self.partitions_to_move(node, topic).await == Ok(0)
+            })
+            .await;
+        }
+    }
+
     /// What the `thalweg cluster` commands send.
     pub(crate) async fn operate(&self, node: i32, operation: &ClusterOperation) -> Result<()> {
         self.alter(node, (RESOURCE_TYPE, ""), OPERATION_KEY, &serde_json::to_string(operation).unwrap()).await
@@ -120,6 +138,7 @@ impl Client {
         let resources = vec![resource.with_configuration_keys(Some(vec![text(key)]))];
         let request = DescribeConfigsRequest::default().with_resources(resources);
         let result = self.call(node, &request, 4).await?.results.remove(0);
-        check(result.error_code).map(|()| result.configs[0].value.as_deref().unwrap().to_owned())
+        check(result.error_code)
+            .map(|()| result.configs.first().map_or("", |it| it.value.as_deref().unwrap()).to_owned())
     }
 }

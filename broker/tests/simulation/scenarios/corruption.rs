@@ -174,7 +174,8 @@ fn a_corrupt_replica_of_a_compacted_tiered_topic_is_copied_again_without_the_sto
         sim.stop(3).await;
         assert!(sim.disk(3).corrupt(".log", "the record") > 0);
         sim.start(3).await;
-        for round in 0..6 {
+        // Enough segments for a merge, which finds the corruption.
+        for round in 0..10 {
             sim.produce("t", 0, &[&format!("other={round}")]).await;
             pass(3000).await;
         }

@@ -1,7 +1,9 @@
 //! Scripted scenarios, one file for each area.
 
 mod corruption;
+mod diskless;
 mod metadata;
+mod mode_changes;
 mod producers;
 mod recovery;
 mod replicas;

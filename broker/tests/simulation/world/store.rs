@@ -1,6 +1,6 @@
 //! The one bucket of a run. A request that was sent takes effect even if its sender has died.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
 use std::ops::Range;
 
@@ -23,6 +23,9 @@ const LATENCY_MS: Range<u64> = 2..20;
 thread_local! {
     static BUCKET: Memory = Memory::default();
     static FAULT_PERCENT: Cell<u32> = Cell::default();
+    static DELAYS_MS: RefCell<Vec<(Operation, &'static str, u64)>> = RefCell::default();
+    static REQUESTS: RefCell<Vec<Operation>> = RefCell::default();
+    static IGNORES_CONDITIONS: Cell<bool> = Cell::default();
 }
 
 /// The bucket itself, without delays or faults.
@@ -38,6 +41,38 @@ pub(super) fn at_once<T>(request: StoreFuture<'_, T>) -> T {
 /// The names that start with `prefix`.
 pub(crate) fn objects(prefix: &str) -> Vec<String> {
     at_once(bucket().list(prefix, "", usize::MAX)).into_iter().map(|object| object.name).collect()
+}
+
+/// The objects that contain `text`.
+pub(crate) fn holding(text: &str) -> Vec<String> {
+    let holds =
+        |name: &String| at_once(bucket().get(name)).windows(text.len()).any(|it| it == text.as_bytes());
+    objects("").into_iter().filter(holds).collect()
+}
+
+/// Makes each such request take so much longer.
+pub(crate) fn set_delay_ms(operation: Operation, ms: u64) {
+    DELAYS_MS.with_borrow_mut(|delays| delays.push((operation, "", ms)));
+}
+
+/// As if there were very many objects with this prefix.
+pub(crate) fn set_slow_listing(prefix: &'static str, ms: u64) {
+    DELAYS_MS.with_borrow_mut(|delays| delays.push((Operation::List, prefix, ms)));
+}
+
+fn added_delay_ms(operation: Operation, name: &str) -> u64 {
+    let applies = |it: &&(Operation, &str, u64)| it.0 == operation && name.starts_with(it.1);
+    DELAYS_MS.with_borrow(|delays| delays.iter().filter(applies).map(|it| it.2).sum())
+}
+
+/// How many such requests were sent.
+pub(crate) fn requests(operation: Operation) -> usize {
+    REQUESTS.with_borrow(|all| all.iter().filter(|it| **it == operation).count())
+}
+
+/// Makes a create replace an existing object.
+pub(crate) fn ignore_conditions() {
+    IGNORES_CONDITIONS.set(true);
 }
 
 /// Flips a bit wherever an object contains `text`. Returns the number of such objects.
@@ -85,7 +120,9 @@ impl Link {
     ) -> StoreFuture<'a, T> {
         Box::pin(async move {
             self.cross(operation, name).await?;
-            let delay_ms = fastrand::u64(if is_faulty() { 100..4000 } else { LATENCY_MS });
+            let delay_ms = fastrand::u64(if is_faulty() { 100..4000 } else { LATENCY_MS })
+                + added_delay_ms(operation, name);
+            REQUESTS.with_borrow_mut(|all| all.push(operation));
             let ((respond, mut response), owned) = (oneshot::channel(), name.to_owned());
             schedule(system::now().plus_us(delay_ms * 1000), move || {
                 let _ = respond.send(request(bucket(), owned).now_or_never().expect("it does not wait"));
@@ -114,7 +151,12 @@ impl ObjectStore for Link {
     }
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        self.send(Operation::Create, name, async move |bucket, name| bucket.create(&name, bytes).await)
+        self.send(Operation::Create, name, async move |bucket, name| {
+            if IGNORES_CONDITIONS.get() {
+                bucket.delete(&name).await?;
+            }
+            bucket.create(&name, bytes).await
+        })
     }
 
     fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {

@@ -13,8 +13,8 @@ use kafka_protocol::ResponseError::{
 use crate::campaign::chance;
 use crate::campaign::history::{Key, Outcome, now};
 use crate::campaign::phases::Run;
-use crate::client::{Client, Isolation, Producer, Result, To};
-use crate::world::pass;
+use crate::client::{Client, Isolation, Producer, Result, To, retry};
+use crate::world::{pass, until};
 
 /// Topic settings without an effect. The first also tells a topic from earlier ones of its name.
 const SETTINGS: [&str; 4] = ["flush.ms", "flush.messages", "file.delete.delay.ms", "segment.jitter.ms"];
@@ -38,6 +38,24 @@ pub(super) async fn run(run: &Rc<Run>) {
     while Admin::new(run, key).set(Some(0)).await.is_err() {
         pass(500).await;
     }
+}
+
+/// The last change must complete once the faults have stopped.
+pub(super) async fn change_modes(run: &Run, topic: &str) {
+    let client = run.client();
+    let change = async || {
+        let mode = fastrand::choice(["local", "hybrid", "diskless"]).unwrap();
+        tracing::info!("change {topic} to {mode}");
+        client.set_config(client.any_node(), topic, "storage.mode", mode).await
+    };
+    while run.goes_on(0..6000).await {
+        let _ = change().await;
+    }
+    if let Err(error) = retry(change).await {
+        run.fatal(&format!("changing the mode of {topic}"), error).await
+    }
+    until(&format!("{topic} is in its mode"), async || client.partitions_to_move(1, topic).await == Ok(0))
+        .await;
 }
 
 fn name(number: i64) -> String {

@@ -27,4 +27,7 @@ pub(super) fn start(run: &Rc<Run>) {
         run.spawn(async move |run| groups::consume(run, is_classic).await);
     }
     run.spawn(admin::run);
+    for (topic, _) in run.plan.topics.iter().copied().filter(|_| run.plan.changes_modes) {
+        run.spawn(async move |run| admin::change_modes(run, topic.name()).await);
+    }
 }
