@@ -5,7 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer as _, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext};
 
@@ -74,6 +74,75 @@ impl Connected {
         }
         let latency = std::mem::take(&mut *answers.lock()).latency;
         Ok(Loaded { records: latency.len(), time: now.duration_since(begin), latency })
+    }
+}
+
+/// A producer with librdkafka's default settings.
+pub struct DefaultProducer(ThreadedProducer<Answers>);
+
+impl DefaultProducer {
+    /// Connects with these settings only, and gets the topic's metadata.
+    ///
+    /// # Errors
+    /// librdkafka's, as with all its methods.
+    pub fn connect(address: &str, topic: &str, settings: &[(&str, &str)]) -> Result<DefaultProducer> {
+        let mut config = ClientConfig::new();
+        for (key, value) in settings.iter().chain(&[("bootstrap.servers", address)]) {
+            config.set(*key, *value);
+        }
+        let producer: ThreadedProducer<Answers> = config.create_with_context(Answers::default())?;
+        producer.client().fetch_metadata(Some(topic), PATIENCE)?;
+        if config.get("transactional.id").is_some() {
+            producer.init_transactions(PATIENCE)?;
+        }
+        Ok(DefaultProducer(producer))
+    }
+
+    /// Sends records without keys at a fixed rate. A latency counts from when its record was due.
+    pub fn paced(&self, topic: &str, per_s: u32, record_bytes: usize, time: Duration) -> Result<Loaded> {
+        let (value, begin) = (vec![b'x'; record_bytes], Instant::now());
+        let count = (time.as_secs_f64() * f64::from(per_s)) as u32;
+        for due in (0..count).map(|nth| begin + Duration::from_secs(nth.into()) / per_s) {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            let mut record = BaseRecord::<(), _, _>::with_opaque_to(topic, Box::new(due)).payload(&value);
+            while let Err((error, returned)) = self.0.send(record) {
+                if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
+                    return Err(error.into());
+                }
+                record = returned;
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+        let latency = self.acknowledged(count.into())?;
+        Ok(Loaded { records: latency.len(), time: begin.elapsed(), latency })
+    }
+
+    /// How long one record to each partition takes.
+    pub fn send_to_each(&self, topic: &str, partitions: i32) -> Result<Duration> {
+        let begin = Instant::now();
+        for partition in 0..partitions {
+            let record = BaseRecord::<(), _, _>::with_opaque_to(topic, Box::new(begin));
+            self.0.send(record.partition(partition).payload("x")).map_err(|(error, _)| error)?;
+        }
+        self.acknowledged(partitions.unsigned_abs().into()).map(|_| begin.elapsed())
+    }
+
+    /// How long a transaction with one record in each partition takes.
+    pub fn transact(&self, topic: &str, partitions: i32) -> Result<Duration> {
+        let begin = Instant::now();
+        self.0.begin_transaction()?;
+        self.send_to_each(topic, partitions)?;
+        self.0.commit_transaction(PATIENCE)?;
+        Ok(begin.elapsed())
+    }
+
+    /// Waits for so many acknowledgements, and returns their latencies.
+    fn acknowledged(&self, count: u64) -> Result<Histogram<u64>> {
+        let (answers, mut answered) = (self.0.context(), 0);
+        while answered < count {
+            answered = answers.wait_beyond(answered)?;
+        }
+        Ok(std::mem::take(&mut *answers.lock()).latency)
     }
 }
 

@@ -16,4 +16,6 @@ mod validation;
 
 pub(crate) use catch_up::catch_up;
 pub use frames::batch_of;
+#[cfg(feature = "librdkafka")]
+pub use librdkafka::DefaultProducer;
 pub use run::run;

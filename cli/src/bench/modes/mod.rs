@@ -1,5 +1,7 @@
 //! `thalweg bench modes`: local, hybrid and diskless topics side by side on one broker.
 
+#[cfg(feature = "librdkafka")]
+mod librdkafka;
 mod reading;
 mod served;
 mod store;
@@ -178,6 +180,8 @@ async fn measure(
     let store = Arc::new(Delayed::new(store));
     let bench = Bench { broker: Served::start(&folder.join("broker"), store.clone()).await?, store, scale };
     reading::measure(&bench, report).await?;
+    #[cfg(feature = "librdkafka")]
+    librdkafka::measure(&bench, report).await?;
     bench.latency(report).await?;
     bench.local_acks(report).await?;
     bench.requests(report).await?;

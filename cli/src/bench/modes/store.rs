@@ -1,4 +1,4 @@
-//! An object store whose PUTs can be delayed, and are counted.
+//! An object store whose PUTs and GETs can be delayed, and are counted.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,12 +17,24 @@ pub(super) struct Delayed {
     has_outliers: AtomicBool,
     puts: AtomicU64,
     others: AtomicU64,
+    get_delay_ms: AtomicU64,
+    gets: AtomicU64,
 }
 
 impl Delayed {
     pub(super) fn new(store: Arc<dyn ObjectStore>) -> Delayed {
-        let (delay_ms, has_outliers, puts, others) = Default::default();
-        Delayed { store, delay_ms, has_outliers, puts, others }
+        let (delay_ms, has_outliers, puts, others, get_delay_ms, gets) = Default::default();
+        Delayed { store, delay_ms, has_outliers, puts, others, get_delay_ms, gets }
+    }
+
+    /// Adds this to each GET of a range.
+    pub(super) fn set_get_delay(&self, delay_ms: u64) {
+        self.get_delay_ms.store(delay_ms, Ordering::Relaxed);
+    }
+
+    /// The GETs of ranges so far.
+    pub(super) fn gets(&self) -> u64 {
+        self.gets.load(Ordering::Relaxed)
     }
 
     /// Adds this to each PUT. With `has_outliers`, one in a hundred gets 2 s instead.
@@ -78,7 +90,14 @@ impl ObjectStore for Delayed {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        self.counted().get_range(name, range)
+        self.gets.fetch_add(1, Ordering::Relaxed);
+        let delay = Duration::from_millis(self.get_delay_ms.load(Ordering::Relaxed));
+        Box::pin(async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            self.counted().get_range(name, range).await
+        })
     }
 
     fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
