@@ -362,7 +362,7 @@ impl Producing {
     }
 
     /// Has the coordinator verify the blocked batches of a transaction, if there are any.
-    async fn verify(&mut self, call: &Call) -> Option<(ProducerEpoch, Result<Stamp, ResponseError>)> {
+    async fn verify(&self, call: &Call) -> Option<(ProducerEpoch, Result<Stamp, ResponseError>)> {
         let blocked = self.pending.iter().filter_map(|one| Some((one.place, one.state.blocked()?)));
         let blocked = Vec::from_iter(blocked.filter(|(_, (_, batch))| batch.header.is_transactional()));
         let (id, producer) = (self.transactional_id.as_ref()?, producer_of(&blocked.first()?.1.1.header));

@@ -10,6 +10,7 @@ use thalweg::{
     AppendOptions, AppendResult, Batch, FetchOptions, LeaderEpoch, Offset, Partition, Replica, ReplicaError,
     Ticket, WriteResult,
 };
+use tokio::sync::Mutex;
 
 use crate::wal::{WalError, WalPartition};
 
@@ -56,13 +57,14 @@ pub struct Written(Source);
 enum Source {
     Append(Ticket<AppendResult>),
     Replica(Ticket<WriteResult>),
-    Other(BoxFuture<'static, Result<Range<Offset>, WalError>>),
+    /// The lock only makes it `Sync`.
+    Other(Mutex<BoxFuture<'static, Result<Range<Offset>, WalError>>>),
 }
 
 impl Written {
     /// The outcome of a write that has begun. The write must go on if this is dropped.
     pub fn new(outcome: impl Future<Output = Result<Range<Offset>, WalError>> + Send + 'static) -> Written {
-        Written(Source::Other(Box::pin(outcome)))
+        Written(Source::Other(Mutex::new(Box::pin(outcome))))
     }
 }
 
@@ -88,7 +90,7 @@ impl Future for Written {
                 Ok(appended.map(|at| at.base_offset..at.end_offset()).map_err(ReplicaError::from)?)
             }),
             Source::Replica(ticket) => ticket.poll_unpin(context).map(|offsets| Ok(offsets?[0].clone())),
-            Source::Other(outcome) => outcome.poll_unpin(context),
+            Source::Other(outcome) => outcome.get_mut().poll_unpin(context),
         }
     }
 }
