@@ -123,6 +123,22 @@ async fn a_checksum_is_believed_only_of_a_service_that_refuses_a_wrong_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_rejects_checksums_and_requires_kms_takes_uploads() {
+    let address = server::serve(|request| async move {
+        let has = |part| request.headers().keys().any(|name| name.as_str().contains(part));
+        let is_accepted = !has("checksum") && has("aws-kms-key-id");
+        Ok(server::respond(if is_accepted { StatusCode::OK } else { StatusCode::FORBIDDEN }, ""))
+    });
+    let url = server::url(&address.await);
+    for (parameters, is_accepted) in
+        [("checksums=false", false), ("sse_kms_key_id=k", false), ("checksums=false&sse_kms_key_id=k", true)]
+    {
+        let created = with_keys(&format!("{url}&{parameters}"), (KEY, SECRET)).create("a", "x".into()).await;
+        assert_eq!(created.is_ok(), is_accepted, "{parameters}: {created:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn moto_is_an_object_store_for_one_writer() {
     let Some((_moto, store)) = elsewhere::moto() else { return };
     suite::for_one_writer(&store).await;
