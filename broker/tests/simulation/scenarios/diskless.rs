@@ -279,21 +279,29 @@ fn compaction_does_not_prolong_retention() {
 }
 
 #[test]
-fn local_topics_are_served_at_once_after_a_restart_in_an_outage() {
-    simulate(single(), async |sim| {
-        for mode in ["local", "diskless"] {
-            sim.create_topic(mode, 1, &[("storage.mode", mode)]).await;
-            sim.produce(mode, 0, &["before"]).await;
-        }
-        sim.stop(1).await;
-        sim.cut_store();
-        let ((), took) = seconds(sim.start(1)).await;
-        // This store is silent, so the broker waits for one request of 5 s.
-        assert!(took < 6.0, "{took} s");
-        assert_eq!(sim.produce("local", 0, &["after"]).await, 1);
-        network::heal();
-        assert_eq!(sim.read("diskless", 0, Committed).await, ["before"]);
-    });
+fn local_topics_are_served_soon_after_a_restart_in_an_outage() {
+    // The broker waits for one request of 5 s to a store that is silent.
+    for (is_silent, seconds_max) in [(false, 3.0), (true, 6.0)] {
+        simulate(single(), async move |sim| {
+            for mode in ["local", "diskless"] {
+                sim.create_topic(mode, 1, &[("storage.mode", mode)]).await;
+                sim.produce(mode, 0, &["before"]).await;
+            }
+            sim.stop(1).await;
+            if is_silent {
+                sim.cut_store();
+            } else {
+                // A request can fail at three points, which share this. So each fails at the first.
+                store::set_fault_percent(300);
+            }
+            let ((), took) = seconds(sim.start(1)).await;
+            assert!(took < seconds_max, "{took} s");
+            assert_eq!(sim.produce("local", 0, &["after"]).await, 1);
+            network::heal();
+            store::set_fault_percent(0);
+            assert_eq!(sim.read("diskless", 0, Committed).await, ["before"]);
+        });
+    }
 }
 
 #[test]
