@@ -58,7 +58,7 @@ impl Buffer {
     }
 
     /// A producer with few requests in flight appends only after a commit, and would otherwise wait for the
-    /// timeout and the upload in turns. Flushes stay a timeout apart, so the store gets no more requests.
+    /// timeout and the upload in turns. Flushes stay a timeout apart, which bounds the requests.
     fn due_at(&self, now: Instant, timeout: Duration) -> Instant {
         match self.flushed_at.zip(self.committed_at).filter(|(_, committed_at)| now < *committed_at + timeout)
         {
