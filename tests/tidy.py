@@ -36,7 +36,7 @@ ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import on
 BROKER_LAYERS = [  # the same for broker/src
     "fixture", "planted", "clock", "mutex", "session", "batch", "protocol", "config", "metrics", "producers", "settings",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
-    "groups", "catalog", "transactions", "services", "requests", "server", "admin", "recovery", "node",
+    "fetch_sessions", "groups", "catalog", "transactions", "services", "requests", "server", "admin", "recovery", "node",
 ]
 UNSAFE = ("io/", "bindings/c/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"

@@ -15,6 +15,7 @@ pub mod client;
 mod clock;
 pub mod config;
 pub mod errors;
+mod fetch_sessions;
 #[cfg(test)]
 mod fixture;
 pub mod groups;

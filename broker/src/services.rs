@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicError};
 use crate::config::BrokerConfig;
+use crate::fetch_sessions::FetchSessions;
 use crate::groups::Groups;
 use crate::metadata::{Journal, ProducerIds};
 use crate::metrics::Metrics;
@@ -52,6 +53,7 @@ pub struct Broker {
     /// Hybrid and diskless topics. None without an object store.
     pub(crate) modes: Option<Arc<Modes>>,
     pub(crate) transactions: Arc<Transactions>,
+    pub(crate) fetch_sessions: FetchSessions,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) metadata: Journal,
     pub(crate) topology: Arc<dyn Topology>,

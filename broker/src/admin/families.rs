@@ -270,6 +270,13 @@ fn topics(topics: &[TopicFigures]) -> Vec<Family> {
     ]
 }
 
+pub(super) fn fetch_sessions((sessions, partitions): (usize, usize)) -> [Family; 2] {
+    [
+        gauge("fetch_sessions", "Fetch sessions in the cache.", None, one(sessions as u64)),
+        gauge("fetch_session_partitions", "Partitions in all fetch sessions.", None, one(partitions as u64)),
+    ]
+}
+
 fn groups(groups: &[GroupFigures]) -> Vec<Family> {
     let count: usize = groups.iter().map(|group| group.lags.len()).sum();
     let apart = count <= SERIES_MAX;

@@ -67,6 +67,7 @@ impl Parts {
             // However little it is, one response goes at a time.
             answers: Outgoing::new(answers_bytes.max(1)),
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
+            fetch_sessions: Default::default(),
             measuring: Mutex::default(),
             config,
             cluster_id,

@@ -66,11 +66,7 @@ impl Leader {
 
     /// Fences a client whose metadata has another epoch. A negative one means that it does not know any.
     pub(crate) fn check_epoch(&self, client_epoch: i32) -> Result<(), ResponseError> {
-        match client_epoch.cmp(&self.epoch()) {
-            Ordering::Less if client_epoch >= 0 => Err(ResponseError::FencedLeaderEpoch),
-            Ordering::Greater => Err(ResponseError::UnknownLeaderEpoch),
-            _ => Ok(()),
-        }
+        check_epoch(client_epoch, self.epoch())
     }
 
     /// The epoch in which a batch was appended.
@@ -121,12 +117,26 @@ impl Leader {
                 ResponseError::NotLeaderOrFollower
             }
             _ if self.storage.object_wal().is_some() => errors::of_fetch(error),
-            _ if is_corrupt(error) && node.assignment(*key).is_some_and(|it| it.isr.len() > 1) => {
-                tracing::error!(%error, "a replica is corrupt; it will be copied again from another node");
-                node.report_corrupt(*key);
-                ResponseError::NotLeaderOrFollower
-            }
+            _ if replace_if_corrupt(node, *key, error) => ResponseError::NotLeaderOrFollower,
             error => errors::of_fetch(error),
         }
     }
+}
+
+pub(super) fn check_epoch(client_epoch: i32, epoch: i32) -> Result<(), ResponseError> {
+    match client_epoch.cmp(&epoch) {
+        Ordering::Less if client_epoch >= 0 => Err(ResponseError::FencedLeaderEpoch),
+        Ordering::Greater => Err(ResponseError::UnknownLeaderEpoch),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether the replica is corrupt, and will be copied from another.
+pub(super) fn replace_if_corrupt(node: &Node, key: PartitionKey, error: &FetchError) -> bool {
+    let is_replaced = is_corrupt(error) && node.assignment(key).is_some_and(|it| it.isr.len() > 1);
+    if is_replaced {
+        tracing::error!(%error, "a replica is corrupt; it will be copied again from another node");
+        node.report_corrupt(key);
+    }
+    is_replaced
 }

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use crate::errors;
 use crate::mutex::lock;
+use crate::partition::redirects::Redirects;
 use crate::partition::state::{LoadError, ReplicaState, Role};
 use crate::partition::{Deployment, ProducerStates, TierLink};
 use crate::producers::{Producers, ProducersSnapshot};
@@ -37,6 +38,7 @@ pub(crate) struct Leader {
     producers: OnceLock<Arc<Mutex<Producers>>>,
     /// An append has ended.
     pub(super) ended: Notify,
+    pub(super) redirects: Mutex<Redirects>,
     published_at: OnceLock<Instant>,
     has_seed: AtomicBool,
 }
@@ -70,8 +72,20 @@ impl Leader {
                 (Some(state), OnceLock::new())
             }
         };
-        let (ended, published_at) = Default::default();
-        Leader { index, storage, deployment, marks, tier, state, producers, ended, published_at, has_seed }
+        let (ended, redirects, published_at) = Default::default();
+        Leader {
+            index,
+            storage,
+            deployment,
+            marks,
+            tier,
+            state,
+            producers,
+            ended,
+            redirects,
+            published_at,
+            has_seed,
+        }
     }
 
     pub(super) fn wal(&self) -> &dyn WalBackend {

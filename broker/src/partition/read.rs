@@ -1,10 +1,12 @@
 //! Fetch: what a consumer may read, and the batches there.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{BatchView, FetchOptions, Fetched, Offset};
+use thalweg::{BatchView, FetchError, FetchOptions, Fetched, Offset, Partition};
 
-use crate::partition::{Leader, offsets_records};
+use crate::partition::{Follower, Leader, offsets_records};
 
 /// Which records a consumer sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +23,26 @@ impl Isolation {
     }
 }
 
+/// What a fetch response says about a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FetchOffsets {
+    pub log_start: i64,
+    pub last_stable: i64,
+    pub high_watermark: i64,
+}
+
+impl FetchOffsets {
+    pub(crate) const UNKNOWN: FetchOffsets =
+        FetchOffsets { log_start: -1, last_stable: -1, high_watermark: -1 };
+
+    pub(crate) fn visible_end(self, isolation: Isolation) -> i64 {
+        match isolation {
+            Isolation::ReadUncommitted => self.high_watermark,
+            Isolation::ReadCommitted => self.last_stable,
+        }
+    }
+}
+
 impl Leader {
     /// The end of what a consumer may see.
     pub(crate) fn visible_end(&self, isolation: Isolation) -> i64 {
@@ -31,7 +53,7 @@ impl Leader {
     }
 
     /// A consumer may be ahead of the high watermark, because that of a new leader lags at first.
-    pub(crate) fn check_fetch_offset(&self, offset: i64) -> Result<(), ResponseError> {
+    fn check_fetch_offset(&self, offset: i64) -> Result<(), ResponseError> {
         match (self.log_start()..=self.marks.flushed().0 as i64).contains(&offset) {
             true => Ok(()),
             false if !self.knows_log_start() => Err(ResponseError::NotLeaderOrFollower),
@@ -39,9 +61,128 @@ impl Leader {
         }
     }
 
+    /// The Kafka batch that clients get for a stored one. An empty one stands for records that another
+    /// replica has compacted.
+    pub(crate) fn kafka_batch(&self, stored: &BatchView) -> Option<Bytes> {
+        if self.holds_groups() {
+            return Some(offsets_records::translate(stored));
+        }
+        (!stored.body().is_empty()).then(|| stored.body_bytes())
+    }
+}
+
+/// The replica that a consumer reads from.
+pub(crate) enum ReadReplica {
+    Leader(Arc<Leader>),
+    Follower(Arc<Follower>),
+}
+
+impl ReadReplica {
+    pub(crate) fn leader(&self) -> Option<&Leader> {
+        match self {
+            ReadReplica::Leader(leader) => Some(leader),
+            ReadReplica::Follower(_) => None,
+        }
+    }
+
+    pub(super) fn log(&self) -> &Partition {
+        match self {
+            ReadReplica::Leader(leader) => leader.log(),
+            ReadReplica::Follower(follower) => &follower.state.log,
+        }
+    }
+
+    pub(super) fn read_failed(&self, error: &FetchError) -> ResponseError {
+        match self {
+            ReadReplica::Leader(leader) => leader.read_failed(error),
+            ReadReplica::Follower(follower) => follower.read_failed(error),
+        }
+    }
+
+    pub(crate) fn check_position(&self, client_epoch: i32, offset: i64) -> Result<(), ResponseError> {
+        match self {
+            ReadReplica::Leader(leader) => {
+                leader.check_epoch(client_epoch).and(leader.check_fetch_offset(offset))
+            }
+            ReadReplica::Follower(follower) => follower.check_position(client_epoch, offset),
+        }
+    }
+
+    /// Whether a read from `offset` has something to return without waiting.
+    pub(crate) fn has_more(&self, offset: Offset, isolation: Isolation) -> bool {
+        let end = match self {
+            ReadReplica::Leader(leader) => leader.visible_end(isolation),
+            ReadReplica::Follower(follower) => {
+                follower.offsets().map_or(i64::MAX, |it| it.visible_end(isolation))
+            }
+        };
+        end > offset.0 as i64
+    }
+
     /// Whether a read from `offset` may take long, so that others should not wait for it.
     pub(crate) fn is_cold(&self, offset: Offset) -> bool {
-        offset < self.marks.local_start()
+        match self {
+            ReadReplica::Leader(leader) => offset < leader.marks.local_start(),
+            ReadReplica::Follower(follower) => offset < follower.state.marks.local_start(),
+        }
+    }
+
+    /// Whatever was read from the log before this succeeds belongs to this epoch.
+    fn offsets(&self) -> Result<FetchOffsets, ResponseError> {
+        let offsets = match self {
+            ReadReplica::Leader(leader) => {
+                let (log_start, last_stable) = (leader.log_start(), leader.stable_offset());
+                let offsets =
+                    FetchOffsets { log_start, last_stable, high_watermark: leader.high_watermark() };
+                leader.check_leadership().map(|()| offsets)?
+            }
+            ReadReplica::Follower(follower) => follower.offsets()?,
+        };
+        assert!(offsets.last_stable <= offsets.high_watermark, "{offsets:?}");
+        Ok(offsets)
+    }
+
+    /// The offsets for a fetch response. One without records tells the consumer that it is at the end, which
+    /// a new leader does not know yet.
+    pub(crate) fn fetch_offsets(&self, has_records: bool) -> Result<FetchOffsets, ResponseError> {
+        if !has_records && self.leader().is_some_and(|leader| leader.wal().high_watermark().is_none()) {
+            return Err(ResponseError::NotLeaderOrFollower);
+        }
+        self.offsets()
+    }
+
+    /// Resolves when the high watermark or the last stable offset may differ from `known`. It has no timeout.
+    pub(crate) async fn changed(&self, known: FetchOffsets) -> Result<(), ResponseError> {
+        let end = Offset(known.high_watermark as u64);
+        match self {
+            ReadReplica::Leader(leader) => {
+                // A marker counts only once its append has ended, which may be after its commit.
+                let appended = leader.ended.notified();
+                if self.offsets()? != known {
+                    return Ok(());
+                }
+                tokio::select! { () = appended => Ok(()), advanced = leader.committed(end.0 + 1) => advanced }
+            }
+            ReadReplica::Follower(follower) => {
+                let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
+                let reading = self.log().fetch(end, options);
+                tokio::select! {
+                    read = reading => read.map(drop).map_err(|it| self.read_failed(&it)),
+                    () = follower.node.isolated() => Err(ResponseError::NotLeaderOrFollower),
+                }
+            }
+        }
+    }
+
+    /// Resolves when no open transaction holds back the record at `next`. It has no timeout.
+    async fn stable(&self, next: Offset) -> Result<(), ResponseError> {
+        loop {
+            let offsets = self.offsets()?;
+            if !(offsets.last_stable..offsets.high_watermark).contains(&(next.0 as i64)) {
+                return Ok(());
+            }
+            self.changed(offsets).await?;
+        }
     }
 
     /// The visible batches from `from` on. With `options.wait` it waits for one, without a timeout.
@@ -55,19 +196,17 @@ impl Leader {
             Box::pin(self.stable(from)).await?;
         }
         // The engine would go on waiting after the end of the leadership.
-        if options.wait && !self.commits_locally() {
-            self.committed(from.0 + 1).await?;
+        if let Some(leader) = self.leader().filter(|leader| options.wait && !leader.commits_locally()) {
+            leader.committed(from.0 + 1).await?;
         }
         let mut fetched = self.log().fetch(from, options).await.map_err(|it| self.read_failed(&it))?;
+        // Taken after the read. Without an open transaction it is the high watermark, which covers it.
+        let stable = Offset(self.offsets()?.last_stable as u64);
         if isolation == Isolation::ReadCommitted {
-            // Taken after the read. Without an open transaction it is the high watermark, which covers it.
-            let end = Offset(self.stable_offset() as u64);
-            fetched.batches.retain(|batch| batch.base_offset() < end);
-            fetched.next = fetched.next.min(end);
+            fetched.batches.retain(|batch| batch.base_offset() < stable);
+            fetched.next = fetched.next.min(stable);
         }
-        // As a follower, the log would have transactions that this epoch knows nothing of.
-        self.check_leadership()?;
-        if let Some(wal) = self.storage.object_wal()
+        if let Some(wal) = self.leader().and_then(|leader| leader.storage.object_wal())
             && !fetched.batches.is_empty()
         {
             wal.count_read(!self.is_cold(from));
@@ -75,24 +214,12 @@ impl Leader {
         Ok(fetched)
     }
 
-    /// The log start, the last stable offset and the high watermark for a fetch response. One without
-    /// records tells the consumer that it is at the end, which a new leader does not know yet.
-    pub(crate) fn fetch_offsets(&self, has_records: bool) -> Result<[i64; 3], ResponseError> {
-        if !has_records && self.wal().high_watermark().is_none() {
-            return Err(ResponseError::NotLeaderOrFollower);
+    /// What clients get for a stored batch, if anything, and its leader epoch.
+    pub(crate) fn kafka_batch(&self, stored: &BatchView) -> Option<(Bytes, i32)> {
+        match self.leader() {
+            Some(leader) => Some((leader.kafka_batch(stored)?, leader.epoch_of_batch(stored))),
+            None if stored.body().is_empty() => None,
+            None => Some((stored.body_bytes(), stored.header().leader_epoch.0.cast_signed())),
         }
-        let offsets = [self.log_start(), self.stable_offset(), self.high_watermark()];
-        self.check_leadership()?;
-        assert!(offsets[1] <= offsets[2], "the last stable offset is not above the high watermark");
-        Ok(offsets)
-    }
-
-    /// The Kafka batch that clients get for a stored one. An empty one stands for records that another
-    /// replica has compacted.
-    pub(crate) fn kafka_batch(&self, stored: &BatchView) -> Option<Bytes> {
-        if self.holds_groups() {
-            return Some(offsets_records::translate(stored));
-        }
-        (!stored.body().is_empty()).then(|| stored.body_bytes())
     }
 }

@@ -198,13 +198,18 @@ impl Producers {
         self.transactions.as_ref()?.open.values().map(|open| open.started_ms).min()
     }
 
-    /// Advances a search as far as memory knows. Its transaction has records before the last stable offset.
-    pub(crate) fn recall(&mut self, search: &mut Search) {
-        let Transactions { aborted, aborted_from, searches, .. } = self.transactions();
+    /// Advances a search as far as earlier ones have come.
+    pub(crate) fn resume(&mut self, search: &mut Search) {
         let covers = |it: &Search| it.producer == search.producer && (it.from..=it.to).contains(&search.to);
-        if let Some(earlier) = searches.iter().rfind(|it| covers(it)) {
+        if let Some(earlier) = self.transactions().searches.iter().rfind(|it| covers(it)) {
             (search.to, search.is_aborted) = (earlier.to, earlier.is_aborted);
         }
+    }
+
+    /// Advances a search as far as memory knows. Its transaction has records before the last stable offset.
+    pub(crate) fn recall(&mut self, search: &mut Search) {
+        self.resume(search);
+        let Transactions { aborted, aborted_from, .. } = self.transactions();
         if search.is_aborted.is_none() && search.to >= *aborted_from {
             let mut later = aborted.range(aborted.partition_point(|it| it.marker < search.to)..);
             let next = later.find(|it| it.producer == search.producer);

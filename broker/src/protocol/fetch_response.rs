@@ -65,8 +65,17 @@ pub struct StoredBatch {
     pub bytes: Bytes,
 }
 
-/// Producer ids and first offsets, by the position of their partition among all of the response.
-pub(crate) type AbortedTransactions = BTreeMap<usize, Vec<(i64, i64)>>;
+/// What only few partitions of a response have.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct FetchExtra {
+    /// The producer ids and first offsets of the transactions that a `read_committed` consumer must skip.
+    pub aborted: Vec<(i64, i64)>,
+    /// The follower that the consumer should fetch from instead.
+    pub preferred_replica: Option<i32>,
+}
+
+/// By the position of their partition among all of the response.
+pub(crate) type FetchExtras = BTreeMap<usize, FetchExtra>;
 
 impl FetchAnswer {
     /// Its own error code, and that of each partition.
@@ -94,19 +103,19 @@ pub fn encode_fetch(
     version: i16,
     answer: &FetchAnswer,
 ) -> Result<Vec<Bytes>, EncodeError> {
-    encode_fetch_with_aborted(correlation_id, version, answer, &AbortedTransactions::new())
+    encode_fetch_with_extras(correlation_id, version, answer, &FetchExtras::new())
 }
 
-/// As [`encode_fetch`], with the transactions that a `read_committed` consumer must skip.
-pub(crate) fn encode_fetch_with_aborted(
+/// As [`encode_fetch`], with aborted transactions and preferred replicas.
+pub(crate) fn encode_fetch_with_extras(
     correlation_id: i32,
     version: i16,
     answer: &FetchAnswer,
-    aborted: &AbortedTransactions,
+    extras: &FetchExtras,
 ) -> Result<Vec<Bytes>, EncodeError> {
     let partitions = answer.topics.iter().map(|topic| topic.partitions.len() + 1).sum::<usize>();
     let own = Layout::new(ApiKey::Fetch, version, correlation_id, PARTITION_BYTES * (partitions + 1));
-    let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0, aborted, position: 0 };
+    let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0, extras, position: 0 };
     frame.own.out.put_i32(answer.throttle_ms);
     if version >= 7 {
         frame.own.out.put_i16(answer.error);
@@ -126,7 +135,7 @@ struct Frame<'a> {
     /// Those, and how much of `own` goes before each.
     batches: Vec<(usize, Bytes)>,
     batch_bytes: usize,
-    aborted: &'a AbortedTransactions,
+    extras: &'a FetchExtras,
     position: usize,
 }
 
@@ -153,7 +162,8 @@ impl Frame<'_> {
         if self.own.version >= 5 {
             self.own.out.put_i64(partition.log_start_offset);
         }
-        let aborted = self.aborted.get(&self.position).map_or(&[][..], Vec::as_slice);
+        let extra = self.extras.get(&self.position);
+        let aborted = extra.map_or(&[][..], |extra| &extra.aborted);
         self.position += 1;
         self.own.count(aborted.len());
         for (producer, first_offset) in aborted {
@@ -162,7 +172,7 @@ impl Frame<'_> {
             self.own.no_tags();
         }
         if self.own.version >= 11 {
-            self.own.out.put_i32(-1); // preferred read replica: this one
+            self.own.out.put_i32(extra.and_then(|extra| extra.preferred_replica).unwrap_or(-1));
         }
         self.own.count(partition.batches.iter().map(|batch| batch.bytes.len()).sum());
         for batch in &partition.batches {

@@ -28,4 +28,4 @@ pub use response::{EncodeError, encode};
 
 #[cfg(test)]
 mod tests;
-pub(crate) use fetch_response::{AbortedTransactions, encode_fetch_with_aborted};
+pub(crate) use fetch_response::{FetchExtra, FetchExtras, encode_fetch_with_extras};

@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, Timed};
-use crate::protocol::{self, FetchAnswer, Refused, Request};
+use crate::protocol::{self, Refused, Request};
 use crate::quotas::Rate;
 use crate::requests::produce::Producing;
 use crate::requests::{Call, Caller, fetch, produce, room};
@@ -248,8 +248,8 @@ async fn fetch_within_quota(
         request.max_bytes = request.max_bytes.min(allowance.bytes_max());
         paused_until = allowance.pause_first();
     }
-    let (mut answer, aborted, held) = match paused_until {
-        Some(_) => (FetchAnswer::default(), Default::default(), Held::default()),
+    let (mut answer, extras, held) = match paused_until {
+        Some(_) => (fetch::throttled(&call, &request, bytes), Default::default(), Held::default()),
         None => fetch::answer(&call, request, bytes).await,
     };
     if let Some(allowance) = allowance {
@@ -258,7 +258,7 @@ async fn fetch_within_quota(
         answer.throttle_ms = call.meter.throttle_ms(Rate::Consumer, paused_until);
     }
     timed.end_with(answer.errors());
-    match protocol::encode_fetch_with_aborted(correlation_id, call.version, &answer, &aborted) {
+    match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras) {
         Ok(mut pieces) => {
             held.until_sent(&mut pieces);
             Answer { pieces, paused_until, ..Answer::default() }

@@ -162,3 +162,19 @@ async fn a_consumer_gets_one_burst_at_most_and_no_more_by_reconnecting() {
     assert!(response.responses.is_empty() && response.throttle_time_ms > 0, "{response:?}");
     world.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_throttled_fetch_still_advances_its_session() {
+    let world = World::start().await;
+    let mut admin = world.client().await;
+    admin.call(&produce(&[0; 2000]), PRODUCE).await;
+    set(&mut admin, ANONYMOUS, CONSUMER, Some(10.0)).await;
+    let id = world.client().await.call(&fetch(0, 1 << 20).with_session_epoch(0), FETCH).await.session_id;
+    let request = fetch(1, 1 << 20).with_max_wait_ms(0).with_session_id(id).with_session_epoch(1);
+    let response = world.client().await.call(&request, FETCH).await;
+    assert!(id != 0 && response.session_id == id && response.throttle_time_ms > 0, "{response:?}");
+    set(&mut admin, ANONYMOUS, CONSUMER, None).await;
+    let response = admin.call(&request.with_session_epoch(2).with_topics(Vec::new()), FETCH).await;
+    assert_eq!((response.error_code, response.session_id, response.responses.len()), (0, id, 0));
+    world.end().await;
+}

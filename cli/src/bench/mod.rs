@@ -1,6 +1,7 @@
 //! `thalweg bench`: what an append, a read and a restart cost here, against the device in one run.
 
 mod cluster;
+mod fetcher;
 mod figures;
 mod modes;
 mod produce;

@@ -75,9 +75,9 @@ pub(super) async fn produce_one(cluster: Cluster, topic: MetadataResponseTopic) 
 }
 
 /// Connections, and the leaders that the brokers reported when those were made.
-struct Route {
-    cluster: Cluster,
-    topic: MetadataResponseTopic,
+pub(super) struct Route {
+    pub(super) cluster: Cluster,
+    pub(super) topic: MetadataResponseTopic,
 }
 
 impl Route {
@@ -88,7 +88,7 @@ impl Route {
         Ok(Route { cluster, topic: topic.with_context(|| format!("topic {name:?} has no partitions"))? })
     }
 
-    async fn produce(&mut self, turn: usize, batch: &Bytes, acks: i16) -> anyhow::Result<()> {
+    pub(super) async fn produce(&mut self, turn: usize, batch: &Bytes, acks: i16) -> anyhow::Result<()> {
         let partition = &self.topic.partitions[turn % self.topic.partitions.len()];
         let index = partition.partition_index;
         let data = PartitionProduceData::default().with_index(index).with_records(Some(batch.clone()));

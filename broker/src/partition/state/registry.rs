@@ -66,7 +66,7 @@ impl ProducerStates {
         })
     }
 
-    pub(super) fn find(&self, name: &str) -> Option<Arc<ReplicaState>> {
+    pub(in crate::partition) fn find(&self, name: &str) -> Option<Arc<ReplicaState>> {
         lock(&self.replicas).get(name).cloned()
     }
 

@@ -46,6 +46,8 @@ pub(super) struct Committed {
     pub role: Role,
     /// How often the role was set.
     pub assignments: u64,
+    /// The epoch in which the log is a prefix of its leader's, and the table is complete.
+    pub follows_in: Option<LeaderEpoch>,
     /// The snapshot that an earlier release has left in the metadata log.
     pub seed: Option<ProducersSnapshot>,
     /// The epoch whose leader has sent the table. During that epoch it may be ahead of the log.
@@ -74,8 +76,8 @@ struct Saved {
 }
 
 pub(in crate::partition) struct ReplicaState {
-    pub(super) log: Partition,
-    pub(super) marks: Watermarks,
+    pub(in crate::partition) log: Partition,
+    pub(in crate::partition) marks: Watermarks,
     /// None for a replica in memory.
     snapshots: Option<Arc<Snapshots>>,
     /// Locked before `tail`. The shard never waits for it, because encoding a large table takes long.
@@ -163,6 +165,7 @@ impl ReplicaState {
             self.replace(&mut committed, Producers::restore(&seed));
         }
         (committed.assignments, committed.outgoing) = (committed.assignments + 1, None);
+        committed.follows_in = None;
         (committed.role, committed.seed) = (role, seed.filter(|it| it.end_offset > self.tail().end()));
     }
 
@@ -194,6 +197,23 @@ impl ReplicaState {
         committed.forks.retain(|fork| fork.strong_count() > 0);
         committed.forks.push(Arc::downgrade(&table));
         Some(table)
+    }
+
+    /// Uses the table of a follower in `epoch`, if it ends at the high watermark.
+    pub(in crate::partition) fn as_follower<T>(
+        &self,
+        epoch: LeaderEpoch,
+        f: impl FnOnce(&mut Producers) -> T,
+    ) -> Option<T> {
+        let mut committed = self.at_high_watermark()?;
+        (committed.follows_in == Some(epoch) && !self.is_deleted.load(Relaxed))
+            .then(|| f(&mut committed.table))
+    }
+
+    /// None while the table lacks batches, or is a leader's snapshot that reaches further.
+    fn at_high_watermark(&self) -> Option<MutexGuard<'_, Committed>> {
+        let (before, committed) = (self.marks.high_watermark().0, self.committed());
+        (before..=self.marks.high_watermark().0).contains(&committed.table.end()).then_some(committed)
     }
 
     pub(in crate::partition) fn has_met_corruption(&self) -> bool {
@@ -304,8 +324,6 @@ impl DerivedState for ReplicaState {
     }
 
     fn snapshot(&self) -> Option<StateSnapshot> {
-        let (before, committed) = (self.marks.high_watermark().0, self.committed());
-        let is_current = (before..=self.marks.high_watermark().0).contains(&committed.table.end());
-        is_current.then(|| committed.table.encode())
+        self.at_high_watermark().map(|committed| committed.table.encode())
     }
 }

@@ -38,7 +38,13 @@ impl ProducerStates {
             return state.rewind().await.is_ok();
         }
         state.assign(Role::Follower, seed);
-        state.complete(epoch, &self.follower_reads, |request| node.request(leader, request)).await
+        let assignments = state.committed().assignments;
+        let is_complete = state.complete(epoch, &self.follower_reads, |it| node.request(leader, it)).await;
+        let mut committed = state.committed();
+        if is_complete && committed.assignments == assignments {
+            committed.follows_in = Some(epoch);
+        }
+        is_complete
     }
 
     /// Whether another node's request is for [`respond`](Self::respond).

@@ -115,7 +115,13 @@ pub(super) async fn describe_producers(
                 if !call.access.allows(Operation::Read, Resource::Topic(&topic.name)) {
                     return Err(ResponseError::TopicAuthorizationFailed);
                 }
-                call.readable_partition(&topic.name, index)?.active_producers().await
+                match call.readable_partition(&topic.name, index) {
+                    Ok(leader) => leader.active_producers().await,
+                    Err(error) => {
+                        let topic = call.broker.topics.topic(&topic.name).ok_or(error)?;
+                        call.follower(&topic, index).ok_or(error)?.active_producers()
+                    }
+                }
             };
             let response = PartitionResponse::default().with_partition_index(index);
             partitions.push(match timeout_at(deadline, describing).await {

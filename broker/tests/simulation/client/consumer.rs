@@ -37,11 +37,12 @@ pub(crate) struct Fetched {
     pub log_start: i64,
     pub last_stable: i64,
     pub high_watermark: i64,
+    pub preferred_replica: Option<i32>,
 }
 
 impl Fetched {
     /// Drops markers and aborted records, as KIP-98 describes.
-    fn new(from: i64, data: PartitionData) -> Fetched {
+    pub(super) fn new(from: i64, data: PartitionData) -> Fetched {
         let (mut bytes, mut aborts) =
             (data.records.unwrap_or_default(), data.aborted_transactions.unwrap_or_default());
         let (mut records, mut next, mut aborting) = (Vec::new(), from, BTreeSet::new());
@@ -60,7 +61,15 @@ impl Fetched {
             }
         }
         let (log_start, last_stable) = (data.log_start_offset, data.last_stable_offset);
-        Fetched { records, next, log_start, last_stable, high_watermark: data.high_watermark }
+        let preferred_replica = Some(data.preferred_read_replica.0).filter(|node| *node >= 0);
+        Fetched {
+            records,
+            next,
+            log_start,
+            last_stable,
+            high_watermark: data.high_watermark,
+            preferred_replica,
+        }
     }
 }
 

@@ -6,12 +6,14 @@
 mod admin;
 mod connection;
 mod consumer;
+mod fetch_session;
 mod member;
 mod producer;
 mod routing;
 mod security;
 
-pub(crate) use consumer::Isolation;
+pub(crate) use consumer::{Fetched, Isolation};
+pub(crate) use fetch_session::FetchSession;
 pub(crate) use member::Member;
 pub(crate) use producer::{Batch, Producer};
 pub(crate) use routing::{Client, LOGIN_PORT, PORT, Result, To, check, is_retriable, retry, text};

@@ -2,6 +2,8 @@
 
 mod corruption;
 mod diskless;
+mod fetch_sessions;
+mod follower_reads;
 mod metadata;
 mod mode_changes;
 mod producers;

@@ -68,6 +68,7 @@ impl Setup {
             ..ListenerConfig::default()
         };
         (self.broker.node_id, self.broker.listeners) = (node, vec![listener(PORT), listener(LOGIN_PORT)]);
+        self.cluster.rack.get_or_insert_with(|| format!("rack-{node}"));
         self.cluster.wal_address.set_ip(machine);
         self.cluster.raft_address.set_ip(machine);
         self

@@ -1,6 +1,7 @@
 //! `thalweg bench cluster`: three brokers on this machine, beside a single one.
 
 mod failover;
+mod idle_partitions;
 mod metadata;
 pub(super) mod requests;
 
@@ -83,6 +84,7 @@ async fn measure(global: &Global, folder: &Path, scale: Scale, report: &mut Repo
     let (wide_per_s, _) = produce(cluster, scale.many, full).await?;
     report.add(&format!("128 in flight, {} partitions", scale.many), wide_per_s, "records/s")?;
     report.add("  against 3 partitions", wide_per_s / narrow_per_s, "x")?;
+    idle_partitions::measure(cluster, scale, report).await?;
     failover::measure(cluster, scale, report).await?;
     failover::measure_idle(cluster, scale, report).await?;
     metadata::measure(cluster, scale, report).await

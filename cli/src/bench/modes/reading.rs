@@ -1,30 +1,21 @@
 //! Reads diskless topics: from the ring in memory, and from the store.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::{
-    ApiKey, FetchRequest, FetchResponse, RequestHeader, ResponseHeader, TopicName,
-};
-use kafka_protocol::protocol::{Decodable, Encodable};
+use kafka_protocol::messages::{FetchRequest, TopicName};
 use thalweg_remote::modes::StorageMode::Diskless;
 use thalweg_remote::store::ObjectStore;
 use tokio::task::JoinSet;
 
 use super::{BULK, Bench};
+use crate::bench::fetcher::{FETCH_BYTES, Fetcher};
 use crate::bench::figures::Report;
 use crate::bench::producer::Load;
 use crate::broker::Checked;
 
-/// The last version that names topics.
-const VERSION: i16 = 12;
-/// The default of Kafka's consumers.
-const FETCH_BYTES: i32 = 1 << 20;
-const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than records wait to be merged into segments.
 const MERGED_AFTER: Duration = Duration::from_secs(12);
 const SAMPLES: u64 = 20;
@@ -36,13 +27,11 @@ const LENGTH_AT: usize = 8;
 const LAST_OFFSET_AT: usize = 23;
 
 /// A consumer with one request in flight.
-struct Consumer(TcpStream, TopicName);
+struct Consumer(Fetcher, TopicName);
 
 impl Consumer {
     fn connect(address: &str, topic: &'static str) -> anyhow::Result<Consumer> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true).and(stream.set_read_timeout(Some(FETCH_TIMEOUT)))?;
-        Ok(Consumer(stream, TopicName(topic.into())))
+        Ok(Consumer(Fetcher::connect(address)?, TopicName(topic.into())))
     }
 
     /// Fetches from the first partitions, at these offsets, and advances those. Returns the bytes.
@@ -53,19 +42,8 @@ impl Consumer {
         let partitions =
             (0..).zip(&*offsets).map(|it| partition(it).with_partition_max_bytes(FETCH_BYTES)).collect();
         let topics = vec![FetchTopic::default().with_topic(self.1.clone()).with_partitions(partitions)];
-        let mut frame = vec![0; 4];
-        let header = RequestHeader::default().with_request_api_key(ApiKey::Fetch as i16);
-        header.with_request_api_version(VERSION).encode(&mut frame, 2)?;
-        FetchRequest::default().with_topics(topics).encode(&mut frame, VERSION)?;
-        let mut length = u32::try_from(frame.len() - 4)?.to_be_bytes();
-        frame[..4].copy_from_slice(&length);
-        self.0.write_all(&frame)?;
-        self.0.read_exact(&mut length)?;
-        let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-        self.0.read_exact(&mut frame)?;
-        let mut frame = Bytes::from(frame);
-        ResponseHeader::decode(&mut frame, 1)?;
-        let topic = FetchResponse::decode(&mut frame, VERSION)?.responses.pop();
+        self.0.send(&FetchRequest::default().with_topics(topics))?;
+        let topic = self.0.receive()?.responses.pop();
         let mut bytes = 0;
         for (next, partition) in offsets.iter_mut().zip(topic.context("the response is empty")?.partitions) {
             Checked(partition.error_code, None).or_say(|| format!("fetching offset {next}"))?;

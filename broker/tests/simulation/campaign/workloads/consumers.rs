@@ -1,12 +1,14 @@
 //! Consumers that assign their partitions themselves.
 
+use std::collections::BTreeMap;
+
 use kafka_protocol::ResponseError::OffsetOutOfRange;
 
 use crate::campaign::chance;
 use crate::campaign::history::{Read, now};
 use crate::campaign::phases::Run;
 use crate::campaign::plan::Partition;
-use crate::client::{Client, Isolation, is_retriable};
+use crate::client::{Client, FetchSession, Fetched, Isolation, Result, is_retriable};
 
 /// Follows a partition, and sometimes goes back.
 pub(super) async fn tail(run: &Run, partition: Partition, isolation: Isolation) {
@@ -19,6 +21,46 @@ pub(super) async fn tail(run: &Run, partition: Partition, isolation: Isolation) 
     }
 }
 
+/// Follows all partitions with a fetch session for each node, from the replicas in its rack.
+pub(super) async fn tail_all(run: &Run) {
+    let isolation = if chance(70) { Isolation::Committed } else { Isolation::Uncommitted };
+    let (client, mut sessions) = (run.client(), BTreeMap::new());
+    let rack = run.sim.setup_of(client.any_node()).cluster.rack.unwrap_or_default();
+    // Each with its position, and the node that it is fetched from.
+    let mut all = Vec::new();
+    for partition in run.plan.partitions() {
+        all.push((partition, 0, None));
+    }
+    while run.goes_on(0..400).await || all.iter().any(|it| it.1 < run.history().log(it.0).end_at(now())) {
+        for (partition, position, source) in &mut all {
+            if chance(5) && !run.is_ending() {
+                *position = fastrand::i64(0..=*position);
+            }
+            if source.is_none() {
+                *source = run.client().attempt(partition.leader(), async |node| Ok(node)).await.ok();
+            }
+        }
+        for node in client.nodes() {
+            let mut here = Vec::from_iter(all.iter_mut().filter(|it| it.2 == Some(node)));
+            if here.is_empty() {
+                continue;
+            }
+            let session =
+                sessions.entry(node).or_insert_with(|| FetchSession::new(&client, node, &rack, isolation));
+            session.positions = here.iter().map(|it| (it.0.key(), it.1)).collect();
+            session.request.max_bytes = if chance(30) { 300 } else { 1 << 20 };
+            let listed = session.fetch(fastrand::i32(0..300)).await;
+            let listed =
+                listed.unwrap_or_else(|error| here.iter().map(|it| (it.0.key(), Err(error))).collect());
+            for (key, result) in listed {
+                let (partition, position, source) = here.iter_mut().find(|it| it.0.key() == key).unwrap();
+                *source = result.as_ref().ok().map(|fetched| fetched.preferred_replica.unwrap_or(node));
+                *position = take(run, (*partition, *position), isolation, result).await;
+            }
+        }
+    }
+}
+
 /// Fetches once, and returns the next position.
 pub(super) async fn poll(
     run: &Run,
@@ -28,7 +70,16 @@ pub(super) async fn poll(
     wait_ms: i32,
 ) -> i64 {
     let fetch = async |node| client.fetch(node, partition.key(), from, isolation, wait_ms).await;
-    let result = client.attempt(partition.leader(), fetch).await;
+    take(run, (partition, from), isolation, client.attempt(partition.leader(), fetch).await).await
+}
+
+/// Records the outcome of a fetch, and returns the next position.
+async fn take(
+    run: &Run,
+    (partition, from): (Partition, i64),
+    isolation: Isolation,
+    result: Result<Fetched>,
+) -> i64 {
     let (_, start) = run.history().log(partition).possible_start();
     match result {
         Ok(fetched) => {

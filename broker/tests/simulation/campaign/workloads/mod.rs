@@ -19,6 +19,7 @@ pub(super) fn start(run: &Rc<Run>) {
         let isolation = if chance(60) { Isolation::Committed } else { Isolation::Uncommitted };
         run.spawn(async move |run| consumers::tail(run, partition, isolation).await);
     }
+    run.spawn(async |run| consumers::tail_all(run).await);
     for name in ["first", "second"] {
         run.spawn(async move |run| transactions::run(run, name).await);
     }
