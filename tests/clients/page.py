@@ -3,13 +3,15 @@
 
     page.py --thalweg target/release/thalweg
 
-Makes a topic and two groups with kcat, loads the page in headless Chromium, and checks what it shows.
+Makes a topic and two groups with kcat, loads the page in headless Chromium, and checks what it shows. Then does
+the same on a cluster with TLS between its nodes and with ACLs, while its nodes fail.
 """
 
 import base64
 import json
 import os
 import re
+import signal
 import subprocess
 import time
 import urllib.error
@@ -17,7 +19,9 @@ import urllib.request
 from pathlib import Path
 
 from browser import Browser
-from nodes import TIMEOUT_SECONDS, Cluster, free_address
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from nodes import TIMEOUT_SECONDS, Cluster, free_address, until
 from runner import failure, options, record, workspace
 
 RUN = f"{os.getpid()}-{int(time.time())}"
@@ -26,6 +30,8 @@ READER = f"page-reader-{RUN}"
 # What a client calls its group is anything at all.
 TRICK = f"<img src=x onerror=\"document.title='tricked'\">{RUN}"
 RECORDS, READ = 40, 30
+# Enough for every node to coordinate some.
+GROUPS = [f"group-{number}" for number in range(8)]
 
 def run(command, timeout, text=None):
     done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=timeout)
@@ -140,36 +146,99 @@ def metrics(admin):
             f'thalweg_consumer_group_lag_records{{group="{READER}",topic="{TOPIC}"}} {RECORDS - READ}'):
         assert wanted in lines, f"missing: {wanted}"
 
-def look(given, broker, admin):
-    def check(name, what, *about):
-        if given.only not in name and what is not serving:  # that one loads the page
-            return
-        try:
-            what(*about)
-            record(name, "", "ok")
-        except Exception:  # whatever it is, the others are looked at too
-            record(name, "", failure(broker.folder))
+def prepare_cluster(cluster):
+    """Each partition has ten records, and group N has read N of them. Nodes 1 and 2 have an admin port."""
+    admins = {node: free_address() for node in (1, 2)}
+    for node, address in admins.items():
+        cluster.own[node] += ["admin.enabled=true", f"admin.address={address}"]
+    cluster.common += ["security.authorization=true", 'security.super_users=["User:ANONYMOUS"]']
+    cluster.use_tls()
+    cluster.form()
+    settings = {"bootstrap.servers": cluster.bootstrap()}
+    client, producer = AdminClient(settings), Producer(settings)
+    topics = [NewTopic("orders", 6, 3), NewTopic("unreplicated", 3, replica_assignment=[[1], [2], [3]])]
+    for created in client.create_topics(topics).values():
+        created.result()
+    partitions = [(it.topic, index) for it in topics for index in range(it.num_partitions)]
+    for name, index in partitions * 10:
+        producer.produce(name, b"record", partition=index)
+    assert producer.flush(TIMEOUT_SECONDS) == 0
+    for read, name in enumerate(GROUPS):
+        consumer = Consumer({**settings, "group.id": name})
+        consumer.commit(offsets=[TopicPartition(*it, read) for it in partitions], asynchronous=False)
+        consumer.close()
+    return [f"http://{address}" for address in admins.values()]
 
+def shows(browser, rows):
+    """Waits until these rows start with these cells."""
+    script = """Object.fromEntries([...document.querySelectorAll('[data-name]')].map(row =>
+        [row.dataset.name, [...row.querySelectorAll('span')].slice(1).map(span => span.textContent)]))"""
+    def has_rows():
+        found = browser.ask(script)
+        return all(found.get(name, [])[:len(cells)] == cells for name, cells in rows.items())
+    until(f"the page shows {rows}", has_rows)
+
+def lags(partitions, mark=""):
+    return {name: ["Empty", "0", f"{mark}{partitions * (10 - read)}"] for read, name in enumerate(GROUPS)}
+
+def whole_cluster(browser, _, admins):
+    for admin in admins:
+        serving(browser, admin)
+        shows(browser, {"orders": ["6", "60"], "unreplicated": ["3", "30"], "Node 3": ["up"], **lags(9)})
+        until("all partitions are listed", lambda: row(browser, "orders").count("offsets 0 to 10") == 6)
+
+    def has_true_lag():
+        pattern = r'lag_records\{group="group-(\d)",topic="orders"\} (\d+)'
+        found = re.findall(pattern, get(f"{admins[0]}/metrics")[2])
+        return found and all(int(lag) == 6 * (10 - int(read)) for read, lag in found)
+    until("a coordinator's metrics have the whole lag", has_true_lag)
+
+def node_down(browser, cluster, admins):
+    serving(browser, admins[0])
+    cluster.running[3].send_signal(signal.SIGSTOP)
+    shows(browser, {"unreplicated": ["3", "≥ 20"]})
+    cluster.stop(3)
+    shows(browser, {"orders": ["6", "60"], "unreplicated": ["3", "≥ 20"], "Node 3": ["down"], **lags(8, "≥ ")})
+    offline = ["Partition 2", "offsets unknown", "–", "no leader · replicas 3"]
+    until("the partition is offline", lambda: row(browser, "unreplicated")[-4:] == offline)
+    browser.wait("document.querySelector('[data-name=\"Node 3\"] .problem')?.textContent")
+    browser.ask("document.querySelectorAll('#nodes details, #topics details').forEach(row => row.open = true)")
+    fits_a_phone(browser, None)
+
+def check(given, folder, name, what, *about):
+    if given.only not in name and what is not serving:  # that one loads the page
+        return
+    try:
+        what(*about)
+        record(name, "", "ok")
+    except Exception:  # whatever it is, the others are looked at too
+        record(name, "", failure(folder))
+
+def look(given, browser, broker, admin):
     prepare(broker.address(), admin)
     for name, what in {"guarded": guarded, "healthy": healthy, "metrics": metrics}.items():
-        check(name, what, admin)
+        check(given, broker.folder, name, what, admin)
     looks = {"serving": serving, "topic": topic, "group": group, "names are text": names_are_text,
              "latency": latency, "chart": chart, "stays open": stays_open, "fits a phone": fits_a_phone, "alone": alone}
-    with Browser(1200, 1000) as browser:
-        for name, what in looks.items():
-            check(name, what, browser, admin)
-        if given.picture:
-            browser.resize(1200, 1000)
-            picture = browser.call("Page.captureScreenshot")["data"]
-            Path(given.picture).write_bytes(base64.b64decode(picture))
+    for name, what in looks.items():
+        check(given, broker.folder, name, what, browser, admin)
 
 def main():
     arguments = options(__doc__)
-    arguments.add_argument("--picture", metavar="FILE", help="where to put a PNG of the page")
+    arguments.add_argument("--picture", metavar="FILE", help="where to put a PNG of the cluster's page")
     given, admin = arguments.parse_args(), free_address()
-    with workspace() as folder, Cluster(given.thalweg, folder) as broker:
-        broker.single("--set=admin.enabled=true", f"--set=admin.address={admin}")
-        look(given, broker, f"http://{admin}")
+    with workspace() as folder, Browser(1200, 1000) as browser:
+        with Cluster(given.thalweg, folder) as broker:
+            broker.single("--set=admin.enabled=true", f"--set=admin.address={admin}", node=4)
+            look(given, browser, broker, f"http://{admin}")
+        with Cluster(given.thalweg, folder) as cluster:
+            admins = prepare_cluster(cluster)
+            for name, what in {"the whole cluster": whole_cluster, "a node is down": node_down}.items():
+                check(given, folder, name, what, browser, cluster, admins)
+            if given.picture:
+                browser.resize(1200, 1500)
+                picture = browser.call("Page.captureScreenshot")["data"]
+                Path(given.picture).write_bytes(base64.b64decode(picture))
 
 if __name__ == "__main__":
     main()

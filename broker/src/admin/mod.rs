@@ -11,10 +11,13 @@ mod latencies;
 mod modes;
 mod overview;
 mod page;
+mod peers;
 mod quotas;
 mod remote;
+mod rows;
 mod server;
 mod survey;
 mod transactions;
 
+pub(crate) use peers::Reporter;
 pub use server::Admin;

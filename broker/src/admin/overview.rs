@@ -7,16 +7,13 @@ use serde::Serialize;
 use thalweg::{Latency, ShardStats};
 use thalweg_cluster::node::ClusterStatus;
 
-use crate::admin::health::Unavailable;
+use crate::admin::health::{Unavailable, serving};
+use crate::admin::peers;
+use crate::admin::rows::{self, GroupRow, Report, Reports, Rows, TopicRow};
 use crate::admin::server::Site;
-use crate::admin::survey::{GroupFigures, PartitionFigures, Survey, TopicFigures};
+use crate::admin::survey::Survey;
 use crate::metrics::{Moment, SAMPLES_MAX};
 use crate::services::Broker;
-
-/// Topics, and groups, that the page gets.
-const ROWS_MAX: usize = 200;
-/// Partitions, and topics of groups, that each of them is shown with.
-const DETAILS_MAX: usize = 64;
 
 #[derive(Serialize)]
 pub(super) struct Overview {
@@ -36,48 +33,31 @@ pub(super) struct Overview {
     errors: Vec<(String, u64)>,
     topics: Rows<TopicRow>,
     groups: Rows<GroupRow>,
+    /// False while a coordinator does not report.
+    has_all_groups: bool,
+    /// Whether the node is cut off from its cluster, so that its metadata may be old.
+    is_isolated: bool,
     /// None on a single broker.
     cluster: Option<ClusterStatus>,
 }
 
-/// Some of all there are.
-#[derive(Serialize)]
-struct Rows<T> {
-    count: usize,
-    shown: Vec<T>,
-}
-
-#[derive(Serialize)]
-struct TopicRow {
-    name: String,
-    mode: &'static str,
-    partition_count: usize,
-    records: u64,
-    bytes: Option<u64>,
-    partitions: Vec<PartitionFigures>,
-}
-
-#[derive(Serialize)]
-struct GroupRow {
-    name: String,
-    #[serde(rename = "type")]
-    kind: &'static str,
-    state: &'static str,
-    members: usize,
-    /// None if nothing was committed.
-    lag: Option<u64>,
-    topics: Vec<(String, u64)>,
-}
-
 pub(super) async fn answer(State(site): State<Site>) -> Result<Json<Overview>, Unavailable> {
-    let (broker, survey) = site.look().await?;
-    Ok(Json(Overview::of(&broker, &survey)))
+    let broker = serving(&site.stage())?;
+    let (looked, others) = tokio::join!(site.look(), site.reports.get(peers::reports(&broker)));
+    let (_, survey) = looked?;
+    let own = Report::of(&survey);
+    let reports = others.iter().map(|(node, report)| (*node, report)).chain([(broker.topology.id(), &own)]);
+    Ok(Json(Overview::of(&broker, &survey, &reports.collect())))
 }
 
 impl Overview {
-    fn of(broker: &Broker, survey: &Survey) -> Overview {
+    fn of(broker: &Broker, survey: &Survey, reports: &Reports<'_>) -> Overview {
         let metrics = &broker.metrics;
         let errors = metrics.requests.errors().into_iter().filter(|(error, _)| !is_usual(*error));
+        let mut cluster = survey.cluster.as_ref().map(|it| it.status.clone());
+        for node in cluster.iter_mut().flat_map(|status| &mut status.nodes) {
+            node.lag_records = reports.values().filter_map(|report| report.replica_lag.get(&node.id)).sum();
+        }
         Overview {
             version: env!("CARGO_PKG_VERSION"),
             node_id: broker.config.node_id,
@@ -89,9 +69,11 @@ impl Overview {
             appends: metrics.recent_appends(),
             stages: stages(&survey.shards),
             errors: errors.map(|(error, count)| (format!("{error:?}"), count)).collect(),
-            topics: Rows::of(&survey.topics, TopicRow::of),
-            groups: Rows::of(&survey.groups, GroupRow::of),
-            cluster: survey.cluster.as_ref().map(|it| it.status.clone()),
+            topics: rows::topics(broker, reports),
+            groups: rows::groups(broker, reports),
+            has_all_groups: rows::has_all_groups(broker, reports),
+            is_isolated: broker.topology.is_isolated(),
+            cluster,
         }
     }
 }
@@ -122,37 +104,4 @@ fn stages(shards: &[ShardStats]) -> Vec<(&'static str, Latency)> {
         ("device", slowest(|stats| stats.device)),
         ("publish", slowest(|stats| stats.publish)),
     ]
-}
-
-impl<T> Rows<T> {
-    fn of<F>(all: &[F], row: impl Fn(&F) -> T) -> Rows<T> {
-        Rows { count: all.len(), shown: all.iter().take(ROWS_MAX).map(row).collect() }
-    }
-}
-
-impl TopicRow {
-    fn of(topic: &TopicFigures) -> TopicRow {
-        TopicRow {
-            name: topic.name.to_string(),
-            mode: topic.mode.name(),
-            partition_count: topic.partitions.len(),
-            records: topic.partitions.iter().map(PartitionFigures::records).sum(),
-            bytes: topic.bytes(),
-            partitions: topic.partitions.iter().take(DETAILS_MAX).copied().collect(),
-        }
-    }
-}
-
-impl GroupRow {
-    fn of(group: &GroupFigures) -> GroupRow {
-        let topics = group.lags.iter().take(DETAILS_MAX).map(|(topic, lag)| (topic.to_string(), *lag));
-        GroupRow {
-            name: group.name.to_string(),
-            kind: group.kind,
-            state: group.state,
-            members: group.members,
-            lag: (!group.lags.is_empty()).then(|| group.lags.iter().map(|(_, lag)| lag).sum()),
-            topics: topics.collect(),
-        }
-    }
 }

@@ -1,6 +1,7 @@
 //! The port itself: bound before the log opens, and answering from then on, so that whoever watches the
 //! broker can tell a start that takes long from one that failed.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +9,14 @@ use std::time::Duration;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::get;
+use thalweg_cluster::image::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::admin::bounded::Bounded;
-use crate::admin::survey::{Survey, Surveys};
+use crate::admin::rows::Report;
+use crate::admin::survey::{Latest, Survey};
 use crate::admin::{exposition, guard, health, latencies, overview, page};
 use crate::config::AdminConfig;
 use crate::metrics::Metrics;
@@ -41,7 +44,9 @@ pub(super) enum Stage {
 #[derive(Clone)]
 pub(super) struct Site {
     stage: watch::Receiver<Stage>,
-    surveys: Arc<Surveys>,
+    surveys: Arc<Latest<Survey>>,
+    /// Those of the other nodes.
+    pub reports: Arc<Latest<BTreeMap<NodeId, Report>>>,
 }
 
 impl Site {
@@ -55,7 +60,7 @@ impl Site {
     /// What is answered while it serves nobody.
     pub(super) async fn look(&self) -> Result<(Arc<Broker>, Arc<Survey>), health::Unavailable> {
         let broker = health::serving(&self.stage())?;
-        let survey = self.surveys.latest(&broker).await;
+        let survey = self.surveys.get(Survey::of(&broker)).await;
         Ok((broker, survey))
     }
 }
@@ -78,7 +83,8 @@ impl Admin {
         let listener = TcpListener::bind(config.address).await.map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
         let (stage, mut seen) = watch::channel(Stage::default());
-        let routes = routes(address, Site { stage: seen.clone(), surveys: Arc::default() });
+        let routes =
+            routes(address, Site { stage: seen.clone(), surveys: Arc::default(), reports: Arc::default() });
         let ended = async move {
             // An error means that nobody can say it any more: the broker is gone.
             let _ = seen.wait_for(|stage| matches!(stage, Stage::Ended)).await;

@@ -1,16 +1,18 @@
 //! What there is to see of a broker at one moment.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
 use thalweg::{PartitionInfo, ShardStats, Ticket};
 use thalweg_remote::modes::{ModeStats, StorageMode};
+use thalweg_remote::threads::spawn_blocking;
 use thalweg_remote::tier::TierStatus;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::cluster::ClusterFigures;
+use crate::admin::peers;
 use crate::catalog::Topic;
 use crate::groups::GroupSummary;
 use crate::partition::TopicPartition;
@@ -51,7 +53,7 @@ pub(super) struct TopicFigures {
 }
 
 /// Where a partition's log starts and ends.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct PartitionFigures {
     pub index: i32,
     pub log_start: i64,
@@ -70,6 +72,8 @@ pub(super) struct GroupFigures {
     pub members: usize,
     /// Records between what is committed and the log's end, by topic.
     pub lags: Vec<(Arc<str>, u64)>,
+    /// Whether the end of one of its partitions is unknown.
+    pub is_partial: bool,
 }
 
 impl TopicFigures {
@@ -79,15 +83,8 @@ impl TopicFigures {
     }
 }
 
-impl PartitionFigures {
-    /// Offsets from the start to the end.
-    pub(super) fn records(&self) -> u64 {
-        u64::try_from(self.log_end - self.log_start).unwrap_or(0)
-    }
-}
-
 impl GroupFigures {
-    /// `end` tells where a partition's log ends; none if it is gone.
+    /// `end` tells where a partition's log ends; none if it is gone or has no leader.
     fn of(group: &GroupSummary, end: impl Fn(&str, i32) -> Option<i64>) -> GroupFigures {
         let lags = group.offsets.iter().filter_map(|committed| {
             let behind = committed.partitions.iter().filter_map(|(index, offset)| {
@@ -104,31 +101,32 @@ impl GroupFigures {
             state: group.state.name(),
             members: group.members.len(),
             lags: lags.collect(),
+            is_partial: false,
         }
     }
 }
 
-/// The latest survey.
+/// A value that is costly to make.
 #[derive(Debug, Default)]
-pub(super) struct Surveys(Mutex<Option<(Instant, Arc<Survey>)>>);
+pub(super) struct Latest<T>(Mutex<Option<(Instant, Arc<T>)>>);
 
-impl Surveys {
-    /// A survey that is not older than [`FRESH`]. One is made at a time, however many ask.
-    pub(super) async fn latest(&self, broker: &Arc<Broker>) -> Arc<Survey> {
+impl<T> Latest<T> {
+    /// One that is not older than [`FRESH`]. One is made at a time, however many ask.
+    pub(super) async fn get(&self, make: impl Future<Output = T>) -> Arc<T> {
         let mut latest = self.0.lock().await;
-        if let Some((made, survey)) = &*latest
+        if let Some((made, value)) = &*latest
             && made.elapsed() < FRESH
         {
-            return survey.clone();
+            return value.clone();
         }
-        let survey = Arc::new(Survey::of(broker).await);
-        *latest = Some((Instant::now(), survey.clone()));
-        survey
+        let value = Arc::new(make.await);
+        *latest = Some((Instant::now(), value.clone()));
+        value
     }
 }
 
 impl Survey {
-    async fn of(broker: &Arc<Broker>) -> Survey {
+    pub(super) async fn of(broker: &Arc<Broker>) -> Survey {
         let deadline = Instant::now() + PATIENCE;
         // All are asked before the first answer is waited for.
         let stats: Vec<_> = (0..broker.log.shards()).map(|shard| broker.log.stats(shard)).collect();
@@ -139,13 +137,12 @@ impl Survey {
         }
         let asked = broker.clone();
         // There may be very many, and clients are not to wait for that.
-        let counting = thalweg_remote::threads::spawn_blocking(move || {
-            (groups(&asked), TransactionFigures::of(&asked.transactions))
-        });
-        let (groups, transactions) = counting.await.unwrap_or_default();
+        let counting = spawn_blocking(move || TransactionFigures::of(&asked.transactions));
+        let transactions = counting.await.unwrap_or_default();
         let history = broker.history.as_ref().map(|history| history.status());
         let remote = broker.history.as_ref().map(|history| history.remote_stats());
         let cluster = ClusterFigures::of(broker, deadline).await;
+        let groups = groups(broker).await;
         let modes = broker.modes.as_ref().map(|modes| modes.storage.stats()).unwrap_or_default();
         let producers = (broker.topics.producers.count() as u64, broker.topics.producers.evicted());
         let partitions_to_move = broker
@@ -198,13 +195,28 @@ async fn topics(topics: &[Arc<Topic>], deadline: Instant) -> Vec<TopicFigures> {
     figures
 }
 
-fn groups(broker: &Broker) -> Vec<GroupFigures> {
-    let end = |topic: &str, index: i32| {
-        let topic = broker.topics.readable(topic)?;
-        topic.led(index).ok().map(|partition| partition.high_watermark())
-    };
-    let groups = broker.groups.labelled_summaries().into_iter();
-    groups.map(|(group, kind, state)| GroupFigures { kind, state, ..GroupFigures::of(&group, end) }).collect()
+/// The groups that this broker coordinates, with their lag in the partitions of all leaders.
+async fn groups(broker: &Arc<Broker>) -> Vec<GroupFigures> {
+    let (asked, catalog) = (broker.clone(), broker.topics.clone());
+    let listing = spawn_blocking(move || {
+        let groups = asked.groups.labelled_summaries();
+        let offsets = groups.iter().flat_map(|(group, ..)| &group.offsets);
+        (BTreeSet::from_iter(offsets.map(|it| it.topic.to_string())), groups)
+    });
+    let (topics, groups) = listing.await.unwrap_or_default();
+    let ends = peers::ends(broker, topics).await;
+    let counting = spawn_blocking(move || {
+        let end = |topic: &str, index: i32| ends.get(topic)?.get(&index).copied();
+        let is_unknown =
+            |topic: &str, index| end(topic, index).is_none() && catalog.has_readable(topic, index);
+        Vec::from_iter(groups.into_iter().map(|(group, kind, state)| {
+            let mut offsets = group.offsets.iter();
+            let is_partial =
+                offsets.any(|it| it.partitions.iter().any(|(index, _)| is_unknown(&it.topic, *index)));
+            GroupFigures { kind, state, is_partial, ..GroupFigures::of(&group, end) }
+        }))
+    });
+    counting.await.unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use thalweg::Log;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::{Node, NodeError, RunningNode};
 
+use crate::admin::Reporter;
 use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError};
@@ -104,11 +105,14 @@ async fn open(
     led.broker.get_or_init(|| Arc::downgrade(&broker));
     let transactions = Arc::downgrade(&broker.transactions);
     let producers = Arc::downgrade(&broker.topics.producers);
+    let reporter = Reporter::new(&broker);
     node.serve(move |request| {
         let (transactions, producers) = (transactions.upgrade(), producers.upgrade());
+        let reporter = reporter.clone();
         Box::pin(async move {
             match ProducerStates::takes(&request) {
                 true => producers?.respond(request).await,
+                false if Reporter::takes(&request) => reporter.respond(&request).await,
                 false => respond_to_peer(&transactions?, &request).await,
             }
         })

@@ -126,18 +126,30 @@ function note(id, { count: all, shown }, none) {
   by(id).textContent = all === 0 ? none : more > 0 ? `And ${count(more)} more: see metrics.` : "";
 }
 
-function topics(rows) {
+// A sum that lacks the partitions whose leaders have not reported.
+const atLeast = (row, text) => (row.is_partial && text !== "–" ? `≥ ${text}` : text);
+
+function placement({ leader, replicas, in_sync }) {
+  const behind = replicas.filter((node) => !in_sync.includes(node));
+  const parts = [leader === null ? "no leader" : `leader ${leader}`, `replicas ${replicas.join(", ")}`];
+  return [...parts, ...(behind.length > 0 ? [`out of sync ${behind.join(", ")}`] : [])].join(" · ");
+}
+
+function topics(rows, isCluster) {
   const cells = (topic) => [
     element("span", count(topic.partition_count)),
-    element("span", count(topic.records)),
-    element("span", bytes(topic.bytes)),
+    element("span", atLeast(topic, count(topic.records))),
+    element("span", atLeast(topic, bytes(topic.bytes))),
     element("small", topic.mode, "mode soft"),
   ];
   const details = (topic) => {
     const lines = topic.partitions.map((one) => [
       `Partition ${one.index}`,
-      `offsets ${one.log_start.toLocaleString("en")} to ${one.log_end.toLocaleString("en")}`,
+      one.log_end === null
+        ? "offsets unknown"
+        : `offsets ${one.log_start.toLocaleString("en")} to ${one.log_end.toLocaleString("en")}`,
       bytes(one.bytes),
+      ...(isCluster ? [placement(one)] : []),
     ]);
     const more = topic.partition_count - topic.partitions.length;
     return more > 0 ? [...lines, [`and ${count(more)} more`]] : lines;
@@ -146,41 +158,48 @@ function topics(rows) {
   note("topics-note", rows, "None yet. A topic comes into being with its first record.");
 }
 
-function groups(rows) {
+function groups(rows, hasAll) {
   const cells = (group) => {
     const [state, style] = STATES[group.state] ?? [group.state, ""];
     return [
       element("span", state, `state ${style}`),
       element("span", count(group.members)),
-      element("span", group.lag === null ? "–" : count(group.lag)),
+      element("span", group.lag === null ? "–" : atLeast(group, count(group.lag))),
     ];
   };
-  const lags = (group) =>
-    group.topics.length > 0
-      ? group.topics.map(([topic, lag]) => [topic, lag === 0 ? "up to date" : `${some(lag, "record", "records")} behind`])
-      : [["Nothing committed yet"]];
+  const lags = (group) => {
+    const behind = (lag) => (lag === 0 && !group.is_partial ? "up to date" : `${some(lag, "record", "records")} behind`);
+    const lines = group.topics.map(([topic, lag]) => [topic, atLeast(group, behind(lag))]);
+    if (group.is_partial) lines.push(["Partitions whose leaders have not reported are not counted."]);
+    return lines.length > 0 ? lines : [["Nothing committed yet"]];
+  };
   const details = (group) => (group.type === "consumer" ? [["group.protocol", "consumer"], ...lags(group)] : lags(group));
   list("groups", rows.shown, cells, details);
   note("groups-note", rows, "None yet. Consumers that share their work are a group.");
+  if (!hasAll) by("groups-note").textContent = "Groups may be missing: a coordinator has not reported.";
 }
 
 function cluster(status) {
   by("cluster-card").hidden = !status;
   if (!status) return;
+  const problems = (node) => [node.error, node.problems].flat().filter(Boolean);
+  const style = (node) => ({ up: problems(node).length > 0 ? "busy" : "good", down: "bad" })[node.state] ?? "busy";
   const cells = (node) => [
-    element("span", node.state, `state ${{ up: "good", down: "bad" }[node.state] ?? "busy"}`),
+    element("span", node.state, `state ${style(node)}`),
     element("span", count(node.leaders)),
     element("span", count(node.lag_records)),
+    ...problems(node).map((text) => element("small", text, "problem")),
   ];
   const details = (node) => [[
     node.addresses.kafka,
+    ...(node.rack ? [`rack ${node.rack}`] : []),
     some(node.replicas, "replica", "replicas"),
     node.id === status.controller ? "controller" : node.is_voter ? "voter" : "learner",
   ]];
   list("nodes", status.nodes.map((node) => ({ ...node, name: `Node ${node.id}` })), cells, details);
   by("cluster-note").textContent = `${some(status.partitions, "partition", "partitions")}. With the internal ones: `
     + `${count(status.under_replicated)} under-replicated, ${count(status.offline)} offline, `
-    + `${count(status.moving)} moving. Lag, topics and groups are those that this node leads.`;
+    + `${count(status.moving)} moving. Throughput, latency, connections and errors are those of this node.`;
 }
 
 function flow(moments, most) {
@@ -225,7 +244,8 @@ function health(text, style) {
 
 function show(overview) {
   by("broker").textContent = `${overview.version} · node ${overview.node_id} · cluster ${overview.cluster_id}`;
-  health(overview.ended ?? "Serving", overview.ended ? "bad" : "good");
+  const trouble = overview.ended ?? (overview.is_isolated ? "Cut off from its cluster" : null);
+  health(trouble ?? "Serving", trouble ? "bad" : "good");
   flow(overview.moments, overview.moments_max);
   latencies(overview.appends, overview.stages);
   by("connections").textContent = count(overview.connections);
@@ -233,8 +253,8 @@ function show(overview) {
   by("group-count").textContent = count(overview.groups.count);
   errors(overview.errors);
   cluster(overview.cluster);
-  topics(overview.topics);
-  groups(overview.groups);
+  topics(overview.topics, overview.cluster !== null);
+  groups(overview.groups, overview.has_all_groups);
 }
 
 async function look() {

@@ -1,0 +1,134 @@
+//! What the nodes of a cluster ask each other for the page and for consumer lag. The requests use the
+//! connections between nodes, so they need neither the others' admin ports nor a login.
+//!
+//! Source: `docs/format.md`, "The peer protocol".
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thalweg_cluster::image::{FEATURE_LEVEL_2, NodeId};
+use tokio::time::timeout;
+
+use crate::admin::rows::Report;
+use crate::admin::survey::{Latest, Survey};
+use crate::services::Broker;
+
+/// The first byte of a request.
+const TAG: u8 = 1;
+/// Half of what a frame between nodes holds.
+const MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// A report waits for its node's shards and for the ends, and the page waits 5 s.
+const ENDS_TIMEOUT: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Request {
+    /// The response is [`LedEnds`] of these topics.
+    Ends(BTreeSet<String>),
+    Report,
+}
+
+/// By topic, the index and the high watermark of each partition that a node leads.
+type LedEnds = BTreeMap<String, Vec<(i32, i64)>>;
+
+fn encode(prefix: &[u8], message: &impl Serialize) -> Option<Bytes> {
+    let mut bytes = prefix.to_vec();
+    serde_json::to_writer(&mut bytes, message).ok()?;
+    (bytes.len() <= MESSAGE_BYTES_MAX).then(|| bytes.into())
+}
+
+/// The responses of the other nodes that arrive in time.
+async fn ask_others<T: DeserializeOwned>(
+    broker: &Broker,
+    request: &Request,
+    limit: Duration,
+) -> BTreeMap<NodeId, T> {
+    let node = broker.topology.node().ok().filter(|node| node.feature_level() >= FEATURE_LEVEL_2);
+    let Some((node, request)) = node.zip(encode(&[TAG], request)) else { return BTreeMap::new() };
+    let others = Vec::from_iter(node.members().into_keys().filter(|id| *id != node.id()));
+    let asking = others.iter().map(|id| timeout(limit, broker.topology.request(*id, request.clone())));
+    let responses = join_all(Vec::from_iter(asking)).await.into_iter().zip(others);
+    responses
+        .filter_map(|(response, id)| Some((id, serde_json::from_slice(&response.ok()??).ok()?)))
+        .collect()
+}
+
+fn led_ends(broker: &Broker, topics: &BTreeSet<String>) -> LedEnds {
+    let of_topic = |name: &String| {
+        let topic = broker.topics.readable(name)?;
+        let leaders = topic.partitions.iter().filter_map(|partition| partition.leader().ok());
+        Some((name.clone(), leaders.map(|leader| (leader.index, leader.high_watermark())).collect()))
+    };
+    topics.iter().filter_map(of_topic).collect()
+}
+
+/// The high watermarks of these topics' partitions, as far as their leaders respond.
+pub(super) async fn ends(broker: &Broker, topics: BTreeSet<String>) -> BTreeMap<String, BTreeMap<i32, i64>> {
+    let mut all: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
+    if topics.is_empty() {
+        return all;
+    }
+    let own = led_ends(broker, &topics);
+    let others = ask_others::<LedEnds>(broker, &Request::Ends(topics), ENDS_TIMEOUT).await;
+    for (topic, ends) in others.into_values().flatten().chain(own) {
+        let known = all.entry(topic).or_default();
+        // A replaced leader may still respond, with less.
+        for (index, end) in ends {
+            known.entry(index).and_modify(|known| *known = end.max(*known)).or_insert(end);
+        }
+    }
+    all
+}
+
+pub(super) async fn reports(broker: &Broker) -> BTreeMap<NodeId, Report> {
+    ask_others(broker, &Request::Report, REPORT_TIMEOUT).await
+}
+
+/// Responds to the other nodes, even if this one has no admin port.
+#[derive(Clone)]
+pub(crate) struct Reporter {
+    broker: Weak<Broker>,
+    survey: Arc<Latest<Survey>>,
+}
+
+impl Reporter {
+    pub(crate) fn new(broker: &Arc<Broker>) -> Reporter {
+        Reporter { broker: Arc::downgrade(broker), survey: Arc::default() }
+    }
+
+    pub(crate) fn takes(request: &[u8]) -> bool {
+        request.first() == Some(&TAG)
+    }
+
+    pub(crate) async fn respond(&self, request: &[u8]) -> Option<Bytes> {
+        let broker = self.broker.upgrade()?;
+        match serde_json::from_slice(request.strip_prefix(&[TAG])?).ok()? {
+            Request::Ends(topics) => encode(&[], &led_ends(&broker, &topics)),
+            Request::Report => {
+                let survey = Box::pin(self.survey.get(Survey::of(&broker))).await;
+                encode(&[], &Report::of(&survey))
+            }
+        }
+    }
+}
+
+#[test]
+fn nodes_read_and_write_the_golden_reports() {
+    fn again<T: Serialize + DeserializeOwned>(json: &str) -> Bytes {
+        encode(&[], &serde_json::from_str::<T>(json).unwrap()).unwrap()
+    }
+    let mut lines = include_str!("../../tests/golden/dashboard.jsonl").lines();
+    while let Some((request, response)) = lines.next().zip(lines.next()) {
+        assert_eq!(again::<Request>(request), request);
+        match serde_json::from_str(request).unwrap() {
+            Request::Ends(_) => assert_eq!(again::<LedEnds>(response), response),
+            Request::Report => assert_eq!(again::<Report>(response), response),
+        }
+    }
+}

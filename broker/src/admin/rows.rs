@@ -1,0 +1,174 @@
+//! The page's topics and groups, merged from the reports of all nodes.
+//!
+//! During a failover two nodes may report the same partition or group. This node's metadata decides.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use thalweg_cluster::image::{NodeId, PartitionKey};
+
+use crate::admin::survey::{GroupFigures, Survey};
+use crate::catalog::{Topic, key_of};
+use crate::services::Broker;
+use crate::topology::{GROUP_PARTITIONS, GROUPS};
+
+/// Topics, and groups, that the page gets.
+const ROWS_MAX: usize = 200;
+/// Partitions, and topics of groups, that each of them is shown with.
+const DETAILS_MAX: usize = 64;
+
+/// A partition's index, log start, high watermark and bytes on disk.
+type Led = (i32, i64, i64, Option<u64>);
+
+/// What one node leads and coordinates.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The partitions are in order.
+    topics: BTreeMap<String, Vec<Led>>,
+    groups: Rows<GroupRow>,
+    /// The records that each follower lacks.
+    pub replica_lag: BTreeMap<NodeId, u64>,
+}
+
+pub(super) type Reports<'a> = BTreeMap<NodeId, &'a Report>;
+
+/// The first by name.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Rows<T> {
+    count: usize,
+    shown: Vec<T>,
+}
+
+#[derive(Serialize)]
+pub(super) struct TopicRow {
+    name: String,
+    mode: &'static str,
+    partition_count: usize,
+    records: u64,
+    /// On the leaders' disks.
+    bytes: Option<u64>,
+    partitions: Vec<PartitionRow>,
+    /// Whether the sums lack a partition that no leader has reported.
+    is_partial: bool,
+}
+
+#[derive(Serialize)]
+struct PartitionRow {
+    index: i32,
+    leader: Option<NodeId>,
+    replicas: Vec<NodeId>,
+    in_sync: Vec<NodeId>,
+    log_start: Option<i64>,
+    log_end: Option<i64>,
+    bytes: Option<u64>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GroupRow {
+    name: String,
+    #[serde(rename = "type")]
+    kind: String,
+    state: String,
+    members: usize,
+    /// None if nothing was committed.
+    lag: Option<u64>,
+    topics: Vec<(String, u64)>,
+    /// Whether the lag lacks a partition that no leader has reported.
+    is_partial: bool,
+}
+
+impl Report {
+    pub(super) fn of(survey: &Survey) -> Report {
+        let topics = survey.topics.iter().take(ROWS_MAX).map(|topic| {
+            let led = topic.partitions.iter().map(|it| (it.index, it.log_start, it.log_end, it.bytes));
+            (topic.name.to_string(), led.collect())
+        });
+        let nodes = survey.cluster.iter().flat_map(|cluster| &cluster.status.nodes);
+        Report {
+            topics: topics.collect(),
+            groups: Rows::of(&survey.groups, GroupRow::of),
+            replica_lag: nodes.map(|node| (node.id, node.lag_records)).collect(),
+        }
+    }
+}
+
+impl<T> Rows<T> {
+    fn of<F>(all: &[F], row: impl Fn(&F) -> T) -> Rows<T> {
+        Rows { count: all.len(), shown: all.iter().take(ROWS_MAX).map(row).collect() }
+    }
+}
+
+pub(super) fn topics(broker: &Broker, reports: &Reports<'_>) -> Rows<TopicRow> {
+    Rows::of(&broker.topics.topics(), |topic| TopicRow::of(broker, topic, reports))
+}
+
+pub(super) fn groups(broker: &Broker, reports: &Reports<'_>) -> Rows<GroupRow> {
+    let (mut all, mut unlisted) = (Vec::new(), 0);
+    for (node, Report { groups, .. }) in reports {
+        all.extend(groups.shown.iter().filter(|it| broker.topology.coordinator(&it.name) == Some(*node)));
+        unlisted += groups.count.saturating_sub(groups.shown.len());
+    }
+    all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    Rows { count: all.len() + unlisted, shown: all.into_iter().take(ROWS_MAX).cloned().collect() }
+}
+
+/// Whether every coordinator has reported.
+pub(super) fn has_all_groups(broker: &Broker, reports: &Reports<'_>) -> bool {
+    let keys = Vec::from_iter((0..GROUP_PARTITIONS as u32).map(|index| PartitionKey::new(GROUPS, index)));
+    broker
+        .topology
+        .leaders(&keys)
+        .iter()
+        .all(|leader| leader.is_some_and(|it| reports.contains_key(&it.node)))
+}
+
+impl TopicRow {
+    fn of(broker: &Broker, topic: &Topic, reports: &Reports<'_>) -> TopicRow {
+        let keys = Vec::from_iter(topic.partitions.iter().map(|it| key_of(topic, it.index)));
+        let all =
+            Vec::from_iter(broker.topology.leaders(&keys).into_iter().zip(0..).map(|(leader, index)| {
+                let led = reports.get(&leader?.node)?.topics.get(&*topic.name)?;
+                Some(led[led.binary_search_by_key(&index, |it| it.0).ok()?])
+            }));
+        let partitions = keys.iter().zip(&all).take(DETAILS_MAX).map(|(key, led)| {
+            let replicas = broker.topology.replicas(*key);
+            PartitionRow {
+                index: key.index.cast_signed(),
+                leader: replicas.leader,
+                replicas: replicas.all,
+                in_sync: replicas.in_sync,
+                log_start: led.map(|(_, start, ..)| start),
+                log_end: led.map(|(_, _, end, _)| end),
+                bytes: led.and_then(|(.., bytes)| bytes),
+            }
+        });
+        TopicRow {
+            name: topic.name.to_string(),
+            mode: topic.settings.mode().name(),
+            partition_count: all.len(),
+            records: all
+                .iter()
+                .flatten()
+                .map(|(_, start, end, _)| u64::try_from(end - start).unwrap_or(0))
+                .sum(),
+            bytes: all.iter().flatten().map(|(.., bytes)| *bytes).sum(),
+            partitions: partitions.collect(),
+            is_partial: all.contains(&None),
+        }
+    }
+}
+
+impl GroupRow {
+    fn of(group: &GroupFigures) -> GroupRow {
+        let topics = group.lags.iter().take(DETAILS_MAX).map(|(topic, lag)| (topic.to_string(), *lag));
+        GroupRow {
+            name: group.name.to_string(),
+            kind: group.kind.to_owned(),
+            state: group.state.to_owned(),
+            members: group.members,
+            lag: (!group.lags.is_empty()).then(|| group.lags.iter().map(|(_, lag)| lag).sum()),
+            topics: topics.collect(),
+            is_partial: group.is_partial,
+        }
+    }
+}
