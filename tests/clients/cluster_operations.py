@@ -3,7 +3,7 @@
     target/clients/venv/bin/python3 tests/clients/cluster_operations.py --thalweg BINARY [--only TEXT]
 
 The tests of a suite share a cluster, which is healthy when each starts. Several suites run at a time.
-This file has the tests of administration; cluster_recovery.py and cluster_peers.py have the others.
+This file has the tests of administration; cluster_recovery.py, cluster_peers.py and cluster_racks.py have the others.
 """
 
 import contextlib
@@ -16,6 +16,7 @@ import subprocess
 import time
 
 import cluster_peers
+import cluster_racks
 import cluster_recovery
 import confluent_kafka
 import kafka
@@ -213,6 +214,7 @@ SUITES = [
     ]),
     *cluster_recovery.SUITES,
     *cluster_peers.SUITES,
+    *cluster_racks.SUITES,
     Suite([cluster_dev_serves_and_ends_with_its_children]),
 ]
 

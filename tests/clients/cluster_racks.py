@@ -1,0 +1,61 @@
+"""Real consumers with fetch sessions and `client.rack`. Part of cluster_operations.py."""
+
+import contextlib
+import re
+import urllib.request
+
+import kafka
+from confluent_kafka import Consumer, TopicPartition
+from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
+from operated import READER
+from runner import Suite
+
+
+def with_racks(cluster):
+    """Node 3 has an admin port."""
+    cluster.common += STEADY
+    for node, own in cluster.own.items():
+        own.append(f"cluster.rack=rack-{node}")
+    cluster.monitored = free_address()
+    cluster.own[3] += ["admin.enabled=true", f"admin.address={cluster.monitored}"]
+    cluster.form()
+
+
+def metric(cluster, name):
+    with urllib.request.urlopen(f"http://{cluster.monitored}/metrics", timeout=TIMEOUT_SECONDS) as response:
+        return int(re.search(rf"^thalweg_{name} (\d+)$", response.read().decode(), re.MULTILINE)[1])
+
+
+def consumers_read_in_their_rack_until_its_replica_is_removed(cluster):
+    cluster.create("orders")
+    cluster.place("orders", [1, 2, 3])
+    bootstrap, seen = cluster.bootstrap(), ([], [])
+    python = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_rack="rack-3", auto_offset_reset="earliest")
+    settings = {**READER, "bootstrap.servers": bootstrap, "client.rack": "rack-3"}
+    with contextlib.closing(python), Consumer(settings) as librdkafka:
+        python.assign([kafka.TopicPartition("orders", 0)])
+        librdkafka.assign([TopicPartition("orders", 0, 0)])
+
+        def has_read(end):
+            seen[0].extend(it.offset for records in python.poll(100).values() for it in records)
+            seen[1].extend(it.offset() for it in librdkafka.consume(100, 0.1))
+            return min(map(len, seen)) >= end
+
+        def write_and_read():
+            end = len(seen[0]) + 10
+            cluster.produce("orders", range(end - 10, end))
+            until("both consumers to read", lambda: has_read(end), pause_max=0)
+            assert seen[0] == seen[1] == list(range(end)), seen
+
+        def follower_serves_both():
+            before = metric(cluster, "fetched_records_total")
+            write_and_read()
+            return metric(cluster, "fetched_records_total") >= before + 20
+
+        until("the follower to serve both consumers", follower_serves_both)
+        assert metric(cluster, "fetch_sessions") > 0
+        cluster.place("orders", [1, 2])
+        write_and_read()
+
+
+SUITES = [Suite(set_up=with_racks, tests=[consumers_read_in_their_rack_until_its_replica_is_removed])]
