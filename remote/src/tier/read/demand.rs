@@ -20,6 +20,8 @@ const SHARED_READERS: usize = 4;
 pub(super) struct Ahead {
     /// How far it has come: the first offset of a run, and bytes of that run.
     pub requested: (Offset, u64),
+    /// The first offset of the last run whose index was requested before its records.
+    pub indexed: Offset,
     /// How many bytes it may be ahead.
     pub window: u64,
 }

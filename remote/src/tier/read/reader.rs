@@ -357,8 +357,26 @@ impl Reader {
             }
             left -= to - unread.start;
             let next = self.0.catalog.read().locate(id, RemoteFrom::Offset(offsets.end));
-            let Some(Placed { run, .. }) = next.filter(|_| left > 0) else { return };
+            let Some(Placed { run, .. }) = next else { return };
+            if left == 0 {
+                return self.read_indexes_ahead(id, offsets.end, ahead);
+            }
             (offsets, unread) = (offsets.end..run.end_offset, 0..run.bytes);
+        }
+    }
+
+    /// Requests the indexes of the long runs in a second window, so that their records take one round trip.
+    fn read_indexes_ahead(&self, id: PartitionId, mut from: Offset, ahead: &mut Ahead) {
+        let mut bytes = 0;
+        while bytes < ahead.window {
+            let next = self.0.catalog.read().locate(id, RemoteFrom::Offset(from));
+            let Some(placed) = next.filter(|it| it.run.bytes >= self.piece_bytes()) else { return };
+            if ahead.indexed < from {
+                ahead.indexed = from;
+                let (reader, from) = (self.clone(), RemoteFrom::Offset(from));
+                self.0.runtime.spawn(async move { _ = reader.index_around(placed, from, READ_AHEAD).await });
+            }
+            (from, bytes) = (placed.run.end_offset, bytes + placed.run.bytes);
         }
     }
 
