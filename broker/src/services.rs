@@ -16,7 +16,7 @@ use crate::quotas::Quotas;
 use crate::security::Security;
 use crate::settings::{Settings, SettingsError};
 use crate::tiering::History;
-use crate::topology::Topology;
+use crate::topology::{Aliases, Topology};
 use crate::transactions::Transactions;
 use crate::transport::outgoing::Outgoing;
 
@@ -54,6 +54,7 @@ pub struct Broker {
     pub(crate) modes: Option<Arc<Modes>>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) fetch_sessions: FetchSessions,
+    pub(crate) aliases: Aliases,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) metadata: Journal,
     pub(crate) topology: Arc<dyn Topology>,

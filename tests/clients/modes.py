@@ -3,7 +3,7 @@
     target/clients/venv/bin/python3 tests/clients/modes.py --thalweg BINARY [--full] [--only TEXT]
 
 The tests assert safety. The times that they print depend on the build and the machine, and are not checked.
-This file runs them; they are in modes_single.py, modes_stateless.py, modes_faults.py and modes_cluster.py.
+This file runs them; they are in the modules `modes_*` that it imports.
 """
 
 from functools import partial
@@ -11,12 +11,14 @@ from functools import partial
 import modes_cluster
 import modes_faults
 import modes_single
+import modes_spreading
 import modes_stateless
 from bucket import minio
 from modes_rig import Rig
 from runner import options, run_suites, workspace
 
-SUITES = [*modes_cluster.SUITES, *modes_faults.SUITES, *modes_stateless.SUITES, *modes_single.SUITES]
+SUITES = [*modes_cluster.SUITES, *modes_faults.SUITES, *modes_stateless.SUITES, *modes_single.SUITES,
+          *modes_spreading.SUITES]
 
 if __name__ == "__main__":
     asked = options(__doc__).parse_args()

@@ -18,7 +18,7 @@ use crate::quotas::Quotas;
 use crate::security::Security;
 use crate::services::Broker;
 use crate::tiering::History;
-use crate::topology::Topology;
+use crate::topology::{Aliases, Topology};
 use crate::transactions::{Services, Transactions};
 use crate::transport::outgoing::Outgoing;
 
@@ -62,6 +62,7 @@ impl Parts {
             quotas: Quotas::open(metadata.clone(), found)?,
             transactions: Transactions::new(services, group_partitions, found),
             metrics: Arc::default(),
+            aliases: Aliases::new(config.limits.connections_max as usize),
             request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
             outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),
             // However little it is, one response goes at a time.

@@ -14,6 +14,7 @@ use crate::metrics::{Metrics, Timed};
 use crate::protocol::{self, Refused, Request};
 use crate::quotas::Rate;
 use crate::requests::produce::Producing;
+use crate::requests::spreading::Spreading;
 use crate::requests::{Call, Caller, fetch, produce, room};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
@@ -58,7 +59,7 @@ impl Client {
     ) -> Client {
         let principal = Principal::anonymous();
         let session = Session { principal, peer: peer.address, client_id: "".into(), advertised };
-        let caller = Caller::new(broker.clone(), session);
+        let caller = Caller::new(broker.clone(), session, None);
         let login = Arc::new(Login::new(broker.security.clone(), peer, authentication));
         Client { caller, login, known: false }
     }
@@ -95,16 +96,20 @@ impl Client {
         if matches!(request.key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
             return Ok(What::Login(self.login.clone(), request));
         }
-        let Caller { broker, session, .. } = &*self.caller;
+        let Caller { broker, session, spreading, .. } = &*self.caller;
         let principal = match self.login.principal(now) {
             Some(principal) => principal,
             None if request.key == ApiKey::ApiVersions => session.principal.clone(),
             None => return Err(format!("{:?} request received before SASL authentication", request.key)),
         };
         let client_id = request.client_id.as_deref().unwrap_or_default();
-        if principal != session.principal || *client_id != *session.client_id {
+        let recognized = match &request.body {
+            RequestKind::ApiVersions(request) if spreading.is_none() => Spreading::for_client(request),
+            _ => None,
+        };
+        if principal != session.principal || *client_id != *session.client_id || recognized.is_some() {
             let session = Session { principal, client_id: client_id.into(), ..session.clone() };
-            self.caller = Caller::new(broker.clone(), session);
+            self.caller = Caller::new(broker.clone(), session, recognized.or_else(|| spreading.clone()));
         }
         let call = Call { caller: self.caller.clone(), version: request.version };
         Ok(What::Request(call, request))

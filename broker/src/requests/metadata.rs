@@ -67,11 +67,14 @@ pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataRes
         let broker = MetadataResponseBroker::default().with_node_id(BrokerId(it.id));
         broker.with_host(it.host.into()).with_port(it.port.into()).with_rack(it.rack.map(Into::into))
     });
-    let response = MetadataResponse::default()
+    let mut response = MetadataResponse::default()
         .with_brokers(brokers.collect())
         .with_cluster_id(Some(call.broker.cluster_id.clone().into()))
         .with_controller_id(BrokerId(controller))
         .with_topics(topics);
+    if let Some(spreading) = &call.spreading {
+        spreading.add_aliases(call, &mut response);
+    }
     if request.include_cluster_authorized_operations {
         return response.with_cluster_authorized_operations(operations(&call.access, Resource::Cluster));
     }

@@ -26,6 +26,7 @@ mod produce;
 mod reassignments;
 mod refused_batches;
 mod room;
+mod spreading;
 mod transactions;
 
 use std::ops::Deref;
@@ -40,6 +41,7 @@ use crate::partition::Leader;
 use crate::quotas::Meter;
 use crate::refusal::Refusal;
 use crate::requests::refused_batches::RefusedBatches;
+use crate::requests::spreading::Spreading;
 use crate::security::Access;
 use crate::services::Broker;
 use crate::session::Session;
@@ -54,6 +56,7 @@ pub(crate) struct Caller {
     alarm: SharedAlarm,
     meter: Meter,
     refused_batches: RefusedBatches,
+    spreading: Option<Arc<Spreading>>,
 }
 
 /// A request's surroundings: its [`Caller`], and its version.
@@ -63,7 +66,7 @@ pub(crate) struct Call {
 }
 
 impl Caller {
-    fn new(broker: Arc<Broker>, session: Session) -> Arc<Caller> {
+    fn new(broker: Arc<Broker>, session: Session, spreading: Option<Arc<Spreading>>) -> Arc<Caller> {
         let access = broker.security.access(&session.principal, session.peer.ip());
         Arc::new(Caller {
             meter: Meter::new(broker.quotas.clone(), &session),
@@ -72,6 +75,7 @@ impl Caller {
             access,
             alarm: SharedAlarm::new(),
             refused_batches: RefusedBatches::default(),
+            spreading,
         })
     }
 }

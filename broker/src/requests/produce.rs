@@ -22,6 +22,7 @@ use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErr
 use crate::refusal::Refusal;
 use crate::requests::Call;
 use crate::requests::refused_batches::Sequences;
+use crate::requests::spreading::InFlight;
 use crate::security::{Operation, Resource};
 use crate::transactions::{self, Participant, Participants};
 
@@ -67,6 +68,7 @@ pub(crate) struct Producing {
     transactional_id: Option<TransactionalId>,
     /// The ids of the response's topics, in a transaction.
     topic_ids: Vec<Uuid>,
+    _in_flight: Option<InFlight>,
 }
 
 /// A batch whose outcome is not in the response yet.
@@ -127,6 +129,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         needs_turn: false,
         transactional_id: request.transactional_id.clone(),
         topic_ids: Vec::new(),
+        _in_flight: call.spreading.as_ref().map(|it| it.begin_request()),
     };
     let mut budget = Some(INLINE_BUDGET);
     for (topic_at, data) in request.topic_data.iter().enumerate() {
@@ -152,6 +155,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
                 if request.acks == -1 {
                     partition.check_can_commit().map_err(Refusal::of)?;
                 }
+                call.spreading.iter().try_for_each(|it| it.admit(call, topic, part.index, &bytes))?;
                 Ok((partition, topic.policy()))
             });
             let found = call.refused_batches.keep_order((&data.name, part.index), &bytes, found);

@@ -294,6 +294,11 @@ impl Settings {
         options
     }
 
+    /// The most connections over which the brokers spread one producer.
+    pub(crate) fn producer_connections(&self) -> usize {
+        self.number("remote.storage.producer.connections") as usize
+    }
+
     /// Whether retention and DeleteRecords may remove records.
     pub(crate) fn deletes(&self) -> bool {
         self.value("cleanup.policy").split(',').any(|policy| policy.trim() == "delete")

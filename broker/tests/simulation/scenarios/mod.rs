@@ -10,3 +10,4 @@ mod producers;
 mod recovery;
 mod replicas;
 mod restarts;
+mod spreading;

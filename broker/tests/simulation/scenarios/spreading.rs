@@ -1,0 +1,79 @@
+//! Which producers get aliases of the brokers. `tests/clients/modes_spreading.py` has the real librdkafka.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::ResponseError::NotLeaderOrFollower;
+use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, ProduceRequest};
+
+use crate::client::Isolation::Committed;
+use crate::client::{Connection, Producer, check, text};
+use crate::world::{Setup, Sim, pass, simulate};
+
+const LIBRDKAFKA: (&str, &str) = ("librdkafka", "2.10.0");
+
+/// Sends one request each to the first partitions. Returns the number of leaders that the client sees then.
+async fn leaders_after(
+    sim: &Sim,
+    (name, version): (&str, &str),
+    mut producer: Producer,
+    (topic, requests): (&str, i32),
+) -> (usize, Connection) {
+    let mut connection = sim.new_with_timeout(30_000).connect(1).await.unwrap();
+    let hello = ApiVersionsRequest::default().with_client_software_name(text(name));
+    connection.send(&hello.with_client_software_version(text(version)), 3).await.unwrap();
+    connection.receive::<ApiVersionsRequest>(3).await.unwrap();
+    for partition in 0..requests {
+        connection.send(&producer.batch(topic, partition, &["sent"]).request, 9).await.unwrap();
+    }
+    let mut errors = Vec::new();
+    for _ in 0..requests {
+        let response = connection.receive::<ProduceRequest>(9).await.unwrap();
+        errors.extend(check(response.responses[0].partition_responses[0].error_code).err());
+    }
+    connection.send(&MetadataRequest::default().with_topics(None), 12).await.unwrap();
+    let metadata = connection.receive::<MetadataRequest>(12).await.unwrap();
+    let topic = metadata.topics.iter().find(|it| it.name == Some(text(topic))).unwrap();
+    let leaders = BTreeSet::from_iter(topic.partitions.iter().map(|it| it.leader_id));
+    assert!(leaders.iter().all(|id| metadata.brokers.iter().any(|it| it.node_id == *id)));
+    assert_eq!(errors, Vec::from_iter((leaders.len() > 1).then_some(NotLeaderOrFollower)));
+    (leaders.len(), connection)
+}
+
+#[test]
+fn only_an_idempotent_librdkafka_at_its_limit_is_spread() {
+    simulate(Setup::single().with_store(), async |sim| {
+        let diskless = ("storage.mode", "diskless");
+        sim.create_topic("t", 12, &[diskless]).await;
+        sim.create_topic("local", 12, &[]).await;
+        for limit in ["1", "2"] {
+            sim.create_topic(limit, 12, &[diskless, ("remote.storage.producer.connections", limit)]).await;
+        }
+        let leaders =
+            async |client, load| leaders_after(&sim, client, Producer::idempotent(&sim).await, load).await;
+        let (count, _connection) = leaders(LIBRDKAFKA, ("t", 5)).await;
+        assert_eq!(count, 12);
+        assert!(sim.read("t", 4, Committed).await.is_empty(), "the refused batch is stored");
+        assert_eq!(leaders(LIBRDKAFKA, ("2", 5)).await.0, 2);
+        for load in [("t", 4), ("local", 5), ("1", 5)] {
+            assert_eq!(leaders(LIBRDKAFKA, load).await.0, 1, "{load:?}");
+        }
+        for client in [("librdkafka", "2.8.0"), ("apache-kafka-java", "4.1.0")] {
+            assert_eq!(leaders(client, ("t", 5)).await.0, 1, "{client:?}");
+        }
+        assert_eq!(leaders_after(&sim, LIBRDKAFKA, Producer::plain(&sim), ("t", 5)).await.0, 1);
+    });
+}
+
+#[test]
+fn aliases_take_at_most_half_of_the_connections() {
+    simulate(Setup::stateless().with(|it| it.broker.limits.connections_max = 30), async |sim| {
+        sim.create_topic("t", 10, &[]).await;
+        let leaders =
+            async || leaders_after(&sim, LIBRDKAFKA, Producer::idempotent(&sim).await, ("t", 5)).await;
+        let (count, connection) = leaders().await;
+        assert_eq!((count, leaders().await.0), (10, 1));
+        drop(connection);
+        pass(100).await;
+        assert_eq!(leaders().await.0, 10);
+    });
+}
