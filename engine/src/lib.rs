@@ -108,6 +108,8 @@ pub use mailbox::append::{Ack, AppendError, Appended};
 pub use mailbox::burst::{burst, burst_blocking};
 pub use mailbox::feed::FeedItem;
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
+pub use mailbox::priority::Priority;
+pub use mailbox::progress::ShardProgress;
 pub use mailbox::query::{CheckedSegment, DamagedSegment, PartitionInfo};
 pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
 pub use mailbox::request::ControlError;

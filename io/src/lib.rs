@@ -47,6 +47,8 @@ mod real_files;
 pub mod shared;
 mod shared_file;
 pub mod sim;
+#[doc(hidden)]
+pub mod slow_disk;
 pub mod small_file;
 pub mod spin;
 mod stat;

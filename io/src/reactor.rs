@@ -107,6 +107,9 @@ impl<B: Backend> Reactor<B> {
 
     /// Submits an operation.
     pub fn start(&self, op: Op) -> Pending<B> {
+        if matches!(op, Op::Write { .. }) {
+            crate::slow_disk::delay_write();
+        }
         let key = self.inner.slots.borrow_mut().insert(Slot::Waiting(None));
         self.inner.backend.borrow_mut().submit(op, Tag(key as u64));
         Pending { inner: self.inner.clone(), key, finished: false }

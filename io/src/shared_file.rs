@@ -34,6 +34,7 @@ impl SharedFile {
     /// # Errors
     /// The host's, which are final; or the file is [closed](Self::close).
     pub fn write_durably(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
+        crate::slow_disk::delay_write();
         let fd = self.lock();
         let fd = fd.as_ref().ok_or_else(|| io::Error::other("the file is closed"))?.as_fd();
         match self.strategy {

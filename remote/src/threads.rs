@@ -16,9 +16,17 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 }
 
 /// A runtime that may be dropped anywhere. An interrupted upload leaves an unreferenced object.
-pub(crate) struct Threads(Option<Runtime>);
+pub struct Threads(Option<Runtime>);
 
 impl Threads {
+    /// A runtime with one thread of this name.
+    ///
+    /// # Errors
+    /// The host has no thread or descriptor left.
+    pub fn single(name: &str) -> io::Result<(Handle, Threads)> {
+        Threads::start(Builder::new_multi_thread().worker_threads(1).thread_name(name))
+    }
+
     pub(crate) fn start(builder: &mut Builder) -> io::Result<(Handle, Threads)> {
         if Process::current().is_some() {
             return Ok((Handle::current(), Threads(None)));

@@ -16,6 +16,8 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::directory::{Directory, Naming, check_name};
+use crate::mailbox::priority::Priority;
+use crate::mailbox::progress::ShardProgress;
 use crate::mailbox::query::{CheckedSegment, QueryRequest};
 use crate::mailbox::remote::UploadBacklog;
 use crate::mailbox::request::ControlError;
@@ -23,7 +25,7 @@ use crate::mailbox::slot::{Driver, Slot};
 use crate::mailbox::write::ReplicaError;
 use crate::maintain::scan::KeyScan;
 use crate::metrics::ShardStats;
-use crate::record::OpaqueFormat;
+use crate::record::{OpaqueFormat, Record};
 use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
 
@@ -143,6 +145,20 @@ impl Log {
     /// at once and is not stored.
     pub fn set_io_policy(&self, policy: IoPolicy) {
         self.inner.links.iter().for_each(|link| link.mailbox.io_policy.set(policy));
+    }
+
+    /// Keeps the last of the disk for the writes that matter most. While space is short, the shards call
+    /// `classify` with the name of a write's partition and its records; an opaque or copied batch has none.
+    /// Only the first call counts, and it is not stored.
+    pub fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority) {
+        self.inner.links.iter().for_each(|link| _ = link.mailbox.classify.set(classify));
+    }
+
+    /// How each shard's writes are doing. It does not wait for the shards, so it works on a hung disk.
+    #[must_use]
+    pub fn progress(&self) -> Vec<ShardProgress> {
+        let mailboxes = self.inner.links.iter().map(|link| &link.mailbox);
+        mailboxes.map(|it| it.progress.snapshot(it.forecast.is_busy() || it.has_arrivals())).collect()
     }
 
     /// Faults in all of each shard's tail cache, and registers it with io_uring. Otherwise the cache grows

@@ -109,8 +109,9 @@ impl Commit for Loan {
             return None;
         }
         let first = &state.arrivals.front()?.arrival;
-        let (bytes, has_reserve, waiting) = (first.bytes_max(), first.has_reserve(), state.arrival_bytes);
-        if !fits_wal(state, bytes, has_reserve) || !pipeline.reserve_cache(state, bytes, waiting) {
+        let (bytes, reserve, waiting) =
+            (first.bytes_max(), pipeline.reserve_after(state, first), state.arrival_bytes);
+        if !fits_wal(state, bytes, reserve) || !pipeline.reserve_cache(state, bytes, waiting) {
             return None;
         }
         // In the loan from the start, so that the shard can fail the group if a derived state panics.

@@ -18,9 +18,9 @@ pub(crate) enum Capacity {
     Exhausted(AppendError),
 }
 
-/// Whether the active WAL file has room for a group whose first request takes `first` bytes.
-pub(super) fn fits_wal(state: &State, first: u64, has_reserve: bool) -> bool {
-    let reserve = if has_reserve { 0 } else { state.control_reserve() };
+/// Whether the active WAL file has room for a group whose first request takes `first` bytes, and for
+/// `reserve` bytes after it.
+pub(super) fn fits_wal(state: &State, first: u64, reserve: u64) -> bool {
     state.wal.fits(first + GROUP_OVERHEAD + BLOCK as u64 + reserve)
 }
 
@@ -49,10 +49,10 @@ impl Pipeline {
 impl<B: Backend> Committer<B> {
     /// Makes sure that the next group, whose first arrival takes `first` bytes and all that waits
     /// `waiting`, has a place in a WAL file and in the tail cache.
-    pub(crate) fn reserve_capacity(&mut self, first: u64, waiting: u64, has_reserve: bool) -> Capacity {
+    pub(crate) fn reserve_capacity(&mut self, first: u64, waiting: u64, reserve: u64) -> Capacity {
         let now_ms = self.core.reactor.wall_ms();
         let mut state = self.core.state_mut();
-        if !fits_wal(&state, first, has_reserve) {
+        if !fits_wal(&state, first, reserve) {
             if !self.in_flight.is_empty() {
                 // The first group of a file travels alone; let those before it land.
                 return Capacity::Pending;

@@ -13,6 +13,7 @@ impl Pipeline {
     /// The write of the oldest group in flight has succeeded at `now`.
     pub(super) fn mark_durable(&self, state: &mut State, formed: &Formed, now: Nanos) {
         state.wal.durable = formed.number;
+        self.mailbox.progress.committed(now.since(formed.formed_at), formed.bytes);
         if let Some(active) = &mut state.wal.active
             && formed.bytes >= self.config.large_commit_bytes()
         {

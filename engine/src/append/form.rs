@@ -7,6 +7,7 @@ use crate::append::control::take_control;
 use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
 use crate::append::replica::{admit_write, take_write};
+use crate::mailbox::append::AppendError;
 use crate::mailbox::request::Arrival;
 use crate::planted::{Planted, planted};
 use crate::read::wait::resolve_latest;
@@ -32,13 +33,12 @@ impl Pipeline {
     ) -> Option<Formed> {
         let mut formed = self.formed_pool.pop().unwrap_or_default();
         formed.started_at = now;
-        let [room, reserved_room] = [state.control_reserve(), 0].map(|kept| self.group_capacity(state, kept));
         let (mut refused_budget, mut is_first) = (0, true);
         while let Some(queued) = state.arrivals.front() {
             let (bytes, is_atomic) = (queued.arrival.bytes_max(), queued.arrival.is_atomic());
             // A group that is cut for one joint append would take another with it.
             let second = is_atomic && formed.spans_shards() && !planted(Planted::PartsShareGroup);
-            let room = if queued.arrival.has_reserve() { reserved_room } else { room };
+            let room = self.group_capacity(state, self.reserve_after(state, &queued.arrival));
             let is_fenced = || is_atomic && self.loss_before(&queued.arrival).is_some();
             if second || (!is_first && (is_fenced() || formed.bytes_max + bytes > room)) || !is_ready(state) {
                 break;
@@ -52,6 +52,9 @@ impl Pipeline {
                 Taken::Answered { budget } => refused_budget += budget,
             }
         }
+        if !is_first {
+            self.mailbox.progress.step();
+        }
         if refused_budget > 0 {
             self.mailbox.release(refused_budget);
         }
@@ -63,6 +66,10 @@ impl Pipeline {
     }
 
     fn take_arrival(&mut self, state: &mut State, arrival: Arrival, formed: &mut Formed) -> Taken {
+        if self.takes_headroom(state, &arrival) {
+            let error = AppendError::OutOfSpace { shard: state.shard };
+            return Taken::Answered { budget: arrival.reject(error, self.mailbox.losses()) };
+        }
         match arrival {
             Arrival::Control(request) => take_control(self, state, request, formed),
             Arrival::Append(request) => {

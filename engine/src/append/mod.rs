@@ -30,6 +30,7 @@ mod precheck;
 mod publish;
 mod reject;
 mod replica;
+mod reserve;
 mod share;
 mod start;
 mod vote;

@@ -136,6 +136,8 @@ impl<B: Backend> Committer<B> {
             self.is_last_by_caller = false;
             self.record_submission(&Submission::of(&formed));
         }
+        // A backend may block as it takes the write.
+        core.mailbox.forecast.set_busy(true, formed.formed_at);
         let file = write.file;
         let writer = Writer::Shard(core.reactor.start(write.into_op()));
         if planted(Planted::SyncBeforeWriteEnds) {

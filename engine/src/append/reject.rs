@@ -9,6 +9,7 @@ use crate::append::committer::{Admission, Committer};
 use crate::append::pipeline::Pipeline;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::loss::Refusal;
+use crate::mailbox::priority::Priority;
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Part, Queued};
 use crate::read::wait::resolve_latest;
 use crate::state::State;
@@ -56,13 +57,24 @@ impl<B: Backend> Committer<B> {
         let core = self.core.clone();
         let mut state = core.state_mut();
         let was_control = matches!(state.arrivals.front(), Some(Queued { arrival: Arrival::Control(_), .. }));
-        // Changes of the catalog have room of their own, and make more: they go first. A part of a
-        // joint append may be durable elsewhere already: it waits.
+        let priority =
+            |state: &State, it: &Queued| self.pipeline.priority(state, &it.arrival).max(Priority::Normal);
+        let refused_up_to = state
+            .arrivals
+            .front()
+            .filter(|_| !was_control)
+            .map_or(Priority::Critical, |it| priority(&state, it));
+        if refused_up_to >= Priority::Essential {
+            core.mailbox.progress.set_exhausted(true);
+        }
+        // Changes of the catalog and essential writes have room of their own, and make more: they go first. A
+        // part of a joint append may be durable elsewhere already: it waits.
         let (mut controls, mut atomics, mut refused) = (VecDeque::new(), VecDeque::new(), Vec::new());
         while let Some(queued) = state.arrivals.pop_front() {
             match &queued.arrival {
                 Arrival::Control(_) if !was_control => controls.push_back(queued),
                 arrival if arrival.is_atomic() => atomics.push_back(queued),
+                _ if priority(&state, &queued) > refused_up_to => controls.push_back(queued),
                 _ => {
                     state.arrival_bytes -= queued.arrival.bytes_max();
                     refused.push(queued.arrival);
@@ -84,6 +96,7 @@ impl<B: Backend> Committer<B> {
         drop(state);
         let (any, mut budget) = (!refused.is_empty(), 0);
         for arrival in refused {
+            core.mailbox.progress.step();
             match arrival {
                 Arrival::Latest(request) => resolve_latest(&core.state(), &request),
                 arrival => budget += arrival.reject(error.clone(), core.mailbox.losses()),

@@ -64,11 +64,11 @@ impl<B: Backend> Committer<B> {
     /// Forms and sends the next group if the WAL and the tail cache have room for it.
     fn reserve_and_form(&mut self, waiting: u64, now: Nanos) -> bool {
         let core = self.core.clone();
-        let (first, has_reserve, is_atomic) = {
+        let (first, reserve, is_atomic) = {
             let state = core.state();
             let front = state.arrivals.front().map(|queued| &queued.arrival);
-            let is = |what: fn(&Arrival) -> bool| front.is_some_and(what);
-            (front.map_or(0, Arrival::bytes_max), is(Arrival::has_reserve), is(Arrival::is_atomic))
+            let reserve = front.map_or(0, |front| self.pipeline.reserve_after(&state, front));
+            (front.map_or(0, Arrival::bytes_max), reserve, front.is_some_and(Arrival::is_atomic))
         };
         if is_atomic && let Some(error) = self.follows_a_loss() {
             // Other shards may have stored their parts: only stopping takes those back. Earlier groups first.
@@ -77,7 +77,7 @@ impl<B: Backend> Committer<B> {
             }
             return self.in_flight.is_empty();
         }
-        let room = self.reserve_capacity(first, waiting, has_reserve);
+        let room = self.reserve_capacity(first, waiting, reserve);
         self.next_group =
             if matches!(room, Capacity::Reserved) { NextGroup::Ready } else { NextGroup::Blocked };
         self.set_stalled(matches!(room, Capacity::Pending), now);
@@ -85,7 +85,7 @@ impl<B: Backend> Committer<B> {
             Capacity::Reserved => {
                 // The next one might find the reserve used up.
                 let lacking = core.state().capacity_error().filter(|_| is_atomic);
-                if lacking.is_some() || (self.admission == Admission::Rejecting && !has_reserve) {
+                if lacking.is_some() || (self.admission == Admission::Rejecting && reserve > 0) {
                     self.set_full(lacking);
                 }
                 self.form_and_write(now)

@@ -24,9 +24,13 @@ pub(crate) struct Forecast {
 impl Forecast {
     /// Called after each turn of the shard.
     pub(crate) fn set_busy(&self, is_busy: bool, now: Nanos) {
-        if is_busy != (self.busy_since.load(Relaxed) != 0) {
+        if is_busy != self.is_busy() {
             self.busy_since.store(if is_busy { now.0.max(1) } else { 0 }, Relaxed);
         }
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.busy_since.load(Relaxed) != 0
     }
 
     /// The shard has published a commit group.

@@ -10,6 +10,8 @@ pub(crate) mod feed;
 pub(crate) mod fetch;
 pub(crate) mod forecast;
 pub(crate) mod loss;
+pub(crate) mod priority;
+pub(crate) mod progress;
 pub(crate) mod query;
 mod queue;
 pub(crate) mod remote;

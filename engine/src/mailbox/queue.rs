@@ -13,6 +13,8 @@ use crate::mailbox::burst::{self, CallerCommit};
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::forecast::Forecast;
 use crate::mailbox::loss::Losses;
+use crate::mailbox::priority::Classify;
+use crate::mailbox::progress::Progress;
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{AppendRequest, Arrival, ControlRequest};
 use crate::mailbox::slot::Driver;
@@ -119,6 +121,9 @@ impl Lane {
 pub(crate) struct Mailbox {
     pub io_policy: Arc<SharedPolicy>,
     pub forecast: Forecast,
+    pub progress: Progress,
+    /// Set if the owner reserves space.
+    pub classify: OnceLock<Classify>,
     /// The thread that drives an owned shard.
     pub driver: OnceLock<Driver>,
     pub caller_commit: OnceLock<Arc<dyn CallerCommit>>,
@@ -156,6 +161,8 @@ impl Mailbox {
         Mailbox {
             io_policy: Arc::default(),
             forecast: Forecast::default(),
+            progress: Progress::default(),
+            classify: OnceLock::new(),
             driver: OnceLock::new(),
             caller_commit: OnceLock::new(),
             caller_hint: AtomicBool::new(false),

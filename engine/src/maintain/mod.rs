@@ -8,6 +8,7 @@ mod choose;
 mod compact;
 mod copy;
 mod due;
+mod headroom;
 mod merge;
 mod pieces;
 pub(crate) mod prepare;
@@ -33,6 +34,7 @@ use thalweg_io::Backend;
 use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::choose::pick_merge;
+use crate::maintain::headroom::check_space;
 use crate::maintain::merge::merge_segments;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, wanted_spare};
 use crate::maintain::remove::remove_left_over;
@@ -171,6 +173,7 @@ async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
 /// Keeps spare WAL files ready.
 async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
     while !core.is_stopping() {
+        check_space(&core);
         let step = match wanted_spare(&core) {
             Some(Spare::Recycled(dead)) => recycle(&core, dead).await,
             Some(Spare::Unfilled(spare)) => fill_spare(&core, spare).await,
@@ -193,6 +196,7 @@ async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
 async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
     let memory = SealMemory::default();
     while !core.is_stopping() {
+        check_space(&core);
         request_roll_by_age(&core);
         memory.expire(core.reactor.now());
         // After a failure one by one: what is the matter with one file holds no other up.

@@ -168,6 +168,7 @@ impl Found<'_> {
             left_over: Vec::new(),
             halted: None,
             out_of_space: false,
+            lacks_headroom: false,
             failures: Failures::default(),
             roll_wanted: false,
             closing: false,

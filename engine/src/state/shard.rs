@@ -7,8 +7,8 @@ use rustc_hash::FxHashMap;
 use thalweg_io::Nanos;
 use thalweg_io::shared::RingWriter;
 
+use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
-use crate::config::{CONTROL_RESERVE, PartitionConfig};
 use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::feed::FeedSender;
@@ -136,6 +136,8 @@ pub(crate) struct State {
     pub halted: Option<Arc<str>>,
     /// The disk was full when the shard last needed room.
     pub out_of_space: bool,
+    /// The disk is so nearly full that bulk writes are refused.
+    pub lacks_headroom: bool,
     /// Background jobs that are failing.
     pub failures: Failures,
     /// The active WAL file has been open for long enough.
@@ -167,15 +169,6 @@ impl State {
         let no_file = || self.failures.of(Job::Prepare).filter(|_| !sealable);
         let reason = self.failures.of(Job::Seal).or_else(no_file)?;
         Some(AppendError::WalFull { shard: self.shard, reason })
-    }
-
-    /// Bytes at the end of the WAL file that appends leave to changes of the catalog. On a full disk that
-    /// is half of the last file: it may take a trim of each of many partitions before a segment can go.
-    pub(crate) fn control_reserve(&self) -> u64 {
-        match self.out_of_space && self.wal.spares.is_empty() {
-            true => self.wal.file_bytes / 2,
-            false => CONTROL_RESERVE,
-        }
     }
 
     /// The next partition id of this shard, if any is left; ids of one shard are `shards` apart.

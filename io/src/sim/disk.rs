@@ -96,6 +96,11 @@ impl SimDisk {
         self.state.borrow_mut().options.capacity_bytes = bytes;
     }
 
+    /// Holds back the operations that are submitted from now on, until `end`.
+    pub fn hang_until(&self, end: Nanos) {
+        self.state.borrow_mut().hung_until = end.0;
+    }
+
     /// Moves the wall clock, and not the monotonic one.
     pub fn shift_wall_ms(&self, delta: i64) {
         self.state.borrow_mut().wall_shift_ms += delta;

@@ -47,6 +47,8 @@ pub(super) struct State {
     /// Changes completed so far.
     seq: u64,
     last_due: u64,
+    /// No operation starts before this time.
+    pub(super) hung_until: u64,
     pub(super) rules: Vec<FaultRule>,
     pub(super) faults_fired: u64,
     /// Syncs that failed and lost something.
@@ -78,6 +80,7 @@ impl State {
             cut_after: None,
             seq: 0,
             last_due: 0,
+            hung_until: 0,
             rules: Vec::new(),
             faults_fired: 0,
             syncs_lost: 0,
@@ -217,7 +220,7 @@ impl State {
         let latency =
             self.options.latency_ns_min + self.latency_random.below(spread.saturating_add(1).max(1));
         let delay = if let Some(Effect::Delay(ns)) = effect { *ns } else { 0 };
-        let mut due = self.now.saturating_add(latency).saturating_add(delay);
+        let mut due = self.now.max(self.hung_until).saturating_add(latency).saturating_add(delay);
         if !self.options.reorder {
             due = due.max(self.last_due);
         }

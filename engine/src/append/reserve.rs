@@ -1,0 +1,62 @@
+//! Decides who gets the last of the WAL and of the disk.
+
+use crate::append::pipeline::Pipeline;
+use crate::config::CONTROL_RESERVE;
+use crate::mailbox::priority::Priority;
+use crate::mailbox::request::{Arrival, Part};
+use crate::record::{Batch, Record};
+use crate::state::State;
+use crate::state::failures::Job;
+
+impl Pipeline {
+    /// That of its most important part.
+    pub(super) fn priority(&self, state: &State, arrival: &Arrival) -> Priority {
+        let Some(classify) = self.mailbox.classify.get() else { return Priority::Normal };
+        let of = |id, records: &[Record]| Some(classify(&state.partitions.get(id)?.name, records));
+        let of_part = |part: &Part| match &part.batch {
+            Batch::One(record) => of(part.partition, std::slice::from_ref(record)),
+            Batch::Many(records) => of(part.partition, records),
+            Batch::Opaque { .. } => of(part.partition, &[]),
+        };
+        let highest = match arrival {
+            Arrival::Append(request) => request.parts.iter().filter_map(of_part).max(),
+            Arrival::Write(request) => {
+                let each = request.replicas.iter().filter_map(|ops| {
+                    let batches = ops.batches.iter().filter_map(|(part, _)| of_part(part));
+                    batches.max().or_else(|| of(ops.partition, &[]))
+                });
+                each.max()
+            }
+            Arrival::Control(_) | Arrival::Latest(_) => None,
+        };
+        highest.unwrap_or(Priority::Normal)
+    }
+
+    /// Whether `arrival` would take free space that is kept for more important writes.
+    pub(super) fn takes_headroom(&self, state: &State, arrival: &Arrival) -> bool {
+        state.lacks_headroom && !arrival.has_reserve() && self.priority(state, arrival) == Priority::Bulk
+    }
+
+    /// The bytes that `arrival` must leave at the end of the WAL file. Appends leave half of the last file:
+    /// it may take a trim of each of many partitions before a segment can go.
+    pub(super) fn reserve_after(&self, state: &State, arrival: &Arrival) -> u64 {
+        if arrival.has_reserve() {
+            0
+        } else if !self.is_last_file(state) {
+            CONTROL_RESERVE
+        } else {
+            match self.priority(state, arrival) {
+                Priority::Bulk | Priority::Normal => state.wal.file_bytes / 2,
+                Priority::Essential => state.wal.file_bytes / 8,
+                Priority::Critical => state.wal.file_bytes / 32,
+            }
+        }
+    }
+
+    /// Essential writes also need room when files can't be made for another reason than space.
+    fn is_last_file(&self, state: &State) -> bool {
+        let is_failing = || state.failures.is_retrying(Job::Prepare) || state.failures.is_retrying(Job::Seal);
+        state.wal.spares.is_empty()
+            && (state.out_of_space || (self.mailbox.classify.get().is_some() && is_failing()))
+    }
+}
