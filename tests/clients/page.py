@@ -193,6 +193,13 @@ def whole_cluster(browser, _, admins):
         return found and all(int(lag) == 6 * (10 - int(read)) for read, lag in found)
     until("a coordinator's metrics have the whole lag", has_true_lag)
 
+def problems_are_text(browser, _, admins):
+    serving(browser, admins[0])
+    status = json.loads(get(f"{admins[0]}/overview")[2])["cluster"]
+    status["nodes"][0]["problems"] = problems = ["the disk is full", TRICK]
+    shown = "[...document.querySelectorAll('#nodes details:first-child .problem')].map(it => it.innerText)"
+    assert browser.ask(f"cluster({json.dumps(status)}), {shown}") == problems
+
 def node_down(browser, cluster, admins):
     serving(browser, admins[0])
     cluster.running[3].send_signal(signal.SIGSTOP)
@@ -233,7 +240,8 @@ def main():
             look(given, browser, broker, f"http://{admin}")
         with Cluster(given.thalweg, folder) as cluster:
             admins = prepare_cluster(cluster)
-            for name, what in {"the whole cluster": whole_cluster, "a node is down": node_down}.items():
+            looks = {"the whole cluster": whole_cluster, "problems are text": problems_are_text, "a node is down": node_down}
+            for name, what in looks.items():
                 check(given, folder, name, what, browser, cluster, admins)
             if given.picture:
                 browser.resize(1200, 1500)
