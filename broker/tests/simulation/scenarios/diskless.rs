@@ -305,20 +305,6 @@ fn local_topics_are_served_soon_after_a_restart_in_an_outage() {
 }
 
 #[test]
-fn a_restart_does_not_wait_for_a_store_that_responds_but_withholds_the_manifest() {
-    simulate(single(), async |sim| {
-        sim.create_topic("t", 1, &[("remote.storage.enable", "true")]).await;
-        sim.produce("t", 0, &["before"]).await;
-        pass(15_000).await;
-        sim.stop(1).await;
-        store::set_slow_listing("catalog/", 600_000);
-        let ((), took) = seconds(sim.start(1)).await;
-        assert!(took < 11.0, "{took} s");
-        assert_eq!(sim.produce("t", 0, &["after"]).await, 1);
-    });
-}
-
-#[test]
 fn a_store_without_conditional_create_is_refused() {
     for setup in [Setup::stateless(), single()] {
         crate::world::run(0, async || {

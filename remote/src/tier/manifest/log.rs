@@ -16,8 +16,7 @@ use super::lease::{UploadLease, head};
 use super::local_copy::{CatalogCopy, delete_versions};
 use super::versions::{VERSIONS, decode_version, last_number, load};
 use crate::store::{
-    Failure, ObjectStore, Operation, PutOutcome, StoreError, not_conditional, put_if_absent,
-    require_conditional_create,
+    Failure, ObjectStore, PutOutcome, StoreError, not_conditional, put_if_absent, require_conditional_create,
 };
 use crate::tier::error::TierError;
 
@@ -28,8 +27,6 @@ const DELTA_BYTES_MIN: usize = 1 << 20;
 /// How often a new owner catches up with unknown versions, from its own last process or the previous owner.
 /// It races with every node of a cluster that still runs.
 const CATCH_UPS_MAX: u32 = 100;
-/// How long a start reads the manifest from a store that responds, before it uses its local copy.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const EARLY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The manifest's state, shared with readers.
@@ -99,18 +96,6 @@ pub(crate) struct ManifestLog {
     pub(crate) lease: Option<UploadLease>,
 }
 
-/// Gives up on a store that is down, or that fails so many requests that retries would delay the start.
-async fn load_promptly(store: &dyn ObjectStore) -> Result<Catalog, TierError> {
-    store.probe().await?;
-    timeout(LOAD_TIMEOUT, load(store)).await.map_err(|_| StoreError {
-        store: store.url().to_owned(),
-        operation: Operation::List,
-        name: "catalog/".to_owned(),
-        failure: Failure::Unreachable,
-        reason: format!("the manifest was not read within {LOAD_TIMEOUT:?}"),
-    })?
-}
-
 impl ManifestLog {
     /// Loads the catalog, from the store, or from the copy if the store is out of reach.
     ///
@@ -151,10 +136,12 @@ impl ManifestLog {
             removed: Vec::new(),
             lease: None,
         };
-        let has_copy =
-            manifest.copy.last() > 0 && !takes_over && manifest.copy.is_of(manifest.store.url()).await?;
-        let loaded =
-            if has_copy { load_promptly(&*manifest.store).await } else { load(&*manifest.store).await };
+        let probed =
+            if manifest.copy.last() > 0 && !takes_over { manifest.store.probe().await } else { Ok(()) };
+        let loaded = match probed {
+            Err(error) if manifest.copy.is_of(manifest.store.url()).await? => Err(error.into()),
+            _ => load(&*manifest.store).await,
+        };
         match loaded {
             Err(TierError::Store(error)) if error.is_retryable() && !takes_over => {
                 let kept = manifest.copy.load(manifest.store.url()).await?.ok_or(error.clone())?;
