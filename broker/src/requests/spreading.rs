@@ -3,7 +3,7 @@
 //! Such a producer sends one partition per request, and five requests at a time to each broker. If each waits
 //! for an object store, that is about 40 partitions a second. When a connection is at that limit, the broker
 //! refuses batches, so that the producer asks for metadata. The response then names aliases of the brokers
-//! as leaders. To the producer this is an ordinary change of leader. Other clients never see an alias.
+//! as leaders. To the producer this is an ordinary change of leader. Other clients keep the real leaders.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -94,7 +94,8 @@ impl Spreading {
         };
         let State { producer, recent, redirected_at, is_granted } = &mut *lock(&self.state);
         producer.take_if(|it| it.producer_id != header.producer_id);
-        let producer = producer.get_or_insert_with(|| call.broker.aliases.of(header.producer_id));
+        let producer =
+            producer.get_or_insert_with(|| call.broker.aliases.of(header.producer_id, &call.session));
         let Some(layout) = Layout::of(topic) else { return Ok(()) };
         if *is_granted && redirected_at.is_some_and(|at| at.elapsed() < REDIRECT_TIME) {
             return Err(redirect());
@@ -124,7 +125,14 @@ impl Spreading {
 
     /// Adds the producer's aliases to the brokers, and makes them the leaders of their partitions.
     pub(super) fn add_aliases(&self, call: &Call, response: &mut MetadataResponse) {
-        let granted = lock(&self.state).producer.as_ref().map(|it| it.granted()).unwrap_or_default();
+        let granted = match &lock(&self.state).producer {
+            Some(producer) => producer.granted(),
+            // A producer asks each new connection for its missing topics, and drops all unlisted brokers.
+            None if !response.topics.is_empty() && response.topics.iter().all(|it| it.error_code != 0) => {
+                call.broker.aliases.possibly_of(&call.session)
+            }
+            None => return,
+        };
         let aliases = response.brokers.iter().flat_map(|broker| {
             granted.iter().map(|it| Some(broker.clone().with_node_id(BrokerId(it.of(broker.node_id.0)?))))
         });

@@ -7,6 +7,7 @@ use thalweg_cluster::image::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::mutex::lock;
+use crate::session::Session;
 
 /// The ids of aliases start here, and each node has this many.
 const FIRST_ID: NodeId = 1_000_000_000;
@@ -38,7 +39,7 @@ impl Aliases {
     }
 
     /// Each of a producer's connections holds the result, so its aliases end with the last one.
-    pub(crate) fn of(&self, producer_id: i64) -> Arc<ProducerAliases> {
+    pub(crate) fn of(&self, producer_id: i64, session: &Session) -> Arc<ProducerAliases> {
         let mut all = lock(&self.by_producer);
         if let Some(known) = all.get(&producer_id).and_then(Weak::upgrade) {
             return known;
@@ -46,16 +47,26 @@ impl Aliases {
         if all.len() == all.capacity() {
             all.retain(|_, aliases| aliases.strong_count() > 0);
         }
-        let connections = self.connections.clone();
-        let new = Arc::new(ProducerAliases { producer_id, connections, granted: Mutex::default() });
+        let (connections, session) = (self.connections.clone(), session.clone());
+        let new = Arc::new(ProducerAliases { producer_id, session, connections, granted: Mutex::default() });
         all.insert(producer_id, Arc::downgrade(&new));
         new
+    }
+
+    /// The aliases of all producers to which a connection may belong that has sent no batch yet.
+    pub(crate) fn possibly_of(&self, session: &Session) -> BTreeSet<Alias> {
+        let is_alike = |it: &Session| it.peer.ip() == session.peer.ip() && it.client_id == session.client_id;
+        let all = lock(&self.by_producer);
+        let producers = all.values().filter_map(Weak::upgrade).filter(|it| is_alike(&it.session));
+        producers.flat_map(|it| it.granted()).collect()
     }
 }
 
 /// The aliases of one producer. They only grow, because a client disconnects from a broker that disappears.
 pub(crate) struct ProducerAliases {
     pub producer_id: i64,
+    /// Of its first connection.
+    session: Session,
     connections: Arc<Semaphore>,
     granted: Mutex<(BTreeSet<Alias>, Vec<OwnedSemaphorePermit>)>,
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kafka_protocol::ResponseError::NotLeaderOrFollower;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, ProduceRequest};
 
 use crate::client::Isolation::Committed;
@@ -11,17 +12,30 @@ use crate::world::{Setup, Sim, pass, simulate};
 
 const LIBRDKAFKA: (&str, &str) = ("librdkafka", "2.10.0");
 
-/// Sends one request each to the first partitions. Returns the number of leaders that the client sees then.
-async fn leaders_after(
-    sim: &Sim,
-    (name, version): (&str, &str),
-    mut producer: Producer,
-    (topic, requests): (&str, i32),
-) -> (usize, Connection) {
-    let mut connection = sim.new_with_timeout(30_000).connect(1).await.unwrap();
+async fn connect(sim: &Sim, (name, version): (&str, &str)) -> Connection {
+    let mut connection = sim.new_client().connect(1).await.unwrap();
     let hello = ApiVersionsRequest::default().with_client_software_name(text(name));
     connection.send(&hello.with_client_software_version(text(version)), 3).await.unwrap();
     connection.receive::<ApiVersionsRequest>(3).await.unwrap();
+    connection
+}
+
+async fn brokers_on_a_new_connection(sim: &Sim, topic: &str) -> usize {
+    let topics = vec![MetadataRequestTopic::default().with_name(Some(text(topic)))];
+    let request = MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
+    let mut connection = connect(sim, LIBRDKAFKA).await;
+    connection.send(&request, 12).await.unwrap();
+    connection.receive::<MetadataRequest>(12).await.unwrap().brokers.len()
+}
+
+/// Sends one request each to the first partitions. Returns the number of leaders that the client sees then.
+async fn leaders_after(
+    sim: &Sim,
+    client: (&str, &str),
+    mut producer: Producer,
+    (topic, requests): (&str, i32),
+) -> (usize, Connection) {
+    let mut connection = connect(sim, client).await;
     for partition in 0..requests {
         connection.send(&producer.batch(topic, partition, &["sent"]).request, 9).await.unwrap();
     }
@@ -52,6 +66,8 @@ fn only_an_idempotent_librdkafka_at_its_limit_is_spread() {
             async |client, load| leaders_after(&sim, client, Producer::idempotent(&sim).await, load).await;
         let (count, _connection) = leaders(LIBRDKAFKA, ("t", 5)).await;
         assert_eq!(count, 12);
+        assert_eq!(brokers_on_a_new_connection(&sim, "t").await, 1);
+        assert_eq!(brokers_on_a_new_connection(&sim, "missing").await, 13);
         assert!(sim.read("t", 4, Committed).await.is_empty(), "the refused batch is stored");
         assert_eq!(leaders(LIBRDKAFKA, ("2", 5)).await.0, 2);
         for load in [("t", 4), ("local", 5), ("1", 5)] {
