@@ -290,11 +290,16 @@ impl Tier {
         Owner { store: self.store.clone(), catalog: self.catalog.clone(), identity: self.owner }
     }
 
-    /// Resolves when another owner has taken over the store. While it is polled, it sends one small request
-    /// every [`OWNER_CHECK_INTERVAL`](super::OWNER_CHECK_INTERVAL).
+    /// Resolves when another owner has taken over the store, or the log turns out to be an old copy. While it
+    /// is polled, it sends one small request every [`OWNER_CHECK_INTERVAL`](super::OWNER_CHECK_INTERVAL).
     pub async fn fenced(&self) -> TierError {
         let owner = self.owner();
-        self.on_own_threads(async move { owner.replaced().await }).await.unwrap_or(TierError::Stopped)
+        let replaced = self.on_own_threads(async move { owner.replaced().await });
+        tokio::select! {
+            biased;
+            error = replaced => error.unwrap_or(TierError::Stopped),
+            error = self.shared.outdated.wait() => error.clone(),
+        }
     }
 
     /// Checks that no other owner has taken over the store. It does not wait for uploads.

@@ -142,6 +142,9 @@ impl Worker {
             if matches!(error, TierError::Fenced { .. } | TierError::LeaseLost(_)) {
                 self.shared.fenced();
             }
+            if matches!(error, TierError::Older { .. }) {
+                _ = self.shared.outdated.set(error.clone());
+            }
         }
         commands.into_iter().for_each(|command| drop(command.reply.send(done.clone())));
         done.or_else(|error| if error.is_fatal() { Err(error) } else { Ok(()) })

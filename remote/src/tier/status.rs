@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use thalweg::{Offset, PartitionId, Retention, UploadBacklog};
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 use super::config::{KeyCompaction, TierConfig};
+use super::error::TierError;
 use super::manifest::log::SharedCatalog;
 use super::roles::Roles;
 use super::upload::object::Uploaded;
@@ -104,6 +106,8 @@ pub(crate) struct Shared {
     pub refreshes: AtomicU64,
     /// See [`Tier::set_metadata`](super::Tier::set_metadata).
     pub metadata: OnceLock<PartitionId>,
+    /// Set when a log that has started during an outage turns out to be older than its store.
+    pub outdated: SetOnce<TierError>,
     publishing: Mutex<()>,
 }
 
@@ -113,6 +117,7 @@ impl Shared {
             counters: Mutex::default(),
             roles,
             refreshes: AtomicU64::new(0),
+            outdated: SetOnce::new(),
             metadata: OnceLock::new(),
             publishing: Mutex::default(),
         }

@@ -156,3 +156,24 @@ fn a_recovery_that_lacks_metadata_leaves_the_owner_running() {
         });
     }
 }
+
+#[test]
+fn a_restored_broker_that_has_started_in_an_outage_exits_when_the_store_returns() {
+    simulate(single(), async |sim| {
+        sim.create_topic("t", 1, TIERED).await;
+        upload().await;
+        let old = sim.disk(1).snapshot();
+        for _ in 0..3 {
+            sim.produce("t", 0, &["stored"]).await;
+            upload().await;
+        }
+        sim.kill(1);
+        sim.restore(1, &old);
+        sim.cut_store();
+        sim.start(1).await;
+        sim.produce("t", 0, &["reuses an offset"]).await;
+        network::heal();
+        let error = sim.exited(1).await.unwrap_err();
+        assert!(error.contains("older copy"), "{error}");
+    });
+}
