@@ -155,7 +155,8 @@ impl Journals {
         let has_transactions = metadata.has_key(|key| key == IN_USE);
         for (name, topic) in &self.topics {
             for key in keys_of(topic) {
-                let (mode, id) = topic.location(storage.get(&partition_record_key("", key)));
+                let storage = storage.get(&partition_record_key("", key));
+                let (mode, id) = topic.location(storage);
                 let in_store = mode != StorageMode::Local;
                 // The transactions that began before a snapshot had ended, but a tiered partition may have
                 // lost their markers.
@@ -167,6 +168,9 @@ impl Journals {
                     key,
                     name: replica_name(name, key.index, id),
                     in_store: epoch.filter(|_| in_store).map(|epoch| (mode, epoch)),
+                    may_be_local: storage
+                        .and_then(|it| it.next)
+                        .is_some_and(|it| it.mode == StorageMode::Local),
                     seed: snapshot.cloned(),
                 });
             }

@@ -36,6 +36,8 @@ pub(super) struct Wanted {
     pub name: String,
     /// If it is hybrid or diskless, which of them, and the epoch with which to take it over.
     pub in_store: Option<(StorageMode, LeaderEpoch)>,
+    /// Whether it was changing to local mode, and so may have later records on the lost disk.
+    pub may_be_local: bool,
     /// The producer snapshot of an earlier release, if no transaction that began before it is open.
     pub seed: Option<ProducersSnapshot>,
 }
@@ -184,7 +186,7 @@ impl Partitions {
         };
         let open = producers.into_iter().filter(|it| it.open_from.is_some());
         tail.open.extend(open.map(|it| (it.producer.id, it.producer.epoch)));
-        tail.is_complete = wanted.in_store.is_some() && loss.is_none();
+        tail.is_complete = wanted.in_store.is_some() && !wanted.may_be_local && loss.is_none();
         tail.has_all_markers = from == Offset(0) && loss.is_none();
         Ok((tail, loss))
     }

@@ -191,12 +191,11 @@ impl PartitionCopy {
     /// # Errors
     /// [`WalError`].
     pub async fn finish(&mut self, start: Offset, state: StateSnapshot) -> Result<(), WalError> {
-        assert!(
-            start <= self.end && state.end == self.end,
-            "{start}..{} has a state of {}",
-            self.end,
-            state.end
-        );
+        // A source that has become a follower goes on growing.
+        if start > self.end || state.end != self.end {
+            let reason = format!("the copy has {start}..{}, but its state ends at {}", self.end, state.end);
+            return Err(WalError::Invalid(reason));
+        }
         if self.end == Offset(0) {
             return Ok(());
         }

@@ -141,6 +141,10 @@ impl Attempt {
     /// Returns the end of the partition, which is then sealed and complete in the store.
     async fn copy(&self, name: &str, mode: StorageMode) -> Result<Offset, WalError> {
         let (leader, storage) = (&self.leader, &self.modes.storage);
+        // A local copy takes writes before the store knows of the switch, and a recovery must expect that.
+        if let (StorageMode::Local, Some(metadata)) = (mode, &self.modes.metadata) {
+            metadata.upload_all().await;
+        }
         let mut copy = storage.start_copy(name, mode).await?;
         leader
             .load()

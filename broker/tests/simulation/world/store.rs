@@ -55,6 +55,10 @@ pub(crate) fn set_delay_ms(operation: Operation, ms: u64) {
     DELAYS_MS.with_borrow_mut(|delays| delays.push((operation, "", ms)));
 }
 
+pub(crate) fn set_slow_uploads(prefix: &'static str, ms: u64) {
+    DELAYS_MS.with_borrow_mut(|delays| delays.push((Operation::Create, prefix, ms)));
+}
+
 /// As if there were very many objects with this prefix.
 pub(crate) fn set_slow_listing(prefix: &'static str, ms: u64) {
     DELAYS_MS.with_borrow_mut(|delays| delays.push((Operation::List, prefix, ms)));

@@ -191,3 +191,22 @@ fn an_interrupted_recovery_does_not_start_and_can_be_repeated() {
         assert_eq!(new.committed_offset("group", "tiered", 0).await, Ok(1));
     });
 }
+
+#[test]
+fn a_partition_that_has_just_become_local_shows_no_half_of_a_transaction() {
+    simulate(single(), async |old| {
+        let mut producer = Producer::transactional(&old, "id").await;
+        producer.bumps_epoch = true;
+        for topic in ["changed", "other"] {
+            old.create_topic(topic, 1, DISKLESS).await;
+            producer.send(topic, 0, &["debit"]).await.unwrap();
+        }
+        store::set_slow_uploads("segment/", 3000);
+        old.set_config(1, "changed", "storage.mode", "local").await.unwrap();
+        old.await_mode("changed", "local").await;
+        producer.send("changed", 0, &["credit"]).await.unwrap();
+        producer.commit().await.unwrap();
+        assert_eq!(visible(&old, "other").await, "debit");
+        assert_eq!(visible(&lose_disks(&old).await, "changed").await, "");
+    });
+}
