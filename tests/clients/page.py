@@ -212,6 +212,19 @@ def node_down(browser, cluster, admins):
     browser.ask("document.querySelectorAll('#nodes details, #topics details').forEach(row => row.open = true)")
     fits_a_phone(browser, None)
 
+def long_lists(browser, cluster, admins):
+    names = [f"zone-{number:03}" for number in range(201)]
+    client = AdminClient({"bootstrap.servers": cluster.bootstrap()})
+    for created in client.create_topics([NewTopic(name, 1, 1) for name in names]).values():
+        created.result()
+    browser.call("Page.navigate", url=f"{admins[0]}/?groups_after={GROUPS[5]}")
+    browser.wait("document.getElementById('topics-next')?.textContent === 'Next (3 more)'")
+    browser.call("Page.navigate", url=browser.ask("document.getElementById('topics-next').href"))
+    shows(browser, {name: ["1", "0"] for name in names[-3:]})
+    listed = "[...document.querySelectorAll('#topics details, #groups details')].map(row => row.dataset.name)"
+    until("the lists continue", lambda: browser.ask(listed) == names[-3:] + GROUPS[6:])
+    assert browser.ask("document.getElementById('topics-next').hidden")
+
 def check(given, folder, name, what, *about):
     if given.only not in name and what is not serving:  # that one loads the page
         return
@@ -240,7 +253,8 @@ def main():
             look(given, browser, broker, f"http://{admin}")
         with Cluster(given.thalweg, folder) as cluster:
             admins = prepare_cluster(cluster)
-            looks = {"the whole cluster": whole_cluster, "problems are text": problems_are_text, "a node is down": node_down}
+            looks = {"the whole cluster": whole_cluster, "problems are text": problems_are_text,
+                     "long lists": long_lists, "a node is down": node_down}
             for name, what in looks.items():
                 check(given, folder, name, what, browser, cluster, admins)
             if given.picture:

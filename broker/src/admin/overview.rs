@@ -1,7 +1,9 @@
 //! `/overview`: what the page shows. Made for it, and changed with it: programs read `/metrics`.
 
+use std::sync::Arc;
+
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use kafka_protocol::ResponseError;
 use serde::Serialize;
 use thalweg::{Latency, ShardStats};
@@ -9,7 +11,7 @@ use thalweg_cluster::node::ClusterStatus;
 
 use crate::admin::health::{Unavailable, serving};
 use crate::admin::peers;
-use crate::admin::rows::{self, GroupRow, Report, Reports, Rows, TopicRow};
+use crate::admin::rows::{self, Cursor, GroupRow, Report, Reports, Rows, TopicRow};
 use crate::admin::server::Site;
 use crate::admin::survey::Survey;
 use crate::metrics::{Moment, SAMPLES_MAX};
@@ -41,17 +43,24 @@ pub(super) struct Overview {
     cluster: Option<ClusterStatus>,
 }
 
-pub(super) async fn answer(State(site): State<Site>) -> Result<Json<Overview>, Unavailable> {
+pub(super) async fn answer(
+    State(site): State<Site>,
+    Query(cursor): Query<Cursor>,
+) -> Result<Json<Overview>, Unavailable> {
     let broker = serving(&site.stage())?;
-    let (looked, others) = tokio::join!(site.look(), site.reports.get(peers::reports(&broker)));
+    let others = async {
+        let asking = peers::reports(&broker, &cursor);
+        if cursor == Cursor::default() { site.reports.get(asking).await } else { Arc::new(asking.await) }
+    };
+    let (looked, others) = tokio::join!(site.look(), others);
     let (_, survey) = looked?;
-    let own = Report::of(&survey);
+    let own = Report::of(&survey, &cursor);
     let reports = others.iter().map(|(node, report)| (*node, report)).chain([(broker.topology.id(), &own)]);
-    Ok(Json(Overview::of(&broker, &survey, &reports.collect())))
+    Ok(Json(Overview::of(&broker, &survey, &reports.collect(), &cursor)))
 }
 
 impl Overview {
-    fn of(broker: &Broker, survey: &Survey, reports: &Reports<'_>) -> Overview {
+    fn of(broker: &Broker, survey: &Survey, reports: &Reports<'_>, cursor: &Cursor) -> Overview {
         let metrics = &broker.metrics;
         let errors = metrics.requests.errors().into_iter().filter(|(error, _)| !is_usual(*error));
         let mut cluster = survey.cluster.as_ref().map(|it| it.status.clone());
@@ -69,7 +78,7 @@ impl Overview {
             appends: metrics.recent_appends(),
             stages: stages(&survey.shards),
             errors: errors.map(|(error, count)| (format!("{error:?}"), count)).collect(),
-            topics: rows::topics(broker, reports),
+            topics: rows::topics(broker, reports, cursor),
             groups: rows::groups(broker, reports),
             has_all_groups: rows::has_all_groups(broker, reports),
             is_isolated: broker.topology.is_isolated(),

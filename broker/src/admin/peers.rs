@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use thalweg_cluster::image::{FEATURE_LEVEL_2, NodeId};
 use tokio::time::timeout;
 
-use crate::admin::rows::Report;
+use crate::admin::rows::{Cursor, Report};
 use crate::admin::survey::{Latest, Survey};
 use crate::services::Broker;
 
@@ -31,7 +31,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 enum Request {
     /// The response is [`LedEnds`] of these topics.
     Ends(BTreeSet<String>),
-    Report,
+    Report(Cursor),
 }
 
 /// By topic, the index and the high watermark of each partition that a node leads.
@@ -86,8 +86,8 @@ pub(super) async fn ends(broker: &Broker, topics: BTreeSet<String>) -> BTreeMap<
     all
 }
 
-pub(super) async fn reports(broker: &Broker) -> BTreeMap<NodeId, Report> {
-    ask_others(broker, &Request::Report, REPORT_TIMEOUT).await
+pub(super) async fn reports(broker: &Broker, cursor: &Cursor) -> BTreeMap<NodeId, Report> {
+    ask_others(broker, &Request::Report(cursor.clone()), REPORT_TIMEOUT).await
 }
 
 /// Responds to the other nodes, even if this one has no admin port.
@@ -110,9 +110,9 @@ impl Reporter {
         let broker = self.broker.upgrade()?;
         match serde_json::from_slice(request.strip_prefix(&[TAG])?).ok()? {
             Request::Ends(topics) => encode(&[], &led_ends(&broker, &topics)),
-            Request::Report => {
+            Request::Report(cursor) => {
                 let survey = Box::pin(self.survey.get(Survey::of(&broker))).await;
-                encode(&[], &Report::of(&survey))
+                encode(&[], &Report::of(&survey, &cursor))
             }
         }
     }
@@ -128,7 +128,7 @@ fn nodes_read_and_write_the_golden_reports() {
         assert_eq!(again::<Request>(request), request);
         match serde_json::from_str(request).unwrap() {
             Request::Ends(_) => assert_eq!(again::<LedEnds>(response), response),
-            Request::Report => assert_eq!(again::<Report>(response), response),
+            Request::Report(_) => assert_eq!(again::<Report>(response), response),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::catalog::{Topic, key_of};
 use crate::services::Broker;
 use crate::topology::{GROUP_PARTITIONS, GROUPS};
 
-/// Topics, and groups, that the page gets.
+/// Topics, and groups, that the page gets at a time.
 const ROWS_MAX: usize = 200;
 /// Partitions, and topics of groups, that each of them is shown with.
 const DETAILS_MAX: usize = 64;
@@ -32,11 +32,20 @@ pub(super) struct Report {
 
 pub(super) type Reports<'a> = BTreeMap<NodeId, &'a Report>;
 
-/// The first by name.
+/// Where the lists start: after these names.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Cursor {
+    topics_after: Option<String>,
+    groups_after: Option<String>,
+}
+
+/// The first by name after a [`Cursor`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Rows<T> {
     count: usize,
     shown: Vec<T>,
+    /// How many follow those.
+    more: usize,
 }
 
 #[derive(Serialize)]
@@ -78,38 +87,47 @@ pub(super) struct GroupRow {
 }
 
 impl Report {
-    pub(super) fn of(survey: &Survey) -> Report {
-        let topics = survey.topics.iter().take(ROWS_MAX).map(|topic| {
+    pub(super) fn of(survey: &Survey, cursor: &Cursor) -> Report {
+        let first_topic =
+            survey.topics.partition_point(|it| Some(&*it.name) <= cursor.topics_after.as_deref());
+        let first_group =
+            survey.groups.partition_point(|it| Some(&*it.name) <= cursor.groups_after.as_deref());
+        let topics = survey.topics[first_topic..].iter().take(ROWS_MAX).map(|topic| {
             let led = topic.partitions.iter().map(|it| (it.index, it.log_start, it.log_end, it.bytes));
             (topic.name.to_string(), led.collect())
         });
         let nodes = survey.cluster.iter().flat_map(|cluster| &cluster.status.nodes);
         Report {
             topics: topics.collect(),
-            groups: Rows::of(&survey.groups, GroupRow::of),
+            groups: Rows::of(&survey.groups, first_group, GroupRow::of),
             replica_lag: nodes.map(|node| (node.id, node.lag_records)).collect(),
         }
     }
 }
 
 impl<T> Rows<T> {
-    fn of<F>(all: &[F], row: impl Fn(&F) -> T) -> Rows<T> {
-        Rows { count: all.len(), shown: all.iter().take(ROWS_MAX).map(row).collect() }
+    fn of<F>(all: &[F], first: usize, row: impl Fn(&F) -> T) -> Rows<T> {
+        let shown = Vec::from_iter(all[first..].iter().take(ROWS_MAX).map(row));
+        Rows { count: all.len(), more: all.len() - first - shown.len(), shown }
     }
 }
 
-pub(super) fn topics(broker: &Broker, reports: &Reports<'_>) -> Rows<TopicRow> {
-    Rows::of(&broker.topics.topics(), |topic| TopicRow::of(broker, topic, reports))
+pub(super) fn topics(broker: &Broker, reports: &Reports<'_>, cursor: &Cursor) -> Rows<TopicRow> {
+    let all = broker.topics.topics();
+    let first = all.partition_point(|it| Some(&*it.name) <= cursor.topics_after.as_deref());
+    Rows::of(&all, first, |topic| TopicRow::of(broker, topic, reports))
 }
 
 pub(super) fn groups(broker: &Broker, reports: &Reports<'_>) -> Rows<GroupRow> {
-    let (mut all, mut unlisted) = (Vec::new(), 0);
+    let (mut all, mut unlisted, mut more) = (Vec::new(), 0, 0);
     for (node, Report { groups, .. }) in reports {
         all.extend(groups.shown.iter().filter(|it| broker.topology.coordinator(&it.name) == Some(*node)));
         unlisted += groups.count.saturating_sub(groups.shown.len());
+        more += groups.more;
     }
     all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    Rows { count: all.len() + unlisted, shown: all.into_iter().take(ROWS_MAX).cloned().collect() }
+    more += all.len().saturating_sub(ROWS_MAX);
+    Rows { count: all.len() + unlisted, more, shown: all.into_iter().take(ROWS_MAX).cloned().collect() }
 }
 
 /// Whether every coordinator has reported.

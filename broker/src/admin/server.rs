@@ -45,7 +45,7 @@ pub(super) enum Stage {
 pub(super) struct Site {
     stage: watch::Receiver<Stage>,
     surveys: Arc<Latest<Survey>>,
-    /// Those of the other nodes.
+    /// Those of the other nodes, for the start of the lists.
     pub reports: Arc<Latest<BTreeMap<NodeId, Report>>>,
 }
 

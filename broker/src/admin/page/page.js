@@ -121,9 +121,18 @@ function list(id, items, cells, details) {
   });
 }
 
-function note(id, { count: all, shown }, none) {
-  const more = all - shown.length;
-  by(id).textContent = all === 0 ? none : more > 0 ? `And ${count(more)} more: see metrics.` : "";
+// The page's address says after which name each list starts.
+function note(id, { count: all, shown, more }, none) {
+  by(`${id}-note`).textContent = all === 0 ? none : "";
+  const [first, next] = [by(`${id}-first`), by(`${id}-next`)];
+  const query = new URLSearchParams(location.search);
+  first.hidden = !query.has(`${id}_after`);
+  query.delete(`${id}_after`);
+  first.href = `?${query}`;
+  next.hidden = more === 0 || shown.length === 0;
+  query.set(`${id}_after`, shown.at(-1)?.name ?? "");
+  next.href = `?${query}`;
+  next.textContent = `Next (${count(more)} more)`;
 }
 
 // A sum that lacks the partitions whose leaders have not reported.
@@ -155,7 +164,7 @@ function topics(rows, isCluster) {
     return more > 0 ? [...lines, [`and ${count(more)} more`]] : lines;
   };
   list("topics", rows.shown, cells, details);
-  note("topics-note", rows, "None yet. A topic comes into being with its first record.");
+  note("topics", rows, "None yet. A topic comes into being with its first record.");
 }
 
 function groups(rows, hasAll) {
@@ -175,7 +184,7 @@ function groups(rows, hasAll) {
   };
   const details = (group) => (group.type === "consumer" ? [["group.protocol", "consumer"], ...lags(group)] : lags(group));
   list("groups", rows.shown, cells, details);
-  note("groups-note", rows, "None yet. Consumers that share their work are a group.");
+  note("groups", rows, "None yet. Consumers that share their work are a group.");
   if (!hasAll) by("groups-note").textContent = "Groups may be missing: a coordinator has not reported.";
 }
 
@@ -260,7 +269,7 @@ function show(overview) {
 async function look() {
   let lost = true;
   try {
-    const answer = await fetch("overview", { signal: AbortSignal.timeout(PATIENCE_MS) });
+    const answer = await fetch(`overview${location.search}`, { signal: AbortSignal.timeout(PATIENCE_MS) });
     if (answer.ok) {
       show(await answer.json());
       lost = false;
