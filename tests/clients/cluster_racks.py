@@ -6,6 +6,7 @@ import urllib.request
 
 import kafka
 from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import AdminClient
 from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
 from operated import READER
 from runner import Suite
@@ -58,4 +59,26 @@ def consumers_read_in_their_rack_until_its_replica_is_removed(cluster):
         write_and_read()
 
 
-SUITES = [Suite(set_up=with_racks, tests=[consumers_read_in_their_rack_until_its_replica_is_removed])]
+def kafka_python_leaves_a_follower_that_lacks_its_offset(cluster):
+    cluster.create("trimmed")
+    cluster.place("trimmed", [1, 2, 3])
+    cluster.produce("trimmed", range(10))
+    bootstrap, partition = cluster.bootstrap(), kafka.TopicPartition("trimmed", 0)
+    admin = AdminClient({"bootstrap.servers": bootstrap})
+    [deleted] = admin.delete_records([TopicPartition("trimmed", 0, 5)]).values()
+    deleted.result()
+    python = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_rack="rack-3", auto_offset_reset="earliest")
+    with contextlib.closing(python):
+        python.assign([partition])
+        # This also loads the metadata, without which it ignores a redirect.
+        assert python.end_offsets([partition]) == {partition: 10}
+        python.seek(partition, 0)
+        # As if the leader had redirected it just before the deletion.
+        python._subscription.assignment[partition].update_preferred_read_replica(3, None)
+        until("it to read", lambda: 9 in [it.offset for it in python.poll(100).get(partition, [])], pause_max=0)
+
+
+SUITES = [Suite(set_up=with_racks, tests=[
+    consumers_read_in_their_rack_until_its_replica_is_removed,
+    kafka_python_leaves_a_follower_that_lacks_its_offset,
+])]

@@ -91,7 +91,7 @@ pub(crate) async fn answer(
     if places.iter().any(Place::has_transactions) {
         Box::pin(find_aborted(&mut places)).await;
     }
-    let (answer, extras) = respond(call, places, session.as_deref_mut());
+    let (answer, extras) = respond(call, &rack, places, session.as_deref_mut());
     (answer, extras, held)
 }
 
@@ -113,6 +113,7 @@ fn failed(error: ResponseError) -> FetchAnswer {
 /// In a session, it leaves out the partitions of which the consumer knows everything.
 fn respond(
     call: &Call,
+    rack: &str,
     places: Vec<Place>,
     mut session: Option<&mut FetchSession>,
 ) -> (FetchAnswer, FetchExtras) {
@@ -122,6 +123,10 @@ fn respond(
         let (found, has_records) = (place.finish(), !place.answer.batches.is_empty());
         if session.as_mut().is_some_and(|session| !session.report(&place.key, found, has_records)) {
             continue;
+        }
+        // Clients without sessions return to the leader by themselves.
+        if session.is_some() {
+            Lookup::new(call, rack).redirect_to_leader(&mut place);
         }
         let Place { key: FetchKey { name, id, .. }, answer, extra, load, .. } = place;
         match topics.last_mut().filter(|topic| topic.id == id && topic.name == name) {

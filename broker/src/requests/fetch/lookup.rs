@@ -47,6 +47,25 @@ impl<'a> Lookup<'a> {
         replica.check_position(wanted.leader_epoch, wanted.offset).map(|()| replica)
     }
 
+    /// The leader, for a consumer that knows it, and so has come here because of a redirect.
+    fn known_leader(&self, key: &FetchKey, client_epoch: i32) -> Option<i32> {
+        let topology = &self.call.broker.topology;
+        let epoch = u32::try_from(client_epoch).ok().filter(|_| !self.rack.is_empty())?;
+        let topic = find(self.call, &key.name, key.id).ok()?;
+        let replicas = topology.replicas(key_of(&topic, key.index));
+        replicas.leader.filter(|leader| replicas.epoch == Some(epoch) && *leader != topology.id())
+    }
+
+    /// After `NOT_LEADER_OR_FOLLOWER`, kafka-python stays with a follower until the redirect expires.
+    pub(super) fn redirect_to_leader(&self, place: &mut Place) {
+        if place.answer.error == ResponseError::NotLeaderOrFollower.code()
+            && let Some(leader) = self.known_leader(&place.key, place.leader_epoch)
+        {
+            (place.answer.error, place.extra.preferred_replica) = (0, Some(leader));
+            place.answer.batches.clear();
+        }
+    }
+
     pub(super) fn place(&mut self, wanted: Wanted, isolation: Isolation) -> Place {
         let replica = self.replica(&wanted);
         let leader = replica.as_ref().ok().and_then(ReadReplica::leader);

@@ -38,6 +38,8 @@ impl Budget {
 
 pub(super) struct Place {
     pub key: FetchKey,
+    /// That of the consumer's metadata.
+    pub leader_epoch: i32,
     pub answer: FetchedPartition,
     pub extra: FetchExtra,
     pub partition: Option<ReadReplica>,
@@ -60,6 +62,7 @@ impl Place {
         Place {
             answer: FetchedPartition { index: wanted.key.index, error, ..FetchedPartition::default() },
             key: wanted.key,
+            leader_epoch: wanted.leader_epoch,
             extra: FetchExtra { preferred_replica, ..FetchExtra::default() },
             partition: found.ok(),
             next: Offset(u64::try_from(wanted.offset).unwrap_or(0)),

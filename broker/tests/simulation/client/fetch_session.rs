@@ -14,6 +14,7 @@ pub(crate) struct FetchSession {
     node: i32,
     /// The next request, without its partitions.
     pub request: FetchRequest,
+    pub leader_epoch: i32,
     /// The partitions to fetch, and from where. A fetch advances them.
     pub positions: BTreeMap<Key, i64>,
     /// What the node knows of those.
@@ -28,6 +29,7 @@ impl FetchSession {
             client: client.clone(),
             node,
             request,
+            leader_epoch: -1,
             positions: BTreeMap::new(),
             sent: BTreeMap::new(),
         }
@@ -40,7 +42,8 @@ impl FetchSession {
         for (key, offset) in self.positions.iter().filter(|(key, offset)| sent.remove(*key) != Some(**offset))
         {
             let part = FetchPartition::default().with_partition(key.1).with_fetch_offset(*offset);
-            let parts = vec![part.with_partition_max_bytes(1 << 20)];
+            let parts =
+                vec![part.with_partition_max_bytes(1 << 20).with_current_leader_epoch(self.leader_epoch)];
             request.topics.push(FetchTopic::default().with_topic(text(key.0)).with_partitions(parts));
         }
         let forget =

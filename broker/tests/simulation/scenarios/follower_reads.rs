@@ -87,6 +87,9 @@ fn the_leader_decides_what_is_out_of_range_and_serves_a_consumer_that_is_stuck()
         for offset in [0, 3] {
             assert_eq!(read(&sim, 3, offset).await, Err(NotLeaderOrFollower));
             assert_eq!(read(&sim, 2, offset).await, Err(OffsetOutOfRange));
+            let redirected = &mut consumer(&sim, 3, offset);
+            redirected.leader_epoch = sim.metadata(3, "t").await.unwrap().partitions[0].leader_epoch;
+            assert_eq!(preferred(redirected).await, Some(2));
         }
         assert_eq!(read(&sim, 3, 1).await, Ok("kept".into()));
         assert_eq!(read(&sim, 1, 1).await, Err(NotLeaderOrFollower));
