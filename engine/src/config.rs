@@ -118,8 +118,8 @@ impl From<BackendSetting> for BackendChoice {
 pub struct ThreadConfig {
     /// The I/O backend.
     pub backend: BackendSetting,
-    /// Pin each shard to the core with the fewest shards of this process. Default: yes, a shard that moves
-    /// loses its caches.
+    /// Pin each shard to the core with the fewest shards, also of other processes. Default: yes, a shard that
+    /// moves loses its caches.
     pub pin: bool,
     /// The longest that a shard looks for a commit's end or the next request instead of sleeping,
     /// µs: only while they are expected within it. 500 covers the commit of any SSD, whose time a

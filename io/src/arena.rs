@@ -7,10 +7,10 @@ use std::ptr::NonNull;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use rustix::mm::{Advice, madvise};
 
-/// Bytes of a huge page.
-const PAGE_BYTES: usize = 2 << 20;
+use crate::lazy_map::{HUGE_PAGE_BYTES as PAGE_BYTES, LazyMap};
+
 /// Every part is a multiple of this: a page has as many as a word has bits.
 const LEAF_BYTES: usize = PAGE_BYTES / u64::BITS as usize;
 /// Huge pages at most: 128 MiB, 25 readers far behind.
@@ -22,7 +22,7 @@ const PAGES_KEPT: u32 = 8;
 /// Huge pages, of which parts are lent.
 pub(crate) struct Arena {
     /// Never looked at as a whole: each part belongs to who took it.
-    _map: MmapRaw,
+    map: LazyMap,
     start: NonNull<u8>,
     /// The parts of each page that are taken, a bit for each leaf.
     taken: [AtomicU64; PAGES],
@@ -46,22 +46,21 @@ impl Arena {
 
     /// Maps it. Memory is used only where somebody writes.
     fn new() -> Option<Arena> {
-        let map = MmapRaw::from(
-            MmapOptions::new().len((PAGES + 1) * PAGE_BYTES).no_reserve_swap().map_anon().ok()?,
-        );
-        let _ = map.advise(Advice::HugePage);
+        let map = LazyMap::reserve((PAGES + 1) * PAGE_BYTES, true).ok()?;
         let lead = map.as_mut_ptr().align_offset(PAGE_BYTES);
         // SAFETY: there is one page more than is used, so the first address that is aligned lies within.
         let start = NonNull::new(unsafe { map.as_mut_ptr().add(lead) })?;
         let (taken, idle) = ([const { AtomicU64::new(0) }; PAGES], AtomicU64::new(0));
-        Some(Arena { _map: map, start, taken, idle, idle_max: AtomicU32::new(PAGES_KEPT) })
+        Some(Arena { map, start, taken, idle, idle_max: AtomicU32::new(PAGES_KEPT) })
     }
 
     /// Takes `len` bytes that are nobody else's until they are [given back](Self::give_back). They hold
     /// whatever they were last used for. None if there is no such part left.
     pub(crate) fn take(&self, len: usize) -> Option<NonNull<u8>> {
         let leaves = u32::try_from(len.div_ceil(LEAF_BYTES)).ok().filter(|leaves| *leaves <= u64::BITS)?;
+        let lead = self.start.addr().get() - self.map.as_mut_ptr().addr();
         for (page, taken) in self.taken.iter().enumerate() {
+            self.map.try_grow(lead + (page + 1) * PAGE_BYTES).ok()?;
             let mut now = taken.load(Ordering::Relaxed);
             while let Some(first) = first_run(!now, leaves) {
                 let mask = mask(first, leaves);
@@ -112,10 +111,10 @@ impl Arena {
     fn release(&self, page: usize) {
         let taken = &self.taken[page];
         if taken.compare_exchange(0, u64::MAX, Ordering::Acquire, Ordering::Relaxed).is_ok() {
-            let at = self.start.addr().get() - self._map.as_mut_ptr().addr() + page * PAGE_BYTES;
+            let at = self.start.as_ptr().wrapping_add(page * PAGE_BYTES);
             // SAFETY: all of the page is taken, by us: nobody else has a reference into it. Private memory
             // that is read after this is zero.
-            let _ = unsafe { self._map.unchecked_advise_range(UncheckedAdvice::DontNeed, at, PAGE_BYTES) };
+            let _ = unsafe { madvise(at.cast(), PAGE_BYTES, Advice::LinuxDontNeed) };
             taken.store(0, Ordering::Release);
         }
     }

@@ -17,6 +17,7 @@ use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, getpid, test_kill_process};
 
+use crate::fork::CloseOnFork;
 use crate::owner::Owner;
 use crate::real_files::{self, FILE_MODE};
 
@@ -29,12 +30,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Most bytes read of what a holder wrote about itself.
 const HOLDER_BYTES_MAX: usize = 256;
 
-/// The lock on a data directory, until dropped.
+/// The lock on a data directory, until dropped. A forked child does not inherit it.
 #[derive(Debug)]
 pub struct DirLock {
     /// A reader may have none.
-    file: Option<OwnedFd>,
-    dir: OwnedFd,
+    file: Option<CloseOnFork<OwnedFd>>,
+    dir: CloseOnFork<OwnedFd>,
 }
 
 /// Why a data directory was not locked.
@@ -196,7 +197,7 @@ impl DirLock {
             if waited >= patience {
                 // If a reader could get in, `LOCK` names an earlier writer and not the holder.
                 let is_writer = |file: &&OwnedFd| flock(file, FlockOperation::NonBlockingLockShared).is_err();
-                let holder = self.file.as_ref().filter(is_writer).and_then(read_holder);
+                let holder = self.file.as_deref().filter(is_writer).and_then(read_holder);
                 return Err(LockError::Held { root: root.to_owned(), holder, waited });
             }
             std::thread::sleep(RETRY_PAUSE.min(patience - waited));
@@ -224,16 +225,17 @@ fn flock(file: &OwnedFd, how: FlockOperation) -> Result<(), Errno> {
     retry_on_intr(|| rustix::fs::flock(file, how))
 }
 
-fn open_dir(root: &Path) -> io::Result<OwnedFd> {
+fn open_dir(root: &Path) -> io::Result<CloseOnFork<OwnedFd>> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?)
+    Ok(CloseOnFork::open(|| retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty())))?)
 }
 
-fn open_lock(dir: BorrowedFd<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
-    retry_on_intr(|| rustix::fs::openat(dir, LOCK_FILE, flags | OFlags::CLOEXEC, FILE_MODE))
+fn open_lock(dir: BorrowedFd<'_>, flags: OFlags) -> Result<CloseOnFork<OwnedFd>, Errno> {
+    let flags = flags | OFlags::CLOEXEC;
+    CloseOnFork::open(|| retry_on_intr(|| rustix::fs::openat(dir, LOCK_FILE, flags, FILE_MODE)))
 }
 
-fn open_or_create(dir: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+fn open_or_create(dir: BorrowedFd<'_>) -> io::Result<CloseOnFork<OwnedFd>> {
     let owner = Owner::of(dir);
     match open_lock(dir, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL) {
         Ok(file) => {

@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
 
 use crossbeam_queue::ArrayQueue;
-use memmap2::{Advice, MmapOptions, MmapRaw};
 
 pub use crate::arena::Reserved;
 use crate::backend::BLOCK;
 pub use crate::buffer::AlignedBuf;
 pub use crate::copied::Copied;
+use crate::lazy_map::LazyMap;
 use crate::planted::{Planted, planted};
 
 /// One huge page would make much of a smaller region resident.
@@ -29,7 +29,7 @@ const HUGE_BYTES_MIN: usize = 8 << 20;
 
 /// The tail cache's memory: `chunks` pieces of `chunk_bytes`, handed out and taken back.
 pub struct Region {
-    map: MmapRaw,
+    map: LazyMap,
     chunk_bytes: usize,
     chunks: usize,
     free: ArrayQueue<u32>,
@@ -54,8 +54,7 @@ impl Region {
                 "the tail cache is larger than the address space: lower cache.bytes",
             )
         })?;
-        let map = MmapRaw::from(MmapOptions::new().len(len).map_anon()?);
-        let _ = map.advise(if len >= HUGE_BYTES_MIN { Advice::HugePage } else { Advice::NoHugePage });
+        let map = LazyMap::new(len, len >= HUGE_BYTES_MIN)?;
         let free = ArrayQueue::new(chunks);
         for index in 0..chunks {
             let index = u32::try_from(index).map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -69,6 +68,7 @@ impl Region {
     #[must_use]
     pub fn take(self: &Arc<Region>) -> Option<ChunkWriter> {
         let index = self.free.pop()?;
+        self.map.grow((index as usize + 1) * self.chunk_bytes);
         self.holds[index as usize].store(1, Ordering::Relaxed);
         let chunk = Chunk { region: self.clone(), index };
         Some(ChunkWriter { chunk, published: 0 })
@@ -76,7 +76,7 @@ impl Region {
 
     /// Makes all of it resident, so that no write faults. Before Linux 5.14 it covers only the free chunks.
     pub fn prefault(self: &Arc<Region>) {
-        if self.map.advise(Advice::PopulateWrite).is_err() {
+        if self.map.populate(0..self.map.len()).is_err() {
             let free: Vec<_> = std::iter::from_fn(|| self.take()).collect();
             free.into_iter().for_each(|mut chunk| chunk.spare().fill(0));
         }
@@ -85,7 +85,7 @@ impl Region {
     /// Makes some of its bytes resident, from Linux 5.14 on. Other threads may use them meanwhile.
     pub fn prefault_range(&self, bytes: Range<usize>) {
         if bytes.start < bytes.end && bytes.end <= self.map.len() {
-            let _ = self.map.advise_range(Advice::PopulateWrite, bytes.start, bytes.len());
+            let _ = self.map.populate(bytes);
         }
     }
 
@@ -105,6 +105,11 @@ impl Region {
     #[must_use]
     pub fn free_chunks(&self) -> usize {
         self.free.len()
+    }
+
+    /// Makes the first `len` bytes accessible, also those of chunks that were never taken.
+    pub(crate) fn make_accessible(&self, len: usize) -> io::Result<()> {
+        self.map.try_grow(len)
     }
 
     /// Address and length of the whole map, for registering it with a ring.

@@ -1,10 +1,12 @@
 //! Which core a thread runs on.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use rustix::io::Errno;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+use crate::fork::{CloseOnFork, Origin, ProcessMutex};
 
 /// The cores this thread may run on, ascending. A container's limit is already applied.
 ///
@@ -52,44 +54,95 @@ pub fn pin_to_any(cores: &[usize]) -> io::Result<()> {
 }
 
 /// The cores of this process's claims, once for each thread.
-static CLAIMED: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+static CLAIMED: ProcessMutex<Vec<usize>> = ProcessMutex::new();
+/// Other processes learn of at most this many threads on one core.
+const SLOTS_MAX: usize = 64;
 
-/// Cores for pinned threads. Later claims of this process avoid them until it is dropped.
+/// Takes the lowest free slot of any of `cores`, and returns that core.
+///
+/// A slot is a name in the abstract socket namespace, which needs no file or permission, and which the kernel
+/// frees when its process dies. The socket does not listen, so nothing can connect to it.
+fn take_slot(cores: &[usize]) -> Option<(usize, CloseOnFork<OwnedFd>)> {
+    // SAFETY: the call takes no pointer, and the descriptor is new.
+    let open = || unsafe {
+        let fd = libc::socket(libc::AF_UNIX, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0);
+        if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(OwnedFd::from_raw_fd(fd)) }
+    };
+    let socket = CloseOnFork::open(open).ok()?;
+    for (slot, core) in (0..SLOTS_MAX).flat_map(|slot| cores.iter().map(move |core| (slot, *core))) {
+        match bind(&socket, &format!("\0thalweg/core/{core}/{slot}")) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            bound => return bound.ok().map(|()| (core, socket)),
+        }
+    }
+    None
+}
+
+fn bind(socket: &OwnedFd, name: &str) -> io::Result<()> {
+    let mut address = libc::sockaddr_un { sun_family: libc::AF_UNIX as _, sun_path: [0; 108] };
+    for (to, from) in address.sun_path[..name.len()].iter_mut().zip(name.bytes()) {
+        *to = libc::c_char::from_ne_bytes([from]);
+    }
+    let len = (size_of::<libc::sa_family_t>() + name.len()) as libc::socklen_t;
+    // SAFETY: the address has at least `len` bytes.
+    let code = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), len) };
+    if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Cores for pinned threads. Until it is dropped, later claims avoid them: those of this process, and those
+/// of other processes in its network namespace.
 #[derive(Debug)]
-pub struct Claim(Vec<usize>);
+pub struct Claim {
+    cores: Vec<usize>,
+    slots: Vec<CloseOnFork<OwnedFd>>,
+    origin: Origin,
+}
 
 impl Claim {
-    /// Takes `count` of `cores`: each time the first with the fewest threads.
+    /// Takes `count` of `cores`: each time one with the fewest threads of this process, and among those the
+    /// first with the fewest of other processes.
     #[must_use]
     pub fn least_used(cores: &[usize], count: usize) -> Claim {
-        let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
-        let take = |_| {
-            let core = *cores.iter().min_by_key(|core| claimed.iter().filter(|it| it == core).count())?;
-            claimed.push(core);
-            Some(core)
-        };
-        Claim((0..count).filter_map(take).collect())
+        Claim::new(std::iter::repeat_n(cores, count))
     }
 
     /// Takes `count` of `cores` in turn, whoever else has them.
     #[must_use]
     pub fn in_order(cores: &[usize], count: usize) -> Claim {
-        let taken = Vec::from_iter(cores.iter().copied().cycle().take(count));
-        CLAIMED.lock().unwrap_or_else(PoisonError::into_inner).extend(&taken);
-        Claim(taken)
+        Claim::new(cores.chunks(1).cycle().take(count))
+    }
+
+    /// Takes the least used core of each choice.
+    fn new<'a>(choices: impl Iterator<Item = &'a [usize]>) -> Claim {
+        let mut claim = Claim { cores: Vec::new(), slots: Vec::new(), origin: Origin::current() };
+        for cores in choices {
+            let mut claimed = CLAIMED.lock();
+            let threads = |core: &usize| claimed.iter().filter(|it| *it == core).count();
+            let Some(fewest) = cores.iter().map(threads).min() else { break };
+            let candidates = Vec::from_iter(cores.iter().copied().filter(|core| threads(core) == fewest));
+            let (core, slot) = take_slot(&candidates).unzip();
+            let core = core.unwrap_or(candidates[0]);
+            claimed.push(core);
+            claim.cores.push(core);
+            claim.slots.extend(slot);
+        }
+        claim
     }
 
     /// A core for each thread; none if there were none to take.
     #[must_use]
     pub fn cores(&self) -> &[usize] {
-        &self.0
+        &self.cores
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
-        for core in &self.0 {
+        if self.origin.is_inherited() {
+            return;
+        }
+        let mut claimed = CLAIMED.lock();
+        for core in &self.cores {
             if let Some(at) = claimed.iter().position(|it| it == core) {
                 claimed.swap_remove(at);
             }
@@ -103,10 +156,12 @@ mod tests {
 
     #[test]
     fn claims_spread_over_the_cores_and_free_them_again() {
-        let (cores, first) = ([4, 5, 6], Claim::in_order(&[5], 2));
-        assert_eq!((first.cores(), Claim::least_used(&cores, 3).cores()), (&[5, 5][..], &[4, 6, 4][..]));
+        // No engine and no other test claims these.
+        let cores @ [a, b, c] = [0, 1, 2].map(|core| ((std::process::id() as usize) << 16) + core);
+        let first = Claim::in_order(&[b], 2);
+        assert_eq!((first.cores(), Claim::least_used(&cores, 3).cores()), (&[b, b][..], &[a, c, a][..]));
         drop(first);
-        assert_eq!(Claim::least_used(&cores, 2).cores(), [4, 5]);
+        assert_eq!(Claim::least_used(&cores, 2).cores(), [a, b]);
     }
 
     #[test]

@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use thalweg_io::fork::ProcessLocal;
+use thalweg_io::signals;
 use thalweg_io::sim::Process;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
@@ -16,20 +18,24 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 }
 
 /// A runtime that may be dropped anywhere. An interrupted upload leaves an unreferenced object.
-pub(crate) struct Threads(Option<Runtime>);
+pub(crate) struct Threads(ProcessLocal<Option<Runtime>>);
 
 impl Threads {
     pub(crate) fn start(builder: &mut Builder) -> io::Result<(Handle, Threads)> {
         if Process::current().is_some() {
-            return Ok((Handle::current(), Threads(None)));
+            return Ok((Handle::current(), Threads(ProcessLocal::new(None))));
         }
-        let runtime = builder.enable_all().build()?;
-        Ok((runtime.handle().clone(), Threads(Some(runtime))))
+        // The workers pass their mask on to the blocking threads that they start.
+        let runtime = signals::blocked(|| builder.enable_all().build())?;
+        Ok((runtime.handle().clone(), Threads(ProcessLocal::new(Some(runtime)))))
     }
 }
 
 impl Drop for Threads {
     fn drop(&mut self) {
+        if self.0.is_inherited() {
+            return;
+        }
         match self.0.take() {
             // Blocking is not allowed inside the caller's runtime.
             Some(runtime) if Handle::try_current().is_ok() => runtime.shutdown_background(),

@@ -1,6 +1,7 @@
 //! What programs that embed the log rely on: readers in other processes, deadlines, cores and presets.
 
 mod callers;
+mod deadlines;
 mod footprint;
 mod processes;
 mod shared;
@@ -79,7 +80,9 @@ fn engines_of_one_process_spread_over_the_cores_or_take_the_given_ones() {
         config
     });
     let (first, second) = (Engine::open(first).unwrap(), Engine::open(second).unwrap());
-    assert_eq!([first.cores(), second.cores()].concat(), [cores[0], cores[1 % cores.len()]]);
+    // Which ones they take depends on the other processes.
+    let (&[first], &[second]) = (first.cores(), second.cores()) else { panic!("a shard has one core") };
+    assert!(cores.contains(&first) && cores.contains(&second) && (first != second || cores.len() == 1));
     for unusable in [&[][..], &[cores[0], 100_000]] {
         assert!(
             Engine::open_on_cores(third.clone(), unusable).unwrap_err().to_string().starts_with("cores=")
@@ -99,4 +102,11 @@ fn a_small_log_is_small_and_threads_that_create_one_name_get_one_partition() {
     let files = std::fs::read_dir(directory.path().join("shard-0")).unwrap();
     assert!(files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>() < 4 << 20);
     assert!(format!("{engine:?}").starts_with("Engine { log: Log { shards: 1"));
+}
+
+#[test]
+fn the_guide_opens_with_the_example_program() {
+    let read = |path| std::fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let program = format!("rust\n{}", read("engine/examples/hello.rs"));
+    assert_eq!(read("docs/library.md").split("```").nth(1), Some(&*program));
 }

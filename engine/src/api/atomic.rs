@@ -45,6 +45,9 @@ impl Log {
         &self,
         batches: impl IntoIterator<Item = (Partition, Option<Offset>, Batch)>,
     ) -> Ticket<AtomicAppendResult> {
+        if let Err(error) = self.check_process() {
+            return Ticket::ready(Err(error));
+        }
         let split = |(partition, expected, batch)| (partition, (expected, batch));
         let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().map(split).unzip();
         // Ids begin at 0 in each log, so a partition of another log must not count as one of this.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
 use crate::api::ticket::Ticket;
+use crate::append::admit::check_batch_shape;
 use crate::mailbox::append::AppendError;
 use crate::record::Batch;
 
@@ -30,9 +31,9 @@ pub enum DeadlineError {
 impl Partition {
     /// Appends if the batch is likely to be durable within `deadline`, and otherwise refuses at once.
     ///
-    /// The estimate comes from the shard's queue and its recent commits. An accepted append is never
-    /// cancelled, so it can be late if the device stalls without warning. A refusal does not stop later
-    /// appends.
+    /// The estimate comes from `group.linger_us`, the shard's queue, and the device's latency and bandwidth.
+    /// An accepted append is never cancelled, so it can be late if the device stalls without warning. A
+    /// refusal does not stop later appends.
     ///
     /// # Errors
     /// [`DeadlineError`].
@@ -42,10 +43,11 @@ impl Partition {
         batch: impl Into<Batch>,
     ) -> Result<Ticket<AppendResult>, DeadlineError> {
         let (batch, mailbox) = (batch.into(), &self.link.mailbox);
-        let groups_ahead = mailbox.queued_bytes().div_ceil(self.link.group_bytes_max.into());
-        let expected = Duration::from_nanos(mailbox.forecast.expect(groups_ahead, thalweg_io::monotonic()));
+        let (bytes, now) = (check_batch_shape(&self.link.limits, self.id, &batch)?, thalweg_io::monotonic());
+        let expected = Duration::from_nanos(mailbox.forecast.expect(mailbox.queued_bytes(), bytes, now));
         let too_slow = |batch| DeadlineError::TooSlow { partition: self.name.clone(), batch, expected };
         if expected >= deadline {
+            mailbox.forecast.refused(bytes, now);
             return Err(mailbox.refusal().map_or_else(|| too_slow(Box::new(batch)), DeadlineError::Append));
         }
         self.try_append(batch, AppendOptions::default()).map_err(|error| match error {

@@ -7,8 +7,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use thalweg_io::boot::{self, BackendKind, Chosen};
+use thalweg_io::fork::ProcessLocal;
 use thalweg_io::sim::Process;
-use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pin};
+use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pin, signals};
 
 use crate::api::in_memory;
 use crate::api::log::Log;
@@ -50,7 +51,7 @@ const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 /// ```
 pub struct Engine {
     log: Log,
-    threads: Vec<JoinHandle<()>>,
+    threads: ProcessLocal<Vec<JoinHandle<()>>>,
     reports: Vec<RecoveryReport>,
     chosen: Chosen,
     commit: CommitChoice,
@@ -81,7 +82,7 @@ impl Engine {
     }
 
     /// As [`open`](Self::open), but pins the shards to `cores` in turn, whatever `threads.pin` says. `open`
-    /// takes the cores that the fewest shards of this process use.
+    /// takes the cores that the fewest shards use.
     ///
     /// # Errors
     /// As [`open`](Self::open); [`OpenError::Config`] if there is no core, or one that the process cannot
@@ -89,7 +90,7 @@ impl Engine {
     pub fn open_on_cores(config: Config, cores: &[usize]) -> Result<Engine, OpenError> {
         // The calling thread's own affinity does not count: isolated cores are never in it.
         let usable = || !cores.is_empty() && cores.iter().all(|core| pin::pin_to(*core).is_ok());
-        if !std::thread::scope(|scope| scope.spawn(usable).join().unwrap_or(false)) {
+        if !std::thread::scope(|scope| signals::blocked(|| scope.spawn(usable)).join().unwrap_or(false)) {
             let rule = "must be one or more cores that this process may use".to_owned();
             return Err(ConfigError { key: "cores", value: format!("{cores:?}"), rule }.into());
         }
@@ -125,7 +126,7 @@ impl Engine {
         let config = Arc::new(config);
         let ((report, reported), own) = (mpsc::channel(), config.clone());
         let builder = std::thread::Builder::new().name("thalweg-memory".to_owned());
-        let spawned = builder.spawn(move || in_memory::run(&own, &report));
+        let spawned = signals::blocked(|| builder.spawn(move || in_memory::run(&own, &report)));
         let thread = spawned.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
         let opened = reported.recv().map_err(|_| OpenError::Thread { shard: ShardId(0) })??;
         let log = make_log(&config, std::slice::from_ref(&opened), next_joint(&[]))?;
@@ -136,7 +137,7 @@ impl Engine {
         let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
         let (strategy, why) = (CommitStrategy::Blocking, "the log is in memory".to_owned());
         let commit = CommitChoice { strategy, polls: false, why, profile: None };
-        Engine { log, threads, reports, chosen, commit, _held: None }
+        Engine { log, threads: ProcessLocal::new(threads), reports, chosen, commit, _held: None }
     }
 
     fn open_as(mut config: Config, mode: OpenMode, cores: Option<&[usize]>) -> Result<Engine, OpenError> {
@@ -188,9 +189,8 @@ impl Engine {
                 device: device.clone(),
                 channels: Channels { read: read_to, decide: decide_from, opened: opened_to },
             };
-            let name = format!("thalweg-{shard}");
-            let spawned = std::thread::Builder::new().name(name).spawn(move || run(start));
-            let thread = spawned.map_err(io)?;
+            let builder = std::thread::Builder::new().name(format!("thalweg-{shard}"));
+            let thread = signals::blocked(|| builder.spawn(move || run(start))).map_err(io)?;
             starting.push(Starting { thread, read, decide, opened });
         }
         let engine = Engine::finish_open(&config, starting, chosen, settled, (lock, claim))?;
@@ -214,9 +214,10 @@ impl Engine {
         match made {
             Ok(log) => {
                 log.runs_on(held.1.cores().to_vec());
+                log.use_profile(&settled.choice);
                 let reports = opened.into_iter().map(|opened| opened.report).collect();
                 settled.store(&config.data_dir);
-                let (threads, commit) = (threads.collect(), settled.choice);
+                let (threads, commit) = (ProcessLocal::new(threads.collect()), settled.choice);
                 Ok(Engine { log, threads, reports, chosen, commit, _held: Some(held) })
             }
             Err(error) => {
@@ -277,6 +278,9 @@ impl Deref for Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
+        if self.threads.is_inherited() {
+            return;
+        }
         self.log.stop_taking();
         if let Some(process) = Process::current() {
             process.join_shards(self.log.identity());
@@ -336,7 +340,6 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64)
         write_pool: Arc::new(SlotPool::new(WRITE_SLOTS_KEPT_MAX, config.threads.poll_us)),
         limits: limits.clone(),
         fetch_bytes_max: config.read.fetch_bytes_max,
-        group_bytes_max: config.group.bytes_max,
         ahead: AheadBudget::new(
             config.read.ahead_bytes_max,
             config.read.fetch_bytes_max.max(config.limits.batch_bytes_max),

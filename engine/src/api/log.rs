@@ -4,6 +4,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use thalweg_io::fork::ProcessLocal;
 use thalweg_io::{pin, priority};
 
 use crate::api::feed::Feed;
@@ -23,6 +24,7 @@ use crate::mailbox::slot::{Driver, Slot};
 use crate::mailbox::write::ReplicaError;
 use crate::maintain::scan::KeyScan;
 use crate::metrics::ShardStats;
+use crate::probe::{CommitChoice, DeviceProfile};
 use crate::record::OpaqueFormat;
 use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
@@ -30,7 +32,7 @@ use crate::wal::control::Control;
 /// Partitions by name. Cheap to clone, shared freely between threads and tasks.
 #[derive(Clone)]
 pub struct Log {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Arc<ProcessLocal<Inner>>,
 }
 
 pub(super) struct Inner {
@@ -74,7 +76,7 @@ impl Log {
             sharing: OnceLock::new(),
             cores: OnceLock::new(),
         };
-        Log { inner: Arc::new(inner) }
+        Log { inner: Arc::new(ProcessLocal::new(inner)) }
     }
 
     /// This thread turns the log's one shard.
@@ -156,7 +158,20 @@ impl Log {
         self.inner.links.iter().map(prefault).collect()
     }
 
+    /// Tells the shards' forecasts what was measured of the device, if anything.
+    pub(super) fn use_profile(&self, commit: &CommitChoice) {
+        if let Some(profiled) = commit.profile.as_ref().and_then(DeviceProfile::chosen) {
+            self.links().iter().for_each(|link| link.mailbox.forecast.set_profiled(profiled.p50_ns.into()));
+        }
+    }
+
+    /// Fails in a forked child. Call it before taking any lock.
+    pub(super) fn check_process(&self) -> Result<(), AppendError> {
+        if self.inner.is_inherited() { Err(AppendError::Forked) } else { Ok(()) }
+    }
+
     fn check_may_wait(&self) -> Result<(), ControlError> {
+        self.check_process()?;
         let here = self.inner.links.iter().any(|link| link.mailbox.is_driven_here());
         if here { Err(ControlError::WouldWaitForItself) } else { Ok(()) }
     }
@@ -277,6 +292,7 @@ impl Log {
         serves: impl Fn(usize) -> bool,
     ) -> Creating {
         let reserved = check_name(name, self.inner.limits.name_bytes_max)
+            .and_then(|()| Ok(self.check_process()?))
             .and_then(|()| self.inner.directory.reserve(name, serves));
         let started = reserved.map(|(naming, shard)| {
             // Ids say where partitions are from then on.
@@ -292,14 +308,18 @@ impl Log {
     /// # Errors
     /// [`ControlError::NoSuchPartition`].
     pub fn partition(&self, name: &str) -> Result<Partition, ControlError> {
+        self.check_process()?;
         let found = self.inner.directory.find(name);
         let (name, id) = found.ok_or_else(|| ControlError::NoSuchPartition(format!("{name:?}")))?;
         Ok(self.handle(name, id))
     }
 
-    /// All partitions, by name.
+    /// All partitions, by name; none in a forked child.
     #[must_use]
     pub fn partitions(&self) -> Vec<Partition> {
+        if self.inner.is_inherited() {
+            return Vec::new();
+        }
         self.inner.directory.list().into_iter().map(|(name, id)| self.handle(name, id)).collect()
     }
 

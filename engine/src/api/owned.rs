@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use thalweg_io::boot::{self, BackendKind};
+use thalweg_io::fork::ProcessLocal;
 use thalweg_io::{Backend, Bell, BlockingBackend, DirLock, Nanos, Reactor};
 
 use crate::api::engine::make_log;
@@ -16,6 +17,7 @@ use crate::api::together::Together;
 use crate::config::{BackendSetting, Config};
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
+use crate::mailbox::slot::block_on;
 use crate::probe::{CommitChoice, settle};
 use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_joint, superblock};
 use crate::recovery::recover::{Recovering, RecoveryReport, ShardPlace};
@@ -106,7 +108,8 @@ pub(super) fn settled<B: Backend>(reactor: Reactor<B>) -> Pin<Box<dyn Future<Out
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct OwnedShard {
-    pub(super) shard: Box<dyn Turn>,
+    /// A forked child must not turn it: it would write to the parent's files.
+    pub(super) shard: ProcessLocal<Box<dyn Turn>>,
     log: Log,
     reports: Vec<RecoveryReport>,
     commit: Option<CommitChoice>,
@@ -156,6 +159,7 @@ impl OwnedShard {
             }
         }?;
         settled.store(&root);
+        opened.log.use_profile(&settled.choice);
         opened.commit = Some(settled.choice);
         Ok(opened)
     }
@@ -250,7 +254,7 @@ impl OwnedShard {
             _ => Box::new(Together { reactor: reactor.clone(), shards }),
         };
         let reports = opened.into_iter().map(|opened| opened.report).collect();
-        Ok(OwnedShard { shard, log, reports, commit: None, _lock: lock })
+        Ok(OwnedShard { shard: ProcessLocal::new(shard), log, reports, commit: None, _lock: lock })
     }
 
     /// The log of this shard.
@@ -281,19 +285,23 @@ impl OwnedShard {
     /// Takes what has arrived, moves everything a step on, hands the kernel what is new. Never
     /// blocks. Returns whether there was anything to do.
     pub fn turn(&mut self) -> bool {
-        self.shard.turn()
+        !self.shard.is_inherited() && self.shard.turn()
     }
 
     /// Sleeps until there may be something to do: a completion, a request from another thread, or
     /// a timer of the shard's own.
     pub fn park(&self) {
-        self.shard.park_unless(&|| false);
+        if !self.shard.is_inherited() {
+            self.shard.park_unless(&|| false);
+        }
     }
 
     /// As [`park`](Self::park), in an executor whose thread must not block. Await it between any
     /// two turns: operations move only while the executor does. `busy` is what `turn` returned.
     pub async fn idle(&self, busy: bool) {
-        self.shard.idle_unless(&|| busy).await;
+        if !self.shard.is_inherited() {
+            self.shard.idle_unless(&|| busy).await;
+        }
     }
 
     /// The clock of the shard's backend.
@@ -304,6 +312,9 @@ impl OwnedShard {
 
     /// Turns and sleeps until `future` resolves.
     pub fn block_on<F: Future>(&mut self, future: F) -> F::Output {
+        if self.shard.is_inherited() {
+            return block_on(future);
+        }
         let mut future = std::pin::pin!(future);
         let bell = self.shard.bell();
         let waker = Waker::from(bell.clone());
@@ -320,6 +331,9 @@ impl OwnedShard {
 
     /// Turns until `future` resolves, in an executor whose thread must not block.
     pub async fn drive<F: Future>(&mut self, future: F) -> F::Output {
+        if self.shard.is_inherited() {
+            return future.await;
+        }
         let mut future = std::pin::pin!(future);
         let bell = self.shard.bell();
         let waker = Waker::from(bell.clone());
@@ -338,6 +352,7 @@ impl OwnedShard {
     /// # Errors
     /// As [`Engine::close`](crate::Engine::close).
     pub fn close(mut self) -> Result<(), AppendError> {
+        self.log.check_process()?;
         self.log.links().iter().for_each(|link| link.mailbox.close());
         while !self.shard.wind_down() {
             if !self.turn() {
@@ -353,6 +368,7 @@ impl OwnedShard {
     /// # Errors
     /// As [`close`](Self::close).
     pub async fn close_within(mut self) -> Result<(), AppendError> {
+        self.log.check_process()?;
         self.log.links().iter().for_each(|link| link.mailbox.close());
         while !self.shard.wind_down() {
             let busy = self.turn();

@@ -44,7 +44,6 @@ pub(crate) struct ShardLink {
     pub write_pool: Arc<SlotPool<WriteResult>>,
     pub limits: Arc<LimitsConfig>,
     pub fetch_bytes_max: u32,
-    pub group_bytes_max: u32,
     pub ahead: Arc<AheadBudget>,
 }
 
@@ -164,6 +163,7 @@ impl Partition {
     }
 
     fn request(&self, batch: Batch, options: AppendOptions) -> Result<(AppendRequest, AppendSlot), Refusal> {
+        self.link.mailbox.check_process().map_err(|error| self.refusal(error))?;
         let losses = self.link.mailbox.losses();
         let loss_epoch = losses.epoch();
         losses.check_new(self.id)?;

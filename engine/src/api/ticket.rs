@@ -5,6 +5,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use thalweg_io::fork::Origin;
+
 use crate::mailbox::append::AppendError;
 use crate::mailbox::burst;
 use crate::mailbox::loss::Refusal;
@@ -26,35 +28,44 @@ pub struct Ticket<T> {
     pool: Option<Arc<SlotPool<T>>>,
     /// The parts of the request that found the queue full.
     waiting: Vec<Arc<Waiting>>,
-    own_thread: Option<OwnThread<T>>,
+    /// None if the result was known from the start.
+    responder: Option<Responder<T>>,
     /// Not in a blocking burst: a caller that spins sends its next request before the shard can go to sleep,
     /// and so would never commit on its own thread.
     may_spin: bool,
 }
 
-/// The thread that drives an owned shard, and what it gets if it blocks on a ticket.
-type OwnThread<T> = (Driver, fn() -> T);
+/// Where the shard runs, which tells whether its response can arrive.
+struct Responder<T> {
+    origin: Origin,
+    /// The thread that drives an owned shard.
+    driver: Option<Driver>,
+    failure: fn(AppendError) -> T,
+}
 
 /// What a shard responds with.
 pub(crate) trait Response: Sized {
-    fn would_wait_for_itself() -> Self;
-
-    fn own_thread(mailbox: &Mailbox) -> Option<OwnThread<Self>> {
-        Some((*mailbox.driver.get()?, Self::would_wait_for_itself))
-    }
+    fn failure(error: AppendError) -> Self;
 }
 
 impl<T, E: From<AppendError>> Response for Result<T, E> {
-    fn would_wait_for_itself() -> Self {
-        Err(AppendError::WouldWaitForItself.into())
+    fn failure(error: AppendError) -> Self {
+        Err(error.into())
     }
 }
 
 impl<T> Response for Option<T> {
-    fn would_wait_for_itself() -> Self {
-        tracing::error!("{}", AppendError::WouldWaitForItself);
+    fn failure(error: AppendError) -> Self {
+        // In a forked child, the logger may be locked for ever.
+        if error != AppendError::Forked {
+            tracing::error!("{error}");
+        }
         None
     }
+}
+
+fn responder<T: Response>(mailbox: &Mailbox) -> Option<Responder<T>> {
+    Some(Responder { origin: mailbox.origin, driver: mailbox.driver.get().copied(), failure: T::failure })
 }
 
 impl<T> Ticket<T> {
@@ -62,9 +73,9 @@ impl<T> Ticket<T> {
         slot: Arc<Slot<T>>,
         pool: Option<Arc<SlotPool<T>>>,
         waiting: Vec<Arc<Waiting>>,
-        own_thread: Option<OwnThread<T>>,
+        responder: Option<Responder<T>>,
     ) -> Ticket<T> {
-        Ticket { slot: Some(slot), pool, waiting, own_thread, may_spin: !burst::is_blocking() }
+        Ticket { slot: Some(slot), pool, waiting, responder, may_spin: !burst::is_blocking() }
     }
 
     /// Sends `request`, whose answer comes in `slot`, also if it is that the shard has ended.
@@ -81,7 +92,7 @@ impl<T> Ticket<T> {
             request.refuse(error);
             None
         });
-        Ticket::new(slot, pool, Vec::from_iter(waiting), T::own_thread(mailbox))
+        Ticket::new(slot, pool, Vec::from_iter(waiting), responder(mailbox))
     }
 
     /// A ticket for a request that is sent already.
@@ -89,7 +100,7 @@ impl<T> Ticket<T> {
     where
         T: Response,
     {
-        Ticket::new(slot, Some(pool), Vec::new(), T::own_thread(mailbox))
+        Ticket::new(slot, Some(pool), Vec::new(), responder(mailbox))
     }
 
     /// A ticket for a request in several parts, of which `waiting` found the queue full.
@@ -97,7 +108,7 @@ impl<T> Ticket<T> {
     where
         T: Response,
     {
-        Ticket::new(slot, None, waiting, T::own_thread(any))
+        Ticket::new(slot, None, waiting, responder(any))
     }
 
     /// A ticket whose answer is known already.
@@ -107,10 +118,15 @@ impl<T> Ticket<T> {
         Ticket::new(slot, None, Vec::new(), None)
     }
 
-    /// Whether the answer is there. Costs one atomic load.
+    /// The responder, if it is in the parent of this process.
+    fn inherited(&self) -> Option<&Responder<T>> {
+        self.responder.as_ref().filter(|responder| responder.origin.is_inherited())
+    }
+
+    /// Whether the answer is there. It takes no lock.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.slot.as_ref().is_some_and(|slot| slot.is_ready())
+        self.slot.as_ref().is_some_and(|slot| slot.is_ready() || self.inherited().is_some())
     }
 
     /// Blocks until the result is there. A caller that waits for an append spins first, if commits end within
@@ -131,7 +147,7 @@ impl<T> Ticket<T> {
     /// Looks for the answer without sleeping, giving the core to whoever else wants it: for
     /// programs that would rather burn a core than pay a wake-up.
     pub fn spin(mut self) -> T {
-        if self.own_thread.is_some_and(|(driver, _)| driver.is_here()) {
+        if self.responder.as_ref().and_then(|responder| responder.driver).is_some_and(Driver::is_here) {
             return block_on(self);
         }
         burst::flush();
@@ -162,13 +178,16 @@ impl<T> Future for Ticket<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        if let Some(responder) = self.inherited() {
+            return Poll::Ready((responder.failure)(AppendError::Forked));
+        }
         let slot = self.slot.as_ref().expect("a ticket is polled until it resolves, and not after");
         let answer = slot.poll(context);
         if answer.is_pending()
-            && let Some((driver, failure)) = self.own_thread
+            && let Some(Responder { driver: Some(driver), failure, .. }) = self.responder
             && driver.would_sleep(context.waker())
         {
-            return Poll::Ready(failure());
+            return Poll::Ready(failure(AppendError::WouldWaitForItself));
         }
         if answer.is_ready()
             && let (Some(pool), Some(slot)) = (self.pool.take(), self.slot.take())
@@ -181,6 +200,9 @@ impl<T> Future for Ticket<T> {
 
 impl<T> Drop for Ticket<T> {
     fn drop(&mut self) {
+        if self.inherited().is_some() {
+            return std::mem::forget(self.slot.take());
+        }
         self.waiting.iter().for_each(|waiting| waiting.abandon());
     }
 }

@@ -174,7 +174,8 @@ pub(super) fn send_write(
     replicate: Option<PartitionId>,
     replicas: Vec<ReplicaOps>,
 ) -> Ticket<WriteResult> {
-    let checked = link.mailbox.check_backlog().map_err(ReplicaError::from);
+    let checked = link.mailbox.check_process().and_then(|()| link.mailbox.check_backlog());
+    let checked = checked.map_err(ReplicaError::from);
     let budget = match checked.and_then(|()| check_shape(&replicas, link.limits.batch_bytes_max)) {
         Ok(budget) => budget,
         Err(error) => return Ticket::ready(Err(error)),

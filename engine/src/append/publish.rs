@@ -68,7 +68,6 @@ impl Pipeline {
 
     /// Ends an acknowledged group, and returns what the metrics count of it.
     pub(super) fn retire(&mut self, formed: Formed, durable: Nanos, now: Nanos) -> PublishedGroup {
-        self.mailbox.forecast.published(now);
         let published = PublishedGroup {
             bytes: formed.bytes,
             records: formed.records,
@@ -79,6 +78,7 @@ impl Pipeline {
             durable,
             published: now,
         };
+        self.mailbox.forecast.published(&published);
         self.formed_pool.push(formed.recycle());
         published
     }

@@ -49,8 +49,9 @@ impl<B: Backend> Committer<B> {
             self.set_stalled(true, now);
             return false;
         }
-        let lingering = now.since(oldest) < self.linger_us() * 1000;
-        if lingering && waiting < u64::from(config.bytes_max) {
+        let lingering = now.since(oldest) < self.linger_us() * 1000 && waiting < u64::from(config.bytes_max);
+        core.mailbox.forecast.set_lingering(lingering.then_some(oldest));
+        if lingering {
             self.next_group = NextGroup::Ready;
             return false;
         }

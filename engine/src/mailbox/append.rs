@@ -136,6 +136,9 @@ pub enum AppendError {
          OwnedShard::drive; the request stays queued"
     )]
     WouldWaitForItself,
+    /// The handle was inherited through `fork`. The log and its requests go on in the parent.
+    #[error("the log belongs to the parent process: a forked child must open or attach its own")]
+    Forked,
 }
 
 impl AppendError {
@@ -154,6 +157,6 @@ impl AppendError {
     /// Whether the engine has to be reopened first. The append may or may not have survived.
     #[must_use]
     pub fn needs_reopen(&self) -> bool {
-        matches!(self, AppendError::Halted { .. } | AppendError::Closed)
+        matches!(self, AppendError::Halted { .. } | AppendError::Closed | AppendError::Forked)
     }
 }

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use thalweg_io::fork::Origin;
+
 use crate::ids::{Offset, PartitionId};
 use crate::record::BatchView;
 
@@ -47,11 +49,12 @@ struct Queued {
 pub(crate) struct FeedQueue {
     queued: Mutex<Queued>,
     bytes_max: u64,
+    origin: Origin,
 }
 
 impl FeedQueue {
     pub(crate) fn new(bytes_max: u64) -> Arc<FeedQueue> {
-        Arc::new(FeedQueue { queued: Mutex::default(), bytes_max })
+        Arc::new(FeedQueue { queued: Mutex::default(), bytes_max, origin: Origin::current() })
     }
 
     fn lock(&self) -> MutexGuard<'_, Queued> {
@@ -71,6 +74,9 @@ impl FeedQueue {
 
     /// The next item; none once the shard has ended.
     pub(crate) fn poll(&self, context: &mut Context<'_>) -> Poll<Option<FeedItem>> {
+        if self.origin.is_inherited() {
+            return Poll::Ready(None);
+        }
         let mut queued = self.lock();
         let item = queued.items.pop_front();
         queued.bytes -= item.as_ref().map_or(0, FeedItem::bytes);

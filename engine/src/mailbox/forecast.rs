@@ -1,27 +1,108 @@
 //! Predicts how long a new append would take. The shard measures, and callers read without a lock.
+//!
+//! An append waits for the linger and for the bytes ahead of it. Then its commit takes the device's latency,
+//! and its bytes over the device's bandwidth. A recent or present stall is added to that.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use thalweg_io::Nanos;
 
-/// A slow commit counts half as much after this time, so that a shard that refuses everything recovers.
-const HALF_LIFE_NS: f64 = 250e6;
-/// The commits ahead of an append may each take this many times the average.
-const MARGIN: u64 = 3;
+use crate::config::Config;
+use crate::metrics::PublishedGroup;
 
-/// The times between a busy shard's commits, ns.
+/// A slow commit counts half as much after this time.
+const HALF_LIFE_NS: f64 = 250e6;
+/// The full groups ahead of an append may each take this many times the average: under load, maintenance
+/// competes with them.
+const MARGIN: u64 = 3;
+/// An average covers about this many commits.
+const SAMPLES_MAX: u64 = 8;
+/// A group that starts sooner than this may be gone before a new append reaches it, ns.
+const JOIN_NS: u64 = 1_000_000;
+const MIB: u64 = 1 << 20;
+
+/// A moving average of a time, ns.
+#[derive(Default)]
+struct Estimate {
+    average: AtomicU64,
+    /// The lowest average so far, which is taken for that of the idle device.
+    best: AtomicU64,
+    /// 0 for a guess.
+    samples: AtomicU64,
+    measured_at: AtomicU64,
+    /// The first refusal since a commit last confirmed it.
+    refusing_since: AtomicU64,
+}
+
+impl Estimate {
+    fn assume(&self, nanos: u64, samples: u64) {
+        self.average.store(nanos, Relaxed);
+        self.best.store(nanos, Relaxed);
+        self.samples.store(samples, Relaxed);
+    }
+
+    /// Returns to the best value with time. That too may have met a busy disk, and a shard that refuses
+    /// everything would never find out. So it fades during refusals, more slowly the more samples it has.
+    fn at(&self, now: Nanos, refusing_ns: u64) -> u64 {
+        let best = fade(self.best.load(Relaxed), refusing_ns / (1 + 16 * self.samples.load(Relaxed)));
+        fade(self.average.load(Relaxed), now.since(Nanos(self.measured_at.load(Relaxed)))).max(best)
+    }
+
+    /// The value for a forecast at `now`. A shard that has been busy `since` has had no time to recover.
+    fn expect(&self, since: Nanos, now: Nanos) -> u64 {
+        self.at(since, moment(&self.refusing_since).map_or(0, |at| now.since(at)))
+    }
+
+    fn record(&self, expected: u64, took: u64, now: Nanos) {
+        let samples = SAMPLES_MAX.min(self.samples.load(Relaxed) + 1);
+        let average = expected - expected / samples + took / samples;
+        self.best.store(if samples == 1 { took } else { average.min(self.best.load(Relaxed)) }, Relaxed);
+        self.average.store(average, Relaxed);
+        self.samples.store(samples, Relaxed);
+        self.measured_at.store(now.0, Relaxed);
+    }
+}
+
+/// One shard's model of its commits. Times are in ns, and a moment of 0 means none.
 #[derive(Default)]
 pub(crate) struct Forecast {
-    /// Since when the shard has had work and has published nothing; 0 while it is idle.
+    linger: u64,
+    group_bytes: u64,
+    /// Commits from this size on measure the bandwidth.
+    large_bytes: u64,
+    latency: Estimate,
+    per_mib: Estimate,
+    /// By how much a recent commit exceeded the model.
+    excess: AtomicU64,
+    published_at: AtomicU64,
+    /// Since when the shard has had work and has published nothing.
     busy_since: AtomicU64,
-    measured_at: AtomicU64,
-    fastest: AtomicU64,
-    average: AtomicU64,
-    peak: AtomicU64,
+    /// The arrival of the first request of the group that lingers.
+    lingering_since: AtomicU64,
 }
 
 impl Forecast {
+    pub(crate) fn new(config: &Config) -> Forecast {
+        Forecast {
+            linger: u64::from(config.group.linger_us) * 1000,
+            group_bytes: config.group.bytes_max.into(),
+            large_bytes: config.large_commit_bytes(),
+            ..Forecast::default()
+        }
+    }
+
+    /// Rough figures from recovery, which the first commits replace.
+    pub(crate) fn guess(&self, latency_ns: u64, bytes_per_s: u64) {
+        self.latency.assume(latency_ns, 0);
+        self.per_mib.assume(MIB * 1_000_000_000 / bytes_per_s.max(MIB), 0);
+    }
+
+    /// Starts from the latency in the device's profile.
+    pub(crate) fn set_profiled(&self, latency_ns: u64) {
+        self.latency.assume(latency_ns, SAMPLES_MAX);
+    }
+
     /// Called after each turn of the shard.
     pub(crate) fn set_busy(&self, is_busy: bool, now: Nanos) {
         if is_busy != (self.busy_since.load(Relaxed) != 0) {
@@ -29,42 +110,81 @@ impl Forecast {
         }
     }
 
-    /// The shard has published a commit group.
-    pub(crate) fn published(&self, now: Nanos) {
-        let since = self.busy_since.load(Relaxed);
-        if since == 0 {
-            return;
+    pub(crate) fn set_lingering(&self, since: Option<Nanos>) {
+        self.lingering_since.store(since.map_or(0, |since| since.0), Relaxed);
+    }
+
+    /// The estimates that matter for so many bytes.
+    fn estimates(&self, bytes: u64) -> impl Iterator<Item = &Estimate> {
+        std::iter::once(&self.latency).chain((bytes >= self.large_bytes).then_some(&self.per_mib))
+    }
+
+    /// A caller has refused an append of `bytes` because of this forecast.
+    pub(crate) fn refused(&self, bytes: u64, now: Nanos) {
+        for estimate in self.estimates(bytes).filter(|it| moment(&it.refusing_since).is_none()) {
+            estimate.refusing_since.store(now.0, Relaxed);
         }
-        let (took, fastest) = (now.since(Nanos(since)).max(1), self.fastest.load(Relaxed));
-        let [average, peak] = self.faded(Nanos(since));
-        let peak = fade(peak, took);
-        self.fastest.store(if fastest == 0 { took } else { fastest.min(took) }, Relaxed);
-        self.average.store(if fastest == 0 { took } else { average - average / 8 + took / 8 }, Relaxed);
-        self.peak.store(peak.max(took), Relaxed);
-        self.measured_at.store(now.0, Relaxed);
+    }
+
+    /// The shard has published a commit group.
+    pub(crate) fn published(&self, group: &PublishedGroup) {
+        let Some(since) = moment(&self.busy_since) else { return };
+        let (now, lingered) = (group.published, group.started.min(Nanos(group.queued.0 + self.linger)));
+        let took = now.since(since.max(lingered));
+        let [latency, per_mib] = [&self.latency, &self.per_mib].map(|estimate| estimate.at(since, 0));
+        let transfer = per_mib.saturating_mul(group.bytes) / MIB;
+        // Each part gets at least half, or one that is too high would keep the other at 0.
+        let without = |other: u64| took.saturating_sub(other).max(took / 2);
+        if group.bytes < self.large_bytes {
+            self.latency.record(latency, without(transfer), now);
+        } else {
+            self.per_mib.record(per_mib, without(latency).saturating_mul(MIB) / group.bytes.max(1), now);
+            // A large commit is still an upper bound for the latency.
+            if now.since(group.started) < latency {
+                self.latency.record(latency, now.since(group.started), now);
+            }
+        }
+        self.excess.store(self.excess(now).max(took.saturating_sub(latency + transfer)), Relaxed);
+        self.published_at.store(now.0, Relaxed);
         self.busy_since.store(now.0.max(1), Relaxed);
+        // While commits beat the model, it is still too high, and the refusals keep counting against it.
+        if took >= (latency + transfer) / 2 {
+            self.estimates(group.bytes).for_each(|estimate| estimate.refusing_since.store(0, Relaxed));
+        }
     }
 
-    /// The average and the peak, less what has faded since the last commit.
-    fn faded(&self, now: Nanos) -> [u64; 2] {
-        let age = now.since(Nanos(self.measured_at.load(Relaxed)));
-        // The fastest commit fades too, but slowly: it may have met a busy disk.
-        let floor = fade(self.fastest.load(Relaxed), age / 16);
-        [&self.average, &self.peak].map(|it| fade(it.load(Relaxed), age).max(floor))
+    fn excess(&self, now: Nanos) -> u64 {
+        fade(self.excess.load(Relaxed), now.since(Nanos(self.published_at.load(Relaxed))))
     }
 
-    /// How long an append may take that has so many full commit groups ahead of it, ns.
-    pub(crate) fn expect(&self, groups_ahead: u64, now: Nanos) -> u64 {
-        let since = self.busy_since.load(Relaxed);
-        let stalled = if since == 0 { 0 } else { now.since(Nanos(since)) };
-        let [average, peak] = self.faded(now);
+    /// How long an append of `bytes` may take behind `queued` bytes that are not acknowledged yet.
+    pub(crate) fn expect(&self, queued: u64, bytes: u64, now: Nanos) -> u64 {
+        let (since, group) = (moment(&self.busy_since).unwrap_or(now), self.group_bytes.max(1));
+        let [latency, per_mib] = [&self.latency, &self.per_mib].map(|estimate| estimate.expect(since, now));
+        let commit = |bytes: u64| latency + per_mib.saturating_mul(bytes) / MIB;
         // A stall that has lasted so long is likely to last as long again.
-        (groups_ahead * MARGIN).saturating_mul(average).saturating_add(peak.max(stalled.saturating_mul(2)))
+        let overdue = now.since(since).saturating_sub(self.linger + commit(queued.min(group)));
+        let stall = self.excess(now).max(overdue.saturating_mul(2));
+        let left = moment(&self.lingering_since).map_or(0, |at| self.linger.saturating_sub(now.since(at)));
+        if left > JOIN_NS && queued + bytes <= group {
+            return left + commit(queued + bytes) + stall;
+        }
+        let partial = if queued.is_multiple_of(group) { 0 } else { commit(queued % group) };
+        let ahead = (queued / group * MARGIN).saturating_mul(commit(group)).saturating_add(partial);
+        let linger = if bytes < group { self.linger } else { 0 };
+        ahead.max(linger).saturating_add(commit(bytes) + stall)
     }
+}
+
+fn moment(stored: &AtomicU64) -> Option<Nanos> {
+    Some(Nanos(stored.load(Relaxed))).filter(|at| at.0 != 0)
 }
 
 /// Close to an exponential decay for short ages, and cheaper.
 fn fade(nanos: u64, age_ns: u64) -> u64 {
+    if age_ns == 0 {
+        return nanos;
+    }
     let halvings = age_ns as f64 / HALF_LIFE_NS;
     (nanos as f64 / (1.0 + halvings * (0.7 + 0.3 * halvings))) as u64
 }
@@ -74,17 +194,73 @@ mod tests {
     use super::*;
 
     const MS: u64 = 1_000_000;
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// On a device that takes 10 ms for a commit, and 20 ms more for each MiB.
+    fn profiled(linger_ms: u32) -> Forecast {
+        let mut config = Config::default();
+        config.group.linger_us = linger_ms * 1000;
+        let forecast = Forecast::new(&config);
+        forecast.guess(0, 50 * MIB);
+        forecast.set_profiled(10 * MS);
+        forecast
+    }
+
+    fn commit(forecast: &Forecast, bytes: u64, times_ms: [u64; 3]) {
+        let [queued, started, published] = times_ms.map(|ms| Nanos(ms * MS));
+        let (submitted, durable, records, is_marker) = (started, published, 1, false);
+        let group =
+            PublishedGroup { bytes, records, is_marker, queued, started, submitted, durable, published };
+        forecast.set_busy(true, queued);
+        forecast.published(&group);
+        forecast.set_busy(false, published);
+    }
+
+    fn expect_ms(forecast: &Forecast, queued: u64, bytes: u64, now_ms: u64) -> u64 {
+        (forecast.expect(queued, bytes, Nanos(now_ms * MS)) + MS / 2) / MS
+    }
 
     #[test]
-    fn the_queue_a_stall_and_a_slow_commit_each_raise_the_forecast_and_time_lowers_it() {
-        let (forecast, at) = (Forecast::default(), |ms| Nanos(ms * MS));
-        forecast.set_busy(true, at(1));
-        (2..=10).for_each(|ms| forecast.published(at(ms)));
-        assert_eq!((forecast.expect(0, at(10)), forecast.expect(10, at(10))), (MS, 31 * MS));
-        assert_eq!(forecast.expect(0, at(110)), 200 * MS);
-        forecast.published(at(110));
-        forecast.set_busy(false, at(110));
-        assert_eq!((forecast.expect(0, at(110)), forecast.expect(0, at(360))), (100 * MS, 50 * MS));
-        assert!(forecast.expect(0, at(60_000)) < MS / 10);
+    fn the_first_append_is_judged_by_its_bytes_and_those_ahead_however_long_the_log_was_idle() {
+        for (queued, bytes, want) in [(0, 1, 10), (0, MIB, 30), (1, 1, 20), (10 * MIB, 1, 910)] {
+            assert_eq!([1, HOUR_MS].map(|now| expect_ms(&profiled(0), queued, bytes, now)), [want; 2]);
+        }
+    }
+
+    #[test]
+    fn the_linger_counts_once_and_is_not_taken_for_a_slow_device() {
+        let forecast = profiled(300);
+        assert_eq!([1, MIB].map(|bytes| expect_ms(&forecast, 0, bytes, 1)), [310, 30]);
+        commit(&forecast, 4096, [1, 301, 311]);
+        assert_eq!(expect_ms(&forecast, 100, 1, 311), 310);
+        forecast.set_busy(true, Nanos(400 * MS));
+        forecast.set_lingering(Some(Nanos(400 * MS)));
+        assert_eq!([650, 700].map(|now| expect_ms(&forecast, 100, 1, now)), [60, 310]);
+        assert_eq!(expect_ms(&forecast, MIB - 1, 2, 650), 310, "it does not fit the lingering group");
+    }
+
+    #[test]
+    fn a_stall_raises_the_forecast_and_time_lowers_it_to_that_of_the_idle_device() {
+        let forecast = profiled(0);
+        forecast.set_busy(true, Nanos(MS));
+        assert_eq!([11, 91].map(|now| expect_ms(&forecast, 1, 1, now)), [20, 180]);
+        commit(&forecast, 4096, [1, 1, 91]);
+        assert_eq!([91, 341, HOUR_MS].map(|now| expect_ms(&forecast, 0, 1, now)), [100, 50, 10]);
+    }
+
+    #[test]
+    fn large_commits_teach_the_bandwidth_and_do_not_count_against_small_appends() {
+        let forecast = profiled(0);
+        (1..100).for_each(|n| commit(&forecast, MIB, [n * 110, n * 110, (n + 1) * 110]));
+        assert_eq!([1, MIB].map(|bytes| expect_ms(&forecast, 0, bytes, 11_000)), [10, 110]);
+    }
+
+    #[test]
+    fn a_shard_that_only_refuses_tries_the_device_again() {
+        let forecast = profiled(0);
+        forecast.refused(1, Nanos(MS));
+        assert_eq!([1000, 120_000].map(|now| expect_ms(&forecast, 0, 1, now)), [10, 1]);
+        commit(&forecast, 4096, [120_000, 120_000, 120_010]);
+        assert_eq!(expect_ms(&forecast, 0, 1, HOUR_MS), 10, "the device is as slow as before");
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crossbeam_queue::ArrayQueue;
 use thalweg_io::Wake;
+use thalweg_io::fork::Origin;
 
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
@@ -119,6 +120,8 @@ impl Lane {
 pub(crate) struct Mailbox {
     pub io_policy: Arc<SharedPolicy>,
     pub forecast: Forecast,
+    /// A forked child must touch no lock or queue here: another thread may have been using it.
+    pub origin: Origin,
     /// The thread that drives an owned shard.
     pub driver: OnceLock<Driver>,
     pub caller_commit: OnceLock<Arc<dyn CallerCommit>>,
@@ -156,6 +159,7 @@ impl Mailbox {
         Mailbox {
             io_policy: Arc::default(),
             forecast: Forecast::default(),
+            origin: Origin::current(),
             driver: OnceLock::new(),
             caller_commit: OnceLock::new(),
             caller_hint: AtomicBool::new(false),
@@ -182,6 +186,11 @@ impl Mailbox {
     /// Whether the calling thread drives the shard, and so must not block on it.
     pub(crate) fn is_driven_here(&self) -> bool {
         self.driver.get().is_some_and(|driver| driver.is_here())
+    }
+
+    /// Fails in a forked child.
+    pub(crate) fn check_process(&self) -> Result<(), AppendError> {
+        if self.origin.is_inherited() { Err(AppendError::Forked) } else { Ok(()) }
     }
 
     /// Bytes of appends that are not acknowledged yet.
@@ -260,7 +269,7 @@ impl Mailbox {
 
     /// Why nothing can be sent any more, if so.
     pub(crate) fn refusal(&self) -> Option<AppendError> {
-        self.ended.get().cloned().or_else(|| self.is_closing().then_some(AppendError::Closed))
+        self.ended().cloned().or_else(|| self.is_closing().then_some(AppendError::Closed))
     }
 
     fn lane(&self, request: &Request) -> &Lane {
@@ -386,7 +395,7 @@ impl Mailbox {
     /// See [`CallerCommit`].
     pub(super) fn commit_here(&self) {
         self.caller_hint.store(true, Ordering::Relaxed);
-        match self.caller_commit.get() {
+        match self.caller_commit.get().filter(|_| !self.origin.is_inherited()) {
             Some(commit) => commit.commit_here(self),
             None => self.wake(),
         }
@@ -416,7 +425,7 @@ impl Mailbox {
 
     /// Why the shard ended, if it has.
     pub(crate) fn ended(&self) -> Option<&AppendError> {
-        self.ended.get()
+        if self.origin.is_inherited() { Some(&AppendError::Forked) } else { self.ended.get() }
     }
 
     /// Keeps the failure of a background job for the caller of `close`.

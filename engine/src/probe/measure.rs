@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::{BlockingBackend, CommitStrategy, Device, Reactor, UringBackend, pin};
+use thalweg_io::{BlockingBackend, CommitStrategy, Device, Reactor, UringBackend, pin, signals};
 
 use crate::probe::choose::{Choice, DECIDING, Figures, Way, starved};
 use crate::probe::profile::{DeviceProfile, Profiled};
@@ -59,13 +59,13 @@ pub(super) fn as_a_shard<T: Send>(
     let mut others = pin::allowed_cores().unwrap_or_default();
     others.retain(|other| *other != core);
     let worked = std::thread::scope(|scope| {
-        let pinned = scope.spawn(move || {
+        let pinned = move || {
             if let Err(error) = pin::pin_to(core) {
                 tracing::debug!(core, %error, "could not pin the probe's thread");
             }
             work(&others)
-        });
-        pinned.join()
+        };
+        signals::blocked(|| scope.spawn(pinned)).join()
     });
     worked.unwrap_or_else(|_| Err(io::Error::other("the measuring thread panicked")))
 }

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use thalweg_io::boot::BackendKind;
+use thalweg_io::fork::ProcessMutex;
 use thalweg_io::{Backend, BlockingBackend, CommitStrategy, Device, Reactor, pin};
 
 use crate::config::Config;
@@ -33,7 +33,7 @@ pub(crate) struct Settled {
 }
 
 /// Profiles measured or looked at by this process: a device is measured once.
-static KNOWN: Mutex<Vec<DeviceProfile>> = Mutex::new(Vec::new());
+static KNOWN: ProcessMutex<Vec<DeviceProfile>> = ProcessMutex::new();
 
 /// Times the runner-up's median at which a stored choice is no longer believed, as a ratio.
 const DOUBTFUL: (u64, u64) = (3, 2);
@@ -109,7 +109,7 @@ fn find_out(conditions: Conditions<'_>) -> io::Result<Settled> {
         tracing::info!("{DEVICE_NAME} describes a different device, kernel, backend or polling mode");
     }
     // Held while measuring: whoever opens a directory meanwhile would disturb it, and can use it.
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = KNOWN.lock();
     let newest = known.iter().find(fits).into_iter().chain(stored).max_by_key(|each| each.measured_ms);
     let is_known = known.iter().any(|each| fits(&each));
     let confirmed = match newest {
@@ -142,7 +142,7 @@ fn remember(known: &mut Vec<DeviceProfile>, profile: &DeviceProfile) {
 
 /// Makes a profile that was just measured the one that this process goes by.
 pub(super) fn learn(profile: &DeviceProfile) {
-    remember(&mut KNOWN.lock().unwrap_or_else(PoisonError::into_inner), profile);
+    remember(&mut KNOWN.lock(), profile);
 }
 
 /// The directory's profile. One that can't be read is as good as none.

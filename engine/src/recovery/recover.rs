@@ -304,7 +304,10 @@ impl<B: Backend> Recovering<B> {
         // Nothing was changed so far; from here on nothing can be refused.
         let entries = self.reactor.list(&self.place.dir).await.map_err(io)?;
         self.remove_unfinished(&entries).await.map_err(io)?;
+        let began = self.reactor.now();
         let manifest_file = self.resume_manifest().await?;
+        // That took two syncs with changes of metadata, each of which costs about two commits.
+        mailbox.forecast.guess(self.reactor.now().since(began) / 4, self.place.superblock.replay_speed);
         // Now what was read of the manifest is stored: an edit whose sync had failed may have been in the
         // page cache alone, and without it the log needs the files that it had replaced.
         self.set_aside_unknown(&entries).await.map_err(io)?;

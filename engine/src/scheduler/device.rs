@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use thalweg_io::Nanos;
+use thalweg_io::fork::ProcessMutex;
 
 use super::policy::{Class, REQUEST_BYTES_MAX};
 
@@ -38,9 +39,8 @@ impl Device {
 
     /// The device with this number. All engines of the process share it.
     pub(crate) fn of_host(number: u64) -> Arc<Device> {
-        static DEVICES: Mutex<BTreeMap<u64, Weak<Device>>> = Mutex::new(BTreeMap::new());
-        // Nothing panics while it holds the lock.
-        let mut devices = DEVICES.lock().unwrap_or_else(PoisonError::into_inner);
+        static DEVICES: ProcessMutex<BTreeMap<u64, Weak<Device>>> = ProcessMutex::new();
+        let mut devices = DEVICES.lock();
         devices.retain(|_, device| device.strong_count() > 0);
         if let Some(known) = devices.get(&number).and_then(Weak::upgrade) {
             return known;

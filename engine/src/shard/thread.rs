@@ -14,6 +14,7 @@ use thalweg_io::{
 use crate::config::{BackendSetting, Config};
 use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::mailbox::Mailbox;
+use crate::mailbox::forecast::Forecast;
 use crate::probe::keep_workers_off;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
@@ -149,8 +150,9 @@ pub(crate) async fn finish_open<B: Backend>(
     reactor.with_backend(|backend| backend.register_on_use(&region));
     let limits = &config.limits;
     let shard = recovering.shard();
-    let mailbox =
-        Arc::new(Mailbox::new(shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake()));
+    let mut mailbox = Mailbox::new(shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake());
+    mailbox.forecast = Forecast::new(config);
+    let mailbox = Arc::new(mailbox);
     let recovered = recovering.finish(cut, device, mailbox.clone(), region).await?;
     let (shard, report) = Shard::start(recovered).await?;
     let partitions = {

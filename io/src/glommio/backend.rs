@@ -20,6 +20,7 @@ use slab::Slab;
 use crate::backend::{
     Backend, Buffer, Completion, Durability, FileId, Nanos, Op, OpenMode, Presence, Reply, Tag,
 };
+use crate::fork::CloseOnFork;
 use crate::memory::Region;
 use crate::real_files::{self, RealFiles};
 use crate::wake::Wake;
@@ -60,7 +61,7 @@ struct Shared {
     /// Who waits for an operation to end.
     waiters: RefCell<Vec<Waker>>,
     /// Open until nobody needs any of this.
-    held: RefCell<Vec<OwnedFd>>,
+    held: RefCell<Vec<CloseOnFork<OwnedFd>>>,
 }
 
 impl GlommioBackend {
@@ -291,7 +292,7 @@ impl Backend for GlommioBackend {
     }
 
     fn hold(&mut self, fd: BorrowedFd<'_>) -> io::Result<()> {
-        self.shared.held.borrow_mut().push(fd.try_clone_to_owned()?);
+        self.shared.held.borrow_mut().push(CloseOnFork::open(|| fd.try_clone_to_owned())?);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, FlockOperation, flock, getxattr};
 use rustix::io::retry_on_intr;
 
+use crate::fork::CloseOnFork;
 use crate::owner::Owner;
 use crate::real_files::{FILE_MODE, random};
 
@@ -81,7 +82,7 @@ fn readers(file: &Path) -> io::Result<u32> {
 
 /// The files of a ring, which are removed with it. The writer locks the memory for as long as it lives.
 pub(super) struct Files {
-    pub memory: File,
+    pub memory: CloseOnFork<File>,
     memory_path: PathBuf,
     pointer: File,
     pointer_path: PathBuf,
@@ -100,17 +101,18 @@ impl Files {
         }
         // Before the memory exists, so that the next writer finds it if this one is killed.
         pointer.write_all(memory_name.as_bytes())?;
-        let files = Files { memory: new(0).open(&memory_path)?, memory_path, pointer, pointer_path };
-        flock(&files.memory, FlockOperation::NonBlockingLockExclusive)?;
+        let memory = CloseOnFork::open(|| new(0).open(&memory_path))?;
+        let files = Files { memory, memory_path, pointer, pointer_path };
+        flock(&*files.memory, FlockOperation::NonBlockingLockExclusive)?;
         // Without this, a full /dev/shm would be a SIGBUS later.
-        retry_on_intr(|| rustix::fs::fallocate(&files.memory, FallocateFlags::empty(), 0, len))?;
+        retry_on_intr(|| rustix::fs::fallocate(&*files.memory, FallocateFlags::empty(), 0, len))?;
         Ok(files)
     }
 
     /// Lets those read the memory who may read the data directory's files, and then marks it as ready.
     pub(super) fn publish(&mut self) -> io::Result<()> {
         let like = self.pointer.metadata()?;
-        let readers = match fchown(&self.memory, Some(like.uid()), Some(like.gid())) {
+        let readers = match fchown(&*self.memory, Some(like.uid()), Some(like.gid())) {
             Ok(()) => readers(&self.pointer_path)?,
             Err(_) => 0o400,
         };

@@ -4,16 +4,18 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{Ordering, fence};
 
-use memmap2::MmapOptions;
+use memmap2::{Advice, MmapOptions};
 
 use super::file::Files;
 use super::{CLOSED, Field, HEADER_BYTES, MAGIC, Map, RUNNING, WORD};
+use crate::fork::ProcessLocal;
 
-/// Writes a ring. Dropping it closes the ring and removes its files.
+/// Writes a ring. Dropping it closes the ring and removes its files. A forked child may only drop it,
+/// which does nothing.
 pub struct RingWriter {
-    map: Map,
+    map: ProcessLocal<Map>,
     written: u64,
-    _files: Files,
+    _files: ProcessLocal<Files>,
 }
 
 impl RingWriter {
@@ -26,10 +28,17 @@ impl RingWriter {
         let page = HEADER_BYTES as u64;
         let len = bytes.max(page).checked_next_multiple_of(page).and_then(|len| len.checked_add(page));
         let mut files = Files::create(root, name, len.ok_or(io::ErrorKind::FileTooLarge)?)?;
-        let map = Map(MmapOptions::new().populate().map_raw(&files.memory)?);
+        let map = Map(MmapOptions::new().populate().map_raw(&*files.memory)?);
+        // A child's copy of the map would keep the lock by which readers know that the writer is alive.
+        map.0.advise(Advice::DontFork)?;
         map.field(Field::Magic).store(MAGIC, Ordering::Release);
         files.publish()?;
-        Ok(RingWriter { map, written: 0, _files: files })
+        Ok(RingWriter { map: ProcessLocal::new(map), written: 0, _files: ProcessLocal::new(files) })
+    }
+
+    fn map(&self) -> &Map {
+        assert!(!self.map.is_inherited(), "a forked child does not have the ring's memory");
+        &self.map
     }
 
     /// Appends `bytes`, and returns the position after them.
@@ -38,18 +47,18 @@ impl RingWriter {
     /// Unless their length is a multiple of 8 and fits the ring.
     pub fn write(&mut self, bytes: &[u8]) -> u64 {
         let (mut words, rest) = bytes.as_chunks::<WORD>();
-        assert!(rest.is_empty() && bytes.len() as u64 <= self.map.capacity());
+        assert!(rest.is_empty() && bytes.len() as u64 <= self.map().capacity());
         let end = self.written + bytes.len() as u64;
-        self.map.field(Field::Reserved).store(end, Ordering::Relaxed);
+        self.map().field(Field::Reserved).store(end, Ordering::Relaxed);
         // A reader that sees any of the new bytes also sees the reservation.
         fence(Ordering::Release);
-        for part in self.map.span(self.written, bytes.len()) {
+        for part in self.map().span(self.written, bytes.len()) {
             for (to, from) in part.iter().zip(words) {
                 to.store(u64::from_ne_bytes(*from), Ordering::Relaxed);
             }
             words = &words[part.len()..];
         }
-        self.map.field(Field::Written).store(end, Ordering::Release);
+        self.map().field(Field::Written).store(end, Ordering::Release);
         self.written = end;
         end
     }
@@ -57,19 +66,21 @@ impl RingWriter {
     /// Tells readers that the bytes before `position` are committed, with a number of the caller's.
     pub fn commit(&mut self, position: u64, sequence: u64) {
         debug_assert!(position <= self.written);
-        self.map.field(Field::Sequence).store(sequence, Ordering::Release);
-        self.map.field(Field::Committed).store(position, Ordering::Release);
-        self.map.field(Field::State).store(RUNNING, Ordering::Release);
+        self.map().field(Field::Sequence).store(sequence, Ordering::Release);
+        self.map().field(Field::Committed).store(position, Ordering::Release);
+        self.map().field(Field::State).store(RUNNING, Ordering::Release);
     }
 
     /// Publishes a second number of the caller's.
     pub fn set_generation(&mut self, generation: u64) {
-        self.map.field(Field::Generation).store(generation, Ordering::Release);
+        self.map().field(Field::Generation).store(generation, Ordering::Release);
     }
 }
 
 impl Drop for RingWriter {
     fn drop(&mut self) {
-        self.map.field(Field::State).store(CLOSED, Ordering::Release);
+        if !self.map.is_inherited() {
+            self.map().field(Field::State).store(CLOSED, Ordering::Release);
+        }
     }
 }

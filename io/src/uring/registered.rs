@@ -215,6 +215,7 @@ impl BufferTable {
         }
         let ((base, len), start) = (known.region.span(), piece * known.piece_bytes);
         let iov_len = known.piece_bytes.min(len - start);
+        known.region.make_accessible(start + iov_len)?;
         let memory = libc::iovec { iov_base: base.wrapping_add(start).cast(), iov_len };
         // SAFETY: the piece is inside the region's map, which `known` keeps alive until the
         // ring is gone: the backend drops its ring before this table.

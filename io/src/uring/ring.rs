@@ -9,6 +9,7 @@ use rustix::event::PollFlags;
 use rustix::io::Errno;
 
 use super::setup::Built;
+use crate::fork::CloseOnFork;
 
 /// Name of the request that watches the wake-up descriptor. No operation has it.
 const WAKE: u64 = u64::MAX;
@@ -29,7 +30,7 @@ pub(super) enum Entered {
 
 /// A ring, its requests counted.
 pub(super) struct Ring {
-    ring: IoUring,
+    ring: CloseOnFork<IoUring>,
     enter_flags: EnterFlags,
     /// Requests of operations pushed and not yet answered. The wake-up request is not counted.
     flying: usize,

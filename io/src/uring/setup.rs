@@ -7,6 +7,7 @@ use io_uring::{EnterFlags, IoUring, Probe, opcode, squeue};
 use rustix::io::Errno;
 
 use crate::boot::{Ring, explain};
+use crate::fork::CloseOnFork;
 
 /// Requests handed to the kernel in one call, if there is memory for so many.
 pub(super) const SQ_ENTRIES: u32 = 256;
@@ -63,7 +64,7 @@ pub(super) enum Level {
 impl Level {
     pub(super) const ALL: [Level; 3] = [Level::Deferred, Level::Cooperative, Level::Plain];
 
-    fn build(self, entries: u32) -> io::Result<IoUring> {
+    fn build(self, entries: u32) -> io::Result<CloseOnFork<IoUring>> {
         let mut builder = IoUring::builder();
         builder.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(CQ_PER_SQ));
         match self {
@@ -75,7 +76,8 @@ impl Level {
             }
             Level::Plain => {}
         }
-        builder.build(entries)
+        // A ring holds the directory's lock.
+        CloseOnFork::open(|| builder.build(entries))
     }
 
     fn name(self) -> &'static str {
@@ -130,7 +132,7 @@ impl Supported {
 
 /// A ring that can do what the backend needs.
 pub(super) struct Built {
-    pub(super) ring: IoUring,
+    pub(super) ring: CloseOnFork<IoUring>,
     pub(super) supported: Supported,
     /// Flags of every `io_uring_enter`.
     pub(super) enter_flags: EnterFlags,
@@ -190,7 +192,7 @@ pub(super) fn build(entries: u32, levels: &[Level]) -> Result<Built, SetupError>
 }
 
 /// The largest ring that the host has memory for, with the most that the kernel knows.
-fn best(entries: u32, levels: &[Level]) -> Result<(Level, IoUring), SetupError> {
+fn best(entries: u32, levels: &[Level]) -> Result<(Level, CloseOnFork<IoUring>), SetupError> {
     let mut refused = Errno::INVAL;
     for entries in [entries, entries / 4, entries / 16].into_iter().filter(|n| *n >= SQ_ENTRIES_MIN) {
         for level in levels.iter().copied() {

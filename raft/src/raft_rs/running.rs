@@ -46,10 +46,11 @@ impl<A: Application> RunningNode<A> {
     ) -> Result<RunningNode<A>> {
         let (requests, queue) = sync_channel(QUEUE_MAX);
         let builder = std::thread::Builder::new().name(format!("raft-{}", node.status().id));
-        let thread = builder.spawn(move || {
+        let work = move || {
             let result = run(node, &mut transport, &queue, tick);
             result.inspect_err(|error| tracing::error!(%error, "a Raft node has stopped"))
-        })?;
+        };
+        let thread = thalweg_io::signals::blocked(|| builder.spawn(work))?;
         Ok(RunningNode { requests, thread: Some(thread), timeout })
     }
 

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg::{FetchError, Offset, Partition, ReadFrom, Reader};
+use thalweg::{AppendError, FetchError, Offset, Partition, ReadFrom, Reader};
+use thalweg_io::fork::Origin;
 
 use super::{CursorStore, LogError, Move, Operation};
 
@@ -16,11 +17,12 @@ pub struct Subscription {
     store: Arc<dyn CursorStore>,
     name: Arc<str>,
     partition: Partition,
+    origin: Origin,
 }
 
 impl Subscription {
     pub(crate) fn new(store: Arc<dyn CursorStore>, name: &str, partition: Partition) -> Subscription {
-        Subscription { store, name: name.into(), partition }
+        Subscription { store, name: name.into(), partition, origin: Origin::current() }
     }
 
     /// The next offset to read; none before the first checkpoint.
@@ -72,6 +74,9 @@ impl Subscription {
     fn apply(&self, change: Move) -> Operation<Option<Offset>> {
         let this = self.clone();
         Operation::new(async move {
+            if this.origin.is_inherited() {
+                return Err(this.partition.named(AppendError::Forked).into());
+            }
             if !(1..=NAME_BYTES_MAX).contains(&this.name.len()) || this.name.contains(char::is_control) {
                 return Err(LogError::BadName(this.name.to_string()));
             }

@@ -89,8 +89,9 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
 fn rust_examples_match_their_compiled_copies() {
     let without_spaces = |code: &str| code.split_whitespace().collect::<String>();
     let compiled = without_spaces(include_str!("library.rs"));
-    for name in ["README.md", "docs/library.md"] {
-        let code = blocks(&page(name), "rust").concat().replace("\"./data\"", "dir");
+    // The guide's first block is `engine/examples/hello.rs`.
+    for (name, first) in [("README.md", 0), ("docs/library.md", 1)] {
+        let code = blocks(&page(name), "rust")[first..].concat().replace("\"./data\"", "dir");
         assert!(!code.is_empty() && compiled.contains(&without_spaces(&code)), "{name} differs:\n{code}");
     }
 }

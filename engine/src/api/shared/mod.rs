@@ -52,6 +52,7 @@ impl Log {
     /// # Errors
     /// The host's, such as a full `/dev/shm`; `Unsupported` if the log is read-only or has no directory.
     pub fn share_tail(&self, bytes: u64) -> io::Result<()> {
+        self.check_process().map_err(io::Error::other)?;
         let unsupported = "only a log that writes a data directory can share its tail";
         let Sharing { root, bytes_min, is_on } =
             self.sharing().ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, unsupported))?;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thalweg_io::fork::ProcessLocal;
 use thalweg_io::shared::RingReader;
 use thalweg_io::{BlockingBackend, CommitStrategy, Nanos, Reactor, monotonic};
 
@@ -47,7 +48,7 @@ struct Files {
     position: u64,
     /// How many files the writer had recycled before the snapshot.
     generation: u64,
-    _snapshot: Snapshot,
+    snapshot: ProcessLocal<Snapshot>,
 }
 
 impl Attachment {
@@ -75,7 +76,7 @@ impl Attachment {
             return Err(AttachError::Replica(name.to_owned()));
         }
         let info = partition.describe().wait().ok_or_else(missing)?;
-        Ok(Files { partition, info, position: progress.committed, generation, _snapshot: snapshot })
+        Ok(Files { partition, info, position: progress.committed, generation, snapshot })
     }
 }
 
@@ -233,7 +234,7 @@ impl SharedReader {
         read: impl Fn(&Files, &RingReader) -> Result<T, FetchError>,
     ) -> Result<T, AttachError> {
         retry(|| {
-            let files = match self.files.take() {
+            let files = match self.files.take().filter(|files| !files.snapshot.is_inherited()) {
                 Some(files) => files,
                 None => self.attachment.files(&self.info.name, Some(self.info.id))?,
             };

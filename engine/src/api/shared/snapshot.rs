@@ -3,7 +3,8 @@
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-use thalweg_io::{BlockingBackend, CommitStrategy, Reactor};
+use thalweg_io::fork::ProcessLocal;
+use thalweg_io::{BlockingBackend, CommitStrategy, Reactor, signals};
 
 use crate::api::engine::make_log;
 use crate::api::log::Log;
@@ -29,20 +30,21 @@ impl Snapshot {
         place: &ShardPlace,
         durable: GroupNumber,
         footers: &mut Footers,
-    ) -> Result<Snapshot, OpenError> {
+    ) -> Result<ProcessLocal<Snapshot>, OpenError> {
         let (shard, (report, reported)) = (place.shard, mpsc::channel());
         let (own, place, mut known) = (config.clone(), place.clone(), std::mem::take(footers));
         let run = move || match open(&own, place, durable, &mut known) {
             Ok((shard, opened)) => report.send((known, Ok(opened))).map_or((), |()| live(shard)),
             Err(error) => drop(report.send((known, Err(error)))),
         };
-        let thread = std::thread::Builder::new().name("thalweg-reader".to_owned()).spawn(run);
+        let builder = std::thread::Builder::new().name("thalweg-reader".to_owned());
+        let thread = signals::blocked(|| builder.spawn(run));
         let thread = thread.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
         let (known, opened) = reported.recv().map_err(|_| OpenError::Thread { shard })?;
         *footers = known;
         let opened = [opened?];
         let log = make_log(config, &opened, 0).inspect_err(|_| opened[0].mailbox.close())?;
-        Ok(Snapshot { log, thread: Some(thread) })
+        Ok(ProcessLocal::new(Snapshot { log, thread: Some(thread) }))
     }
 }
 

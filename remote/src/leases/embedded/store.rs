@@ -40,7 +40,8 @@ impl Embedded {
         let runtime = runtime.map_err(OpenError::Thread)?;
         let thread = std::thread::Builder::new().name("thalweg-metadata".to_owned());
         // It ends when the last clone is gone, or with the engine.
-        thread.spawn(move || runtime.block_on(turns.run())).map_err(OpenError::Thread)?;
+        let spawned = thalweg_io::signals::blocked(|| thread.spawn(move || runtime.block_on(turns.run())));
+        spawned.map_err(OpenError::Thread)?;
         Ok(Embedded { queue, shown })
     }
 

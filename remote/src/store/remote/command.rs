@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use reqsign_core::{CommandExecute, CommandOutput, Error};
+use thalweg_io::signals;
 use tokio::sync::oneshot;
 
 /// Most bytes read from each output stream. Credentials take a few kilobytes.
@@ -37,7 +38,7 @@ impl Commands {
         let mut command = Command::new(program);
         command.args(arguments).env_clear().envs(&self.0);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut running = Running(command.spawn()?);
+        let mut running = Running(signals::unblock_in_child(&mut command).spawn()?);
         let (stdout, stderr) =
             tokio::try_join!(read(running.0.stdout.take()), read(running.0.stderr.take()))?;
         loop {
@@ -53,10 +54,11 @@ impl Commands {
 async fn read(pipe: Option<impl Read + Send + 'static>) -> io::Result<Vec<u8>> {
     let pipe = pipe.expect("both output streams are piped");
     let (sender, receiver) = oneshot::channel();
-    std::thread::Builder::new().name("thalweg-helper".to_owned()).spawn(move || {
+    let read = move || {
         let mut bytes = Vec::new();
         let _ = sender.send(pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes));
-    })?;
+    };
+    signals::blocked(|| std::thread::Builder::new().name("thalweg-helper".to_owned()).spawn(read))?;
     receiver.await.map_err(io::Error::other)?
 }
 

@@ -1,0 +1,201 @@
+//! Keeps a forked child away from its parent's log.
+//!
+//! A child has copies of the parent's handles and descriptors, but none of its threads, which may have held
+//! any lock. A `pthread_atfork` handler marks all of that as inherited, so a check costs one load. A raw
+//! `clone(2)` or `_Fork` runs no handler, and is not detected.
+
+use std::cell::Cell;
+use std::mem::ManuallyDrop;
+use std::ops::{Deref, DerefMut};
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+
+/// Higher in a child than in its parent.
+static GENERATION: AtomicU32 = AtomicU32::new(0);
+/// The descriptors of every [`CloseOnFork`]. Locked only inside [`GATE`].
+static DESCRIPTORS: Mutex<Vec<RawFd>> = Mutex::new(Vec::new());
+/// Shared while such a descriptor is opened or closed, and exclusive during a fork.
+static GATE: RwLock<()> = RwLock::new(());
+
+thread_local! {
+    /// Without a destructor, so that a thread can also fork while it exits.
+    static FORKING: Cell<Option<ManuallyDrop<RwLockWriteGuard<'static, ()>>>> = const { Cell::new(None) };
+}
+
+fn descriptors() -> MutexGuard<'static, Vec<RawFd>> {
+    DESCRIPTORS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Racing threads may each install the handlers, which is harmless. A `Once` could be left locked in a child.
+fn install_handlers() {
+    static IS_INSTALLED: AtomicBool = AtomicBool::new(false);
+    if !IS_INSTALLED.load(Ordering::Acquire) {
+        // SAFETY: the handlers do not unwind, and the child's waits for no other thread.
+        let code = unsafe { libc::pthread_atfork(Some(close_gate), Some(open_gate), Some(enter_child)) };
+        IS_INSTALLED.store(code == 0, Ordering::Release);
+    }
+}
+
+extern "C" fn close_gate() {
+    let close = || ManuallyDrop::new(GATE.write().unwrap_or_else(PoisonError::into_inner));
+    FORKING.set(Some(FORKING.take().unwrap_or_else(close)));
+}
+
+extern "C" fn open_gate() {
+    drop(FORKING.take().map(ManuallyDrop::into_inner));
+}
+
+extern "C" fn enter_child() {
+    GENERATION.fetch_add(1, Ordering::Relaxed);
+    for fd in descriptors().drain(..) {
+        // SAFETY: the child has one thread, and the descriptor's owner never closes it there. A placeholder
+        // takes the number, so that it cannot come to mean another file.
+        unsafe {
+            libc::close(fd);
+            let placeholder = libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK);
+            if placeholder >= 0 && placeholder != fd {
+                libc::dup3(placeholder, fd, libc::O_CLOEXEC);
+                libc::close(placeholder);
+            }
+        }
+    }
+    open_gate();
+}
+
+/// The process in which something was created.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Origin(u32);
+
+impl Origin {
+    /// This process.
+    #[must_use]
+    pub fn current() -> Origin {
+        install_handlers();
+        Origin(GENERATION.load(Ordering::Relaxed))
+    }
+
+    /// Whether the caller is a forked child of that process.
+    #[inline]
+    #[must_use]
+    pub fn is_inherited(self) -> bool {
+        self.0 != GENERATION.load(Ordering::Relaxed)
+    }
+}
+
+/// A value whose destructor runs only in the process that created it. A forked child leaks it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ProcessLocal<T> {
+    value: ManuallyDrop<T>,
+    origin: Origin,
+}
+
+impl<T> ProcessLocal<T> {
+    /// Binds `value` to this process.
+    pub fn new(value: T) -> ProcessLocal<T> {
+        ProcessLocal { value: ManuallyDrop::new(value), origin: Origin::current() }
+    }
+
+    /// See [`Origin::is_inherited`].
+    pub fn is_inherited(&self) -> bool {
+        self.origin.is_inherited()
+    }
+}
+
+impl<T> Deref for ProcessLocal<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T> DerefMut for ProcessLocal<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.value
+    }
+}
+
+impl<T> Drop for ProcessLocal<T> {
+    fn drop(&mut self) {
+        if !self.is_inherited() {
+            // SAFETY: the value is not used again.
+            unsafe { ManuallyDrop::drop(&mut self.value) };
+        }
+    }
+}
+
+/// A descriptor that a forked child does not keep, because it holds a lock.
+///
+/// Unlocking at close would not do: a killed parent unlocks nothing, and a ring has to keep the directory
+/// locked until its writes have landed.
+#[derive(Debug)]
+pub(crate) struct CloseOnFork<T: AsRawFd>(ManuallyDrop<ProcessLocal<T>>);
+
+impl<T: AsRawFd> CloseOnFork<T> {
+    /// A fork waits for `open`, which must not create or drop another `CloseOnFork`.
+    pub(crate) fn open<E>(open: impl FnOnce() -> Result<T, E>) -> Result<CloseOnFork<T>, E> {
+        install_handlers();
+        let _no_fork = GATE.read();
+        let value = open()?;
+        descriptors().push(value.as_raw_fd());
+        Ok(CloseOnFork(ManuallyDrop::new(ProcessLocal::new(value))))
+    }
+}
+
+impl<T: AsRawFd> Deref for CloseOnFork<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T: AsRawFd> DerefMut for CloseOnFork<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
+impl<T: AsRawFd> Drop for CloseOnFork<T> {
+    fn drop(&mut self) {
+        if !self.0.is_inherited() {
+            let _no_fork = GATE.read();
+            descriptors().retain(|fd| *fd != self.0.as_raw_fd());
+            // SAFETY: the value is not used again.
+            unsafe { ManuallyDrop::drop(&mut self.0) };
+        }
+    }
+}
+
+/// A mutex for a `static`. A forked child gets a new one with the default value.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ProcessMutex<T>(AtomicPtr<(Origin, Mutex<T>)>);
+
+impl<T: Default + Send> ProcessMutex<T> {
+    /// Allocates nothing before the first use.
+    #[must_use]
+    pub const fn new() -> ProcessMutex<T> {
+        ProcessMutex(AtomicPtr::new(std::ptr::null_mut()))
+    }
+
+    /// Locks it, also if it is poisoned.
+    pub fn lock(&'static self) -> MutexGuard<'static, T> {
+        loop {
+            let known = self.0.load(Ordering::Acquire);
+            // SAFETY: it is null, or was published below and is never freed.
+            let own = unsafe { known.as_ref() }.filter(|(origin, _)| !origin.is_inherited());
+            if let Some((_, mutex)) = own {
+                return mutex.lock().unwrap_or_else(PoisonError::into_inner);
+            }
+            let new = Box::into_raw(Box::new((Origin::current(), Mutex::default())));
+            if self.0.compare_exchange(known, new, Ordering::Release, Ordering::Relaxed).is_err() {
+                // SAFETY: no other thread has seen it.
+                drop(unsafe { Box::from_raw(new) });
+            }
+        }
+    }
+}
