@@ -25,7 +25,7 @@ MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend o
     "io": set(), "engine": {"io"}, "raft": {"engine", "io"}, "remote": {"engine", "io"},
     "cluster": {"raft", "remote", "engine", "io"},
     "broker": {"cluster", "remote", "engine", "io"},
-    "tuning": {"engine", "io"}, "bindings": {"engine", "io"},
+    "tuning": {"engine", "io"}, "bindings": {"bindings", "remote", "engine", "io"},
     "bench": {"bindings", "broker", "cluster", "raft", "remote", "engine", "io"},
     "cli": {"bench", "broker", "cluster", "remote", "engine", "io", "tuning"}, "tests": TOP,
 }

@@ -40,7 +40,7 @@ AREAS = {
     "broker": Area("thalweg-broker", "--lib --test suites --test simulation"),
     "cli": Area("", "--bin thalweg --test cli", uses="etcd kcat openssl strace xz"),
     "tuning": Area("thalweg-tuning", "--lib"),
-    "bindings": Area("thalweg-c", "--test programs", uses="pkg-config"),
+    "bindings": Area("thalweg-c thalweg-python", "--test programs", uses="pkg-config"),
     "bench": Area("thalweg-bench", "--lib"),
     "clients": Area(),
     "transactions": Area(),

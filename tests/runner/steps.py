@@ -69,6 +69,7 @@ class Steps:
         yield from self.benchmarks()
         yield self.contract_on_xfs()
         yield from self.compatibility()
+        yield Step("the Python module", ["bindings/python/tests/run", TARGET / "debug"], ["bindings"])
         yield from self.documentation()
         # It runs for a fixed time, and gets through more seeds once the client suites have ended.
         seeds = self.nextest("seeds of whole brokers", "seeds", BROKER_SEEDS)
@@ -88,7 +89,7 @@ class Steps:
         for name in "peers", "waiting", "raft", "kafka":
             yield replace(self.bench(name, "--rounds=1"), areas=(), tier="full")
         yield Step("all features without the lock file", ["tests/compat/unlocked.py", "--full"], tier="full")
-        yield Step("packages", ["tests/packages"], tier="full", needs=["kcat"])
+        yield Step("packages", ["tests/packages"], tier="full", needs=["kcat", "pkg-config", "venv"])
         scoreboard = os.environ["THALWEG_SCOREBOARD"]
         yield Step("the scoreboard", ["python3", "tests/scoreboard.py", scoreboard, "--check"])
 
@@ -140,7 +141,7 @@ class Steps:
     def documentation(self) -> Iterator[Step]:
         libraries = ["io", "engine", "raft", "remote", "cluster", "broker", "tuning", "bench"]
         yield Step("doctests", self.cargo("test", "--doc", "--no-fail-fast"), libraries, "quick")
-        for name in "engine", "turn", "glommio", "tokio_uring", "diskless":
+        for name in "hello", "engine", "turn", "glommio", "tokio_uring", "diskless":
             (self.scratch / name).mkdir(exist_ok=True)
             command = [TARGET / "debug/examples" / name, self.scratch / name]
             area = "remote" if name == "diskless" else "engine"

@@ -5,11 +5,24 @@
 
 #![allow(unreachable_pub, reason = "the items are exported to C, and not to Rust")]
 
+mod append;
 mod log;
+mod manage;
 mod pointers;
 mod queue;
 mod reader;
 mod record;
 #[doc(hidden)]
 pub mod round_trip;
-mod status;
+
+// The Python module shares these. They are no stable API.
+#[doc(hidden)]
+pub mod operations;
+#[doc(hidden)]
+pub mod settings;
+#[doc(hidden)]
+pub mod status;
+#[doc(hidden)]
+pub mod stream;
+#[doc(hidden)]
+pub mod wait;

@@ -1,13 +1,13 @@
-//! Logs, partitions and the blocking append.
+//! Opening and closing logs and partitions.
 
 use std::ffi::c_char;
 use std::mem::MaybeUninit;
 
-use thalweg::{Config, Engine, Partition, PartitionConfig};
+use thalweg::{Engine, Partition, PartitionConfig};
 
+use crate::operations;
 use crate::pointers::{self, create, free, required};
-use crate::record::{ThalwegRecord, copy_batch};
-use crate::status::{Failure, Status, guard};
+use crate::status::{Status, guard};
 
 /// Settings for tests: a few MiB of memory and disk.
 pub const THALWEG_SMALL: u32 = 1;
@@ -17,7 +17,7 @@ pub const THALWEG_READ_ONLY: u32 = 2;
 pub const THALWEG_SHARE_TAIL: u32 = 4;
 
 /// An open data directory. Threads may share it.
-pub struct ThalwegLog(Engine);
+pub struct ThalwegLog(pub(crate) Engine);
 
 /// A partition. Threads may share it. After its log is closed, calls on it fail.
 pub struct ThalwegPartition(pub(crate) Partition);
@@ -32,21 +32,27 @@ pub unsafe extern "C" fn thalweg_open(
     flags: u32,
     log: Option<&mut MaybeUninit<*mut ThalwegLog>>,
 ) -> Status {
+    // SAFETY: as the caller promises.
+    unsafe { thalweg_open_with(directory, flags, c"".as_ptr(), log) }
+}
+
+/// As `thalweg_open`, with settings such as `"shards=2 threads.pin=false"`.
+///
+/// # Safety
+/// `directory` and `settings` are C strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_open_with(
+    directory: *const c_char,
+    flags: u32,
+    settings: *const c_char,
+    log: Option<&mut MaybeUninit<*mut ThalwegLog>>,
+) -> Status {
     create(log, || {
         // SAFETY: as the caller promises.
         let directory = unsafe { pointers::path(directory, "directory") }?;
-        if flags & !(THALWEG_SMALL | THALWEG_READ_ONLY | THALWEG_SHARE_TAIL) != 0 {
-            return Err(Failure::new(Status::Invalid, format!("unknown flags in {flags:#x}")));
-        }
-        let has = |flag| flags & flag != 0;
-        let config = if has(THALWEG_SMALL) { Config::small(directory) } else { Config::new(directory) };
-        let shared_bytes = config.cache.bytes / 4;
-        let engine =
-            if has(THALWEG_READ_ONLY) { Engine::open_read_only(config) } else { Engine::open(config) }?;
-        if has(THALWEG_SHARE_TAIL) {
-            engine.share_tail(shared_bytes).map_err(|error| Failure::new(Status::Storage, error))?;
-        }
-        Ok(ThalwegLog(engine))
+        // SAFETY: as the caller promises.
+        let settings = unsafe { pointers::text(settings, "settings") }?;
+        operations::open(directory, flags, settings).map(ThalwegLog)
     })
 }
 
@@ -94,28 +100,4 @@ pub unsafe extern "C" fn thalweg_partition_open(
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_partition_free(partition: Option<Box<ThalwegPartition>>) {
     free(partition);
-}
-
-/// Appends records, all or none, and waits until they are durable. `offset` gets that of the first, and may
-/// be null. The calling thread may make the write itself, so it waits as long as the device hangs.
-///
-/// # Safety
-/// `records` points to `count` records, whose pointers are valid during the call.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn thalweg_append(
-    partition: Option<&ThalwegPartition>,
-    records: *const ThalwegRecord,
-    count: usize,
-    offset: Option<&mut MaybeUninit<u64>>,
-) -> Status {
-    guard(|| {
-        let partition = &required(partition, "partition")?.0;
-        // SAFETY: as the caller promises.
-        let batch = unsafe { copy_batch(records, count) }?;
-        let appended = partition.append_blocking(batch).map_err(|error| partition.named(error))?;
-        if let Some(offset) = offset {
-            offset.write(appended.base_offset.0);
-        }
-        Ok(Status::Ok)
-    })
 }

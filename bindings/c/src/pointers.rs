@@ -43,8 +43,15 @@ pub(crate) unsafe fn path<'a>(text: *const c_char, name: &str) -> Result<&'a Pat
 /// As for [`path`].
 pub(crate) unsafe fn name<'a>(text: *const c_char) -> Result<&'a str, Failure> {
     // SAFETY: as the caller promises.
-    let name = unsafe { path(text, "the partition's name") }?.to_str();
-    name.ok_or_else(|| Failure::new(Status::Invalid, "the partition's name is not UTF-8"))
+    unsafe { self::text(text, "the partition's name") }
+}
+
+/// # Safety
+/// As for [`path`].
+pub(crate) unsafe fn text<'a>(text: *const c_char, name: &str) -> Result<&'a str, Failure> {
+    // SAFETY: as the caller promises.
+    let text = unsafe { path(text, name) }?.to_str();
+    text.ok_or_else(|| Failure::new(Status::Invalid, format!("{name} is not UTF-8")))
 }
 
 /// None for a null pointer without a length.

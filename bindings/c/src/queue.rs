@@ -1,54 +1,68 @@
-//! Appends that do not block, with a descriptor to poll for their completions.
+//! Appends and trims that do not block, with a descriptor to poll for their completions.
 
 use std::collections::VecDeque;
 use std::ffi::c_int;
 use std::mem::MaybeUninit;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use thalweg::{AppendError, AppendOptions, Appended, PartitionError, TryAppendError};
-use thalweg_io::Wake;
+use thalweg::{AppendOptions, AppendResult, Partition, Ticket, TryAppendError};
+use thalweg_io::fork::ProcessLocal;
 
-use crate::log::ThalwegPartition;
+use crate::append::{ThalwegBatch, start_atomic};
+use crate::log::{ThalwegLog, ThalwegPartition};
+use crate::operations;
 use crate::pointers::{create, free, required};
 use crate::record::{ThalwegRecord, copy_batch};
 use crate::status::{Failure, Status, guard};
+use crate::wait::Signal;
 
-type Done = (u64, Result<Appended, PartitionError<AppendError>>);
+type Done = (u64, Result<u64, Failure>);
 
-/// Appends in flight. One thread at a time may use it.
+/// Requests in flight. One thread at a time may use it.
 pub struct ThalwegQueue {
-    in_flight: FuturesUnordered<BoxFuture<'static, Done>>,
+    in_flight: ProcessLocal<FuturesUnordered<BoxFuture<'static, Done>>>,
     done: VecDeque<Done>,
     signal: Arc<Signal>,
 }
 
-/// The end of an append.
+/// The end of a request.
 #[repr(C)]
 pub struct ThalwegCompletion {
     /// As given to `thalweg_submit`.
     pub user_data: u64,
-    /// The offset of the first record, if it succeeded.
+    /// If it succeeded, the offset of the first record, or that of the trim.
     pub offset: u64,
     /// If it is an error, `thalweg_error_message` describes it.
     pub status: Status,
 }
 
-/// Makes the descriptor readable, once after each `prepare`.
-struct Signal(Wake);
-
-impl std::task::Wake for Signal {
-    fn wake(self: Arc<Self>) {
-        self.0.notify();
-    }
-}
-
 impl ThalwegQueue {
-    /// Takes the appends that have ended, and asks to be signalled for the others.
+    fn of(queue: Option<&mut ThalwegQueue>) -> Result<&mut ThalwegQueue, Failure> {
+        let queue = required(queue, "queue")?;
+        queue.signal.check_process()?;
+        Ok(queue)
+    }
+
+    fn add(&mut self, user_data: u64, ending: impl Future<Output = Result<u64, Failure>> + Send + 'static) {
+        self.in_flight.push(Box::pin(async move { (user_data, ending.await) }));
+        self.collect();
+        if !self.done.is_empty() {
+            self.signal.notify();
+        }
+    }
+
+    fn add_append(&mut self, user_data: u64, partition: Partition, ticket: Ticket<AppendResult>) {
+        self.add(user_data, async move {
+            Ok(ticket.await.map_err(|error| partition.named(error))?.base_offset.0)
+        });
+    }
+
+    /// Takes the requests that have ended, and asks to be signalled for the others.
     fn collect(&mut self) {
         let waker = Waker::from(self.signal.clone());
         while let Poll::Ready(Some(done)) = self.in_flight.poll_next_unpin(&mut Context::from_waker(&waker)) {
@@ -61,10 +75,8 @@ impl ThalwegQueue {
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_queue_new(queue: Option<&mut MaybeUninit<*mut ThalwegQueue>>) -> Status {
     create(queue, || {
-        let wake = Wake::new().map_err(|error| Failure::new(Status::Storage, format!("eventfd: {error}")))?;
-        wake.prepare();
-        let (in_flight, done) = Default::default();
-        Ok(ThalwegQueue { in_flight, done, signal: Arc::new(Signal(wake)) })
+        let in_flight = ProcessLocal::new(FuturesUnordered::new());
+        Ok(ThalwegQueue { in_flight, done: VecDeque::new(), signal: Signal::new()? })
     })
 }
 
@@ -72,7 +84,7 @@ pub extern "C" fn thalweg_queue_new(queue: Option<&mut MaybeUninit<*mut ThalwegQ
 /// `thalweg_queue_next` until that returns `THALWEG_STATUS_AGAIN`.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_queue_fd(queue: Option<&ThalwegQueue>) -> c_int {
-    queue.map_or(-1, |queue| queue.signal.0.fd().as_raw_fd())
+    queue.map_or(-1, |queue| queue.signal.fd())
 }
 
 /// Copies the records and starts their append. Appends to one partition keep their order. After an error,
@@ -89,19 +101,76 @@ pub unsafe extern "C" fn thalweg_submit(
     user_data: u64,
 ) -> Status {
     guard(|| {
-        let (queue, partition) = (required(queue, "queue")?, required(partition, "partition")?.0.clone());
+        let (queue, partition) = (ThalwegQueue::of(queue)?, required(partition, "partition")?.0.clone());
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
         let ticket = partition.try_append(batch, AppendOptions::default()).map_err(|error| match error {
             TryAppendError::Append(error) => partition.named(error).into(),
             full => Failure::new(Status::Full, partition.named(full)),
         })?;
-        let ending = async move { (user_data, ticket.await.map_err(|error| partition.named(error))) };
-        queue.in_flight.push(Box::pin(ending));
-        queue.collect();
-        if !queue.done.is_empty() {
-            queue.signal.0.notify();
-        }
+        queue.add_append(user_data, partition, ticket);
+        Ok(Status::Ok)
+    })
+}
+
+/// As `thalweg_submit`, if the records are likely to be durable within `deadline_us` from now. Otherwise
+/// `THALWEG_STATUS_TOO_SLOW`. An accepted append is never cancelled.
+///
+/// # Safety
+/// As for `thalweg_submit`.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_submit_within(
+    queue: Option<&mut ThalwegQueue>,
+    partition: Option<&ThalwegPartition>,
+    deadline_us: u64,
+    records: *const ThalwegRecord,
+    count: usize,
+    user_data: u64,
+) -> Status {
+    guard(|| {
+        let (queue, partition) = (ThalwegQueue::of(queue)?, required(partition, "partition")?.0.clone());
+        // SAFETY: as the caller promises.
+        let batch = unsafe { copy_batch(records, count) }?;
+        let ticket = partition.append_within(Duration::from_micros(deadline_us), batch)?;
+        queue.add_append(user_data, partition, ticket);
+        Ok(Status::Ok)
+    })
+}
+
+/// Starts what `thalweg_append_atomic` does; with one batch, that is a conditional append. The completion has
+/// the first batch's offset. If a shard's queue is full the append waits in memory, so limit those in flight.
+///
+/// # Safety
+/// `batches` points to `count` batches, whose pointers are valid during the call.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_submit_atomic(
+    queue: Option<&mut ThalwegQueue>,
+    log: Option<&ThalwegLog>,
+    batches: *const ThalwegBatch,
+    count: usize,
+    user_data: u64,
+) -> Status {
+    guard(|| {
+        let queue = ThalwegQueue::of(queue)?;
+        // SAFETY: as the caller promises.
+        let ticket = unsafe { start_atomic(log, batches, count) }?;
+        queue.add(user_data, async { Ok(ticket.await?.first().map_or(0, |first| first.base_offset.0)) });
+        Ok(Status::Ok)
+    })
+}
+
+/// Starts what `thalweg_trim` does.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_submit_trim(
+    queue: Option<&mut ThalwegQueue>,
+    partition: Option<&ThalwegPartition>,
+    offset: u64,
+    user_data: u64,
+) -> Status {
+    guard(|| {
+        let queue = ThalwegQueue::of(queue)?;
+        let trimming = operations::trim(&required(partition, "partition")?.0, offset);
+        queue.add(user_data, async move { trimming.await.map(|()| offset) });
         Ok(Status::Ok)
     })
 }
@@ -113,24 +182,22 @@ pub extern "C" fn thalweg_queue_next(
     completion: Option<&mut MaybeUninit<ThalwegCompletion>>,
 ) -> Status {
     guard(|| {
-        let (queue, completion) = (required(queue, "queue")?, required(completion, "completion")?);
+        let (queue, completion) = (ThalwegQueue::of(queue)?, required(completion, "completion")?);
         if queue.done.is_empty() {
-            // In this order, a completion either is collected or signals the descriptor again.
-            queue.signal.0.drain();
-            queue.signal.0.prepare();
+            queue.signal.reset()?;
             queue.collect();
         }
         let Some((user_data, result)) = queue.done.pop_front() else { return Ok(Status::Again) };
         let (offset, status) = match result {
-            Ok(appended) => (appended.base_offset.0, Status::Ok),
-            Err(error) => (0, Failure::from(error).report()),
+            Ok(offset) => (offset, Status::Ok),
+            Err(failure) => (0, failure.report()),
         };
         completion.write(ThalwegCompletion { user_data, offset, status });
         Ok(Status::Ok)
     })
 }
 
-/// Frees the queue. Its appends go on, and their results are lost. Null is ignored.
+/// Frees the queue. Its requests go on, and their results are lost. Null is ignored.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_queue_free(queue: Option<Box<ThalwegQueue>>) {
     free(queue);

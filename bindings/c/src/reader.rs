@@ -1,102 +1,53 @@
 //! Readers, in the writer's process or in another.
 
-use std::collections::VecDeque;
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::Thread;
-use std::time::{Duration, Instant};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use thalweg::{BatchView, Offset, Partition, ReadFrom, Reader, Record, SharedReader};
+use thalweg::{Offset, ReadFrom, Record, SharedReader, block_on};
 
 use crate::log::ThalwegPartition;
+use crate::operations;
 use crate::pointers::{self, create, free, required};
 use crate::record::{ThalwegHeader, ThalwegRecord};
 use crate::status::{Failure, Status, guard};
+use crate::stream::RecordStream;
+use crate::wait::{Signal, poll_for};
 
 /// In place of an offset: the partition's first record.
 pub const THALWEG_EARLIEST: i64 = -1;
 /// In place of an offset: the partition's end.
 pub const THALWEG_LATEST: i64 = -2;
 
-/// How long a reader in another process sleeps between two polls.
-const SHARED_PAUSE: Duration = Duration::from_micros(200);
-
-enum Source {
-    Own(Partition, Box<Reader>),
-    Shared(Box<SharedReader>),
-}
-
 /// Reads durable records in offset order. One thread at a time may use it.
 pub struct ThalwegReader {
-    source: Source,
-    records: VecDeque<(Offset, Record)>,
+    stream: RecordStream,
     /// What the last record that C got points into.
     lent: (Record, Vec<ThalwegHeader>),
-    /// Every later call repeats it, so that an error is never followed by the end or by a gap.
-    failure: Option<Failure>,
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
+    signal: Option<Arc<Signal>>,
 }
 
 impl ThalwegReader {
-    fn new(source: Source) -> ThalwegReader {
-        ThalwegReader { source, records: VecDeque::new(), lent: Default::default(), failure: None }
+    fn new(stream: RecordStream) -> ThalwegReader {
+        ThalwegReader { stream, lent: Default::default(), signal: None }
     }
 
-    fn of(
-        partition: Option<&ThalwegPartition>,
-        from: i64,
-        end: fn(Reader) -> Reader,
-    ) -> Result<Self, Failure> {
-        let partition = required(partition, "partition")?.0.clone();
-        let reader = end(partition.read(start(from)?).strict());
-        Ok(ThalwegReader::new(Source::Own(partition, Box::new(reader))))
+    fn of(partition: Option<&ThalwegPartition>, from: i64, follows: bool) -> Result<Self, Failure> {
+        let partition = &required(partition, "partition")?.0;
+        Ok(ThalwegReader::new(RecordStream::own(partition, partition.read(start(from)?), follows)))
     }
 
-    /// Takes the records of the next batch. It returns `Again` or `End` if there is none.
-    fn refill(&mut self, deadline: Option<Instant>) -> Result<Status, Failure> {
-        let Poll::Ready(batch) = self.next_batch(deadline)? else { return Ok(Status::Again) };
-        let Some(batch) = batch else { return Ok(Status::End) };
-        for record in batch.records() {
-            let record = record.map_err(|error| Failure::new(Status::Storage, error))?;
-            self.records.push_back((record.offset, record.to_owned()));
+    fn wait(&mut self, timeout: Duration) -> Poll<Result<Option<(Offset, Record)>, Failure>> {
+        // Most records are there already, and need no waker or clock.
+        let mut next = self.stream.poll(&mut Context::from_waker(Waker::noop()));
+        if next.is_pending() && !timeout.is_zero() {
+            next = poll_for(timeout, self.stream.pause(), |context| self.stream.poll(context));
         }
-        Ok(Status::Ok)
-    }
-
-    /// Pending if there is no batch by `deadline`, and none at the end.
-    fn next_batch(&mut self, deadline: Option<Instant>) -> Result<Poll<Option<BatchView>>, Failure> {
-        loop {
-            let pause = match &mut self.source {
-                Source::Own(partition, reader) => {
-                    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
-                    if let Poll::Ready(next) =
-                        pin!(reader.next_batch()).poll(&mut Context::from_waker(&waker))
-                    {
-                        return Ok(Poll::Ready(next.transpose().map_err(|error| partition.named(error))?));
-                    }
-                    Duration::MAX
-                }
-                Source::Shared(reader) => match reader.try_next()? {
-                    None => SHARED_PAUSE,
-                    batch => return Ok(Poll::Ready(batch)),
-                },
-            };
-            let left = deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
-            if left.is_zero() {
-                return Ok(Poll::Pending);
-            }
-            std::thread::park_timeout(left.min(pause));
-        }
+        let Some(signal) = self.signal.as_ref().filter(|_| next.is_pending()) else { return next };
+        signal.reset()?;
+        self.stream.poll(&mut Context::from_waker(&Waker::from(signal.clone())))
     }
 }
 
@@ -116,7 +67,7 @@ pub extern "C" fn thalweg_read(
     from: i64,
     reader: Option<&mut MaybeUninit<*mut ThalwegReader>>,
 ) -> Status {
-    create(reader, || ThalwegReader::of(partition, from, Reader::to_end))
+    create(reader, || ThalwegReader::of(partition, from, false))
 }
 
 /// Creates a reader that starts at the offset `from`, and waits for more at the partition's end.
@@ -126,7 +77,7 @@ pub extern "C" fn thalweg_tail(
     from: i64,
     reader: Option<&mut MaybeUninit<*mut ThalwegReader>>,
 ) -> Status {
-    create(reader, || ThalwegReader::of(partition, from, |reader| reader))
+    create(reader, || ThalwegReader::of(partition, from, true))
 }
 
 /// As `thalweg_tail`, for a log that another process has opened with `THALWEG_SHARE_TAIL`.
@@ -143,8 +94,8 @@ pub unsafe extern "C" fn thalweg_attach(
     create(reader, || {
         // SAFETY: as the caller promises.
         let (directory, name) = unsafe { (pointers::path(directory, "directory")?, pointers::name(name)?) };
-        let reader = SharedReader::attach(directory, name, start(from)?)?.strict();
-        Ok(ThalwegReader::new(Source::Shared(Box::new(reader))))
+        let reader = SharedReader::attach(directory, name, start(from)?)?;
+        Ok(ThalwegReader::new(RecordStream::shared(reader, true)))
     })
 }
 
@@ -158,20 +109,46 @@ pub extern "C" fn thalweg_next(
 ) -> Status {
     guard(|| {
         let (reader, out) = (required(reader, "reader")?, required(record, "record")?);
-        let deadline = u64::try_from(timeout_ms).ok().map(|ms| Instant::now() + Duration::from_millis(ms));
-        reader.failure.clone().map_or(Ok(()), Err)?;
-        loop {
-            if let Some((offset, record)) = reader.records.pop_front() {
-                reader.lent.0 = record;
-                out.write(ThalwegRecord::of(offset.0, &reader.lent.0, &mut reader.lent.1));
-                return Ok(Status::Ok);
-            }
-            match reader.refill(deadline) {
-                Ok(Status::Ok) => {}
-                Ok(status) => return Ok(status),
-                Err(failure) => return Err(reader.failure.insert(failure).clone()),
-            }
+        let timeout = u64::try_from(timeout_ms).map_or(Duration::MAX, Duration::from_millis);
+        let Poll::Ready(next) = reader.wait(timeout) else { return Ok(Status::Again) };
+        let Some((offset, record)) = next? else { return Ok(Status::End) };
+        reader.lent.0 = record;
+        out.write(ThalwegRecord::of(offset.0, &reader.lent.0, &mut reader.lent.1));
+        Ok(Status::Ok)
+    })
+}
+
+/// Gets a descriptor that becomes readable when there may be records. Only poll it: then call `thalweg_next`
+/// until that returns `THALWEG_STATUS_AGAIN`. A reader from `thalweg_attach` has none.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_fd(
+    reader: Option<&mut ThalwegReader>,
+    fd: Option<&mut MaybeUninit<c_int>>,
+) -> Status {
+    guard(|| {
+        let (reader, fd) = (required(reader, "reader")?, required(fd, "fd")?);
+        if reader.stream.is_shared() {
+            return Err(Failure::new(Status::Invalid, "an attached reader has no descriptor: use a timer"));
         }
+        // Readable at first, because the reader has not asked to be woken yet.
+        let new = || Signal::new().inspect(|signal| signal.notify());
+        let signal = reader.signal.take().map_or_else(new, Ok)?;
+        fd.write(reader.signal.insert(signal).fd());
+        Ok(Status::Ok)
+    })
+}
+
+/// Gets the offset of the first record with this timestamp or a later one, or else the partition's end.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_offset_at(
+    partition: Option<&ThalwegPartition>,
+    timestamp_ms: i64,
+    offset: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    guard(|| {
+        let (partition, offset) = (required(partition, "partition")?, required(offset, "offset")?);
+        offset.write(block_on(operations::offset_at(&partition.0, timestamp_ms))?.0);
+        Ok(Status::Ok)
     })
 }
 

@@ -4,7 +4,8 @@ use std::ffi::CStr;
 
 use thalweg::Partition;
 
-use crate::log::{ThalwegPartition, thalweg_append};
+use crate::append::thalweg_append;
+use crate::log::ThalwegPartition;
 use crate::record::{ThalwegBytes, ThalwegRecord};
 use crate::status::{Status, thalweg_error_message};
 

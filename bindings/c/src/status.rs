@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ffi::{CString, c_char};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use thalweg::{AppendError, AttachError, ControlError, FetchError, LockError, OpenError};
+use thalweg::{AppendError, AttachError, ControlError, DeadlineError, FetchError, LockError, OpenError};
 
 /// The outcome of a call. Errors are negative, and `thalweg_error_message` describes them.
 #[repr(C)]
@@ -26,22 +26,26 @@ pub enum Status {
     Full = -4,
     /// The offset was trimmed, or lies beyond the end.
     OutOfRange = -5,
-    /// The log is closed or has stopped. An append may or may not be stored.
+    /// The log is closed, has stopped, or was inherited through `fork`. An append may or may not be stored.
     Closed = -6,
     /// A file cannot be read or written, or is corrupt.
     Storage = -7,
     /// A bug in Thalweg. Free the handle.
     Internal = -8,
+    /// The partition does not end at the expected offset. Nothing was stored.
+    Conflict = -9,
+    /// The append would miss its deadline. Nothing was stored.
+    TooSlow = -10,
 }
 
 #[derive(Clone)]
-pub(crate) struct Failure {
+pub struct Failure {
     pub status: Status,
     pub message: String,
 }
 
 impl Failure {
-    pub(crate) fn new(status: Status, message: impl ToString) -> Failure {
+    pub fn new(status: Status, message: impl ToString) -> Failure {
         Failure { status, message: message.to_string() }
     }
 
@@ -74,7 +78,7 @@ pub(crate) fn guard(body: impl FnOnce() -> Result<Status, Failure>) -> Status {
 }
 
 /// An error of the engine.
-pub(crate) trait Coded: std::error::Error {
+pub trait Coded: std::error::Error {
     fn status(&self) -> Status;
 }
 
@@ -96,6 +100,7 @@ impl Coded for AppendError {
             error if error.is_retryable() => Status::Full,
             error if error.needs_reopen() => Status::Closed,
             AppendError::NoSuchPartition(_) => Status::NotFound,
+            AppendError::UnexpectedOffset { .. } => Status::Conflict,
             AppendError::BackgroundFailed { .. } => Status::Storage,
             _ => Status::Invalid,
         }
@@ -106,8 +111,18 @@ impl Coded for ControlError {
     fn status(&self) -> Status {
         match self {
             ControlError::NoSuchPartition(_) => Status::NotFound,
+            ControlError::BeyondEnd { .. } => Status::OutOfRange,
             ControlError::Append(error) => error.status(),
             _ => Status::Invalid,
+        }
+    }
+}
+
+impl Coded for DeadlineError {
+    fn status(&self) -> Status {
+        match self {
+            DeadlineError::Append(error) => error.status(),
+            _ => Status::TooSlow,
         }
     }
 }

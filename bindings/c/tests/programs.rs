@@ -1,5 +1,7 @@
 //! Builds C programs against the installed libraries, and runs them under sanitizers.
 
+mod host;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,6 +16,10 @@ fn output(command: &mut Command) -> String {
 }
 
 fn run(program: &str, is_static: bool) -> String {
+    run_under("address,undefined", program, is_static)
+}
+
+fn run_under(sanitizers: &str, program: &str, is_static: bool) -> String {
     let prefix = tempfile::tempdir().unwrap();
     let (prefix, test) = (prefix.path(), std::env::current_exe().unwrap());
     output(Command::new(source("install")).arg(prefix).arg(test.parent().unwrap()));
@@ -23,7 +29,8 @@ fn run(program: &str, is_static: bool) -> String {
     let mut config = Command::new("pkg-config");
     config.env("PKG_CONFIG_PATH", prefix.join("lib/pkgconfig")).args(is_static.then_some("--static"));
     let flags = output(config.args(["--cflags", "--libs", "thalweg"]));
-    let strict = "-std=c11 -Wall -Wextra -Werror -g -fsanitize=address,undefined -fno-sanitize-recover=all";
+    let strict =
+        format!("-std=c11 -Wall -Wextra -Werror -g -fsanitize={sanitizers} -fno-sanitize-recover=all");
     let binary = prefix.join("program");
     let mut compiler = Command::new("cc");
     compiler.args(strict.split(' ')).arg(source(program)).args(flags.split_whitespace());
@@ -41,6 +48,22 @@ fn the_example_runs_with_either_library() {
 #[test]
 fn bad_input_gets_a_status_and_a_message() {
     assert_eq!(run("tests/errors.c", false), "");
+}
+
+#[test]
+fn the_guide_opens_with_a_program_that_runs() {
+    let read = |name| std::fs::read_to_string(source(name)).unwrap();
+    let (guide, program) = (read("../../docs/c-api.md"), read("examples/hello.c"));
+    assert_eq!(guide.split("```").nth(1), Some(&*format!("c\n{program}")));
+    assert_eq!(run("examples/hello.c", false), "0: hello\n");
+}
+
+#[test]
+fn a_program_looks_after_its_log() {
+    // It forks only without the address sanitizer.
+    for sanitizers in ["address", "undefined"] {
+        assert_eq!(run_under(sanitizers, "tests/upkeep.c", false), "");
+    }
 }
 
 #[test]

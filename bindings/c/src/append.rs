@@ -1,0 +1,119 @@
+//! Appends that block until they are durable.
+
+use std::mem::MaybeUninit;
+
+use thalweg::{AppendOptions, AtomicAppendResult, Offset, Ticket, burst_blocking};
+
+use crate::log::{ThalwegLog, ThalwegPartition};
+use crate::pointers::{Out, required, slice};
+use crate::record::{ThalwegRecord, copy_batch};
+use crate::status::{Failure, Status, guard};
+
+/// One partition's part of an atomic append.
+#[repr(C)]
+pub struct ThalwegBatch {
+    pub partition: *const ThalwegPartition,
+    pub records: *const ThalwegRecord,
+    pub count: usize,
+    /// The offset that the first record must get, or null for any.
+    pub expected_offset: *const u64,
+}
+
+/// # Safety
+/// As for [`thalweg_append`].
+unsafe fn append(
+    partition: Option<&ThalwegPartition>,
+    expected_offset: Option<Offset>,
+    records: *const ThalwegRecord,
+    count: usize,
+    offset: Out<'_, u64>,
+) -> Status {
+    guard(|| {
+        let partition = &required(partition, "partition")?.0;
+        // SAFETY: as the caller promises.
+        let batch = unsafe { copy_batch(records, count) }?;
+        let options = AppendOptions { expected_offset, ..AppendOptions::default() };
+        let ticket = burst_blocking(|| partition.append_with(batch, options));
+        let appended = ticket.wait().map_err(|error| partition.named(error))?;
+        if let Some(offset) = offset {
+            offset.write(appended.base_offset.0);
+        }
+        Ok(Status::Ok)
+    })
+}
+
+/// Appends records, all or none, and waits until they are durable. `offset` gets that of the first, and may
+/// be null. The calling thread may make the write itself, so it waits as long as the device hangs.
+///
+/// # Safety
+/// `records` points to `count` records, whose pointers are valid during the call.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_append(
+    partition: Option<&ThalwegPartition>,
+    records: *const ThalwegRecord,
+    count: usize,
+    offset: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    // SAFETY: as the caller promises.
+    unsafe { append(partition, None, records, count, offset) }
+}
+
+/// As `thalweg_append`, if the first record gets `expected_offset`. Otherwise `THALWEG_STATUS_CONFLICT`.
+///
+/// # Safety
+/// As for `thalweg_append`.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_append_if(
+    partition: Option<&ThalwegPartition>,
+    expected_offset: u64,
+    records: *const ThalwegRecord,
+    count: usize,
+) -> Status {
+    // SAFETY: as the caller promises.
+    unsafe { append(partition, Some(Offset(expected_offset)), records, count, None) }
+}
+
+/// # Safety
+/// `batches` is null, or points to `count` batches whose pointers are valid.
+pub(crate) unsafe fn start_atomic(
+    log: Option<&ThalwegLog>,
+    batches: *const ThalwegBatch,
+    count: usize,
+) -> Result<Ticket<AtomicAppendResult>, Failure> {
+    let (log, mut parts) = (required(log, "log")?, Vec::new());
+    // SAFETY: as the caller promises.
+    unsafe {
+        for batch in required(slice(batches, count)?, "batches")? {
+            let partition = required(batch.partition.as_ref(), "a batch's partition")?.0.clone();
+            let expected = batch.expected_offset.as_ref().copied().map(Offset);
+            parts.push((partition, expected, copy_batch(batch.records, batch.count)?));
+        }
+    }
+    Ok(log.0.append_atomic_if(parts))
+}
+
+/// Appends to several partitions of `log`, all or nothing even across a crash, and waits until that is
+/// durable. `offsets` gets the first offset of each batch, and may be null.
+///
+/// # Safety
+/// `batches` points to `count` batches with valid pointers, and `offsets` has room for `count` values.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_append_atomic(
+    log: Option<&ThalwegLog>,
+    batches: *const ThalwegBatch,
+    count: usize,
+    offsets: *mut u64,
+) -> Status {
+    guard(|| {
+        // SAFETY: as the caller promises.
+        let appended = unsafe { start_atomic(log, batches, count) }?.wait()?;
+        assert_eq!(appended.len(), count);
+        if !offsets.is_null() {
+            for (index, appended) in appended.iter().enumerate() {
+                // SAFETY: `index` is below `count`.
+                unsafe { offsets.add(index).write(appended.base_offset.0) };
+            }
+        }
+        Ok(Status::Ok)
+    })
+}

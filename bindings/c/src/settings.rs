@@ -1,0 +1,36 @@
+//! Settings and metrics by name, so that a new one changes no struct that programs have compiled in.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::status::{Failure, Status};
+
+fn to_tree(value: &impl Serialize) -> Result<Value, Failure> {
+    serde_json::to_value(value).map_err(|error| Failure::new(Status::Internal, error))
+}
+
+/// Applies `settings`, such as `wal.file_bytes=4194304 threads.pin=false`, to `config`.
+pub fn apply<T: Serialize + DeserializeOwned>(mut config: T, settings: &str) -> Result<T, Failure> {
+    for setting in settings.split_whitespace() {
+        let invalid = |reason: &str| Failure::new(Status::Invalid, format!("{setting}: {reason}"));
+        let (name, value) = setting.split_once('=').ok_or_else(|| invalid("expected NAME=VALUE"))?;
+        let mut tree = to_tree(&config)?;
+        let field = name.split('.').try_fold(&mut tree, |tree, part| tree.get_mut(part));
+        let field = field.filter(|field| !field.is_object() && name != "data_dir");
+        *field.ok_or_else(|| invalid("there is no such setting"))? =
+            serde_json::from_str(value).unwrap_or_else(|_| value.into());
+        config = serde_json::from_value(tree).map_err(|error| invalid(&error.to_string()))?;
+    }
+    Ok(config)
+}
+
+/// The fields of `value`, with names as [`apply`] takes them.
+pub fn flatten(value: &impl Serialize) -> Result<Vec<(String, Value)>, Failure> {
+    fn leaves(name: String, tree: Value) -> Vec<(String, Value)> {
+        let Value::Object(fields) = tree else { return vec![(name, tree)] };
+        let dot = if name.is_empty() { "" } else { "." };
+        fields.into_iter().flat_map(|(field, tree)| leaves(format!("{name}{dot}{field}"), tree)).collect()
+    }
+    Ok(leaves(String::new(), to_tree(value)?))
+}

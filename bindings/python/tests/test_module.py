@@ -1,0 +1,253 @@
+"""The module as its users see it. `run` starts these."""
+
+import ast
+import asyncio
+import gc
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timezone
+from pathlib import Path
+from subprocess import PIPE
+
+import thalweg
+from thalweg import NewRecord, Record
+
+CRATE = Path(__file__).resolve().parents[1]
+EXAMPLES = Path(os.environ["THALWEG_EXAMPLES"])
+
+
+def values(reader):
+    return [record.value for record in reader]
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        # Only for a test that hangs.
+        signal.alarm(600)
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder, self.data = Path(folder.name), Path(folder.name, "data")
+
+    def open(self, **options):
+        log = thalweg.open(self.data, small=True, **options)
+        self.addCleanup(log.close)
+        return log.partition("events", create=True)
+
+    def python(self, program, code=0):
+        command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
+        ran = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
+        self.assertEqual((ran.returncode, ran.stderr), (code, ""))
+        return ran.stdout
+
+
+class Blocking(Case):
+    def test_records_keep_every_field_past_a_restart(self):
+        events = self.open()
+        self.assertEqual(events.append(NewRecord(None, "k", {"h": None, "é": b"\0"}, 1001)), 0)
+        self.assertEqual(events.append("é", b"", bytearray(b"a"), memoryview(b"abc")[::2]), 1)
+        events.append(next(events.read()), expected_offset=5)
+        events.log.close()
+        events = self.open(read_only=True)
+        first, *middle, copy = events.read()
+        self.assertEqual(first, Record(0, 1001, b"k", None, [(b"h", None), ("é".encode(), b"\0")]))
+        self.assertEqual((values(middle), copy[1:]), (["é".encode(), b"", b"a", b"ac"], first[1:]))
+        starts = [2, *(datetime.fromtimestamp(seconds, timezone.utc) for seconds in (1.001, 1.002))]
+        self.assertEqual([next(events.read(start)).offset for start in starts], [2, 0, 1])
+        self.assertRaisesRegex(thalweg.InvalidError, "read-only", events.append, "x")
+
+    def test_errors_have_types_and_name_their_cause(self):
+        events = self.open()
+        events.append("a", "b")
+        events.trim(1)
+        trimmed = events.read(0)
+        for kind, words, call in [
+            (thalweg.ConflictError, "ends at 2", lambda: events.append("x", expected_offset=0)),
+            (thalweg.InvalidError, "batch_bytes_max", lambda: events.append(bytes(1 << 20))),
+            (thalweg.InvalidError, "empty", events.append),
+            (thalweg.InvalidError, "-1", lambda: events.read(-1)),
+            (thalweg.InvalidError, "'time'", lambda: events.read("time")),
+            (thalweg.InvalidError, "no such setting", lambda: events.configure({"retention": 1})),
+            (thalweg.InvalidError, "name", lambda: events.subscription("").position()),
+            (thalweg.NotFoundError, "other", lambda: events.log.partition("other")),
+            (thalweg.NotFoundError, "shares", lambda: thalweg.attach(self.data, "events")),
+            (thalweg.OutOfRangeError, "ends at 2", lambda: events.subscription("s").checkpoint(3)),
+            (thalweg.OutOfRangeError, "events", trimmed.next),
+            (thalweg.OutOfRangeError, "events", trimmed.next),
+            (thalweg.StorageError, "none", lambda: thalweg.open(self.folder / "none", read_only=True)),
+            (thalweg.LockedError, str(os.getpid()), self.open),
+            (TypeError, "int", lambda: events.append(3)),
+            (TimeoutError, "no record", lambda: events.tail().next(0.01)),
+        ]:
+            self.assertRaisesRegex(kind, words, call)
+        calls = [events.tail().next, events.subscription("s").lag, events.describe, events.log.metrics]
+        events.log.close()
+        for call in [*calls, lambda: events.append("x"), lambda: events.subscription("s")]:
+            self.assertRaises(thalweg.ClosedError, call)
+
+    def test_settings_metrics_and_deletion(self):
+        events = self.open(settings={"shards": 2, "threads.backend": "auto"})
+        events.configure({"retention.bytes_max": 10**9, "retention.age_max_ms": None})
+        while not events.log.metrics()["groups_by_callers"]:
+            last = events.append("a")
+        info = events.describe()
+        self.assertEqual((info.end_offset, info.settings["retention.bytes_max"]), (last + 1, 10**9))
+        self.assertEqual((events.log.partitions(), events.log.metrics(1)["records"]), (["events"], 0))
+        events.log.delete("events")
+        self.assertRaises(thalweg.NotFoundError, events.describe)
+
+    def test_a_subscription_resumes_after_a_kill(self):
+        program = """if True:
+            import os, thalweg
+            events = thalweg.open("data", small=True).partition("events", create=True)
+            events.append("a", "b", "c")
+            events.subscription("billing").checkpoint(2)
+            os.kill(os.getpid(), 9)"""
+        self.python(program, -signal.SIGKILL)
+        billing = self.open().subscription("billing")
+        self.assertEqual((billing.checkpoint(1), billing.lag(), values(billing.read())), (2, 1, [b"c"]))
+        billing.seek(1)
+        self.assertEqual(next(billing.tail()).value, b"b")
+        billing.delete()
+        self.assertEqual((billing.position(), len(values(billing.read()))), (None, 3))
+
+    def test_a_reader_keeps_its_log_open_until_it_is_collected(self):
+        thalweg.open(self.data, small=True).partition("events", create=True).append("a")
+        reader = thalweg.open(self.data, small=True).partition("events").read()
+        gc.collect()
+        self.assertEqual(values(reader), [b"a"])
+
+    def test_threads_append_while_another_waits_without_the_gil(self):
+        events = self.open()
+        reader = events.tail(0)
+        with ThreadPoolExecutor(4) as pool:
+            # One long wait: between the usual short ones, Python would switch threads anyway.
+            waiting = pool.submit(reader._reading.wait, 300)
+            offsets = list(pool.map(events.append, map(str, range(100))))
+        self.assertTrue(waiting.result())
+        self.assertEqual([offsets[int(next(reader).value)] for _ in offsets], list(range(100)))
+
+
+class Host(Case):
+    def test_ctrl_c_ends_a_wait_and_the_reader_goes_on(self):
+        # A background job starts with the signal ignored.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        events = self.open(share_tail=True)
+        readers = [events.tail(), thalweg.attach(self.data, "events")]
+        for reader in readers:
+            with self.assertRaises(KeyboardInterrupt):
+                threading.Timer(0.1, os.kill, [os.getpid(), signal.SIGINT]).start()
+                next(reader)
+        events.append("a")
+        self.assertEqual(values(map(next, readers)), [b"a", b"a"])
+
+    def test_no_thread_takes_the_hosts_signals_and_a_forked_child_exits_cleanly(self):
+        program = """if True:
+            import os, signal, sys, thalweg
+            with thalweg.open("data", small=True, share_tail=True) as log:
+                events = log.partition("events", create=True)
+                calls = [lambda: events.append("child"), events.tail().next, events.subscription("s").delete]
+                signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+                os.kill(os.getpid(), signal.SIGTERM)
+                signal.sigwait([signal.SIGTERM])
+                if os.fork() == 0:
+                    for call in calls:
+                        try:
+                            call()
+                        except thalweg.ClosedError as error:
+                            print("forked" in str(error))
+                    print(next(thalweg.attach("data", "events")).value)
+                    sys.exit()
+                events.append("parent")
+                print(os.wait()[1], events.append("more"), next(thalweg.attach("data", "events", 1)).value)"""
+        self.assertEqual(self.python(program), "True\nTrue\nTrue\nb'parent'\n0 1 b'more'\n")
+
+    def test_it_tails_a_rust_program_across_a_kill(self):
+        def write(line):
+            print(line, file=writer.stdin, flush=True)
+            writer.stdout.readline()
+
+        async def follow():
+            return (await asyncio.gather(anext(reader), asyncio.to_thread(write, "c")))[0]
+
+        command = [EXAMPLES / "line_writer", self.data]
+        for start in 0, 3:
+            with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, text=True) as writer:
+                write("a")
+                reader = thalweg.attach(self.data, "events", start)
+                fixed = thalweg.attach(self.data, "events", start, follow=False)
+                write("b")
+                records = [next(reader), next(reader), asyncio.run(follow())]
+                self.assertEqual((values(records), values(fixed)), ([b"a", b"b", b"c"], [b"a"]))
+                if start == 0:
+                    writer.kill()
+            self.assertRaisesRegex(thalweg.ClosedError, "stopped", reader.next)
+
+
+class Asyncio(Case):
+    def test_appends_keep_their_order_and_loops_leave_no_descriptors(self):
+        events = self.open()
+        billing = events.subscription("billing")
+
+        async def main(offsets):
+            appends = asyncio.gather(*(events.append_async(str(offset)) for offset in offsets))
+            self.assertEqual(await appends, list(offsets))
+            self.assertEqual([int(it.value) async for it in events.read(offsets.start)], list(offsets))
+            self.assertEqual(await billing.checkpoint_async(offsets.stop), offsets.stop)
+            with self.assertRaises(thalweg.ConflictError):
+                await events.append_async("x", expected_offset=0)
+
+        # More than the shard's queue holds.
+        asyncio.run(main(range(3000)))
+        before = len(os.listdir("/proc/self/fd"))
+        for offset in range(3000, 3020):
+            asyncio.run(main(range(offset, offset + 1)))
+        self.assertLess(len(os.listdir("/proc/self/fd")), before + 10)
+
+    def test_a_cancelled_wait_loses_no_record_and_closing_ends_a_wait(self):
+        events = self.open(share_tail=True)
+
+        async def main(readers):
+            for reader in readers:
+                other = asyncio.create_task(anext(reader))
+                with self.assertRaises(asyncio.TimeoutError):
+                    await asyncio.wait_for(anext(reader), 0.02)
+                waiting.append(other)
+            await events.append_async("a")
+            self.assertEqual(values(await asyncio.gather(*waiting)), [b"a", b"a"])
+            ends = asyncio.gather(*map(anext, readers), return_exceptions=True)
+            await asyncio.to_thread(events.log.close)
+            self.assertEqual([type(end) for end in await ends], [thalweg.ClosedError] * 2)
+
+        waiting = []
+        asyncio.run(main([events.tail(), thalweg.attach(self.data, "events")]))
+
+
+class Package(Case):
+    def test_the_guides_programs_run(self):
+        blocks = re.findall(r"```python\n(.*?)```", (CRATE / "../../docs/python.md").read_text(), re.S)
+        self.assertEqual(self.python(blocks[0]), "0 b'hello'\n")
+        self.assertIn("billed", self.python("\n".join(["import thalweg", *blocks[1:]])))
+
+    def test_the_benchmark_runs(self):
+        command = [sys.executable, CRATE / "examples/lone_append.py", EXAMPLES / "lone_append"]
+        output = subprocess.check_output([*command, "--rounds=1", "--appends=10", f"--on={self.folder}"])
+        self.assertRegex(output, rb"Python / Rust: \d")
+
+    def test_the_stubs_are_shipped_and_have_the_native_methods(self):
+        package = Path(thalweg.__file__).parent
+        self.assertTrue((package / "py.typed").exists())
+        nodes = ast.parse((package / "_native.pyi").read_text()).body
+        stubs = {it.name: [method.name for method in it.body] for it in nodes if isinstance(it, ast.ClassDef)}
+        native = {name: vars(it) for name, it in vars(thalweg._native).items() if isinstance(it, type)}
+        stubs, native = (
+            {(name, method) for name in classes for method in classes[name] if method[0] != "_"}
+            for classes in (stubs, native)
+        )
+        self.assertEqual(stubs, native)

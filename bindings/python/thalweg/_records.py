@@ -1,0 +1,48 @@
+"""Records, as they are appended and as they are read."""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+Data = bytes | bytearray | memoryview | str
+Fields = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes | None]], int | None]
+
+
+class Record(NamedTuple):
+    """A stored record."""
+
+    offset: int
+    timestamp_ms: int
+    key: bytes | None
+    value: bytes | None
+    headers: list[tuple[bytes, bytes | None]]
+
+
+class NewRecord(NamedTuple):
+    """A record to append. Text is stored as UTF-8, and the default timestamp is the present."""
+
+    value: Data | None
+    key: Data | None = None
+    headers: Mapping[str, Data | None] | Iterable[tuple[Data, Data | None]] = ()
+    timestamp_ms: int | None = None
+
+
+Appendable = Data | NewRecord | Record
+
+
+def _bytes(data: Data) -> bytes:
+    if isinstance(data, bytes):
+        return data
+    # `bytes(3)` would be three zeros, and not an error.
+    return data.encode() if isinstance(data, str) else memoryview(data).tobytes()
+
+
+def _optional(data: Data | None) -> bytes | None:
+    return None if data is None else _bytes(data)
+
+
+def to_fields(record: Appendable) -> Fields:
+    if not isinstance(record, (NewRecord, Record)):
+        return _bytes(record), None, [], None
+    pairs = record.headers.items() if isinstance(record.headers, Mapping) else record.headers
+    headers = [(_bytes(name), _optional(value)) for name, value in pairs]
+    return _optional(record.value), _optional(record.key), headers, record.timestamp_ms

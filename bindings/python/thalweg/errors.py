@@ -1,0 +1,41 @@
+"""The exceptions. The native module finds each by the name of its status in the C API."""
+
+
+class Error(Exception):
+    """The base of the log's exceptions."""
+
+
+class InvalidError(Error, ValueError):
+    """An argument or a setting is wrong. Nothing was changed."""
+
+
+class NotFoundError(Error, LookupError):
+    """There is no such partition, or no process shares the log."""
+
+
+class LockedError(Error):
+    """The data directory is open elsewhere."""
+
+
+class FullError(Error):
+    """The disk or a queue is full. Nothing was stored, and a retry may succeed."""
+
+
+class OutOfRangeError(Error, LookupError):
+    """The offset was trimmed, or lies beyond the end."""
+
+
+class ConflictError(Error):
+    """The partition does not end at the expected offset. Nothing was stored."""
+
+
+class ClosedError(Error):
+    """The log is closed, has stopped, or was inherited through fork. An append may or may not be stored."""
+
+
+class StorageError(Error):
+    """A file cannot be read or written, or is corrupt."""
+
+
+class InternalError(Error):
+    """A bug in Thalweg."""
