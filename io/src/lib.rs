@@ -26,9 +26,11 @@ mod buffer;
 mod copied;
 pub mod device;
 pub mod extents;
+pub mod fork;
 #[cfg(feature = "glommio")]
 pub mod glommio;
 mod in_memory;
+mod lazy_map;
 pub mod lock;
 pub mod memory;
 mod owner;
@@ -46,6 +48,7 @@ pub mod reactor;
 mod real_files;
 pub mod shared;
 mod shared_file;
+pub mod signals;
 pub mod sim;
 #[doc(hidden)]
 pub mod slow_disk;
