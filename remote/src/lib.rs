@@ -6,6 +6,7 @@ mod backoff;
 pub mod leases;
 mod memory;
 pub mod modes;
+mod reservation;
 pub mod store;
 mod stretches;
 pub mod subscriptions;

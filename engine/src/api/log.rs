@@ -1,6 +1,7 @@
 //! The log: partitions by name, over all shards. What an [`Engine`](crate::Engine) and an
 //! [`OwnedShard`](crate::OwnedShard) have in common.
 
+use std::any::Any;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -45,6 +46,7 @@ pub(super) struct Inner {
     pub next_joint: AtomicU64,
     /// Held by [`Log::open_or_create`] while it creates.
     creating: Mutex<()>,
+    extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
     sharing: OnceLock<Sharing>,
     /// The cores that shards are pinned to.
     cores: OnceLock<Vec<usize>>,
@@ -71,6 +73,7 @@ impl Log {
             joint: Mutex::new(()),
             next_joint: AtomicU64::new(next_joint),
             creating: Mutex::new(()),
+            extensions: Mutex::default(),
             sharing: OnceLock::new(),
             cores: OnceLock::new(),
         };
@@ -202,6 +205,20 @@ impl Log {
     #[must_use]
     pub fn key_scan(&self) -> KeyScan {
         KeyScan::new(self.inner.format.clone())
+    }
+
+    /// This open log's one value of type `T`, in which another crate records what it has opened on the log.
+    /// The value must not own the log, or neither is ever freed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extension<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        let mut all = self.inner.extensions.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = all.iter().find_map(|value| value.clone().downcast().ok());
+        found.unwrap_or_else(|| {
+            let value = Arc::new(T::default());
+            all.push(value.clone());
+            value
+        })
     }
 
     /// Shards of this log.

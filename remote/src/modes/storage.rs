@@ -10,6 +10,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use super::components::{ComponentFactory, Components};
 use super::registry::Registry;
 use super::{PartitionCopy, PartitionOptions, StorageMode};
+use crate::reservation::Reservation;
 use crate::store::{Memory, ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats};
 use crate::threads::{Threads, spawn_blocking};
 use crate::tier::{self, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
@@ -95,6 +96,7 @@ struct Started {
     log: Log,
     wal_requests: Arc<RetryingStore>,
     tier_requests: Option<Arc<RetryingStore>>,
+    _reservation: Reservation,
 }
 
 #[derive(Default)]
@@ -421,6 +423,7 @@ impl Inner {
         };
         self.check_owner().await?;
         let log = if mode == StorageMode::Hybrid { self.disk()? } else { self.memory().await? }.clone();
+        let reservation = Reservation::new(&log, "an object WAL").map_err(invalid)?;
         let (tier, tier_requests) = match config.disk_tier.clone().filter(|_| mode == StorageMode::Hybrid) {
             Some(tier) => (tier, None),
             None => {
@@ -434,7 +437,7 @@ impl Inner {
             Wal::open(store, tier, roles, ownership, root, config.limits, self.check_owner()).await?,
         );
         registry.wal.get_or_init(|| Arc::downgrade(&wal));
-        Ok(Started { wal, log, wal_requests, tier_requests })
+        Ok(Started { wal, log, wal_requests, tier_requests, _reservation: reservation })
     }
 }
 

@@ -34,7 +34,7 @@ pub struct Cursors {
 }
 
 impl Cursors {
-    /// Keeps the cursors in the log itself. Call it once for each engine, and clone the result. It blocks
+    /// Keeps the cursors in the log itself. All calls on one engine share them. The first one blocks
     /// while it reads them.
     ///
     /// # Errors

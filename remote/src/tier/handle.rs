@@ -24,6 +24,7 @@ use super::status::{Shared, TierStatus};
 use super::upload::backlog::keep_measuring;
 use super::worker::Worker;
 use crate::modes::block_on;
+use crate::reservation::Reservation;
 use crate::store::ObjectStore;
 use crate::threads::Threads;
 
@@ -39,7 +40,7 @@ pub enum StartError {
     /// The remote manifest cannot be loaded or owned.
     #[error(transparent)]
     Tier(#[from] TierError),
-    /// Its threads cannot be started.
+    /// Its threads cannot be started. The kind is `AlreadyExists` if the log has a [`Tier`] already.
     #[error("cannot start the tiered storage threads: {0}")]
     Threads(std::io::Error),
 }
@@ -75,6 +76,11 @@ pub struct Tier {
     _tasks: JoinSet<()>,
     /// Its own runtime, unless it runs in the caller's.
     _threads: Option<Threads>,
+    _reservation: Option<Reservation>,
+}
+
+fn reserve(log: &Log) -> Result<Reservation, StartError> {
+    Reservation::new(log, "tiered storage").map_err(StartError::Threads)
 }
 
 impl Tier {
@@ -204,7 +210,7 @@ impl Tier {
         config: TierConfig,
         ownership: Ownership,
     ) -> Result<Tier, StartError> {
-        let shards = log.clone();
+        let (reservation, shards) = (reserve(log)?, log.clone());
         let (runtime, threads) = Threads::start(
             Builder::new_multi_thread()
                 .worker_threads(THREADS)
@@ -213,7 +219,8 @@ impl Tier {
         )
         .map_err(StartError::Threads)?;
         let started = runtime.spawn(Tier::begin(log.clone(), store, copy, config, ownership)).await;
-        Ok(Tier { _threads: Some(threads), ..started.map_err(|_| TierError::Stopped)?? })
+        let tier = started.map_err(|_| TierError::Stopped)??;
+        Ok(Tier { _threads: Some(threads), _reservation: Some(reservation), ..tier })
     }
 
     /// As [`start`](Self::start), but on the caller's tokio runtime and clock. Remote reads work until that
@@ -228,7 +235,9 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
-        Tier::begin(log.clone(), store, copy, config, Ownership::Exclusive { takes_over }).await
+        let reservation = reserve(log)?;
+        let tier = Tier::begin(log.clone(), store, copy, config, Ownership::Exclusive { takes_over }).await?;
+        Ok(Tier { _reservation: Some(reservation), ..tier })
     }
 
     async fn begin(
@@ -283,6 +292,7 @@ impl Tier {
             started_offline,
             _tasks: tasks,
             _threads: None,
+            _reservation: None,
         })
     }
 

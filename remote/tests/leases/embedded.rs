@@ -106,14 +106,39 @@ async fn a_watch_that_is_too_far_behind_begins_anew() {
 }
 
 #[tokio::test]
-async fn a_second_store_on_one_log_changes_nothing_behind_the_first() {
+async fn a_second_store_on_one_log_shares_the_first() {
     let store = Store::start().await.unwrap();
     let second = Embedded::open(&store.engine).unwrap();
-    store.metadata.put_if(Put::new("/t/a", "1"), &[]).await.unwrap();
-    let refused = second.put_if(Put::new("/t/a", "2"), &[Condition::absent("/t/a")]).await;
+    let first = store.metadata.put_if(Put::new("/t/a", "1"), &[]).await.unwrap();
+    conflict(second.put_if(Put::new("/t/a", "2"), &[Condition::absent("/t/a")]).await);
+    let next = second.put_if(Put::new("/t/a", "2"), &[Condition::at("/t/a", first)]).await.unwrap();
+    store.metadata.put_if(Put::new("/t/a", "3"), &[Condition::at("/t/a", next)]).await.unwrap();
+    assert_eq!(store.reopen().metadata.get("/t/a").await.unwrap().unwrap().value, "3");
+}
+
+#[tokio::test]
+async fn a_store_that_missed_a_write_stops_and_can_be_opened_again() {
+    let store = Store::start().await.unwrap();
+    let foreign = thalweg::Record::new("1").with_key("/t/a");
+    store.engine.partition(leases::PARTITION).unwrap().append(foreign).await.unwrap();
+    let refused = store.metadata.put_if(Put::new("/t/a", "2"), &[Condition::absent("/t/a")]).await;
     assert!(matches!(refused, Err(MetadataError::Unavailable { .. })), "{refused:?}");
-    assert!(second.get("/t/a").await.is_err(), "what it knows is out of date");
-    conflict(store.metadata.put_if(Put::new("/t/a", "2"), &[Condition::absent("/t/a")]).await);
+    assert!(store.metadata.get("/t/a").await.is_err(), "what it knows is out of date");
+    let second = Embedded::open(&store.engine).unwrap();
+    conflict(second.put_if(Put::new("/t/a", "2"), &[Condition::absent("/t/a")]).await);
+}
+
+#[tokio::test]
+async fn a_new_store_sees_the_writes_that_a_dropped_one_had_queued() {
+    let Store { mut metadata, engine, dir: _dir } = Store::start().await.unwrap();
+    for value in (0..20).map(|round| round.to_string()) {
+        let put = tokio::task::unconstrained(metadata.put_if(Put::new("/t/a", value.clone()), &[]));
+        drop(futures_util::FutureExt::now_or_never(put));
+        drop(metadata);
+        metadata = Embedded::open(&engine).unwrap();
+        assert_eq!(metadata.get("/t/a").await.unwrap().unwrap().value, value);
+    }
+    engine.close().unwrap();
 }
 
 #[tokio::test]

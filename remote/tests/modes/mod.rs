@@ -3,6 +3,7 @@
 mod conformance;
 mod object_log;
 mod released;
+mod second_handles;
 mod subscriptions;
 
 fn small_engine() -> thalweg::Config {

@@ -1,6 +1,7 @@
 //! The handle of the embedded metadata store.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use thalweg::Log;
@@ -17,8 +18,7 @@ use crate::leases::{
 /// Requests that wait for the thread; who asks then waits too.
 const QUEUE_MAX: usize = 1024;
 
-/// Metadata in an engine's log. Cheap to clone. There is one at a time for each engine: a second one is
-/// refused by the log, as it does not know of the first one's changes.
+/// Metadata in an engine's log. Cheap to clone. All handles on one engine share their state.
 ///
 /// A lease runs by the machine's monotonic clock, and has its whole time again after a restart.
 #[derive(Clone)]
@@ -27,12 +27,36 @@ pub struct Embedded {
     shown: Arc<Published>,
 }
 
+/// The store that was last opened on an engine.
+struct Opened {
+    queue: mpsc::WeakSender<Request>,
+    shown: Weak<Published>,
+    thread: JoinHandle<()>,
+}
+
+impl Opened {
+    /// Another handle, unless the store has stopped or is about to.
+    fn share(&self) -> Option<Embedded> {
+        let store = Embedded { queue: self.queue.upgrade()?, shown: self.shown.upgrade()? };
+        (!store.queue.is_closed() && store.shown.look(|_| ()).is_ok()).then_some(store)
+    }
+}
+
 impl Embedded {
-    /// Opens the metadata of an engine and reads all of it. Blocks the thread meanwhile.
+    /// Opens the metadata of an engine and reads all of it, unless it is open already. It blocks.
     ///
     /// # Errors
     /// [`OpenError`].
     pub fn open(log: &Log) -> Result<Embedded, OpenError> {
+        let opened = log.extension::<Mutex<Option<Opened>>>();
+        let mut opened = opened.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(store) = opened.as_ref().and_then(Opened::share) {
+            return Ok(store);
+        }
+        if let Some(previous) = opened.take() {
+            // It may still be writing the requests that its last handle left in the queue.
+            let _ = previous.thread.join();
+        }
         let (journal, table) = Journal::open(log)?;
         let (queue, inbox) = mpsc::channel(QUEUE_MAX);
         let (turns, shown) = Turns::new(journal, table, inbox);
@@ -40,7 +64,8 @@ impl Embedded {
         let runtime = runtime.map_err(OpenError::Thread)?;
         let thread = std::thread::Builder::new().name("thalweg-metadata".to_owned());
         // It ends when the last clone is gone, or with the engine.
-        thread.spawn(move || runtime.block_on(turns.run())).map_err(OpenError::Thread)?;
+        let thread = thread.spawn(move || runtime.block_on(turns.run())).map_err(OpenError::Thread)?;
+        *opened = Some(Opened { queue: queue.downgrade(), shown: Arc::downgrade(&shown), thread });
         Ok(Embedded { queue, shown })
     }
 
