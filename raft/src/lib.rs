@@ -27,10 +27,15 @@
 //! | [`Application`] | Your state machine. [`kv`] has a key-value store. |
 //! | [`Storage`] | Both together: applies each committed entry once, and takes snapshots. |
 //! | `openraft`, `raft_rs` | The adapters, behind the features `openraft` and `raft-rs`. |
+//! | `openraft_0_10`, `openraft_0_9` | Log storage for an openraft program with its own types. |
 //! | `testing` | A deterministic cluster on simulated disks, with the feature `raft-rs`. |
 
 #![forbid(unsafe_code)]
 
+#[cfg(any(feature = "openraft", feature = "openraft-0-9"))]
+mod async_log;
+#[cfg(any(feature = "openraft", feature = "openraft-0-9"))]
+mod codec;
 mod encoding;
 #[cfg(any(feature = "openraft", feature = "raft-rs"))]
 mod entries;
@@ -39,6 +44,10 @@ pub mod kv;
 mod log;
 #[cfg(feature = "openraft")]
 pub mod openraft;
+#[cfg(feature = "openraft")]
+pub mod openraft_0_10;
+#[cfg(feature = "openraft-0-9")]
+pub mod openraft_0_9;
 #[doc(hidden)]
 pub mod planted;
 #[cfg(feature = "raft-rs")]
@@ -46,10 +55,14 @@ pub mod raft_rs;
 mod storage;
 #[cfg(feature = "raft-rs")]
 pub mod testing;
+#[cfg(any(feature = "openraft", feature = "openraft-0-9"))]
+mod typed_log;
 mod types;
 mod wait;
 
 pub use bytes::Bytes;
+#[cfg(any(feature = "openraft", feature = "openraft-0-9"))]
+pub use codec::{Codec, MessagePack};
 pub use error::{Error, Result};
 pub use log::{GroupLog, RaftStore, Saving, Snapshot, SnapshotReader, SnapshotWriter, StoreConfig, Stored};
 pub use storage::{Application, SnapshotSource, SnapshotTask, Storage};

@@ -87,6 +87,10 @@ class Steps:
                    tier="full", report=report_of("full"))
         for name in "peers", "waiting", "raft", "kafka":
             yield replace(self.bench(name, "--rounds=1"), areas=(), tier="full")
+        # openraft 0.9 changes the features of serde and tokio, so most crates are compiled again.
+        old = "cargo nextest run --profile full -p thalweg-raft --no-default-features --features openraft-0-9"
+        yield Step("openraft 0.9", [*old.split(), "--test=openraft_0_9"],
+                   tier="full", report=report_of("full"))
         yield Step("all features without the lock file", ["tests/compat/unlocked.py", "--full"], tier="full")
         yield Step("packages", ["tests/packages"], tier="full", needs=["kcat"])
         scoreboard = os.environ["THALWEG_SCOREBOARD"]

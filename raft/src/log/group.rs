@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use bytes::Bytes;
 use thalweg::Offset;
 
 use crate::log::disk::Disk;
@@ -13,7 +14,7 @@ use crate::log::state_log::Part;
 use crate::log::terms::EntryId;
 use crate::log::view::{Removal, View};
 use crate::wait::{lock, wait};
-use crate::{Applied, Entry, Error, HardState, Result};
+use crate::{Applied, Entry, Error, HardState, RaftStore, Result};
 
 /// Everything that a log holds.
 #[derive(Clone, Debug)]
@@ -32,31 +33,36 @@ pub struct Stored {
 /// Writes are stored in the order in which they start, and reads see them from then on. The methods block,
 /// except [`start_save`](Self::start_save) and those that need no I/O.
 #[derive(Clone)]
-pub struct GroupLog(Arc<Group>);
+pub struct GroupLog {
+    group: Arc<Group>,
+    /// Keeps the store open, so that opening it again finds this group.
+    _store: Option<RaftStore>,
+}
 
-struct Group {
-    view: Mutex<View>,
+#[derive(Default)]
+pub(super) struct Group {
+    pub view: Mutex<View>,
     /// None for a log in memory.
-    disk: Option<Disk>,
+    pub disk: Option<Disk>,
 }
 
 impl GroupLog {
     /// An empty log that is kept only in memory, for tests. It follows the same rules.
     #[must_use]
     pub fn in_memory() -> GroupLog {
-        GroupLog::new(View::default(), None)
+        GroupLog { group: Arc::default(), _store: None }
     }
 
-    pub(super) fn new(view: View, disk: Option<Disk>) -> GroupLog {
-        GroupLog(Arc::new(Group { view: Mutex::new(view), disk }))
+    pub(super) fn new(group: Arc<Group>, store: RaftStore) -> GroupLog {
+        GroupLog { group, _store: Some(store) }
     }
 
     pub(super) fn view(&self) -> MutexGuard<'_, View> {
-        lock(&self.0.view)
+        lock(&self.group.view)
     }
 
     pub(super) fn disk(&self) -> Option<&Disk> {
-        self.0.disk.as_ref()
+        self.group.disk.as_ref()
     }
 
     /// The last hard state saved.
@@ -291,14 +297,16 @@ impl GroupLog {
         }
         match self.term(index) {
             Err(Error::Compacted { .. }) => Ok(()),
-            term => self.purge(term?, index),
+            term => self.purge(term?, index, None),
         }
     }
 
     /// As [`compact`](Self::compact), up to any entry. If the log does not have it, it continues after it.
-    pub(crate) fn purge(&self, term: u64, index: u64) -> Result<()> {
+    /// An adapter's `metadata` is stored atomically with that.
+    pub(crate) fn purge(&self, term: u64, index: u64, metadata: Option<Bytes>) -> Result<()> {
         let mut view = self.view();
         let removal = view.compact(EntryId { index, term })?;
+        metadata.into_iter().for_each(|metadata| view.set_metadata(metadata));
         let (saving, first) = (self.submit(&mut view, removal, &[]), view.first);
         drop(view);
         saving.wait()?;
@@ -331,7 +339,7 @@ impl GroupLog {
         parts
     }
 
-    fn submit(&self, view: &mut View, removal: Option<Removal>, entries: &[Entry]) -> Saving {
+    pub(super) fn submit(&self, view: &mut View, removal: Option<Removal>, entries: &[Entry]) -> Saving {
         let mut saving = Saving::default();
         let parts = self.stage(view, removal, entries, &mut saving);
         if let Some(disk) = self.disk().filter(|_| !parts.is_empty()) {
@@ -341,8 +349,8 @@ impl GroupLog {
     }
 }
 
-/// What the openraft adapter needs besides.
-#[cfg(feature = "openraft")]
+/// What the openraft adapters need besides.
+#[cfg(any(feature = "openraft", feature = "openraft-0-9"))]
 impl GroupLog {
     /// The indexes of the entries, the term of the last one compacted, and the term of the last one.
     pub(crate) fn bounds(&self) -> (Range<u64>, Option<u64>, Option<u64>) {
@@ -358,18 +366,6 @@ impl GroupLog {
         let mut found = Collector::new(&range, bytes_max);
         view.cache.from(range.start).all(|entry| found.take(entry.clone()));
         Some(found.entries)
-    }
-
-    pub(crate) fn metadata(&self) -> bytes::Bytes {
-        self.view().metadata.clone()
-    }
-
-    /// Stores a term and a vote, with the adapter's own form of them.
-    pub(crate) fn start_save_vote(&self, term: u64, vote: u64, metadata: bytes::Bytes) -> Saving {
-        let mut view = self.view();
-        view.set_hard_state(HardState::new(term, vote, 0));
-        (view.metadata, view.dirty.metadata) = (metadata, true);
-        self.submit(&mut view, None, &[])
     }
 }
 

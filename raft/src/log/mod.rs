@@ -5,7 +5,10 @@
 
 mod cache;
 mod disk;
+mod fencing;
 mod group;
+#[cfg(any(feature = "openraft", feature = "openraft-0-9", feature = "raft-rs"))]
+mod metadata;
 mod records;
 mod saving;
 mod slots;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use thalweg::{LeaderEpoch, Log, Offset, PartitionConfig, Replica};
+use thalweg::{LeaderEpoch, Log, Offset, PartitionConfig, Replica, ReplicaWrite};
 
 use crate::log::disk::describe;
+use crate::log::fencing::fence;
 use crate::wait::{block_on, lock};
 use crate::{Error, Result};
 
@@ -29,15 +30,25 @@ struct Pool {
 pub(super) struct Slots {
     log: Log,
     prefix: String,
+    /// Of all writes, so that a later store can fence them.
+    epoch: LeaderEpoch,
     pool: Mutex<Pool>,
 }
 
 impl Slots {
     /// Finds the partitions whose names start with `prefix`. It empties those that are not `in_use`: a crash
     /// left them unfinished or replaced.
-    pub(super) fn open(log: &Log, prefix: String, in_use: impl Fn(u64) -> bool) -> Result<Arc<Slots>> {
-        let slots = Slots { log: log.clone(), prefix, pool: Mutex::default() };
-        for partition in log.partitions() {
+    pub(super) fn open(
+        log: &Log,
+        prefix: String,
+        epoch: LeaderEpoch,
+        in_use: impl Fn(u64) -> bool,
+    ) -> Result<Arc<Slots>> {
+        let mut partitions = log.partitions();
+        partitions.retain(|partition| partition.name().starts_with(&prefix));
+        fence(partitions.iter().map(|partition| (partition.clone(), epoch)))?;
+        let slots = Slots { log: log.clone(), prefix, epoch, pool: Mutex::default() };
+        for partition in partitions {
             let number =
                 partition.name().strip_prefix(&slots.prefix).and_then(|text| text.parse::<u32>().ok());
             let Some(number) = number.map(u64::from) else { continue };
@@ -84,7 +95,7 @@ impl Slots {
 
     fn release(&self, slot: Slot) {
         // If it is refused, the slot's next snapshot resets it too.
-        drop(slot.replica.write(LeaderEpoch(0)).reset(Offset(slot.end)).submit());
+        drop(slot.replica.write(self.epoch).reset(Offset(slot.end)).submit());
         lock(&self.pool).free.push(slot);
     }
 }
@@ -97,6 +108,10 @@ pub(super) struct Lease {
 }
 
 impl Lease {
+    pub(super) fn write(&self) -> ReplicaWrite {
+        self.slot.replica.write(self.slots.epoch)
+    }
+
     pub(super) fn is_from(&self, slots: &Arc<Slots>) -> bool {
         Arc::ptr_eq(&self.slots, slots)
     }

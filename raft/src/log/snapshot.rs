@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes};
-use thalweg::{LeaderEpoch, Offset, PartitionId, Ticket, WriteResult};
+use thalweg::{Offset, PartitionId, Ticket, WriteResult};
 
-use crate::log::disk::{Disk, for_each_record};
+use crate::log::disk::{BATCH_EPOCH, Disk, for_each_record};
 use crate::log::records::Pointer;
 use crate::log::slots::Lease;
 use crate::wait::wait;
@@ -173,6 +173,7 @@ impl SnapshotWriter {
     pub(super) fn new(disk: Option<&Disk>) -> Result<SnapshotWriter> {
         let (mut chunks, mut chunk_bytes) = (None, usize::MAX);
         if let Some(disk) = disk {
+            let _current = disk.shared.keep_current()?;
             let lease = disk.shared.slots.acquire()?;
             chunks = Some(Chunks { offsets: lease.slot.end..lease.slot.end, lease, group: disk.partition() });
             chunk_bytes = CHUNK_BYTES_MAX.min(disk.shared.entry_bytes_max) as usize;
@@ -203,8 +204,8 @@ impl SnapshotWriter {
     fn send_chunk(&mut self, in_flight_max: usize) -> Result<()> {
         let Some(Chunks { lease, offsets, .. }) = &mut self.chunks else { return Ok(()) };
         if !self.chunk.is_empty() {
-            let (epoch, at) = (LeaderEpoch(0), Offset(offsets.end));
-            let write = lease.slot.replica.write(epoch).append_at(at, epoch, std::mem::take(&mut self.chunk));
+            let at = Offset(offsets.end);
+            let write = lease.write().append_at(at, BATCH_EPOCH, std::mem::take(&mut self.chunk));
             let write = if offsets.is_empty() { write.reset(at) } else { write };
             self.in_flight.push_back(write.set_high_watermark(at.plus(1)).submit());
             offsets.end += 1;

@@ -11,6 +11,7 @@ use thalweg::{LeaderEpoch, Offset, PartitionId, Record, Replica, ReplicaWrite, T
 use crate::Result;
 use crate::encoding::decode;
 use crate::log::disk::{BATCH_EPOCH, describe, for_each_record};
+use crate::log::fencing::Probe;
 use crate::log::records::{FRAMING_BYTES, Key, Kind, state_record};
 use crate::wait::wait;
 
@@ -78,6 +79,10 @@ impl StateLog {
             log.live.keys().map(|(id, _)| *id).filter(|id| !groups.contains(id)).collect();
         removed.into_iter().for_each(|partition| log.forget(partition));
         Ok(log)
+    }
+
+    pub(super) fn probe(&self) -> Probe {
+        Probe::send(&self.replica, self.epoch, self.version)
     }
 
     pub(super) fn get(&self, partition: PartitionId, kind: Kind) -> Option<&Bytes> {

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use thalweg::{AppendError, Log, OpeningReplica, PartitionConfig};
 
 use crate::encoding::{FRAME_BYTES_MAX, decode};
 use crate::log::disk::{Disk, WRITE_OVERHEAD_BYTES};
-use crate::log::group::GroupLog;
+use crate::log::fencing::{Probe, fence};
+use crate::log::group::{Group, GroupLog};
 use crate::log::records::{Kind, Pointer};
 use crate::log::saving::Saving;
 use crate::log::slots::Slots;
@@ -42,9 +43,20 @@ pub(super) struct Shared {
     pub entry_bytes_max: u64,
     cache_bytes: u64,
     open_groups: AtomicU64,
+    is_replaced: RwLock<bool>,
 }
 
 impl Shared {
+    /// Keeps a new store from replacing this one. No epoch fences the creation or deletion of a partition.
+    pub(super) fn keep_current(&self) -> Result<RwLockReadGuard<'_, bool>> {
+        let is_replaced = self.is_replaced.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_replaced {
+            let reason = "this Raft store was opened again after a failed write; use the new handle";
+            return Err(Error::Refused(reason.to_owned()));
+        }
+        Ok(is_replaced)
+    }
+
     /// It changes only when the number of groups doubles, so that opening a group seldom visits the others.
     pub(super) fn cache_bytes_per_group(&self) -> u64 {
         self.cache_bytes / self.open_groups.load(Ordering::Relaxed).next_power_of_two()
@@ -53,16 +65,20 @@ impl Shared {
 
 /// The logs of any number of Raft groups. Cheap to clone; threads share it freely.
 ///
-/// The engine may hold other partitions too. Open one store of a name at a time: the groups of an earlier one
-/// can't save a hard state any more, nor anything once the new one has saved to them.
+/// The engine may hold other partitions too. All handles of one name on one engine share their state.
 #[derive(Clone)]
-pub struct RaftStore {
+pub struct RaftStore(Arc<Inner>);
+
+struct Inner {
     log: Log,
     /// Of the names of the groups' partitions.
-    prefix: Arc<str>,
+    prefix: String,
     shared: Arc<Shared>,
-    groups: Arc<Mutex<BTreeMap<u64, GroupLog>>>,
+    groups: Mutex<BTreeMap<u64, Arc<Group>>>,
 }
+
+/// An engine's stores, by name.
+type OpenStores = Mutex<BTreeMap<String, Weak<Inner>>>;
 
 fn open_or_create(log: &Log, name: &str, shard: usize) -> OpeningReplica {
     let create = |_| log.create_replica(name, PartitionConfig::default(), Some(shard));
@@ -72,25 +88,56 @@ fn open_or_create(log: &Log, name: &str, shard: usize) -> OpeningReplica {
 impl RaftStore {
     /// Opens the store in `log`, or creates it. This raises the directory to format version 2.
     ///
+    /// If the store is open already, this is another handle to it. Only if one of its writes has failed is it
+    /// read from the engine again. Its earlier handles, groups and snapshot writers are then fenced.
+    ///
     /// # Errors
     /// [`Error::Engine`], [`Error::ChecksumMismatch`], [`Error::CorruptRecord`].
     pub fn open(log: &Log) -> Result<RaftStore> {
         RaftStore::open_with(log, StoreConfig::default())
     }
 
-    /// As [`open`](Self::open), with settings.
+    /// As [`open`](Self::open), with settings. A store that is open already keeps its cache size.
     ///
     /// # Errors
     /// As [`open`](Self::open).
     pub fn open_with(log: &Log, config: StoreConfig) -> Result<RaftStore> {
-        let StoreConfig { name, cache_bytes } = config;
+        let stores = log.extension::<OpenStores>();
+        let mut stores = lock(&stores);
+        stores.retain(|_, store| store.strong_count() > 0);
+        if let Some(open) = stores.get(&config.name).and_then(Weak::upgrade).map(RaftStore) {
+            if open.is_healthy()? {
+                return Ok(open);
+            }
+            *open.0.shared.is_replaced.write().unwrap_or_else(PoisonError::into_inner) = true;
+            stores.remove(&config.name);
+        }
+        let store = RaftStore::load(log, &config.name, config.cache_bytes)?;
+        stores.insert(config.name, Arc::downgrade(&store.0));
+        Ok(store)
+    }
+
+    /// Whether the engine has accepted all of its writes.
+    fn is_healthy(&self) -> Result<bool> {
+        let mut probes: Vec<_> = self.0.shared.state_logs.iter().map(|log| lock(log).probe()).collect();
+        for group in lock(&self.0.groups).values() {
+            let view = lock(&group.view);
+            let unconfirmed =
+                group.disk.iter().filter(|disk| disk.durable.load(Ordering::Acquire) < view.version);
+            probes.extend(unconfirmed.map(|disk| Probe::send(&disk.replica, disk.epoch, view.version)));
+        }
+        probes.into_iter().try_fold(true, |so_far, probe| Ok(so_far && probe.all_accepted()?))
+    }
+
+    fn load(log: &Log, name: &str, cache_bytes: u64) -> Result<RaftStore> {
         let (prefix, limit) = (format!("{name}/group/"), u64::from(log.limits().batch_bytes_max));
         if limit < 2 * WRITE_OVERHEAD_BYTES {
             let least = 2 * WRITE_OVERHEAD_BYTES;
             return Err(Error::Refused(format!("limits.batch_bytes_max must be at least {least} for Raft")));
         }
-        let groups = log.partitions().into_iter().filter(|partition| partition.name().starts_with(&prefix));
-        let groups: BTreeSet<_> = groups.map(|partition| partition.id()).collect();
+        let mut partitions = log.partitions();
+        partitions.retain(|partition| partition.name().starts_with(&prefix));
+        let groups: BTreeSet<_> = partitions.iter().map(|partition| partition.id()).collect();
         let (mut state_logs, mut in_use) = (Vec::new(), BTreeSet::new());
         for shard in 0..log.shards() {
             let replica = block_on(open_or_create(log, &format!("{name}/state/{shard}"), shard))?;
@@ -100,23 +147,21 @@ impl RaftStore {
             }
             state_logs.push(Mutex::new(state_log));
         }
-        let slots = Slots::open(log, format!("{name}/snapshot/"), |slot| in_use.contains(&slot))?;
+        let epoch = |shard: usize| lock(&state_logs[shard]).epoch;
+        fence(partitions.iter().map(|partition| (partition.clone(), epoch(partition.shard()))))?;
+        let slots = Slots::open(log, format!("{name}/snapshot/"), epoch(0), |slot| in_use.contains(&slot))?;
         let entry_bytes_max = (limit - WRITE_OVERHEAD_BYTES).min(FRAME_BYTES_MAX / 2);
+        let (open_groups, is_replaced) = Default::default();
         let shared =
-            Shared { state_logs, slots, entry_bytes_max, cache_bytes, open_groups: AtomicU64::new(0) };
-        Ok(RaftStore {
-            log: log.clone(),
-            prefix: prefix.into(),
-            shared: Arc::new(shared),
-            groups: Arc::default(),
-        })
+            Arc::new(Shared { state_logs, slots, entry_bytes_max, cache_bytes, open_groups, is_replaced });
+        Ok(RaftStore(Arc::new(Inner { log: log.clone(), prefix, shared, groups: Mutex::default() })))
     }
 
     /// The ids of all groups, ascending.
     #[must_use]
     pub fn group_ids(&self) -> Vec<u64> {
-        let id = |partition: thalweg::Partition| partition.name().strip_prefix(&*self.prefix)?.parse().ok();
-        BTreeSet::from_iter(self.log.partitions().into_iter().filter_map(id)).into_iter().collect()
+        let id = |partition: thalweg::Partition| partition.name().strip_prefix(&self.0.prefix)?.parse().ok();
+        BTreeSet::from_iter(self.0.log.partitions().into_iter().filter_map(id)).into_iter().collect()
     }
 
     /// The log of a group, which is created if it does not exist. It lives on shard `id % shards`.
@@ -132,28 +177,29 @@ impl RaftStore {
     /// # Errors
     /// As [`group`](Self::group).
     pub fn groups(&self, ids: impl IntoIterator<Item = u64>) -> Result<Vec<GroupLog>> {
-        let (ids, mut open) = (Vec::from_iter(ids), lock(&self.groups));
+        let ids = Vec::from_iter(ids);
+        let (_current, mut open) = (self.0.shared.keep_current()?, lock(&self.0.groups));
         let missing: BTreeSet<u64> = ids.iter().copied().filter(|id| !open.contains_key(id)).collect();
         let start = |id: &u64| {
-            let shard = (id % self.log.shards() as u64) as usize;
-            open_or_create(&self.log, &format!("{}{id}", self.prefix), shard)
+            let shard = (id % self.0.log.shards() as u64) as usize;
+            open_or_create(&self.0.log, &format!("{}{id}", self.0.prefix), shard)
         };
         let replicas = block_on(futures_util::future::join_all(missing.iter().map(start)));
         let replicas = replicas.into_iter().collect::<Result<Vec<_>, _>>()?;
         let infos: Vec<_> = replicas.iter().map(thalweg::Replica::describe).collect();
         for ((id, replica), info) in missing.into_iter().zip(replicas).zip(infos) {
             let info = wait(info).ok_or(AppendError::Closed)?;
-            let (shared, durable) = (self.shared.clone(), Arc::new(info.version.into()));
+            let (shared, durable) = (self.0.shared.clone(), Arc::new(info.version.into()));
             let epoch = lock(&shared.state_logs[replica.partition().shard()]).epoch;
             let disk = Disk { replica, shared, epoch, durable };
-            open.insert(id, GroupLog::new(disk.load(&info)?, Some(disk)));
-            let before = self.shared.open_groups.fetch_add(1, Ordering::Relaxed);
+            open.insert(id, Arc::new(Group { view: Mutex::new(disk.load(&info)?), disk: Some(disk) }));
+            let before = self.0.shared.open_groups.fetch_add(1, Ordering::Relaxed);
             if before.is_power_of_two() {
-                let share = self.shared.cache_bytes_per_group();
-                open.values().for_each(|group| group.view().cache.evict(0, share));
+                let share = self.0.shared.cache_bytes_per_group();
+                open.values().for_each(|group| lock(&group.view).cache.evict(0, share));
             }
         }
-        Ok(ids.iter().map(|id| open[id].clone()).collect())
+        Ok(ids.iter().map(|id| GroupLog::new(open[id].clone(), self.clone())).collect())
     }
 
     /// Deletes a group with its entries and its snapshot, if it exists. Its handles fail from then on.
@@ -161,21 +207,22 @@ impl RaftStore {
     /// # Errors
     /// [`Error::Engine`].
     pub fn remove_group(&self, id: u64) -> Result<()> {
-        let mut open = lock(&self.groups);
-        let Ok(partition) = self.log.partition(&format!("{}{id}", self.prefix)) else { return Ok(()) };
+        let (_current, mut open) = (self.0.shared.keep_current()?, lock(&self.0.groups));
+        let Ok(partition) = self.0.log.partition(&format!("{}{id}", self.0.prefix)) else { return Ok(()) };
         // Its saves wait: one that the engine refused would also stop the other groups of the shard.
         let group = open.get(&id).cloned();
-        let mut view = group.as_ref().map(GroupLog::view);
-        wait(self.log.start_delete(partition.name())?)?;
+        let mut view = group.as_ref().map(|group| lock(&group.view));
+        wait(self.0.log.start_delete(partition.name())?)?;
         view.iter_mut().for_each(|view| view.is_removed = true);
-        self.shared.open_groups.fetch_sub(open.remove(&id).is_some().into(), Ordering::Relaxed);
-        let mut state_log = lock(&self.shared.state_logs[partition.shard()]);
+        self.0.shared.open_groups.fetch_sub(open.remove(&id).is_some().into(), Ordering::Relaxed);
+        let mut state_log = lock(&self.0.shared.state_logs[partition.shard()]);
         let pointer = state_log.get(partition.id(), Kind::Snapshot).cloned();
         state_log.forget(partition.id());
         match (view.as_mut().and_then(|view| view.snapshot.take()), pointer) {
             (Some(snapshot), _) => snapshot.set_stored(false),
             (None, Some(pointer)) => {
-                let lease = self.shared.slots.stored(decode::<Pointer>("a snapshot pointer", &pointer)?.slot);
+                let lease =
+                    self.0.shared.slots.stored(decode::<Pointer>("a snapshot pointer", &pointer)?.slot);
                 lease.into_iter().for_each(|lease| lease.is_stored.store(false, Ordering::Release));
             }
             (None, None) => {}
@@ -196,7 +243,7 @@ impl RaftStore {
         // Ordered by partition, so that concurrent writes take the groups' locks in one order.
         let mut ordered = BTreeMap::new();
         for (group, state, entries) in saves {
-            let disk = group.disk().filter(|disk| Arc::ptr_eq(&disk.shared, &self.shared));
+            let disk = group.disk().filter(|disk| Arc::ptr_eq(&disk.shared, &self.0.shared));
             let disk = disk.ok_or_else(|| Error::Refused(format!("{group:?} is not of this store")))?;
             if ordered.insert((disk.shard(), disk.partition()), (group, disk, state, entries)).is_some() {
                 return Err(Error::Refused(format!("{group:?} is in one write twice")));

@@ -161,6 +161,10 @@ impl View {
         self.dirty.hard_state |= std::mem::replace(&mut self.hard_state, state) != state;
     }
 
+    pub(super) fn set_metadata(&mut self, metadata: Bytes) {
+        (self.metadata, self.dirty.metadata) = (metadata, true);
+    }
+
     pub(super) fn truncate(&mut self, end: u64) -> Option<Removal> {
         if end >= self.end {
             return None;

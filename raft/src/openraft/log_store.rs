@@ -2,18 +2,15 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, Range, RangeBounds};
+use std::ops::{Range, RangeBounds};
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 
+use crate::async_log::{self, REQUEST_BYTES_MAX, to_range};
 use crate::encoding::{decode, encode};
-use crate::openraft::blocking;
 use crate::openraft::types::{TypeConfig, check_membership, from_stored, log_id, to_stored};
-use crate::{Error, GroupLog, Result};
-
-/// The data of one replication request, bytes.
-const REQUEST_BYTES_MAX: u64 = 1 << 20;
+use crate::{GroupLog, Result};
 
 /// openraft's log storage and log reader.
 #[derive(Clone, Debug)]
@@ -26,22 +23,8 @@ impl LogStore {
         LogStore(log)
     }
 
-    /// The entries of `wanted` that the log has: openraft reads while it purges and truncates.
     async fn read(&self, wanted: Range<u64>, bytes_max: u64) -> Result<Vec<EntryOf<TypeConfig>>> {
-        loop {
-            let (log, (present, ..)) = (self.0.clone(), self.0.bounds());
-            let range = wanted.start.max(present.start)..wanted.end.min(present.end);
-            if range.is_empty() {
-                return Ok(Vec::new());
-            }
-            let entries = match log.cached_entries(range.clone(), bytes_max) {
-                Some(entries) => Ok(entries),
-                None => blocking(move || log.entries(range, bytes_max)).await,
-            };
-            if !matches!(entries, Err(Error::Compacted { .. } | Error::NotFound { .. })) {
-                return entries?.into_iter().map(from_stored).collect();
-            }
-        }
+        async_log::read(&self.0, wanted, bytes_max).await?.into_iter().map(from_stored).collect()
     }
 }
 
@@ -50,17 +33,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let start = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(before) => before.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(last) => last.saturating_add(1),
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
-        Ok(self.read(start..end, u64::MAX).await?)
+        Ok(self.read(to_range(&range), u64::MAX).await?)
     }
 
     async fn limited_get_log_entries(
@@ -93,7 +66,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<TypeConfig>) -> io::Result<()> {
-        Ok(self.0.start_save_vote(vote.leader_id.term, vote.leader_id.voted_for, encode(vote)).await?)
+        let leader = (vote.leader_id.term, vote.leader_id.voted_for);
+        Ok(self.0.start_save_metadata(Some(leader), encode(vote)).await?)
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<TypeConfig>>) -> io::Result<()> {
@@ -120,13 +94,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<TypeConfig>>) -> io::Result<()> {
-        let (log, (present, ..)) = (self.0.clone(), self.0.bounds());
-        let end = last.map_or(0, |last| last.index.saturating_add(1)).max(present.start);
-        Ok(blocking(move || log.truncate(end)).await?)
+        Ok(async_log::truncate(&self.0, last.map_or(0, |last| last.index.saturating_add(1))).await?)
     }
 
     async fn purge(&mut self, last: LogIdOf<TypeConfig>) -> io::Result<()> {
-        let log = self.0.clone();
-        Ok(blocking(move || log.purge(last.leader_id.term, last.index)).await?)
+        Ok(async_log::purge(&self.0, last.leader_id.term, last.index, None).await?)
     }
 }

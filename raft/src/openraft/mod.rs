@@ -1,7 +1,8 @@
 //! The adapter for [openraft]: log storage, a state machine and a TCP transport. It runs on tokio.
 //!
 //! [`start`] puts them together, and [`serve`] answers the other nodes. The example `kv` is a whole program.
-//! Commands and responses are bytes, nodes are numbers with a TCP address, and a term has one leader.
+//! Commands and responses are bytes, nodes are numbers with a TCP address, and a term has one leader. A
+//! program with its own types uses [`openraft_0_10`](crate::openraft_0_10) instead.
 
 mod client;
 mod log_store;
@@ -21,6 +22,7 @@ pub use state_machine::{SnapshotBuilder, StateMachine};
 pub use types::{Command, TypeConfig};
 pub use wire::Stream;
 
+use crate::async_log::blocking;
 use crate::entries::ENTRIES_MAX;
 use crate::{Application, Error, Result, Storage};
 
@@ -54,13 +56,4 @@ pub async fn start_with(
     let (log, machine) = (LogStore::new(storage.log().clone()), StateMachine::new(storage));
     let started = Raft::new(id, Arc::new(config), network, log, machine).await;
     started.map_err(|error| Error::Refused(error.to_string()))
-}
-
-/// Runs blocking work off the runtime's threads. A simulated process has no others.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    if thalweg_io::sim::Process::current().is_some() {
-        tokio::task::yield_now().await;
-        return work();
-    }
-    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
 }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::{decode, encode, read_frame, write_frame};
 use crate::entries::{Entries, NUMBER_END};
+use crate::raft_rs::convert::{describe_snapshot, from_stored, to_stored};
 use crate::raft_rs::members::decode_change;
-use crate::raft_rs::store::{describe_snapshot, from_stored, to_stored};
 use crate::{Applied, Error, GroupLog, Result, Snapshot};
 
 /// Carries a node's messages to its peers.

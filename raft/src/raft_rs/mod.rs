@@ -3,8 +3,12 @@
 //! A [`Node`] has no thread, clock or socket: its owner calls [`tick`](Node::tick), [`step`](Node::step) and
 //! [`ready`](Node::ready). A [`RunningNode`] does that on a thread of its own. Messages leave through a
 //! [`Transport`] of yours, as [`Envelope`]s that can be written to any stream.
+//!
+//! A program that drives its own `RawNode` needs only a [`LogStore`].
 
+mod convert;
 mod envelope;
+mod log_store;
 mod members;
 mod node;
 mod running;
@@ -13,6 +17,7 @@ mod store;
 /// The version of raft-rs that this adapter is built for.
 pub use ::raft as upstream;
 pub use envelope::{Envelope, Transport};
+pub use log_store::LogStore;
 pub use members::bootstrap;
 pub use node::{Event, Node, NodeConfig, RequestId, Status};
 pub use running::RunningNode;

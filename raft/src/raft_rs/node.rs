@@ -12,9 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::{decode, encode};
 use crate::planted::{Planted, planted};
+use crate::raft_rs::convert::to_stored;
 use crate::raft_rs::envelope::{Envelope, Transport};
 use crate::raft_rs::members::{CHANGE_BYTES_MAX, decode_change, decode_members, encode_members};
-use crate::raft_rs::store::{Store, to_stored};
+use crate::raft_rs::store::Store;
 use crate::{Application, Entry, EntryType, Error, HardState, Result, Snapshot, Storage};
 
 /// The settings of a [`Node`].
@@ -297,7 +298,8 @@ impl<A: Application> Node<A> {
             self.reads.extract_if(.., |(index, _)| *index <= applied).map(|(_, id)| Event::Readable(id)),
         );
         let behind = applied - self.storage.log().snapshot().map_or(0, |snapshot| snapshot.applied().index);
-        let is_wanted = self.raw.store().wants_snapshot.take() || behind >= self.config.snapshot_entries;
+        let is_wanted =
+            self.raw.store().log.take_snapshot_request() || behind >= self.config.snapshot_entries;
         if is_wanted && behind > 0 {
             self.storage.take_snapshot(self.config.entries_kept)?;
         }
@@ -364,6 +366,10 @@ impl<A: Application> Node<A> {
         }
         for run in entries.split_inclusive(|entry| entry.entry_type != EntryType::Normal) {
             let change = run.last().map(decode_change).transpose()?.flatten();
+            if change.is_some() {
+                // After a crash, the old members may be gone and unable to commit the change again.
+                self.storage.log().sync()?;
+            }
             let changed = change.map(|change| self.raw.apply_conf_change(&change));
             let members = changed.as_ref().and_then(|changed| changed.as_ref().ok()).map(encode_members);
             for (entry, response) in run.iter().zip(self.storage.apply(run, members)?) {

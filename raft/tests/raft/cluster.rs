@@ -57,3 +57,19 @@ fn a_partitioned_leader_is_replaced_whatever_the_seed() {
         assert_eq!(read, Ok(Some("2".into())), "seed {seed}: {nodes:?}");
     }
 }
+
+#[test]
+fn a_removed_member_stays_removed_after_a_kill() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.put("k", "1").unwrap();
+    let leader = cluster.leader().unwrap();
+    cluster.remove_member(3 - leader).unwrap();
+    cluster.kill(3 - leader);
+    for (before, next) in [("1", "2"), ("2", "3")] {
+        cluster.kill(leader);
+        cluster.restart(leader);
+        assert_eq!(cluster.get("k").unwrap().unwrap(), before);
+        assert_eq!(cluster.node(leader).unwrap().status().voters, [leader]);
+        cluster.put("k", next).unwrap();
+    }
+}

@@ -1,4 +1,4 @@
-//! The example program, as processes on loopback.
+//! The example programs, as processes.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -6,10 +6,36 @@ use std::process::{Child, Command, Stdio};
 
 use crate::hosts::until;
 
-fn kv() -> Command {
-    let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples").join("kv");
-    assert!(path.exists(), "{} is missing: run `cargo build -p thalweg-raft --example kv`", path.display());
+fn example(name: &str) -> Command {
+    let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples").join(name);
+    assert!(path.exists(), "{} is missing: run `cargo build -p thalweg-raft --examples`", path.display());
     Command::new(path)
+}
+
+fn kv() -> Command {
+    example("kv")
+}
+
+fn output_of(command: &mut Command) -> String {
+    let output = command.stderr(Stdio::inherit()).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{text}");
+    text
+}
+
+#[test]
+fn the_first_program_of_the_manual_continues_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    for index in 1..=2 {
+        assert_eq!(output_of(example("save").current_dir(&dir)), format!("entry {index} is b\"hello\"\n"));
+    }
+}
+
+#[test]
+fn a_program_with_its_own_types_survives_kills() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = output_of(example("ledger").arg(dir.path().join("data")));
+    assert!(output.ends_with("killing the last: 198 transfers on each of 1\n"), "{output}");
 }
 
 /// Runs a client's command; returns its output or its error.

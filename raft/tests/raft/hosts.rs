@@ -71,6 +71,15 @@ impl Simulated {
         with_shard(&self.0, || work(&log))
     }
 
+    /// Makes the engine refuse the open store's writes to a partition, as a full disk would.
+    pub(crate) fn refuse_writes(&self, partition: &str) {
+        let mut shard = self.0.borrow_mut();
+        let opening = shard.log().partition(partition).unwrap().to_replica();
+        let replica = shard.block_on(opening).unwrap();
+        let epoch = shard.block_on(replica.describe()).unwrap().epoch;
+        shard.block_on(replica.write(thalweg::LeaderEpoch(epoch.0 + 1)).submit()).unwrap();
+    }
+
     /// The commit groups so far.
     pub(crate) fn syncs(&self) -> u64 {
         let mut shard = self.0.borrow_mut();

@@ -10,12 +10,16 @@
 mod cluster;
 mod example;
 mod frames;
+mod handles;
 mod hosts;
 mod log;
 mod manual;
 #[cfg(feature = "raft-rs")]
 mod node;
 mod openraft;
+mod own_types;
+#[cfg(feature = "raft-rs")]
+mod raw_node;
 mod recovery;
 #[cfg(feature = "raft-rs")]
 mod released;

@@ -8,19 +8,6 @@ use crate::hosts::Real;
 
 type Ran = Result<(), Box<dyn std::error::Error>>;
 
-fn save_entries(dir: &Path) -> Ran {
-    use thalweg_raft::{Entry, HardState, RaftStore};
-
-    let engine = thalweg::Engine::open(thalweg::Config::new(dir))?;
-    let log = RaftStore::open(engine.log())?.group(7)?;
-
-    // A hard state is a term, a vote and a commit index. An entry is a term, an index and data.
-    log.save(Some(HardState::new(1, 3, 0)), &[Entry::new(1, 1, "a"), Entry::new(1, 2, "b")])?;
-    log.save(Some(HardState::new(2, 4, 2)), &[Entry::new(2, 2, "c")])?;
-    assert_eq!(log.entry(2)?.data, "c");
-    Ok(())
-}
-
 async fn with_openraft(log: GroupLog, file: &Path) -> Ran {
     use std::collections::BTreeMap;
     use thalweg_raft::Storage;
@@ -78,11 +65,6 @@ fn the_cluster_example_runs() -> Ran {
     Ok(())
 }
 
-#[test]
-fn the_saving_example_runs() -> Ran {
-    save_entries(tempfile::tempdir()?.path())
-}
-
 #[tokio::test]
 async fn the_openraft_example_runs() -> Ran {
     let real = Real::new(RaftStore::open);
@@ -99,12 +81,17 @@ fn the_raft_rs_example_runs() -> Ran {
 #[test]
 fn rust_examples_match_their_compiled_copies() {
     let without_spaces = |code: &str| code.split_whitespace().collect::<String>();
-    let compiled = without_spaces(include_str!("manual.rs"));
+    let compiled = without_spaces(concat!(
+        include_str!("manual.rs"),
+        include_str!("raw_node.rs"),
+        include_str!("../../examples/save.rs"),
+        include_str!("../../examples/ledger/node.rs")
+    ));
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/raft.md")).unwrap();
     let blocks: Vec<_> = page.split("```").filter_map(|block| block.strip_prefix("rust\n")).collect();
     assert!(!blocks.is_empty());
     for block in blocks {
-        let code = block.replace("\"./data\"", "dir").replace("\"./state.redb\"", "file");
+        let code = block.replace("\"./state.redb\"", "file");
         assert!(compiled.contains(&without_spaces(&code)), "docs/raft.md differs:\n{code}");
     }
 }

@@ -9,13 +9,13 @@ use thalweg_raft::{Applied, Entry, Error, GroupLog, HardState, RaftStore, Result
 
 use crate::hosts::{Simulated, config, entries, hostile, uncached};
 
-type Contents = (HardState, u64, Vec<Entry>, Option<(u64, Vec<u8>)>);
+pub(crate) type Contents = (HardState, u64, Vec<Entry>, Option<(u64, Vec<u8>)>);
 
-fn open(disk: &SimDisk) -> Simulated {
+pub(crate) fn open(disk: &SimDisk) -> Simulated {
     Simulated::open(disk, config("simulated"))
 }
 
-fn contents(log: &GroupLog) -> Contents {
+pub(crate) fn contents(log: &GroupLog) -> Contents {
     let stored = log.read_all().unwrap();
     stored.entries.iter().for_each(|entry| assert_eq!(log.term(entry.index).unwrap(), entry.term));
     let snapshot = stored.snapshot.map(|snapshot| {
@@ -26,14 +26,14 @@ fn contents(log: &GroupLog) -> Contents {
     (stored.hard_state, log.first_index(), stored.entries, snapshot)
 }
 
-fn snapshot(log: &GroupLog, term: u64, index: u64, bytes: usize) -> Result<()> {
+pub(crate) fn snapshot(log: &GroupLog, term: u64, index: u64, bytes: usize) -> Result<()> {
     let mut writer = log.snapshot_writer()?;
     writer.write_all(&vec![index as u8; bytes])?;
     log.save_snapshot(&writer.finish(Applied::new(term, index, ""))?)
 }
 
 /// Goes on with a group after a recovery: write, restart, write, kill, read.
-fn go_on(disk: &SimDisk, id: u64, mut expected: Contents) {
+pub(crate) fn go_on(disk: &SimDisk, id: u64, mut expected: Contents) {
     let read = |log: &thalweg::Log, expected: &Contents| {
         let log = RaftStore::open(log).unwrap().group(id).unwrap();
         assert!(contents(&log) == *expected, "{log:?}");
@@ -214,12 +214,12 @@ fn compaction_and_removal_free_the_disk_and_idle_groups_keep_their_state() {
 #[test]
 fn no_commit_index_is_stored_after_entries_that_were_refused() {
     let disk = SimDisk::new(1);
-    open(&disk).run(|log| {
+    let engine = open(&disk);
+    engine.run(|log| {
         let store = RaftStore::open(log).unwrap();
         let old = store.group(1).unwrap();
         old.save(None, &entries(1, 1..=3, 10)).unwrap();
-        // A second store makes the engine refuse the first one's writes, as a full disk would.
-        RaftStore::open(log).unwrap();
+        engine.refuse_writes("raft/state/0");
         let refused = old.start_save(None, &entries(2, 2..=3, 10)).unwrap();
         assert!(old.save(Some(HardState::new(2, 0, 3)), &[]).is_err() && refused.wait().is_err());
         for id in 2..10 {

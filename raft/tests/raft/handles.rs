@@ -1,0 +1,106 @@
+//! Opening a store again on the same engine.
+
+use std::io::Write;
+
+use thalweg_io::sim::SimDisk;
+use thalweg_raft::{Applied, Error, HardState, RaftStore, StoreConfig};
+
+use crate::hosts::{config, entries};
+use crate::recovery::{contents, go_on, open, snapshot};
+
+#[test]
+fn a_second_store_spares_the_first() {
+    let disk = SimDisk::new(1);
+    open(&disk).run(|log| {
+        let first = RaftStore::open(log).unwrap().group(1).unwrap();
+        let in_flight = first.start_save(Some(HardState::new(1, 1, 1)), &entries(1, 1..=2, 10)).unwrap();
+        let store = RaftStore::open(log).unwrap();
+        let second = store.group(1).unwrap();
+        second.save(Some(HardState::new(1, 1, 2)), &entries(1, 3..=3, 10)).unwrap();
+        in_flight.wait().unwrap();
+        let more = entries(1, 4..=4, 10);
+        store.write([(&first, Some(HardState::new(2, 1, 3)), &more[..])]).unwrap().wait().unwrap();
+        assert!(contents(&first) == contents(&second));
+
+        let mut other = StoreConfig::default();
+        other.name = "other".to_owned();
+        assert_eq!(RaftStore::open_with(log, other).unwrap().group(1).unwrap().last_index(), 0);
+    });
+    go_on(&disk, 1, (HardState::new(2, 1, 3), 1, entries(1, 1..=4, 10), None));
+}
+
+#[test]
+fn threads_open_and_drop_the_store_while_others_save() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = thalweg::Engine::open(config(&dir)).unwrap();
+    let group = |id| RaftStore::open(engine.log()).unwrap().group(id).unwrap();
+    std::thread::scope(|scope| {
+        for id in 0..3 {
+            scope.spawn(move || {
+                for at in 1..=30 {
+                    drop(
+                        group(id)
+                            .start_save(Some(HardState::new(1, 1, at)), &entries(1, at..=at, 10))
+                            .unwrap(),
+                    );
+                }
+            });
+        }
+    });
+    for id in 0..3 {
+        assert!(contents(&group(id)) == (HardState::new(1, 1, 30), 1, entries(1, 1..=30, 10), None));
+    }
+}
+
+#[test]
+fn a_stale_snapshot_writer_spares_a_newer_snapshot() {
+    for (bytes_before, is_finished) in [(0, false), (0, true), (50_000, false), (50_000, true)] {
+        let disk = SimDisk::new(1);
+        open(&disk).run(|log| {
+            let group = || RaftStore::open(log).unwrap().group(1).unwrap();
+            group().save(Some(HardState::new(1, 1, 30)), &entries(1, 1..=30, 10)).unwrap();
+            let mut stale = group().snapshot_writer().unwrap();
+            stale.write_all(&vec![10; bytes_before]).unwrap();
+            let new = group();
+            snapshot(&new, 1, 20, 40_000).and_then(|()| new.compact(20)).unwrap();
+            let written = stale.write_all(&[10; 100_000]);
+            if is_finished {
+                assert!(written.is_err() || stale.finish(Applied::new(1, 10, "")).is_err());
+            } else {
+                drop(stale);
+            }
+            new.save(Some(HardState::new(2, 0, 30)), &[]).unwrap();
+        });
+        go_on(
+            &disk,
+            1,
+            (HardState::new(2, 0, 30), 21, entries(1, 21..=30, 10), Some((20, vec![20; 40_000]))),
+        );
+    }
+}
+
+#[test]
+fn a_store_that_lost_a_write_is_replaced_and_changes_nothing_afterwards() {
+    let disk = SimDisk::new(1);
+    let engine = open(&disk);
+    engine.run(|log| {
+        let old = RaftStore::open(log).unwrap();
+        let [failed, other] = [1, 2].map(|id| old.group(id).unwrap());
+        for group in [&failed, &other] {
+            group.save(None, &entries(1, 1..=3, 10)).unwrap();
+        }
+        engine.refuse_writes("raft/group/1");
+        // Nobody sees this refusal.
+        drop(failed.start_save(None, &entries(1, 4..=4, 10)).unwrap());
+        let new = RaftStore::open(log).unwrap().groups([1, 2]).unwrap();
+        other.save(None, &entries(1, 4..=9, 20)).unwrap_err();
+        for refused in [old.remove_group(2), old.group(3).map(drop), other.snapshot_writer().map(drop)] {
+            assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+        }
+        for group in new {
+            assert_eq!(group.last_index(), 3);
+            group.save(None, &entries(1, 4..=5, 10)).unwrap();
+        }
+    });
+    (1..=2).for_each(|id| go_on(&disk, id, (HardState::default(), 1, entries(1, 1..=5, 10), None)));
+}
