@@ -3,8 +3,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use thalweg::Log;
+
+/// Together, two seconds.
+const ATTEMPTS: u32 = 200;
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The services that run on one log.
 #[derive(Default)]
@@ -17,13 +22,18 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    pub(crate) fn new(log: &Log, service: &'static str) -> io::Result<Reservation> {
+    /// Waits briefly for a predecessor: the tasks of one that was just dropped end in the background.
+    pub(crate) async fn acquire(log: &Log, service: &'static str) -> io::Result<Reservation> {
         let running = log.extension::<Running>();
-        if !running.0.lock().unwrap_or_else(PoisonError::into_inner).insert(service) {
-            let reason = format!("{service} already runs on this log; share its handle, or drop it first");
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+        for _ in 0..ATTEMPTS {
+            let is_free = running.0.lock().unwrap_or_else(PoisonError::into_inner).insert(service);
+            if is_free {
+                return Ok(Reservation { running, service });
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        Ok(Reservation { running, service })
+        let reason = format!("{service} already runs on this log; share its handle, or drop it first");
+        Err(io::Error::new(io::ErrorKind::AlreadyExists, reason))
     }
 }
 

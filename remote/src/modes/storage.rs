@@ -423,7 +423,7 @@ impl Inner {
         };
         self.check_owner().await?;
         let log = if mode == StorageMode::Hybrid { self.disk()? } else { self.memory().await? }.clone();
-        let reservation = Reservation::new(&log, "an object WAL").map_err(invalid)?;
+        let reservation = Reservation::acquire(&log, "an object WAL").await.map_err(invalid)?;
         let (tier, tier_requests) = match config.disk_tier.clone().filter(|_| mode == StorageMode::Hybrid) {
             Some(tier) => (tier, None),
             None => {

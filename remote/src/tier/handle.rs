@@ -79,8 +79,8 @@ pub struct Tier {
     _reservation: Option<Reservation>,
 }
 
-fn reserve(log: &Log) -> Result<Reservation, StartError> {
-    Reservation::new(log, "tiered storage").map_err(StartError::Threads)
+async fn reserve(log: &Log) -> Result<Reservation, StartError> {
+    Reservation::acquire(log, "tiered storage").await.map_err(StartError::Threads)
 }
 
 impl Tier {
@@ -210,7 +210,7 @@ impl Tier {
         config: TierConfig,
         ownership: Ownership,
     ) -> Result<Tier, StartError> {
-        let (reservation, shards) = (reserve(log)?, log.clone());
+        let (log, shards) = (log.clone(), log.clone());
         let (runtime, threads) = Threads::start(
             Builder::new_multi_thread()
                 .worker_threads(THREADS)
@@ -218,8 +218,11 @@ impl Tier {
                 .on_thread_start(move || shards.deprioritize_current_thread()),
         )
         .map_err(StartError::Threads)?;
-        let started = runtime.spawn(Tier::begin(log.clone(), store, copy, config, ownership)).await;
-        let tier = started.map_err(|_| TierError::Stopped)??;
+        let starting = runtime.spawn(async move {
+            let reservation = reserve(&log).await?;
+            Tier::begin(log, store, copy, config, ownership).await.map(|tier| (tier, reservation))
+        });
+        let (tier, reservation) = starting.await.map_err(|_| TierError::Stopped)??;
         Ok(Tier { _threads: Some(threads), _reservation: Some(reservation), ..tier })
     }
 
@@ -235,7 +238,7 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
-        let reservation = reserve(log)?;
+        let reservation = reserve(log).await?;
         let tier = Tier::begin(log.clone(), store, copy, config, Ownership::Exclusive { takes_over }).await?;
         Ok(Tier { _reservation: Some(reservation), ..tier })
     }

@@ -52,4 +52,17 @@ async fn a_second_object_wal_is_refused() {
     first.start(StorageMode::Hybrid).await.unwrap();
     let refused = second.start(StorageMode::Hybrid).await.unwrap_err().to_string();
     assert!(refused.contains("an object WAL already runs on this log"), "{refused}");
+    drop(first);
+    second.start(StorageMode::Hybrid).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_tier_waits_for_one_that_is_being_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open(Config::small(dir.path())).unwrap();
+    let (store, copy) = (Arc::new(Memory::default()), Arc::new(Memory::default()));
+    let start = || Tier::start_within(&engine, store.clone(), copy.clone(), TierConfig::default(), false);
+    let first = start().await.unwrap();
+    let (second, ()) = tokio::join!(start(), async move { drop(first) });
+    second.unwrap().flush().await.unwrap();
 }
