@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_proto::ConfChangeI;
+use thalweg::AppendError;
+use thalweg_io::fork::ProcessLocal;
 
 use crate::raft_rs::{Envelope, Event, Node, RequestId, Status, Transport};
 use crate::{Application, Error, Result, Storage};
@@ -28,8 +30,8 @@ enum Request<A> {
 /// A [`Node`] that a thread ticks and drives. The thread sleeps between ticks and messages. Share the handle
 /// by reference or in an `Arc`; dropping it stops the node.
 pub struct RunningNode<A> {
-    requests: SyncSender<Request<A>>,
-    thread: Option<JoinHandle<Result<Storage<A>>>>,
+    requests: ProcessLocal<SyncSender<Request<A>>>,
+    thread: ProcessLocal<Option<JoinHandle<Result<Storage<A>>>>>,
     timeout: Duration,
 }
 
@@ -51,7 +53,8 @@ impl<A: Application> RunningNode<A> {
             result.inspect_err(|error| tracing::error!(%error, "a Raft node has stopped"))
         };
         let thread = thalweg_io::signals::blocked(|| builder.spawn(work))?;
-        Ok(RunningNode { requests, thread: Some(thread), timeout })
+        let (requests, thread) = (ProcessLocal::new(requests), ProcessLocal::new(Some(thread)));
+        Ok(RunningNode { requests, thread, timeout })
     }
 
     /// Proposes a command, and waits for its response.
@@ -112,6 +115,7 @@ impl<A: Application> RunningNode<A> {
     }
 
     fn enqueue(&self, request: Request<A>) -> Result<()> {
+        self.check_process()?;
         self.requests.try_send(request).map_err(|error| match error {
             TrySendError::Full(_) => Error::Refused("the node's queue is full".to_owned()),
             TrySendError::Disconnected(_) => Error::Stopped,
@@ -137,7 +141,13 @@ impl<A: Application> RunningNode<A> {
 }
 
 impl<A> RunningNode<A> {
+    /// A forked child lacks the thread.
+    fn check_process(&self) -> Result<()> {
+        if self.thread.is_inherited() { Err(AppendError::Forked.into()) } else { Ok(()) }
+    }
+
     fn join(&mut self) -> Result<Storage<A>> {
+        self.check_process()?;
         let thread = self.thread.take().ok_or(Error::Stopped)?;
         let _ = self.requests.send(Request::Stop);
         thread.join().map_err(|_| Error::Stopped)?

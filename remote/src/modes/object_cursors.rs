@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use thalweg::{Offset, Partition};
-use tokio::runtime::Handle;
 
 use super::object_log::within;
+use super::pending::Spawner;
 use super::table::Values;
 use super::{Pending, Table};
 use crate::leases::progress::Progress;
@@ -21,7 +21,7 @@ pub(super) fn prefix(stored_name: &str) -> String {
 
 pub(super) struct ObjectCursors {
     pub table: Table,
-    pub runtime: Handle,
+    pub runtime: Spawner,
     pub timeout: Duration,
 }
 

@@ -9,9 +9,11 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use thalweg::{Batch, Config, Engine, Offset, ReadFrom, Reader, Retention};
+use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 
 use super::object_cursors::{self, CURSORS, ObjectCursors};
+use super::pending::Spawner;
 use super::{
     ComponentFactory, Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig,
     StorageMode, Table,
@@ -115,9 +117,9 @@ struct Inner {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct ObjectLog {
-    inner: Arc<Inner>,
-    runtime: Handle,
-    storage: Arc<Storage>,
+    inner: ProcessLocal<Arc<Inner>>,
+    runtime: Spawner,
+    storage: ProcessLocal<Arc<Storage>>,
     /// Last: it is closed after all that uses it.
     disk: Option<Engine>,
 }
@@ -149,7 +151,7 @@ impl ObjectLog {
             components,
             ..StorageConfig::new(store)
         }));
-        let (runtime, opener) = (storage.runtime()?.clone(), storage.clone());
+        let (runtime, opener) = (Spawner::new(storage.runtime()?.clone()), storage.clone());
         let table = Pending::spawn(&runtime, async move { Table::open(&opener, PARTITIONS).await }).wait()?;
         let mut partitions = BTreeMap::new();
         for (key, value) in table.values().into_iter().filter(|(key, _)| !key.starts_with(CURSORS)) {
@@ -163,7 +165,8 @@ impl ObjectLog {
         }
         storage.set_complete();
         let inner = Inner { table, partitions: partitions.into(), changing: Default::default(), timeout };
-        let log = ObjectLog { inner: Arc::new(inner), runtime, storage, disk };
+        let (inner, storage) = (ProcessLocal::new(Arc::new(inner)), ProcessLocal::new(storage));
+        let log = ObjectLog { inner, runtime, storage, disk };
         log.open_all().wait().map(|()| log)
     }
 
@@ -219,9 +222,12 @@ impl ObjectLog {
         self.change(opening)
     }
 
-    /// The names of all partitions, with their modes.
+    /// The names of all partitions, with their modes; none in a forked child.
     #[must_use]
     pub fn partitions(&self) -> Vec<(String, StorageMode)> {
+        if self.inner.is_inherited() {
+            return Vec::new();
+        }
         self.inner.partitions().iter().map(|(name, known)| (name.clone(), known.entry.mode)).collect()
     }
 
@@ -253,9 +259,12 @@ impl ObjectLog {
         Pending::spawn(&self.runtime, within(self.inner.timeout, Pending::spawn(&self.runtime, work)))
     }
 
-    /// The counters of the modes that are in use.
+    /// The counters of the modes that are in use; none in a forked child.
     #[must_use]
     pub fn stats(&self) -> Vec<ModeStats> {
+        if self.inner.is_inherited() {
+            return Vec::new();
+        }
         self.storage.stats()
     }
 
@@ -318,7 +327,7 @@ impl Inner {
         let open = ObjectPartition {
             components,
             table: self.table.clone(),
-            runtime: Handle::current(),
+            runtime: Spawner::new(Handle::current()),
             timeout: self.timeout,
         };
         self.partitions().insert(name.to_owned(), Known { entry, open: Some(open.clone()) });
@@ -331,7 +340,7 @@ impl Inner {
 pub struct ObjectPartition {
     components: Components,
     table: Table,
-    runtime: Handle,
+    runtime: Spawner,
     timeout: Duration,
 }
 
@@ -361,8 +370,11 @@ impl ObjectPartition {
 
     /// As [`append`](Self::append), with a choice of what to wait for.
     pub fn append_until(&self, batch: impl Into<Batch>, until: Durability) -> Pending<Range<Offset>> {
+        if self.runtime.origin.is_inherited() {
+            return Pending::forked();
+        }
         // A program's own backend may spawn tasks.
-        let _runtime = self.runtime.enter();
+        let _runtime = self.runtime.handle.enter();
         self.run(self.components.wal.append(batch.into(), until))
     }
 

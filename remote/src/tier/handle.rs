@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use thalweg::{Log, Offset, Partition, PartitionId, Retention};
+use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -70,10 +71,10 @@ pub struct Tier {
     shared: Arc<Shared>,
     reader: Reader,
     archive: Arc<Archive>,
-    commands: mpsc::UnboundedSender<Command>,
+    commands: ProcessLocal<mpsc::UnboundedSender<Command>>,
     started_offline: bool,
     /// The background tasks, which are aborted on drop.
-    _tasks: JoinSet<()>,
+    _tasks: ProcessLocal<JoinSet<()>>,
     /// Its own runtime, unless it runs in the caller's.
     _threads: Option<Threads>,
     _reservation: Option<Reservation>,
@@ -291,9 +292,9 @@ impl Tier {
             shared,
             reader,
             archive,
-            commands,
+            commands: ProcessLocal::new(commands),
             started_offline,
-            _tasks: tasks,
+            _tasks: ProcessLocal::new(tasks),
             _threads: None,
             _reservation: None,
         })
@@ -329,6 +330,7 @@ impl Tier {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
+        self.check_process().ok()?;
         let mut task = JoinSet::new();
         task.spawn_on(work, self.reader.runtime());
         task.join_next().await?.ok()
@@ -449,7 +451,13 @@ impl Tier {
         self.compact_objects().await
     }
 
+    /// A forked child lacks the threads.
+    fn check_process(&self) -> Result<(), TierError> {
+        if self.commands.is_inherited() { Err(TierError::Stopped) } else { Ok(()) }
+    }
+
     async fn submit(&self, job: Job) -> Result<(), TierError> {
+        self.check_process()?;
         let (reply, replied) = oneshot::channel();
         let sent = self.commands.send(Command { job, reply });
         match (sent, replied.await) {

@@ -6,14 +6,20 @@ use std::os::unix::process::ExitStatusExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::ExitStatus;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use thalweg::config::{BackendSetting, CommitSetting};
 use thalweg::{
     AppendError, AttachError, Config, ControlError, Engine, FetchError, Offset, OwnedShard, Partition,
-    ReadFrom, SharedReader,
+    ReadFrom, SharedReader, block_on,
 };
 use thalweg_io::pin::Claim;
+use thalweg_remote::leases::{Embedded, Metadata, Put};
+use thalweg_remote::modes::{ObjectLog, PartitionOptions, StorageMode};
+use thalweg_remote::store::Memory;
+use thalweg_remote::subscriptions::DurableLog;
+use thalweg_remote::tier::{Tier, TierError};
 
 const FORKED: AppendError = AppendError::Forked;
 
@@ -194,6 +200,57 @@ fn a_child_spares_its_parents_shard_and_can_read_it_and_open_another_log() {
     child.succeeds();
     assert_eq!(shard.as_mut().unwrap().block_on(queued).unwrap().base_offset, Offset(1));
     assert_eq!(attach(dir.path()).to_end().flatten().count(), 2);
+}
+
+#[track_caller]
+fn assert_forked<T>(result: Result<T, impl ToString>) {
+    let Err(error) = result else { panic!("it succeeded") };
+    let message = error.to_string();
+    assert!(message.contains(&FORKED.to_string()), "{message}");
+}
+
+#[test]
+fn a_child_gets_errors_from_an_object_log() {
+    let diskless = PartitionOptions::new(StorageMode::Diskless);
+    let log = ObjectLog::open(Arc::new(Memory::default()), Default::default()).unwrap();
+    let events = log.partition("events", diskless).wait().unwrap();
+    let mut inherited = Some((log, events.append("before")));
+    let child = fork(|| {
+        let (log, pending) = inherited.take().unwrap();
+        assert_forked(pending.wait());
+        assert_forked(events.append("child").wait());
+        assert_forked(events.flush().wait());
+        assert_forked(log.partition("new", diskless).wait());
+        assert!(events.subscription("child").position().wait().is_err());
+        assert!(log.partitions().is_empty() && log.stats().is_empty());
+        assert_forked(log.close());
+    });
+    child.succeeds();
+    let (log, pending) = inherited.unwrap();
+    assert_eq!(pending.wait().unwrap(), Offset(0)..Offset(1));
+    assert_eq!(events.append("after").wait().unwrap(), Offset(1)..Offset(2));
+    log.close().unwrap();
+}
+
+#[test]
+fn a_child_gets_errors_from_tiered_storage_and_the_metadata_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, _) = open(config(dir.path()));
+    let [store, copy] = [(); 2].map(|()| Arc::new(Memory::default()));
+    let tier = Tier::start(&engine, store, copy, Default::default(), false).unwrap();
+    let mut inherited = Some((tier, Embedded::open(&engine).unwrap()));
+    let child = fork(|| {
+        let (tier, metadata) = inherited.take().unwrap();
+        assert!(matches!(block_on(tier.flush()), Err(TierError::Stopped)));
+        assert!(matches!(block_on(tier.check_owner()), Err(TierError::Stopped)));
+        assert_forked(block_on(metadata.put_if(Put::new("/key", "child"), &[])));
+        assert_forked(block_on(metadata.get("/key")));
+    });
+    child.succeeds();
+    let (tier, metadata) = inherited.unwrap();
+    block_on(tier.flush()).unwrap();
+    assert!(block_on(metadata.get("/key")).unwrap().is_none());
+    block_on(metadata.put_if(Put::new("/key", "parent"), &[])).unwrap();
 }
 
 #[test]

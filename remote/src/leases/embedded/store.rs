@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use thalweg::Log;
+use thalweg_io::fork::ProcessLocal;
 use tokio::sync::{mpsc, oneshot};
 
 use super::decide::Operation;
@@ -23,7 +24,8 @@ const QUEUE_MAX: usize = 1024;
 /// A lease runs by the machine's monotonic clock, and has its whole time again after a restart.
 #[derive(Clone)]
 pub struct Embedded {
-    queue: mpsc::Sender<Request>,
+    /// Dropping the last sender wakes the thread, which takes a lock.
+    queue: Arc<ProcessLocal<mpsc::Sender<Request>>>,
     shown: Arc<Published>,
 }
 
@@ -37,12 +39,16 @@ struct Opened {
 impl Opened {
     /// Another handle, unless the store has stopped or is about to.
     fn share(&self) -> Option<Embedded> {
-        let store = Embedded { queue: self.queue.upgrade()?, shown: self.shown.upgrade()? };
+        let store = Embedded::new(self.queue.upgrade()?, self.shown.upgrade()?);
         (!store.queue.is_closed() && store.shown.look(|_| ()).is_ok()).then_some(store)
     }
 }
 
 impl Embedded {
+    fn new(queue: mpsc::Sender<Request>, shown: Arc<Published>) -> Embedded {
+        Embedded { queue: Arc::new(ProcessLocal::new(queue)), shown }
+    }
+
     /// Opens the metadata of an engine and reads all of it, unless it is open already. It blocks.
     ///
     /// # Errors
@@ -67,10 +73,11 @@ impl Embedded {
         let spawned = thalweg_io::signals::blocked(|| thread.spawn(move || runtime.block_on(turns.run())));
         let thread = spawned.map_err(OpenError::Thread)?;
         *opened = Some(Opened { queue: queue.downgrade(), shown: Arc::downgrade(&shown), thread });
-        Ok(Embedded { queue, shown })
+        Ok(Embedded::new(queue, shown))
     }
 
     async fn ask(&self, ask: Operation) -> Result<Revision, MetadataError> {
+        self.shown.check_process()?;
         let (reply, answer) = oneshot::channel();
         let sent = self.queue.send(Request { ask, reply }).await;
         sent.map_err(|_| self.shown.ending())?;
@@ -133,7 +140,7 @@ mod tests {
         let (queue, inbox) = mpsc::channel(QUEUE_MAX);
         let (turns, shown) = Turns::new(journal, table, inbox);
         tokio::spawn(turns.run());
-        (engine, Embedded { queue, shown })
+        (engine, Embedded::new(queue, shown))
     }
 
     async fn is_there_after(store: &Embedded, time: Duration) -> bool {

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use thalweg::AppendError;
+use thalweg_io::fork::Origin;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -13,6 +14,8 @@ use super::leases::Leases;
 use super::table::Table;
 use crate::leases::{LeaseId, MetadataError, Revision};
 
+/// The store's name in errors.
+const STORE: &str = "the metadata log";
 /// Most requests of one turn.
 const TURN_REQUESTS_MAX: usize = 1024;
 /// A turn takes no further request when its values have so many bytes.
@@ -34,11 +37,22 @@ pub(super) struct Published {
     /// Told of each turn that changed something.
     pub(super) changed: watch::Receiver<()>,
     ended: OnceLock<String>,
+    origin: Origin,
 }
 
 impl Published {
+    /// Fails in a forked child, which lacks the thread.
+    pub(super) fn check_process(&self) -> Result<(), MetadataError> {
+        if self.origin.is_inherited() {
+            let reason = AppendError::Forked.to_string();
+            return Err(MetadataError::Refused { store: STORE.to_owned(), reason });
+        }
+        Ok(())
+    }
+
     /// Looks at what is flushed.
     pub(super) fn look<T>(&self, at: impl FnOnce(&Table) -> T) -> Result<T, MetadataError> {
+        self.check_process()?;
         match self.ended.get() {
             Some(reason) => Err(unavailable(reason)),
             None => Ok(at(&self.table.lock().unwrap_or_else(PoisonError::into_inner))),
@@ -52,7 +66,7 @@ impl Published {
 }
 
 fn unavailable(reason: &str) -> MetadataError {
-    MetadataError::Unavailable { store: "the metadata log".to_owned(), reason: reason.to_owned() }
+    MetadataError::Unavailable { store: STORE.to_owned(), reason: reason.to_owned() }
 }
 
 /// What the thread owns.
@@ -77,7 +91,12 @@ impl Turns {
         let found: Vec<_> = table.list("").entries.into_iter().map(crate::leases::Change::Put).collect();
         leases.follow(&found, Instant::now());
         let (changed, receiver) = watch::channel(());
-        let shown = Published { table: Mutex::new(table), changed: receiver, ended: OnceLock::new() };
+        let shown = Published {
+            table: Mutex::new(table),
+            changed: receiver,
+            ended: OnceLock::new(),
+            origin: Origin::current(),
+        };
         let shown = Arc::new(shown);
         (Turns { journal, shown: shown.clone(), changed, leases, ending, inbox }, shown)
     }

@@ -28,6 +28,7 @@ impl Tier {
         partition: PartitionId,
         offset: Offset,
     ) -> Result<Option<Offset>, TierError> {
+        self.check_process()?;
         let locate = || self.catalog.read().locate(partition, thalweg::RemoteFrom::Offset(offset));
         let Some(placed) = locate() else { return Ok(None) };
         if self.store.info(&object_name(placed.file)).await?.is_some() {
@@ -54,6 +55,7 @@ impl Tier {
         partition: &Partition,
         wanted: Offset,
     ) -> Result<Option<StateSnapshot>, TierError> {
+        self.check_process()?;
         let (id, name) = (partition.id(), partition.name());
         if self.shared.roles.is_some() && self.remote_range(id).is_none_or(|range| range.end < wanted) {
             self.refresh().await?;
