@@ -34,6 +34,10 @@ impl PartitionKey {
     pub fn new(topic: u128, index: u32) -> PartitionKey {
         PartitionKey { topic, index }
     }
+
+    pub(crate) fn is_internal(self) -> bool {
+        self.topic < PartitionKey::INTERNAL_TOPICS
+    }
 }
 
 impl fmt::Display for PartitionKey {
@@ -226,6 +230,12 @@ impl Image {
     #[must_use]
     pub fn is_alive(&self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(|node| !node.is_fenced)
+    }
+
+    /// How many of `nodes`, other than `node`, are in its rack. A node without a rack shares it with none.
+    pub(crate) fn in_rack(&self, node: NodeId, nodes: &[NodeId]) -> usize {
+        let rack = |id: NodeId| self.nodes.get(&id)?.registration.rack.as_ref();
+        rack(node).map_or(0, |own| nodes.iter().filter(|id| **id != node && rack(**id) == Some(own)).count())
     }
 
     /// The replica that has to read its whole log before a reassignment deletes others: the first live one

@@ -1,7 +1,7 @@
 //! Carries out the operations of `thalweg cluster`, on a node that has caught up with the metadata log.
 
 use kafka_protocol::ResponseError;
-use thalweg_cluster::controller::{Controller, Request, plan_moves};
+use thalweg_cluster::controller::{Controller, Request, plan_internal_moves, plan_moves};
 use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Member, Node, Proposal, Record};
 
@@ -69,7 +69,8 @@ pub(super) async fn operate(
                 let is_chosen = topic.as_ref().is_none_or(|topic| topic.id.as_u128() == key.topic);
                 is_chosen.then_some(replication_factor.map_or(present, usize::from))
             };
-            decide_all(node, &plan(catalog, &image, factor)?).await
+            // The controller is about to start the internal moves anyway; this way the caller waits for them.
+            decide_all(node, &[plan_internal_moves(&image), plan(catalog, &image, factor)?].concat()).await
         }
         ClusterOperation::Throttle(Some(..1024)) => Err(invalid("the throttle must be at least 1 KiB/s")),
         ClusterOperation::Throttle(rate) => {

@@ -2,6 +2,8 @@
 //!
 //! The controller only decides. Its caller commits the changes in order before any node applies them.
 
+mod internal;
+mod load;
 mod placement;
 mod plan;
 mod request;
@@ -10,7 +12,9 @@ use std::collections::BTreeSet;
 
 use thalweg::LeaderEpoch;
 
-use crate::controller::placement::Placement;
+pub use crate::controller::internal::plan_internal_moves;
+use crate::controller::load::{Load, Totals};
+use crate::controller::placement::{Successors, place};
 pub use crate::controller::plan::{PlanError, plan_moves};
 pub use crate::controller::request::{Refusal, Request};
 use crate::image::{Assignment, Change, FEATURE_LEVEL_2, Image, Node, NodeId, PartitionKey, Registration};
@@ -22,6 +26,7 @@ type Decision = Result<Vec<Change>, Refusal>;
 #[derive(Clone, Debug, Default)]
 pub struct Controller {
     image: Image,
+    totals: Totals,
     /// Whether replicas read their logs before a reassignment deletes others.
     has_verifiers: bool,
 }
@@ -30,7 +35,7 @@ impl Controller {
     /// A controller that continues from `image`, which must include every committed change.
     #[must_use]
     pub fn new(image: Image) -> Controller {
-        Controller { image, has_verifiers: false }
+        Controller { totals: Totals::new(&image), image, has_verifiers: false }
     }
 
     /// Sets the cluster's [feature level](crate::node::Node::feature_level), which is 1 at first.
@@ -95,8 +100,11 @@ impl Controller {
             Request::RemoveNode(node) => self.remove_node(node),
         }?;
         for change in &changes {
-            if let Change::Partition(key, Some(after)) = change {
-                check(*key, self.image.partitions.get(key), after);
+            if let Change::Partition(key, after) = change {
+                let before = self.image.partitions.get(key);
+                after.iter().for_each(|after| check(*key, before, after));
+                before.iter().for_each(|it| self.totals.count(*key, it.final_replicas(), -1));
+                after.iter().for_each(|it| self.totals.count(*key, it.final_replicas(), 1));
             }
             self.image.apply(change);
         }
@@ -205,10 +213,15 @@ impl Controller {
     fn change_node(&mut self, id: NodeId, node: Node, edit: impl Fn(&mut Assignment)) -> Vec<Change> {
         let mut changes = vec![Change::Node(id, node)];
         self.image.apply(&changes[0]);
+        let mut successors = Successors::default();
         for (key, before) in self.image.partitions.iter().filter(|(_, each)| each.replicas.contains(&id)) {
             let mut after = before.clone();
             edit(&mut after);
             self.settle(&mut after);
+            if before.leader == Some(id) && after.leader != Some(id) {
+                let can_lead = |node: &NodeId| after.isr.contains(node) && self.image.is_alive(*node);
+                after.leader = successors.choose(*key, after.replicas.iter().copied().filter(can_lead));
+            }
             changes.extend((after != *before).then(|| next_version(*key, after)));
         }
         changes
@@ -265,23 +278,26 @@ impl Controller {
     fn add_partitions(
         &self,
         first: PartitionKey,
-        wanted: Vec<Vec<NodeId>>,
+        mut wanted: Vec<Vec<NodeId>>,
         replication_factor: usize,
         min_isr: usize,
     ) -> Decision {
         if self.keys(first.topic).count() != first.index as usize {
             return Err(if first.index == 0 { Refusal::TopicExists(first.topic) } else { Refusal::Outdated });
         }
-        let mut placement = Placement::new(&self.image);
-        let alive = placement.live_nodes();
-        let is_possible = (1..=placement.nodes()).contains(&replication_factor)
-            && alive >= min_isr.clamp(1, replication_factor);
-        let create = |(index, mut replicas): (u32, Vec<NodeId>)| {
-            if replicas.is_empty() && !is_possible {
+        if wanted.iter().any(Vec::is_empty) {
+            let nodes =
+                Vec::from_iter(self.image.nodes.iter().filter(|it| !it.1.is_draining).map(|it| *it.0));
+            let alive = nodes.iter().filter(|node| self.image.is_alive(**node)).count();
+            if !(1..=nodes.len()).contains(&replication_factor)
+                || alive < min_isr.clamp(1, replication_factor)
+            {
                 return Err(Refusal::ReplicationFactor { wanted: replication_factor, alive });
-            } else if replicas.is_empty() {
-                replicas = placement.next(replication_factor);
             }
+            let loads = (Load::of_topic(&self.image, first.topic), self.totals.of(first).clone());
+            place(&self.image, &nodes, loads, &mut wanted, replication_factor);
+        }
+        let create = |(index, replicas): (u32, Vec<NodeId>)| {
             self.check_replicas(&replicas, &[])?;
             let key = PartitionKey::new(first.topic, index);
             let isr: Vec<_> = replicas.iter().copied().filter(|node| self.image.is_alive(*node)).collect();

@@ -1,7 +1,12 @@
 //! Plans the reassignments that even out a cluster, empty its draining nodes and change replication factors.
+//!
+//! The goals, in order: each partition spans many racks; the replicas of each topic are even, and then those
+//! of all; the same for preferred leaders; each leader has varied followers. Every step improves one goal and
+//! harms no earlier one, so planning ends, and a second plan is empty.
 
 use std::collections::BTreeMap;
 
+use crate::controller::load::{Load, Totals};
 use crate::image::{Image, NodeId, PartitionKey};
 
 /// A partition needs more nodes than there are.
@@ -19,9 +24,15 @@ pub struct PlanError {
 
 struct Plan<'a> {
     image: &'a Image,
-    /// The number of replicas of each live node that is not draining.
-    loads: BTreeMap<NodeId, usize>,
+    /// The live nodes that are not draining, in order.
+    usable: Vec<NodeId>,
+    topics: BTreeMap<u128, Load>,
+    totals: Totals,
 }
+
+type Target = (PartitionKey, Vec<NodeId>);
+/// The targets that would trade within a topic, or across topics, from one node to another.
+type Offers = BTreeMap<(Option<u128>, NodeId, NodeId), Vec<usize>>;
 
 /// The partitions that should move, each with its new replicas. `factor` gives the replication factor that a
 /// partition should have, or none to leave it alone. Replicas stay on a fenced node unless it is draining.
@@ -33,84 +44,144 @@ pub fn plan_moves(
     factor: impl Fn(PartitionKey) -> Option<usize>,
 ) -> Result<Vec<(PartitionKey, Vec<NodeId>)>, PlanError> {
     let usable = image.nodes.iter().filter(|(_, node)| !node.is_fenced && !node.is_draining);
-    let mut plan = Plan { image, loads: usable.map(|(id, _)| (*id, 0)).collect() };
+    let usable = usable.map(|(id, _)| *id).collect();
+    let mut plan = Plan { image, usable, topics: BTreeMap::new(), totals: Totals::new(image) };
     let mut targets = Vec::new();
-    for (key, assignment) in &image.partitions {
-        let Some(wanted) = factor(*key) else { continue };
-        assignment.final_replicas().iter().for_each(|node| plan.count(*node, 1));
-        targets.push((*key, wanted, assignment.final_replicas().to_vec()));
+    for (&key, assignment) in &image.partitions {
+        let Some(wanted) = factor(key) else { continue };
+        plan.topics.entry(key.topic).or_insert_with(|| Load::of_topic(image, key.topic));
+        let mut target = (key, assignment.final_replicas().to_vec());
+        plan.resize(&mut target, wanted).map_err(|nodes| PlanError { key, wanted, nodes })?;
+        targets.push(target);
     }
-    for (key, wanted, replicas) in &mut targets {
-        plan.resize(replicas, *wanted).map_err(|nodes| PlanError { key: *key, wanted: *wanted, nodes })?;
-    }
-    while targets.iter_mut().map(|(.., replicas)| usize::from(plan.improve(replicas))).sum::<usize>() > 0 {}
-    plan.even_out_leaders(&mut Vec::from_iter(targets.iter_mut().map(|(.., replicas)| replicas)));
-    let moves = targets.into_iter().map(|(key, _, replicas)| (key, replicas));
-    Ok(moves.filter(|(key, replicas)| image.partitions[key].final_replicas() != replicas).collect())
+    while targets.iter_mut().filter_map(|it| plan.move_replica(it)).count() > 0
+        || targets.iter_mut().filter_map(|it| plan.move_leader(it)).count() > 0
+        || plan.trade_followers(&mut targets)
+    {}
+    targets.retain(|(key, replicas)| image.partitions[key].final_replicas() != replicas);
+    Ok(targets)
 }
 
 impl Plan<'_> {
-    fn count(&mut self, node: NodeId, change: isize) {
-        self.loads.entry(node).and_modify(|load| *load = load.saturating_add_signed(change));
+    fn edit(&mut self, (key, replicas): &mut Target, edit: impl FnOnce(&mut Vec<NodeId>)) {
+        let topic = self.topics.entry(key.topic).or_default();
+        topic.count(replicas, -1);
+        self.totals.count(*key, replicas, -1);
+        edit(replicas);
+        topic.count(replicas, 1);
+        self.totals.count(*key, replicas, 1);
     }
 
-    /// How many of `replicas`, other than `except`, are in the rack of `node`.
-    fn in_rack(&self, node: NodeId, replicas: &[NodeId], except: NodeId) -> usize {
-        let rack = |id: &NodeId| self.image.nodes.get(id).and_then(|node| node.registration.rack.as_ref());
-        replicas
-            .iter()
-            .filter(|other| **other != except && rack(other).is_some() && rack(other) == rack(&node))
-            .count()
+    fn is_usable(&self, node: NodeId) -> bool {
+        self.usable.binary_search(&node).is_ok()
     }
 
-    /// The best node to take the place of `except`, with its neighbours in the rack and its load.
-    fn candidate(&self, replicas: &[NodeId], except: NodeId) -> Option<(usize, usize, NodeId)> {
-        let free = self.loads.iter().filter(|(node, _)| !replicas.contains(node));
-        free.map(|(node, load)| (self.in_rack(*node, replicas, except), *load, *node)).min()
+    /// What it costs to have a replica on `node` in place of `replaced`: its neighbours in the rack, and the
+    /// node's other replicas, of the topic and in all.
+    fn cost(&self, (key, replicas): &Target, node: NodeId, replaced: &[NodeId]) -> (usize, isize, isize) {
+        let in_rack = self.image.in_rack(node, replicas) - self.image.in_rack(node, replaced);
+        let own = isize::from(replicas.contains(&node));
+        (in_rack, self.topics[&key.topic].replicas(node) - own, self.totals.of(*key).replicas(node) - own)
+    }
+
+    /// How many partitions a node shares with this one's preferred leader.
+    fn shared(&self, (key, replicas): &Target, node: NodeId) -> isize {
+        replicas.first().map_or(0, |leader| self.totals.of(*key).shared(*leader, node))
+    }
+
+    /// The best node for a new replica.
+    fn candidate(&self, target: &Target, replaced: &[NodeId]) -> Option<NodeId> {
+        let free = self.usable.iter().copied().filter(|node| !target.1.contains(node));
+        free.min_by_key(|node| (self.cost(target, *node, replaced), self.shared(target, *node)))
     }
 
     /// Drops draining nodes, and adds or drops others. An error is the number of replicas that are possible.
-    fn resize(&mut self, replicas: &mut Vec<NodeId>, wanted: usize) -> Result<(), usize> {
-        replicas.retain(|id| self.image.nodes.get(id).is_some_and(|node| !node.is_draining));
-        while let Some(&node) = replicas.iter().max_by_key(|node| self.loads.get(node).unwrap_or(&usize::MAX))
-            && replicas.len() > wanted
-        {
-            replicas.retain(|other| *other != node);
-            self.count(node, -1);
+    fn resize(&mut self, target: &mut Target, wanted: usize) -> Result<(), usize> {
+        let nodes = &self.image.nodes;
+        self.edit(target, |it| it.retain(|id| nodes.get(id).is_some_and(|node| !node.is_draining)));
+        while target.1.len() > wanted {
+            let cost = |node: &NodeId| (!self.is_usable(*node), self.cost(target, *node, &[]));
+            let worst = target.1.iter().copied().max_by_key(cost);
+            self.edit(target, |it| it.retain(|node| Some(*node) != worst));
         }
-        while replicas.len() < wanted {
-            let (.., node) = self.candidate(replicas, -1).ok_or(replicas.len())?;
-            replicas.push(node);
-            self.count(node, 1);
+        while target.1.len() < wanted {
+            let node = self.candidate(target, &[]).ok_or(target.1.len())?;
+            self.edit(target, |it| it.push(node));
         }
         Ok(())
     }
 
     /// Moves one replica, if that spreads the partition over more racks or evens out the load.
-    fn improve(&mut self, replicas: &mut [NodeId]) -> bool {
-        let moves = replicas.iter().enumerate().filter_map(|(index, node)| {
-            let present = (self.in_rack(*node, replicas, *node), *self.loads.get(node)?);
-            let (in_rack, load, better) = self.candidate(replicas, *node)?;
-            ((in_rack, load + 1) < present).then_some((present, index, better))
+    fn move_replica(&mut self, target: &mut Target) -> Option<()> {
+        let movable = target.1.iter().copied().enumerate().filter(|(_, node)| self.is_usable(*node));
+        let moves = movable.filter_map(|(rank, node)| {
+            let (present, better) = (self.cost(target, node, &[]), self.candidate(target, &[node])?);
+            (self.cost(target, better, &[node]) < present).then_some((present, rank, better))
         });
-        let Some((_, index, better)) = moves.max() else { return false };
-        self.count(std::mem::replace(&mut replicas[index], better), -1);
-        self.count(better, 1);
-        true
+        let (_, rank, better) = moves.max()?;
+        self.edit(target, |it| it[rank] = better);
+        Some(())
     }
 
     /// Changes which replica comes first, which copies no data.
-    fn even_out_leaders(&self, all: &mut [&mut Vec<NodeId>]) {
-        let mut leads: BTreeMap<_, usize> = self.loads.keys().map(|node| (*node, 0)).collect();
-        all.iter().for_each(|replicas| _ = leads.entry(replicas[0]).and_modify(|count| *count += 1));
-        let mut improve = |replicas: &mut Vec<NodeId>| {
-            let counts = replicas.iter().enumerate().filter_map(|(at, node)| Some((*leads.get(node)?, at)));
-            let (_, best) = counts.min().filter(|(least, _)| Some(&(least + 1)) < leads.get(&replicas[0]))?;
-            leads.entry(replicas[0]).and_modify(|count| *count -= 1);
-            leads.entry(replicas[best]).and_modify(|count| *count += 1);
-            replicas.swap(0, best);
-            Some(())
+    fn move_leader(&mut self, target: &mut Target) -> Option<()> {
+        let (key, replicas) = &*target;
+        let cost = |rank: &usize| {
+            let loads = [&self.topics[&key.topic], self.totals.of(*key)];
+            loads.map(|load| load.leads(replicas[*rank]) - isize::from(*rank == 0))
         };
-        while all.iter_mut().filter_map(|replicas| improve(replicas)).count() > 0 {}
+        let best = (0..replicas.len()).filter(|rank| self.is_usable(replicas[*rank])).min_by_key(cost)?;
+        (best > 0 && self.is_usable(replicas[0])).then(|| self.edit(target, |it| it.swap(0, best)))
+    }
+
+    /// Whether a follower should make way for a node that shares far less with the leader. A small difference
+    /// is not worth copying data.
+    fn wants_trade(&self, target: &Target, from: NodeId, to: NodeId) -> bool {
+        target.1[1..].contains(&from)
+            && !target.1.contains(&to)
+            && self.shared(target, from) > 2 * self.shared(target, to) + 3
+            && self.cost(target, to, &[from]).0 <= self.cost(target, from, &[]).0
+    }
+
+    /// Lets pairs of partitions exchange followers, which keeps the totals. Returns whether any did.
+    fn trade_followers(&mut self, targets: &mut [Target]) -> bool {
+        let (mut offers, mut has_traded) = (Offers::new(), false);
+        for at in 0..targets.len() {
+            let followers = targets[at].1.iter().skip(1).filter(|node| self.is_usable(**node));
+            let trades = followers.flat_map(|from| self.usable.iter().map(move |to| (*from, *to)));
+            let wanted =
+                Vec::from_iter(trades.filter(|(from, to)| self.wants_trade(&targets[at], *from, *to)));
+            for (from, to) in wanted {
+                let key = targets[at].0;
+                let partner = self.partners(key, from, to).find_map(|topic| {
+                    let waiting = offers.get_mut(&(topic, to, from))?;
+                    std::iter::from_fn(|| waiting.pop()).find(|other| {
+                        self.wants_trade(&targets[*other], to, from)
+                            && self.partners(targets[*other].0, to, from).any(|it| it == topic)
+                    })
+                });
+                let Some(partner) = partner else {
+                    for topic in self.partners(key, from, to) {
+                        offers.entry((topic, from, to)).or_default().push(at);
+                    }
+                    continue;
+                };
+                for (at, from, to) in [(at, from, to), (partner, to, from)] {
+                    self.edit(&mut targets[at], |replicas| {
+                        replicas.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
+                    });
+                }
+                has_traded = true;
+                break;
+            }
+        }
+        has_traded
+    }
+
+    /// A partition may trade within its topic, and with any (none) if its own stays even all the same.
+    fn partners(&self, key: PartitionKey, from: NodeId, to: NodeId) -> impl Iterator<Item = Option<u128>> {
+        let topic = &self.topics[&key.topic];
+        let stays_even = !key.is_internal() && topic.replicas(to) < topic.replicas(from);
+        [Some(key.topic)].into_iter().chain(stays_even.then_some(None))
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::controller::{Request, plan_moves};
-use crate::image::{Image, NodeId, PartitionKey};
+use crate::controller::{Request, plan_internal_moves};
+use crate::image::{Image, NodeId};
 use crate::node::deciding::Deciding;
 use crate::node::driver::Event;
 use crate::node::health::{Health, TICK};
@@ -18,8 +18,6 @@ use crate::peer::link::{Link, LinkEvent};
 use crate::peer::transport::Rejection;
 use crate::quorum::state::Command;
 
-/// The replicas of the broker's own partitions, if there are that many nodes.
-const INTERNAL_REPLICAS: usize = 3;
 /// Preferred leaders are elected every so many ticks, once their node has responded for so long.
 const PREFER_EVERY_TICKS: u64 = 50;
 const PREFER_AFTER: Duration = Duration::from_secs(10);
@@ -62,7 +60,7 @@ pub(super) fn of_controller(node: &Node, deciding: &Deciding, since: Instant, ti
     if requests.is_empty() && tick.is_multiple_of(5) {
         let removed = image.nodes.iter().filter(|(id, it)| it.is_draining && !state.members.contains_key(id));
         requests.extend(removed.map(|(id, _)| Request::RemoveNode(*id)));
-        requests.extend(resize_internal(image));
+        requests.extend(plan_internal_moves(image));
         let copy = records::members(&deciding.values);
         let changed =
             copy.keys().chain(state.members.keys()).filter(|id| copy.get(id) != state.members.get(id));
@@ -73,26 +71,6 @@ pub(super) fn of_controller(node: &Node, deciding: &Deciding, since: Instant, ti
     }
     let proposals = [Proposal::of_requests(requests), Proposal::of_records(records)];
     proposals.into_iter().filter(|it| !it.requests.is_empty() || !it.records.is_empty()).collect()
-}
-
-fn resize_internal(image: &Image) -> Vec<Request> {
-    let stays = |id: &NodeId| image.nodes.get(id).is_some_and(|node| !node.is_draining);
-    let wanted = image.nodes.keys().filter(|id| stays(id)).count().clamp(1, INTERNAL_REPLICAS);
-    let mut internal = image.partitions.range(..PartitionKey::new(PartitionKey::INTERNAL_TOPICS, 0));
-    if internal.all(|(_, it)| it.final_replicas().len() == wanted && it.final_replicas().iter().all(stays)) {
-        return Vec::new();
-    }
-    let is_internal = |key: PartitionKey| key.topic < PartitionKey::INTERNAL_TOPICS;
-    let moves = plan_moves(image, |key| is_internal(key).then_some(wanted)).or_else(|_| {
-        // Too few nodes are alive. Those take over from a node that is being removed; the rest can wait.
-        let internal = image.partitions.iter().take_while(|(key, _)| is_internal(**key));
-        let partitions = internal.map(|(key, it)| (*key, it.clone())).collect();
-        let mut live = Image { nodes: image.nodes.clone(), partitions };
-        live.nodes.retain(|id, node| !node.is_fenced && stays(id));
-        let must_move = |key| !image.partitions[&key].final_replicas().iter().all(stays);
-        plan_moves(&live, |key| must_move(key).then_some(live.nodes.len().clamp(1, wanted)))
-    });
-    moves.into_iter().flatten().map(|(key, target)| Request::Reassign(key, target)).collect()
 }
 
 fn preferred(node: &Node, image: &Image) -> Vec<Request> {

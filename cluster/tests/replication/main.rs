@@ -10,6 +10,7 @@ mod controller;
 mod faults;
 mod history;
 mod host;
+mod placement;
 mod proofs;
 mod world;
 

@@ -7,6 +7,7 @@ mod follower_reads;
 mod metadata;
 mod mode_changes;
 mod producers;
+mod racks;
 mod recovery;
 mod replicas;
 mod restarts;
