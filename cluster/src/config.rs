@@ -118,6 +118,8 @@ impl ClusterConfig {
     pub(crate) fn metadata_replication(&self) -> ReplicationConfig {
         ReplicationConfig {
             checkpoints_name: METADATA_CHECKPOINTS,
+            // Every change waits until the followers have applied it.
+            commit_delay: Duration::ZERO,
             report_interval: Duration::from_secs(60),
             ..self.replication()
         }

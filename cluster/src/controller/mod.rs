@@ -249,9 +249,10 @@ impl Controller {
         };
         if let Some(target) = assignment.target.take_if(is_ready) {
             isr.retain(|member| target.contains(member));
+            // A removed node that is added again must delete its copy before it follows again. Otherwise the
+            // epoch stays, because a new one interrupts clients and costs every replica a flush.
+            assignment.epoch.0 += u32::from(target.len() < assignment.replicas.len());
             (assignment.replicas, assignment.adding) = (target, Vec::new());
-            // A removed node that is added again must delete its copy before it follows again.
-            assignment.epoch.0 += 1;
         }
     }
 

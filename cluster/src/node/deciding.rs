@@ -1,17 +1,15 @@
-//! The controller's side of a change: it decides against all earlier decisions, committed or not, and appends
-//! the result to the metadata log without waiting for them.
+//! The controller's side of a change: it decides against all earlier decisions, committed or not, and queues
+//! the result for the metadata log without waiting for them.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use thalweg::{Offset, Ticket, WriteResult};
 
 use crate::controller::{Controller, Request};
 use crate::image::{Change, Image};
 use crate::node::Host;
 use crate::node::commands::{Executed, LastWrites, Seen, Submission};
+use crate::node::group_commit::GroupCommit;
 use crate::node::messages::{Outcome, Proposal, Reply};
 use crate::node::records::{self, Metadata, Record};
 use crate::replication::Leadership;
@@ -20,11 +18,9 @@ use crate::replication::Leadership;
 const ASSIGNMENT_BYTES: usize = 256;
 
 pub(super) struct Deciding {
-    leadership: Leadership,
+    pub commits: GroupCommit,
     controller: Controller,
     pub values: BTreeMap<String, Bytes>,
-    /// The offset of the next record. If an append fails, all that follow it fail too.
-    next: Offset,
     last_writes: LastWrites,
     batch_bytes_max: usize,
 }
@@ -32,14 +28,13 @@ pub(super) struct Deciding {
 impl Deciding {
     /// `metadata` must include everything in the log.
     pub(super) fn new(leadership: Leadership, metadata: Metadata, batch_bytes_max: u32) -> Deciding {
-        let Metadata { image, values, end: next } = metadata;
+        let Metadata { image, values, end } = metadata;
         let batch_bytes_max = batch_bytes_max as usize * 9 / 10;
         Deciding {
-            leadership,
+            commits: GroupCommit::new(leadership, end, batch_bytes_max),
             controller: Controller::new(image),
             values,
-            next,
-            last_writes: LastWrites::new(next),
+            last_writes: LastWrites::new(end),
             batch_bytes_max,
         }
     }
@@ -48,38 +43,33 @@ impl Deciding {
         self.controller.image()
     }
 
-    /// Decides and appends. The future resolves at the commit; [`Reply::Unknown`] means that this
-    /// controller's state may be ahead of the log.
-    pub(super) fn decide(&mut self, proposal: Proposal) -> BoxFuture<'static, Reply> {
+    /// Decides, and queues the records. A reply with an [`Outcome`] must wait for their commit.
+    pub(super) fn decide(&mut self, proposal: Proposal) -> Reply {
         if let Err(reason) = self.check_size(&proposal) {
-            return async { Reply::Refused(reason) }.boxed();
+            return Reply::Refused(reason);
         }
         let is_conflict = proposal.expected.iter().any(|(key, value)| self.values.get(key) != value.as_ref());
         let mut outcome = Outcome { is_conflict, ..Outcome::default() };
         let records = if is_conflict { Vec::new() } else { self.records_of(proposal, &mut outcome) };
-        self.commit(records, outcome, Reply::Decided)
+        Reply::Decided(Outcome { end: self.commits.push(records), ..outcome })
     }
 
     /// As [`decide`](Self::decide), for a command. Even one that changes nothing commits its receipt, which
     /// proves that this controller had not been replaced when it validated the command.
-    pub(super) fn execute(&mut self, submission: &Submission, host: &dyn Host) -> BoxFuture<'static, Reply> {
+    pub(super) fn execute(&mut self, submission: &Submission, host: &dyn Host) -> Reply {
         // The receipts of an earlier run may have been overwritten.
         if self.image().incarnation(submission.node) != Some(submission.incarnation) {
-            return async { Reply::Unavailable }.boxed();
+            return Reply::Unavailable;
         }
         let (records, (refusals, response)) = match submission.seen(&self.values) {
-            Seen::Forgotten => return async { Reply::Done }.boxed(),
+            Seen::Forgotten => return Reply::Done,
             Seen::Executed(result) => (Vec::new(), result),
             Seen::Never => match self.validate(submission, host) {
                 Ok(validated) => validated,
-                // The sender may only learn of offsets that a successor has too.
-                Err(Reply::Decided(conflict)) => return self.commit(Vec::new(), conflict, Reply::Decided),
-                Err(reply) => return async { reply }.boxed(),
+                Err(reply) => return reply,
             },
         };
-        self.commit(records, Outcome { refusals, ..Outcome::default() }, |outcome| {
-            Reply::Executed(outcome, response)
-        })
+        Reply::Executed(Outcome { end: self.commits.push(records), refusals, is_conflict: false }, response)
     }
 
     fn validate(
@@ -91,8 +81,9 @@ impl Deciding {
         let unknown = || Reply::Refused("the controller does not understand the command".into());
         let (proposal, response) = validated.ok_or_else(unknown)?;
         self.check_size(&proposal).map_err(Reply::Refused)?;
-        if !self.last_writes.admit(&proposal, submission.sent_after, self.next) {
-            return Err(Reply::Decided(Outcome { is_conflict: true, ..Outcome::default() }));
+        let end = self.commits.end();
+        if !self.last_writes.admit(&proposal, submission.sent_after, end) {
+            return Err(Reply::Decided(Outcome { end, is_conflict: true, ..Outcome::default() }));
         }
         let mut outcome = Outcome::default();
         let mut records = self.records_of(proposal, &mut outcome);
@@ -101,25 +92,6 @@ impl Deciding {
         records::set(&mut self.values, &receipt);
         records.push(receipt);
         Ok((records, result))
-    }
-
-    fn commit(
-        &mut self,
-        records: Vec<Record>,
-        mut outcome: Outcome,
-        reply: impl FnOnce(Outcome) -> Reply + Send + 'static,
-    ) -> BoxFuture<'static, Reply> {
-        let (tickets, leadership) = (self.append(records), self.leadership.clone());
-        outcome.end = self.next;
-        Box::pin(async move {
-            for ticket in tickets {
-                if let Err(error) = ticket.await {
-                    tracing::warn!(%error, "the controller cannot write to the metadata log");
-                    return Reply::Unknown;
-                }
-            }
-            leadership.committed(outcome.end).await.map_or(Reply::Unknown, |()| reply(outcome))
-        })
     }
 
     /// A topic and its partitions must fit one batch, when it is created and when it is deleted.
@@ -165,30 +137,4 @@ impl Deciding {
         }
         records
     }
-
-    fn append(&mut self, records: Vec<Record>) -> Vec<Ticket<WriteResult>> {
-        let mut tickets = Vec::new();
-        for batch in batches(records, self.batch_bytes_max) {
-            let offset = self.next;
-            self.next = offset.plus(batch.len() as u64);
-            tickets.push(self.leadership.append_at(offset, batch));
-        }
-        tickets
-    }
-}
-
-/// As few batches as hold the records.
-pub(super) fn batches(records: Vec<Record>, bytes_max: usize) -> Vec<Vec<thalweg::Record>> {
-    let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
-    for record in records {
-        bytes += record.bytes();
-        match batches.last_mut().filter(|_| bytes <= bytes_max) {
-            Some(batch) => batch.push(record.into_stored()),
-            None => {
-                bytes = record.bytes();
-                batches.push(vec![record.into_stored()]);
-            }
-        }
-    }
-    batches
 }

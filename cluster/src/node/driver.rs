@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use thalweg::{FetchOptions, Offset};
+use thalweg::{FetchOptions, Offset, Ticket, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -38,8 +38,6 @@ pub(super) enum Event {
     Records(Vec<Record>, Offset),
     Propose(Proposal, oneshot::Sender<Reply>),
     Execute(Submission, oneshot::Sender<Reply>),
-    /// The controller's barrier ends at this offset; none if a write has failed.
-    Barrier(Option<Offset>),
     Corrupt(PartitionKey),
     Lag(oneshot::Sender<BTreeMap<NodeId, u64>>),
     /// Counts from the start.
@@ -51,8 +49,10 @@ pub(super) enum Event {
 /// The steps from the election of a controller to its first decision.
 enum Role {
     Follower,
-    /// It commits a barrier record, and then applies all before it.
-    Elected(Leadership, Option<Offset>),
+    /// It writes a barrier record.
+    Elected(Leadership, Ticket<WriteResult>),
+    /// It applies the log up to the end of that record.
+    CatchingUp(Leadership, Offset),
     Controller(Box<Deciding>),
     /// A write has failed, so it starts over at the next tick.
     Failed,
@@ -67,8 +67,6 @@ pub(super) struct Driver {
     role: Role,
     /// When this node last became the controller.
     controls_since: Instant,
-    /// The work of the present role.
-    commits: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     /// The replicators' requests on their way.
     requests: FuturesUnordered<BoxFuture<'static, ()>>,
     /// Offsets of the metadata log, each with the partitions that this node has yet to lead by then.
@@ -92,7 +90,6 @@ impl Driver {
             events,
             role: Role::Follower,
             controls_since: Instant::now(),
-            commits: FuturesUnordered::new(),
             requests: FuturesUnordered::new(),
             unsettled: VecDeque::new(),
             started: Instant::now(),
@@ -133,9 +130,7 @@ impl Driver {
         if !*self.node.0.is_metadata_proven.borrow() && self.metadata.is_proven(METADATA) {
             self.node.0.is_metadata_proven.send_replace(true);
         }
-        while let Poll::Ready(Some(event)) = self.commits.poll_next_unpin(context) {
-            event.into_iter().try_for_each(|event| self.take(event))?;
-        }
+        self.advance_role(context);
         while let Poll::Ready(Some(())) = self.requests.poll_next_unpin(context) {}
         // A timer that fires too early costs less than one that is set at every turn.
         if let Some(at) = deadline.map(|deadline| self.started + deadline) {
@@ -169,13 +164,6 @@ impl Driver {
             Event::Propose(proposal, reply) => self.decide(|it, _| it.decide(proposal), Some(reply)),
             Event::Execute(submission, reply) => {
                 self.decide(|it, host| it.execute(&submission, host), Some(reply))
-            }
-            Event::Barrier(None) => self.role = Role::Failed,
-            Event::Barrier(end) => {
-                if let Role::Elected(_, barrier) = &mut self.role {
-                    *barrier = end;
-                }
-                self.take_control();
             }
             Event::Close(closed) => self.closing = Some(closed),
             Event::Corrupt(key) => self.data.report_corrupt(key),
@@ -243,7 +231,6 @@ impl Driver {
         }
         self.unsettled.push_back((end, elected));
         self.node.0.applied.send_replace(end);
-        self.take_control();
         Ok(())
     }
 
@@ -284,19 +271,26 @@ impl Driver {
     }
 
     fn change_role(&mut self, leadership: Option<Leadership>) {
-        self.commits.clear();
-        self.role = Role::Follower;
-        if let Some(leadership) = leadership {
+        self.role = leadership.map_or(Role::Follower, |leadership| {
             let barrier = Record::json(BARRIER_KEY.into(), Some(&self.node.id())).into_stored();
             let ticket = leadership.append(barrier);
-            let end = async { Some(Event::Barrier(ticket.await.ok().and_then(|it| Some(it.first()?.end)))) };
-            self.commits.push(end.boxed());
-            self.role = Role::Elected(leadership, None);
-        }
+            Role::Elected(leadership, ticket)
+        });
     }
 
-    fn take_control(&mut self) {
-        if let Role::Elected(leadership, Some(barrier)) = &self.role
+    fn advance_role(&mut self, context: &mut Context<'_>) {
+        if let Role::Elected(leadership, barrier) = &mut self.role
+            && let Poll::Ready(written) = barrier.poll_unpin(context)
+        {
+            let end = written.ok().and_then(|it| Some(it.first()?.end));
+            self.role = end.map_or(Role::Failed, |end| Role::CatchingUp(leadership.clone(), end));
+        }
+        if let Role::Controller(deciding) = &mut self.role
+            && deciding.commits.poll_failure(context).is_ready()
+        {
+            self.role = Role::Failed;
+        }
+        if let Role::CatchingUp(leadership, barrier) = &self.role
             && *self.node.0.applied.borrow() >= *barrier
         {
             tracing::info!(epoch = leadership.epoch().0, "this node is now the controller");
@@ -308,18 +302,20 @@ impl Driver {
 
     fn decide(
         &mut self,
-        decide: impl FnOnce(&mut Deciding, &dyn Host) -> BoxFuture<'static, Reply>,
+        decide: impl FnOnce(&mut Deciding, &dyn Host) -> Reply,
         reply: Option<oneshot::Sender<Reply>>,
     ) {
         let Role::Controller(deciding) = &mut self.role else {
             return reply.into_iter().for_each(|reply| drop(reply.send(Reply::Unavailable)));
         };
-        let committing = decide(deciding, &*self.host).map(|outcome| {
-            let failure = matches!(outcome, Reply::Unknown).then_some(Event::Barrier(None));
-            let _ = reply.map(|reply| reply.send(outcome));
-            failure
-        });
-        self.commits.push(committing.boxed());
+        match (decide(deciding, &*self.host), reply) {
+            // Even after a conflict, the sender may only learn of offsets that a successor has too.
+            (reply @ (Reply::Decided(_) | Reply::Executed(..)), Some(to)) => {
+                deciding.commits.reply(to, reply)
+            }
+            (reply, Some(to)) => drop(to.send(reply)),
+            (_, None) => {}
+        }
     }
 }
 

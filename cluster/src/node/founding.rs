@@ -7,7 +7,7 @@ use thalweg::{LeaderEpoch, Log, Offset, Replica};
 
 use crate::config::METADATA_CHECKPOINTS;
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
-use crate::node::deciding::batches;
+use crate::node::group_commit::batches;
 use crate::node::identity::{ClusterId, Identity, Stage, unusable};
 use crate::node::records::{Metadata, REBUILT_KEY, Record, feature_level};
 use crate::node::{METADATA_NAME, Member, NodeError};

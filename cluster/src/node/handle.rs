@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, WeakShared, join_all};
 use thalweg::{Log, Offset};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -61,6 +62,8 @@ pub trait Host: Replicas {
 }
 
 type Service = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
+/// The latest round of requests that wait for all nodes to apply the metadata up to an offset.
+type Settling = (Offset, WeakShared<BoxFuture<'static, ()>>);
 
 /// A node of a cluster. Cheap to clone.
 #[derive(Clone)]
@@ -90,6 +93,7 @@ pub(super) struct Shared {
     pub feature_level: AtomicU32,
     pub failure: watch::Sender<Option<NodeError>>,
     pub sessions: Sessions,
+    pub settling: Mutex<Option<Settling>>,
     pub service: OnceLock<Service>,
 }
 
@@ -331,8 +335,23 @@ impl Node {
             .map_err(|_| ChangeError::Timeout)
     }
 
-    /// A client that has changed something through one node expects to find it on all.
+    /// A client that has changed something through one node expects to find it on all. The changes that this
+    /// node has applied together share one round of requests.
     pub(super) async fn settle(&self, end: Offset) {
+        let round = {
+            let mut latest = self.0.settling.lock().unwrap_or_else(PoisonError::into_inner);
+            let running = latest.as_ref().filter(|it| it.0 >= end).and_then(|it| it.1.upgrade());
+            running.unwrap_or_else(|| {
+                let end = end.max(*self.0.applied.borrow());
+                let round = self.clone().settle_all(end).boxed().shared();
+                *latest = round.downgrade().map(|round| (end, round));
+                round
+            })
+        };
+        round.await;
+    }
+
+    async fn settle_all(self, end: Offset) {
         let mut nodes = Vec::from_iter(self.metadata().image.nodes.keys().copied());
         nodes.retain(|node| {
             self.metadata().image.is_alive(*node) && !matches!(self.health(*node), Health::Dead)

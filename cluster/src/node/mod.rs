@@ -8,7 +8,7 @@
 //! | `handle` | What the broker calls. |
 //! | `driver` | The task that owns the replicators and applies the metadata log. |
 //! | `commands` | Sends the broker's commands to the controller, to be executed at most once. |
-//! | `deciding` | The controller's side of a change of the metadata. |
+//! | `deciding`, `group_commit` | The controller's side of a change of the metadata. |
 //! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
 //! | `campaigning` | Lets the voter with the longest Raft log win after a restart. |
 //! | `feature_level` | Which records and frames all members understand. |
@@ -22,6 +22,7 @@ mod duties;
 mod error;
 mod feature_level;
 mod founding;
+mod group_commit;
 mod handle;
 mod health;
 mod identity;

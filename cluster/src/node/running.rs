@@ -105,6 +105,7 @@ impl RunningNode {
             feature_level: 1.into(),
             failure: watch::Sender::new(None),
             sessions: Default::default(),
+            settling: Default::default(),
             service: Default::default(),
         }));
         let mut running = RunningNode { node: node.clone(), events: Some(queued), tasks: JoinSet::new() };

@@ -66,6 +66,8 @@ pub struct ReplicationConfig {
     /// What one leader sends to replicas that a reassignment adds, until they are in sync, bytes/s. Default:
     /// no limit.
     pub move_bytes_per_s: Option<u64>,
+    /// A high watermark waits this long for a frame that goes to its follower anyway. Default: 1 ms.
+    pub commit_delay: Duration,
     /// High watermarks that have changed are stored this often. Default: 500 ms.
     pub checkpoint_interval: Duration,
     /// The controller is told of new checkpoints this often. Default: 3 s.
@@ -85,6 +87,7 @@ impl Default for ReplicationConfig {
             read_bytes: 1 << 20,
             feed_bytes: 8 << 20,
             move_bytes_per_s: None,
+            commit_delay: Duration::from_millis(1),
             checkpoint_interval: Duration::from_millis(500),
             report_interval: Duration::from_secs(3),
             compare_timeout: Duration::from_secs(10),

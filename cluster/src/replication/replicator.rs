@@ -22,8 +22,6 @@ use crate::replication::setup::Replicas;
 use crate::replication::slot::{Proof, Role, Slot};
 use crate::replication::{Leadership, ReplicationConfig};
 
-/// A high watermark waits this long for a frame that goes to its follower anyway.
-const COMMIT_DELAY: Duration = Duration::from_millis(1);
 /// Timeouts are checked this many times within `retry_after`.
 const CHECKS_PER_RETRY: u32 = 8;
 /// Handshakes that may wait for their metadata. Further ones are dropped, and their leaders retry.
@@ -434,8 +432,9 @@ impl Replicator {
     fn output(&mut self, waker: &mut task::Context<'_>) -> Output {
         let checkpoint_at = if self.stores_checkpoints() { self.checkpoint(waker) } else { None };
         let (now, outbox) = (self.context.now, &mut self.context.outbox);
-        let frames = outbox.take(self.context.own, self.commits_at.is_some_and(|at| now >= at)).collect();
-        self.commits_at = outbox.has_commits().then(|| self.commits_at.unwrap_or(now + COMMIT_DELAY));
+        let commits_at = self.commits_at.unwrap_or(now + self.context.config.commit_delay);
+        let frames = outbox.take(self.context.own, now >= commits_at).collect();
+        self.commits_at = outbox.has_commits().then_some(commits_at);
         let check_at =
             Some(self.check_at).filter(|_| !self.timed.is_empty() || self.standing == Standing::Registering);
         let throttle = Some(self.throttled_until).filter(|_| !self.throttled.is_empty());

@@ -92,6 +92,13 @@ fn a_reassignment_removes_the_old_replicas_once_the_new_ones_are_in_sync() {
 }
 
 #[test]
+fn a_reassignment_starts_an_epoch_only_if_it_removes_a_replica() {
+    let c = &mut cluster(3, 1);
+    assert_eq!(after(c, Request::Reassign(key(), vec![2, 1, 0])), (Some(0), 1, vec![0, 1, 2]));
+    assert_eq!(after(c, Request::Reassign(key(), vec![1, 0])), (Some(0), 2, vec![0, 1]));
+}
+
+#[test]
 fn a_topic_needs_enough_live_nodes_and_a_new_id() {
     let c = &mut cluster(3, 4);
     let create = |topic| Request::CreateTopic { topic, partitions: 1, replication_factor: 3, min_isr: 2 };
