@@ -1,5 +1,4 @@
-//! The task that owns a node's two replicators, one for the metadata log and one for all other partitions. It
-//! applies the metadata, and on the controller it decides proposals.
+//! The task that replicates and applies the metadata log, and on the controller decides proposals.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -7,27 +6,23 @@ use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use thalweg::{FetchOptions, Offset, Ticket, WriteResult};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, sleep};
 
-use crate::controller::Request;
 use crate::image::{Change, NodeId, PartitionKey};
 use crate::node::commands::Submission;
 use crate::node::deciding::Deciding;
 use crate::node::messages::{Lane, Proposal, Reply};
 use crate::node::records::{self, BARRIER_KEY, Record, THROTTLE_KEY};
+use crate::node::runner::Runner;
+use crate::node::shards::Shards;
 use crate::node::{Host, METADATA, METADATA_NAME, Node, NodeError, duties};
-use crate::quorum::state::Command;
-use crate::replication::{Frame, Leadership, Output, Replicator, Standing, is_corrupt};
+use crate::replication::{Frame, Leadership, Replicator, Standing, is_corrupt};
 
 /// Events that are taken before the replicators act and other tasks get a turn.
 const EVENTS_AT_ONCE: usize = 256;
-/// Requests of the replicator in one proposal.
-const REQUESTS_AT_ONCE: usize = 2000;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 pub(super) enum Event {
@@ -63,38 +58,36 @@ pub(super) struct Driver {
     host: Arc<dyn Host>,
     events: mpsc::Receiver<Event>,
     metadata: Replicator,
-    data: Replicator,
+    runner: Runner,
+    data: Shards,
     role: Role,
     /// When this node last became the controller.
     controls_since: Instant,
-    /// The replicators' requests on their way.
-    requests: FuturesUnordered<BoxFuture<'static, ()>>,
     /// Offsets of the metadata log, each with the partitions that this node has yet to lead by then.
     unsettled: VecDeque<(Offset, Vec<PartitionKey>)>,
-    started: Instant,
     closing: Option<oneshot::Sender<()>>,
-    timer: std::pin::Pin<Box<Sleep>>,
 }
 
 impl Driver {
     pub(super) fn new(node: Node, host: Arc<dyn Host>, events: mpsc::Receiver<Event>) -> Driver {
-        let replicator = |config| {
-            let registration = node.0.registration.clone();
-            Replicator::with_replicas(config, node.id(), registration, node.0.log.clone(), host.clone())
-        };
+        let (config, registration) = (node.0.config.metadata_replication(), node.0.registration.clone());
         Driver {
-            metadata: replicator(node.0.config.metadata_replication()),
-            data: replicator(node.0.config.replication()),
+            metadata: Replicator::with_replicas(
+                config,
+                node.id(),
+                registration,
+                node.0.log.clone(),
+                host.clone(),
+            ),
+            runner: Runner::new(node.clone(), Lane::Metadata, Instant::now()),
+            data: Shards::start(node.clone(), host.clone()),
             node,
             host,
             events,
             role: Role::Follower,
             controls_since: Instant::now(),
-            requests: FuturesUnordered::new(),
             unsettled: VecDeque::new(),
-            started: Instant::now(),
             closing: None,
-            timer: Box::pin(sleep(Duration::ZERO)),
         }
     }
 
@@ -121,26 +114,18 @@ impl Driver {
             context.waker().wake_by_ref();
         }
         events.into_iter().try_for_each(|event| self.take(event))?;
-        let now = self.started.elapsed();
-        let (metadata, data) = (self.metadata.poll(context, now), self.data.poll(context, now));
-        let deadline = metadata.deadline.into_iter().chain(data.deadline).min();
-        self.dispatch(Lane::Metadata, metadata);
-        self.dispatch(Lane::Data, data);
+        let output = self.metadata.poll(context, self.runner.now());
+        let leaderships = self.runner.dispatch(context, output);
+        if let Some((_, leadership)) = leaderships.last() {
+            self.change_role(leadership.clone());
+            self.host.lead(leaderships);
+        }
+        self.data.poll(context);
         self.settle();
         if !*self.node.0.is_metadata_proven.borrow() && self.metadata.is_proven(METADATA) {
             self.node.0.is_metadata_proven.send_replace(true);
         }
         self.advance_role(context);
-        while let Poll::Ready(Some(())) = self.requests.poll_next_unpin(context) {}
-        // A timer that fires too early costs less than one that is set at every turn.
-        if let Some(at) = deadline.map(|deadline| self.started + deadline) {
-            if at < self.timer.deadline() || self.timer.is_elapsed() {
-                self.timer.as_mut().reset(at);
-            }
-            if self.timer.poll_unpin(context).is_ready() {
-                context.waker().wake_by_ref();
-            }
-        }
         if [self.metadata.standing(), self.data.standing()].contains(&Standing::Replaced) && self.is_member()
         {
             return Err(NodeError::replaced(self.node.id()));
@@ -157,7 +142,8 @@ impl Driver {
             Event::Frame(Lane::Metadata, frame) => self.metadata.receive(frame),
             Event::Frame(Lane::Data, frame) => self.data.receive(frame),
             Event::Reconnected(peer) => {
-                [&mut self.metadata, &mut self.data].into_iter().for_each(|it| it.reconnected(peer))
+                self.metadata.reconnected(peer);
+                self.data.reconnected(peer);
             }
             Event::QuorumChanged => self.follow_quorum()?,
             Event::Records(records, end) => self.apply(&records, end)?,
@@ -183,7 +169,8 @@ impl Driver {
 
     fn learn_feature_level(&mut self, level: u32) -> Result<(), NodeError> {
         self.node.learn_feature_level(level)?;
-        [&mut self.metadata, &mut self.data].into_iter().for_each(|it| it.set_feature_level(level));
+        self.metadata.set_feature_level(level);
+        self.data.set_feature_level(level);
         Ok(())
     }
 
@@ -219,16 +206,11 @@ impl Driver {
                     .extend(assignment.iter().filter(|it| it.leader == Some(self.node.id())).map(|_| *key));
             }
         }
-        self.host.apply(records, &partitions);
-        self.data.apply(&changes);
         if records.iter().any(|record| record.key == THROTTLE_KEY) {
             let rate = self.node.metadata().get(THROTTLE_KEY);
             self.data.set_move_rate(rate.or(Some(self.node.0.config.move_bytes_per_s)));
         }
-        if self.data.standing() == Standing::Registered && !*self.node.0.is_registered.borrow() {
-            self.host.registered();
-            self.node.0.is_registered.send_replace(true);
-        }
+        self.data.apply(changes, || self.host.apply(records, &partitions));
         self.unsettled.push_back((end, elected));
         self.node.0.applied.send_replace(end);
         Ok(())
@@ -237,11 +219,10 @@ impl Driver {
     fn settle(&mut self) {
         while let Some((end, keys)) = self.unsettled.front_mut() {
             let is_done = |key: &mut PartitionKey| {
-                let led =
-                    self.data.image().partitions.get(key).filter(|it| it.leader == Some(self.node.id()));
+                let led = self.node.assignment(*key).filter(|it| it.leader == Some(self.node.id()));
                 led.is_none_or(|it| match it.is_external {
                     true => self.host.leads_external(*key),
-                    false => self.data.leadership(*key).is_some(),
+                    false => self.data.leads(*key),
                 })
             };
             while keys.pop_if(is_done).is_some() {}
@@ -250,23 +231,6 @@ impl Driver {
             }
             self.node.0.settled.send_replace(*end);
             self.unsettled.pop_front();
-        }
-    }
-
-    fn dispatch(&mut self, lane: Lane, output: Output) {
-        for frame in output.frames {
-            if let Some(link) = self.node.0.peers.link(frame.to()) {
-                link.send(lane, frame);
-            }
-        }
-        for requests in output.requests.chunks(REQUESTS_AT_ONCE) {
-            self.requests.push(submit(self.node.clone(), lane, requests.to_vec()).boxed());
-        }
-        if let (Lane::Metadata, Some((_, leadership))) = (lane, output.leaderships.last()) {
-            self.change_role(leadership.clone());
-        }
-        if !output.leaderships.is_empty() {
-            self.host.lead(output.leaderships);
         }
     }
 
@@ -316,33 +280,6 @@ impl Driver {
             (reply, Some(to)) => drop(to.send(reply)),
             (_, None) => {}
         }
-    }
-}
-
-/// Tries to deliver a replicator's requests until the replicator repeats them.
-async fn submit(node: Node, lane: Lane, requests: Vec<Request>) {
-    let deadline = Instant::now() + node.0.config.replication().retry_after;
-    if lane == Lane::Metadata {
-        for request in requests {
-            let _ = node.command(Command::Decide(request), deadline).await;
-        }
-        return;
-    }
-    // A node that is still copying a compacted log lacks keys, and would delete replicas that it must keep.
-    while matches!(requests[..], [Request::Register { .. } | Request::Rejoin { .. }]) && !node.is_in_sync() {
-        if Instant::now() >= deadline {
-            return;
-        }
-        sleep(RETRY_AFTER).await;
-    }
-    let _ = node.propose(&Proposal::of_requests(requests), deadline).await;
-}
-
-impl Node {
-    fn is_in_sync(&self) -> bool {
-        let (state, registration) = (self.0.quorum.state(), &self.0.registration);
-        state.image.incarnation(self.id()) == Some(registration.incarnation)
-            && state.is_in_sync(self.id(), registration.directory)
     }
 }
 

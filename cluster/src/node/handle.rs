@@ -31,7 +31,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The program on a node. One task calls it, in order, and it must not block. As [`Replicas`] it is also
-/// asked about [`METADATA`].
+/// asked about [`METADATA`], and is called by each shard's task.
 pub trait Host: Replicas {
     /// The node has applied these records of the metadata log, and changed the assignments of these
     /// partitions.

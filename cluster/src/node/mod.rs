@@ -6,7 +6,8 @@
 //! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
 //! | `running` | Starts and stops the node. |
 //! | `handle` | What the broker calls. |
-//! | `driver` | The task that owns the replicators and applies the metadata log. |
+//! | `driver` | The task that replicates and applies the metadata log. |
+//! | `shards`, `runner` | The tasks that replicate all other partitions; the I/O of a replicator. |
 //! | `commands` | Sends the broker's commands to the controller, to be executed at most once. |
 //! | `deciding`, `group_commit` | The controller's side of a change of the metadata. |
 //! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
@@ -28,8 +29,10 @@ mod health;
 mod identity;
 pub(crate) mod messages;
 mod records;
+mod runner;
 mod running;
 mod server;
+mod shards;
 mod status;
 
 pub use error::{ChangeError, NodeError};

@@ -49,6 +49,8 @@ pub(super) struct Checkpoints {
     name: &'static str,
     interval: Duration,
     phase: Phase,
+    /// What earlier starts have stored, as far as it has not been adopted.
+    loaded: Table,
     table: Table,
     changed: BTreeSet<PartitionKey>,
     /// The records that may still be appended before the whole table is written.
@@ -64,6 +66,7 @@ impl Checkpoints {
             log,
             name: config.checkpoints_name,
             interval: config.checkpoint_interval,
+            loaded: Table::new(),
             table: Table::new(),
             changed: BTreeSet::new(),
             room: 0,
@@ -96,9 +99,9 @@ impl Checkpoints {
         }
     }
 
-    /// Forgets the replicas that the node no longer has.
-    pub(super) fn retain(&mut self, exists: impl Fn(&PartitionKey) -> bool) {
-        self.table.retain(|key, _| exists(key));
+    /// Keeps the stored checkpoint of a replica that the node still has. The others are not written again.
+    pub(super) fn adopt(&mut self, key: PartitionKey) -> Option<Checkpoint> {
+        self.loaded.remove(&key).map(|stored| *self.table.entry(key).or_insert(stored))
     }
 
     pub(super) fn remove(&mut self, key: PartitionKey) {
@@ -111,7 +114,7 @@ impl Checkpoints {
             Phase::Idle => {}
             Phase::Loading(loading) => {
                 let Poll::Ready(loaded) = loading.poll_unpin(waker) else { return };
-                (self.table, self.end) = loaded;
+                (self.loaded, self.end) = loaded;
             }
             Phase::Writing(writing) => match writing.poll_unpin(waker) {
                 Poll::Pending => return,
@@ -140,18 +143,25 @@ impl Checkpoints {
     }
 
     /// Writes the table a last time, with the mark of a clean shutdown on the replicas that are proven.
-    pub(super) async fn close(mut self, incarnation: u64, proven: BTreeSet<PartitionKey>) {
-        if let Phase::Writing(writing) = &mut self.phase {
-            // The whole table follows, so a failure of this write loses nothing.
-            let _ = writing.await;
-        }
+    pub(super) fn close(
+        &mut self,
+        incarnation: u64,
+        proven: &BTreeSet<PartitionKey>,
+    ) -> BoxFuture<'static, ()> {
         self.table
             .iter_mut()
             .for_each(|(key, it)| it.closed_by = proven.contains(key).then_some(incarnation));
         self.room = 0;
-        if let Err(error) = self.write().await {
-            tracing::warn!(%error, "could not store the high watermarks before shutting down");
-        }
+        let (phase, last) = (std::mem::replace(&mut self.phase, Phase::Idle), self.write());
+        Box::pin(async move {
+            if let Phase::Writing(writing) = phase {
+                // The whole table follows, so a failure of this write loses nothing.
+                let _ = writing.await;
+            }
+            if let Err(error) = last.await {
+                tracing::warn!(%error, "could not store the high watermarks before shutting down");
+            }
+        })
     }
 
     fn write(&mut self) -> BoxFuture<'static, Result<Offset, ReplicaError>> {

@@ -1,4 +1,4 @@
-//! What the leaders and followers of one node share.
+//! What the leaders and followers of one replicator share.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,14 +8,17 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use thalweg::{FetchError, Fetched, LeaderEpoch, Log, Offset, ReplicaError, WriteResult};
-use tokio::sync::Semaphore;
 
 use crate::controller::Request;
 use crate::image::{Assignment, FEATURE_LEVEL_2, Image, NodeId, PartitionKey};
-use crate::replication::checkpoints::Checkpoints;
 use crate::replication::frame::{Address, Outbox};
+use crate::replication::node_state::NodeState;
 use crate::replication::setup::Prepared;
 use crate::replication::{Replicas, ReplicationConfig};
+
+/// The shards of a node have at most this many full windows to a peer together, because the peer may have
+/// only one shard to buffer them.
+const WINDOWS_PER_PEER_MAX: u64 = 4;
 
 /// The result of a request to the engine.
 pub(super) enum Completion {
@@ -90,7 +93,9 @@ impl Pending {
 pub(super) struct Context {
     pub log: Log,
     pub replicas: Arc<dyn Replicas>,
-    pub checkpoints: Checkpoints,
+    pub node: Arc<NodeState>,
+    /// The shard on which it creates replicas; none if it is the only replicator of these partitions.
+    pub shard: Option<usize>,
     pub feature_level: u32,
     pub config: ReplicationConfig,
     pub own: Address,
@@ -99,14 +104,43 @@ pub(super) struct Context {
     pub outbox: Outbox,
     pub requests: Vec<Request>,
     pub windows: BTreeMap<NodeId, Window>,
-    /// What this node has taken from leaders and not flushed yet.
+    /// What it has taken from leaders and not flushed yet.
     pub unflushed_bytes: u64,
-    /// Bounds the replicas that read their whole logs for reassignments at once.
-    pub scans: Arc<Semaphore>,
     pub pending: FuturesUnordered<BoxFuture<'static, (PartitionKey, LeaderEpoch, Completion)>>,
 }
 
 impl Context {
+    pub(super) fn new(
+        config: ReplicationConfig,
+        own: Address,
+        log: Log,
+        replicas: Arc<dyn Replicas>,
+        node: Arc<NodeState>,
+    ) -> Context {
+        Context {
+            log,
+            replicas,
+            node,
+            shard: None,
+            feature_level: 1,
+            config,
+            own,
+            image: Image::default(),
+            now: Duration::ZERO,
+            outbox: Outbox::default(),
+            requests: Vec::new(),
+            windows: BTreeMap::new(),
+            unflushed_bytes: 0,
+            pending: FuturesUnordered::new(),
+        }
+    }
+
+    /// A new context on the same node.
+    pub(super) fn for_shard(&self, shard: usize) -> Context {
+        let (log, replicas, node) = (self.log.clone(), self.replicas.clone(), self.node.clone());
+        Context { shard: Some(shard), ..Context::new(self.config.clone(), self.own, log, replicas, node) }
+    }
+
     /// Runs `work`. Its result goes to the partition's role, if that is still the one of `epoch`.
     pub(super) fn spawn(
         &mut self,
@@ -153,10 +187,10 @@ impl Context {
 
     /// Whether more may be sent to a peer.
     pub(super) fn has_room(&self, node: NodeId) -> bool {
+        let shards = self.shard.map_or(1, |_| self.log.shards() as u64);
+        let bytes_max = self.config.window_bytes / shards.div_ceil(WINDOWS_PER_PEER_MAX);
         let reads_bytes = |window: &Window| window.reads as u64 * u64::from(self.config.read_bytes);
-        self.windows
-            .get(&node)
-            .is_none_or(|window| window.bytes + reads_bytes(window) < self.config.window_bytes)
+        self.windows.get(&node).is_none_or(|window| window.bytes + reads_bytes(window) < bytes_max)
     }
 
     /// Whether something that was sent at `since` should have had a response by now.

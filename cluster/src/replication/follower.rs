@@ -10,7 +10,7 @@ use crate::replication::context::{Completion, Context};
 use crate::replication::frame::{Address, Body, Handshake, Message};
 use crate::replication::position::Shape;
 
-/// A node takes this many windows from all its leaders together while its disk is behind.
+/// A replicator takes this many windows from all its leaders together while its disk is behind.
 const WINDOWS_UNFLUSHED_MAX: u64 = 8;
 
 /// How the replica has to be prepared before the follower continues.
@@ -299,7 +299,7 @@ impl Follower {
         if committed > copy.high_watermark {
             copy.high_watermark = committed;
             drop(copy.replica.set_high_watermark(committed));
-            context.checkpoints.set(self.key, &copy.replica, self.epoch, committed);
+            context.node.checkpoints().set(self.key, &copy.replica, self.epoch, committed);
         }
         assert!(copy.high_watermark <= copy.flushed && copy.flushed <= copy.end, "{}", self.key);
         let (flushed, generation) = (copy.flushed, self.generation);

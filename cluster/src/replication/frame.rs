@@ -29,6 +29,16 @@ impl Frame {
     pub fn from(&self) -> NodeId {
         self.from.node
     }
+
+    /// Divides the messages by the owners of their partitions, keeping their order.
+    pub(crate) fn split<T: Ord>(self, owner: impl Fn(PartitionKey) -> T) -> BTreeMap<T, Frame> {
+        let (Frame { from, to, messages }, mut parts) = (self, BTreeMap::new());
+        for message in messages {
+            let empty = Frame { from, to, messages: Vec::new() };
+            parts.entry(owner(message.key)).or_insert(empty).messages.push(message);
+        }
+        parts
+    }
 }
 
 /// One run of a node. A frame from or to an earlier run is dropped.

@@ -219,7 +219,12 @@ impl Leader {
             self.source.high_watermark = committed;
             // Before the producers hear of it, so that a read after an acknowledgement finds the record.
             drop(self.source.replica.set_high_watermark(committed));
-            context.checkpoints.set(self.source.key, &self.source.replica, self.source.epoch, committed);
+            context.node.checkpoints().set(
+                self.source.key,
+                &self.source.replica,
+                self.source.epoch,
+                committed,
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! Replicates the partitions of one node.
 //!
 //! A leader pushes each batch to its followers while it writes it. A record is committed when every member of
-//! the ISR has flushed it. All partitions share one frame per peer and one sync per shard, and an idle
+//! the ISR has flushed it. The partitions of a shard share one frame per peer and one sync, and an idle
 //! partition costs nothing. Safety depends on no clock: time only decides when to retry or to drop a
 //! follower.
 //!
@@ -20,10 +20,12 @@ mod candidate;
 mod checkpoints;
 mod context;
 mod encoding;
+mod feeds;
 mod follower;
 mod frame;
 mod leader;
 mod leadership;
+mod node_state;
 mod position;
 mod reassignment;
 mod registration;

@@ -68,10 +68,10 @@ impl Scan {
             }
             Scan::Failed { replica, at } if *replica == id && context.now < *at + backoff => true,
             Scan::Idle | Scan::Failed { .. } => {
-                let (wanted, scans) = (Arc::new(()), context.scans.clone());
+                let (wanted, node) = (Arc::new(()), context.node.clone());
                 let reading = read_all(replica.clone(), context.config.read_bytes, Arc::downgrade(&wanted));
                 context.spawn(key, assignment.epoch, async move {
-                    let _permit = scans.acquire().await;
+                    let _permit = node.scans.acquire().await;
                     Completion::Scanned(reading.await)
                 });
                 *self = Scan::Reading { replica: id, _wanted: wanted };

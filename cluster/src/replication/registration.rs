@@ -28,7 +28,7 @@ impl Registrar {
         let node = context.own.node;
         let replaces = context.image.incarnation(node);
         let is_sent = self.sent.is_some_and(|(at, of)| of == replaces && !context.is_overdue(at));
-        let Some(checkpoint) = context.checkpoints.end().filter(|_| !is_sent) else { return };
+        let Some(checkpoint) = context.node.checkpoints().end().filter(|_| !is_sent) else { return };
         let registration = self.registration.clone();
         // A node has checkpoints only from feature level 2 on.
         context.requests.push(match checkpoint {
@@ -42,7 +42,7 @@ impl Registrar {
     pub(super) fn report(&mut self, context: &mut Context) -> Option<Duration> {
         let (node, incarnation) = (context.own.node, context.own.incarnation);
         let known = context.image.nodes.get(&node)?.checkpoint;
-        let checkpoint = context.checkpoints.end().filter(|end| *end > known)?;
+        let checkpoint = context.node.checkpoints().end().filter(|end| *end > known)?;
         if context.now >= self.report_at {
             context.requests.push(Request::ReportCheckpoint { node, incarnation, checkpoint });
             self.report_at = context.now + context.config.report_interval;

@@ -6,18 +6,17 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use thalweg::{Feed, FeedItem, Log, PartitionConfig, PartitionId};
-use tokio::sync::Semaphore;
+use futures_util::future::BoxFuture;
+use thalweg::{FeedItem, Log, PartitionConfig, PartitionId};
 
 use crate::controller::Request;
 use crate::image::{Change, Image, NodeId, PartitionKey, Registration};
 use crate::planted::{Planted, planted};
-use crate::replication::checkpoints::Checkpoints;
 use crate::replication::context::{Completion, Context};
+use crate::replication::feeds::Feeds;
 use crate::replication::frame::{Address, Body, Frame, Message};
 use crate::replication::leader::Leader;
-use crate::replication::reassignment::SCANS_MAX;
-use crate::replication::registration::Registrar;
+use crate::replication::node_state::NodeState;
 use crate::replication::setup::Replicas;
 use crate::replication::slot::{Proof, Role, Slot};
 use crate::replication::{Leadership, ReplicationConfig};
@@ -59,9 +58,8 @@ pub enum Standing {
 /// metadata may be outdated, however it was obtained.
 pub struct Replicator {
     context: Context,
-    registrar: Registrar,
     standing: Standing,
-    feeds: Vec<Feed>,
+    feeds: Feeds,
     slots: BTreeMap<PartitionKey, Slot>,
     /// The partitions that this node leads, by their id in the engine.
     led: HashMap<PartitionId, PartitionKey>,
@@ -75,9 +73,8 @@ pub struct Replicator {
     commits_at: Option<Duration>,
     /// Partitions whose leadership has changed since the last poll.
     handovers: BTreeSet<PartitionKey>,
-    /// Reads for reassignments that wait for the throttle, and when it opens.
+    /// Reads for reassignments that wait for the throttle.
     throttled: Vec<(NodeId, PartitionKey)>,
-    throttled_until: Duration,
 }
 
 impl Replicator {
@@ -102,28 +99,22 @@ impl Replicator {
         log: Log,
         replicas: Arc<dyn Replicas>,
     ) -> Replicator {
-        let feeds = (0..log.shards()).filter_map(|shard| log.feed(shard, config.feed_bytes)).collect();
-        let context = Context {
-            checkpoints: Checkpoints::open(log.clone(), &config),
-            log,
-            replicas,
-            feature_level: 1,
-            config,
-            own: Address { node, incarnation: registration.incarnation },
-            image: Image::default(),
-            now: Duration::ZERO,
-            outbox: Default::default(),
-            requests: Vec::new(),
-            windows: BTreeMap::new(),
-            unflushed_bytes: 0,
-            scans: Arc::new(Semaphore::new(SCANS_MAX)),
-            pending: Default::default(),
-        };
+        let own = Address { node, incarnation: registration.incarnation };
+        let state = NodeState::open(&log, &config, registration);
+        Replicator::of(Context::new(config, own, log, replicas, state))
+    }
+
+    /// Divides a new replicator into one for each shard. Each must get the same clock, all changes of nodes
+    /// before any of them is polled again, and partitions that no other gets.
+    pub(crate) fn into_shards(self) -> impl Iterator<Item = Replicator> {
+        (0..self.context.log.shards()).map(move |shard| Replicator::of(self.context.for_shard(shard)))
+    }
+
+    fn of(context: Context) -> Replicator {
         Replicator {
             context,
-            registrar: Registrar::new(registration),
             standing: Standing::Registering,
-            feeds,
+            feeds: Feeds::default(),
             slots: BTreeMap::new(),
             led: HashMap::new(),
             early: BTreeMap::new(),
@@ -133,7 +124,6 @@ impl Replicator {
             commits_at: None,
             handovers: BTreeSet::new(),
             throttled: Vec::new(),
-            throttled_until: Duration::ZERO,
         }
     }
 
@@ -192,10 +182,17 @@ impl Replicator {
     /// Stops, and stores the high watermarks with the mark of a clean shutdown. The next start of the node
     /// then leads without comparing logs.
     pub async fn close(mut self) {
-        let slots = std::mem::take(&mut self.slots).into_iter();
-        let proven = slots.filter(|(_, slot)| slot.proof == Proof::Complete).map(|(key, _)| key).collect();
-        if self.stores_checkpoints() {
-            self.context.checkpoints.close(self.context.own.incarnation, proven).await;
+        let closing = Replicator::close_shards(&mut [&mut self]);
+        closing.await;
+    }
+
+    /// As [`close`](Self::close), for all shards of a node. They must not be polled again.
+    pub(crate) fn close_shards(shards: &mut [&mut Replicator]) -> BoxFuture<'static, ()> {
+        let slots = shards.iter_mut().flat_map(|it| std::mem::take(&mut it.slots));
+        let proven = BTreeSet::from_iter(slots.filter(|it| it.1.proof == Proof::Complete).map(|it| it.0));
+        match shards.first().filter(|it| it.stores_checkpoints()) {
+            Some(first) => first.context.node.checkpoints().close(first.context.own.incarnation, &proven),
+            None => Box::pin(async {}),
         }
     }
 
@@ -206,7 +203,8 @@ impl Replicator {
 
     /// Changes [`ReplicationConfig::move_bytes_per_s`].
     pub fn set_move_rate(&mut self, bytes_per_s: Option<u64>) {
-        (self.context.config.move_bytes_per_s, self.throttled_until) = (bytes_per_s, Duration::ZERO);
+        self.context.config.move_bytes_per_s = bytes_per_s;
+        *self.context.node.throttled_until() = Duration::ZERO;
     }
 
     /// Reports that a read found this node's replica corrupt. If another replica is in sync, this one leaves
@@ -247,14 +245,13 @@ impl Replicator {
 
     /// Takes over the replicas of earlier starts. A clean shutdown counts only if the node has not run since.
     fn adopt_replicas(&mut self) {
-        let Context { image, checkpoints, own, .. } = &mut self.context;
+        let Context { image, node, own, .. } = &self.context;
         for (key, _) in image.partitions.iter().filter(|(_, it)| it.replicas.contains(&own.node)) {
-            let closed_by = checkpoints.get(*key).and_then(|it| it.closed_by);
-            let is_proven = closed_by.is_some() && closed_by == self.registrar.predecessor();
+            let closed_by = node.checkpoints().adopt(*key).and_then(|it| it.closed_by);
+            let is_proven = closed_by.is_some() && closed_by == node.registrar().predecessor();
             let proof = if is_proven { Proof::Complete } else { Proof::Missing };
             self.slots.entry(*key).or_insert_with(|| Slot::new(*key, proof));
         }
-        checkpoints.retain(|key| self.slots.contains_key(key));
     }
 
     fn follow_metadata(&mut self, key: PartitionKey) {
@@ -288,6 +285,12 @@ impl Replicator {
         }
     }
 
+    /// Gives up the message that waits for a partition's metadata, for the replicator of another shard.
+    pub(crate) fn take_early(&mut self, key: PartitionKey) -> Option<Frame> {
+        let (from, message) = self.early.remove(&key)?;
+        Some(Frame { from, to: self.context.own, messages: vec![message] })
+    }
+
     fn take_message(&mut self, from: Address, message: Message) {
         let Message { key, epoch, .. } = message;
         let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.epoch >= epoch) else {
@@ -317,9 +320,9 @@ impl Replicator {
     /// engine has more. `now` is the time on a monotonic clock.
     pub fn poll(&mut self, waker: &mut task::Context<'_>, now: Duration) -> Output {
         self.context.now = now;
-        self.context.checkpoints.poll(waker);
+        self.context.node.checkpoints().poll(waker);
         if self.standing == Standing::Registering {
-            self.registrar.register(&mut self.context);
+            self.context.node.clone().registrar().register(&mut self.context);
         }
         if now >= self.check_at {
             self.touched.append(&mut self.timed);
@@ -339,22 +342,20 @@ impl Replicator {
     }
 
     fn drain_feeds(&mut self, waker: &mut task::Context<'_>) {
-        for index in 0..self.feeds.len() {
-            while let Poll::Ready(Some(item)) = self.feeds[index].poll_next_unpin(waker) {
-                let FeedItem::Group { batches, .. } = item else {
-                    for slot in self.slots.values() {
-                        if let Role::Leader(leader) = &slot.role {
-                            leader.refresh(&mut self.context);
-                        }
+        while let Some(item) = self.feeds.take(waker) {
+            let FeedItem::Group { batches, .. } = item else {
+                for slot in self.slots.values() {
+                    if let Role::Leader(leader) = &slot.role {
+                        leader.refresh(&mut self.context);
                     }
-                    continue;
-                };
-                for batch in batches {
-                    let Some(key) = self.led.get(&batch.header().partition) else { continue };
-                    if let Some(Slot { role: Role::Leader(leader), .. }) = self.slots.get_mut(key) {
-                        leader.appended(&mut self.context, &batch);
-                        self.touched.insert(*key);
-                    }
+                }
+                continue;
+            };
+            for batch in batches {
+                let Some(key) = self.led.get(&batch.header().partition) else { continue };
+                if let Some(Slot { role: Role::Leader(leader), .. }) = self.slots.get_mut(key) {
+                    leader.appended(&mut self.context, &batch);
+                    self.touched.insert(*key);
                 }
             }
         }
@@ -377,6 +378,10 @@ impl Replicator {
             if may_lead_now && let Role::Leader(leader) = &slot.role {
                 self.led.insert(engine_id(leader), key);
                 self.handovers.insert(key);
+                let shard = leader.replica().partition().shard();
+                if self.feeds.subscribe(&self.context.log, shard, self.context.config.feed_bytes) {
+                    self.drain_feeds(waker);
+                }
             }
             self.touched.insert(key);
         }
@@ -395,7 +400,7 @@ impl Replicator {
 
     /// Serves the partitions that are behind in turn, as far as each peer's window has room.
     fn start_reads(&mut self) {
-        let is_throttled = self.context.now < self.throttled_until;
+        let is_throttled = self.context.now < *self.context.node.throttled_until();
         for (peer, key) in self.throttled.extract_if(.., |_| !is_throttled) {
             self.context.window(peer).waiting.push_back(key);
         }
@@ -419,14 +424,15 @@ impl Replicator {
         let rate = self.context.config.move_bytes_per_s.filter(|_| self.context.is_moving(key, follower));
         if let Some(rate) = rate {
             let time = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
-            self.throttled_until = self.throttled_until.max(self.context.now) + time;
+            let mut until = self.context.node.throttled_until();
+            *until = self.context.now.max(*until) + time;
         }
     }
 
     /// Stores and reports checkpoints. Returns when that is due next.
     fn checkpoint(&mut self, waker: &mut task::Context<'_>) -> Option<Duration> {
-        let store_at = self.context.checkpoints.store(waker, self.context.now);
-        store_at.into_iter().chain(self.registrar.report(&mut self.context)).min()
+        let store_at = self.context.node.checkpoints().store(waker, self.context.now);
+        store_at.into_iter().chain(self.context.node.clone().registrar().report(&mut self.context)).min()
     }
 
     fn output(&mut self, waker: &mut task::Context<'_>) -> Output {
@@ -437,7 +443,7 @@ impl Replicator {
         self.commits_at = outbox.has_commits().then_some(commits_at);
         let check_at =
             Some(self.check_at).filter(|_| !self.timed.is_empty() || self.standing == Standing::Registering);
-        let throttle = Some(self.throttled_until).filter(|_| !self.throttled.is_empty());
+        let throttle = (!self.throttled.is_empty()).then(|| *self.context.node.throttled_until());
         let deadline = check_at.into_iter().chain(self.commits_at).chain(throttle).chain(checkpoint_at).min();
         let handovers = std::mem::take(&mut self.handovers).into_iter();
         let leaderships = handovers.map(|key| (key, self.leadership(key))).collect();

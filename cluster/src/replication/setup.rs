@@ -76,6 +76,7 @@ pub(super) struct Trust {
 /// Where a partition's replica is on this node, and the epoch for which it is prepared.
 pub(super) struct Local {
     log: Log,
+    shard: Option<usize>,
     replicas: Arc<dyn Replicas>,
     key: PartitionKey,
     epoch: LeaderEpoch,
@@ -96,14 +97,15 @@ impl Local {
     pub(super) fn locate(context: &Context, key: PartitionKey, epoch: LeaderEpoch) -> Local {
         let (log, replicas) = (context.log.clone(), context.replicas.clone());
         let (name, config) = replicas.locate(key);
-        Local { log, replicas, key, epoch, name, config, checkpoint: context.checkpoints.get(key) }
+        let checkpoint = context.node.checkpoints().get(key);
+        Local { log, shard: context.shard, replicas, key, epoch, name, config, checkpoint }
     }
 
     /// Opens or creates the replica, fences the writes of earlier epochs, and restores its high watermark.
     async fn open(&self) -> Result<Opened, ReplicaError> {
         let replica = match self.log.partition(&self.name) {
             Ok(partition) => partition.to_replica().await?,
-            Err(_) => self.log.create_replica(&self.name, self.config, None).await?,
+            Err(_) => self.log.create_replica(&self.name, self.config, self.shard).await?,
         };
         let remote_end = self.replicas.opened(self.key, &replica).await;
         replica.write(self.epoch).submit().await?;

@@ -102,7 +102,8 @@ impl Slot {
     }
 
     fn first_role(&self, context: &Context, assignment: &Assignment) -> Role {
-        let is_unclean = assignment.unclean_epoch > context.checkpoints.get(self.key).map(|it| it.epoch);
+        let is_unclean =
+            assignment.unclean_epoch > context.node.checkpoints().get(self.key).map(|it| it.epoch);
         let is_in_doubt = self.proof != Proof::Complete && !planted(Planted::RestoredReplicaTrusted);
         if assignment.leader != Some(context.own.node) {
             Role::Follower(Follower::new(self.key, assignment.epoch))
@@ -190,12 +191,12 @@ impl Slot {
     fn prepared(&mut self, context: &mut Context, prepared: Prepared) {
         match (prepared, &mut self.role) {
             (Prepared::Ready(replica, info), Role::Elected) => {
-                context.checkpoints.set(self.key, &replica, self.epoch, info.high_watermark);
+                context.node.checkpoints().set(self.key, &replica, self.epoch, info.high_watermark);
                 self.role = Role::Leader(Leader::new(self.key, self.epoch, replica, info));
                 self.proof = Proof::Complete;
             }
             (Prepared::Ready(replica, info), Role::Follower(follower)) => {
-                context.checkpoints.set(self.key, &replica, self.epoch, info.high_watermark);
+                context.node.checkpoints().set(self.key, &replica, self.epoch, info.high_watermark);
                 follower.prepared(replica, &info);
                 self.repair.take_if(|repair| matches!(repair, Repair::Verifying));
                 if self.proof == Proof::Missing && info.log_start == info.log_end {
@@ -214,7 +215,7 @@ impl Slot {
             (Prepared::Diverged, Role::Follower(follower)) => follower.rebuild(None),
             (Prepared::Refused, Role::Follower(follower)) => follower.refuse(context),
             (Prepared::Deleted, Role::Removed) => {
-                context.checkpoints.remove(self.key);
+                context.node.checkpoints().remove(self.key);
                 self.role = Role::Deleted;
             }
             _ => {}
@@ -299,7 +300,8 @@ impl Slot {
             Role::Elected => {
                 let unclean_epoch = context.image.partitions[&key].unclean_epoch;
                 let binding = context
-                    .checkpoints
+                    .node
+                    .checkpoints()
                     .get(key)
                     .filter(|it| context.has_proofs() && Some(it.epoch) >= unclean_epoch);
                 local().lead(binding.map(|it| it.high_watermark).unwrap_or_default()).boxed()

@@ -83,17 +83,17 @@ fn planted_bugs_are_caught() {
     use thalweg_cluster::planted::{Planted::*, plant};
     // Each search starts at a seed that is known to work, because some bugs show in few runs.
     let bugs = [
-        (IsrWithoutCompare, 8),
-        (JoinerCountsLate, 12),
-        (LeaverLeavesEarly, 2),
+        (IsrWithoutCompare, 16),
+        (JoinerCountsLate, 20),
+        (LeaverLeavesEarly, 3),
         (JoinerBehindWatermark, 0),
-        (JoinerBehindEpoch, 8),
+        (JoinerBehindEpoch, 16),
         (IsrBelowMinimum, 49),
-        (RestartKeepsEpoch, 265),
+        (RestartKeepsEpoch, 376),
         (NewDirectoryStaysInSync, 0),
         (ActsBeforeRegistration, 19),
         (AckBeforeFlush, 2),
-        (LeaderFlushIgnored, 6),
+        (LeaderFlushIgnored, 8),
         (DivergenceKept, 0),
         (RestoredReplicaTrusted, 3),
     ];

@@ -157,7 +157,7 @@ impl Plan {
             Kind::Cluster => Setup::cluster(self.nodes),
         };
         if self.has_store { setup.with_store() } else { setup }.with(|it| {
-            it.broker.engine.shards = Some(self.shards);
+            it.shards = vec![self.shards, 1, self.shards + 1];
             it.cluster.lag_max_ms = 3000;
             (it.groups.session_timeout_ms, it.groups.heartbeat_interval_ms) = (6000, 1000);
             let tier = &mut it.broker.tier;

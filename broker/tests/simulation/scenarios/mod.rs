@@ -11,4 +11,5 @@ mod racks;
 mod recovery;
 mod replicas;
 mod restarts;
+mod shards;
 mod spreading;

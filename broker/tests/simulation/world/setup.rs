@@ -24,6 +24,8 @@ pub(crate) struct Setup {
     pub kind: Kind,
     /// Their ids start at 1.
     pub nodes: i32,
+    /// The shards of each node in turn. If it is empty, `broker` says.
+    pub shards: Vec<u16>,
     pub broker: BrokerConfig,
     pub topic_defaults: Settings,
     pub cluster: ClusterConfig,
@@ -41,7 +43,7 @@ impl Setup {
         (engine.limits.batch_bytes_max, engine.limits.queue_requests_max) = (1100 << 10, 1024);
         engine.cache.bytes = engine.cache_bytes_min();
         let (topic_defaults, cluster, groups) = Default::default();
-        Setup { kind: Kind::Single, nodes: 1, broker, topic_defaults, cluster, groups }
+        Setup { kind: Kind::Single, nodes: 1, shards: Vec::new(), broker, topic_defaults, cluster, groups }
     }
 
     pub(crate) fn stateless() -> Setup {
@@ -69,6 +71,8 @@ impl Setup {
         };
         (self.broker.node_id, self.broker.listeners) = (node, vec![listener(PORT), listener(LOGIN_PORT)]);
         self.cluster.rack.get_or_insert_with(|| format!("rack-{node}"));
+        let shards = self.shards.iter().cycle().nth(node as usize - 1);
+        self.broker.engine.shards = shards.copied().or(self.broker.engine.shards);
         self.cluster.wal_address.set_ip(machine);
         self.cluster.raft_address.set_ip(machine);
         self
