@@ -1,7 +1,7 @@
 //! Replicates the partitions of one node.
 //!
 //! A leader pushes each batch to its followers while it writes it. A record is committed when every member of
-//! the ISR has flushed it. All partitions share one frame per peer and one sync per shard, and an idle
+//! the ISR has flushed it. The partitions of a shard share one frame per peer and one sync, and an idle
 //! partition costs nothing. Safety depends on no clock: time only decides when to retry or to drop a
 //! follower.
 //!
@@ -20,10 +20,12 @@ mod candidate;
 mod checkpoints;
 mod context;
 mod encoding;
+mod feeds;
 mod follower;
 mod frame;
 mod leader;
 mod leadership;
+mod node_state;
 mod position;
 mod reassignment;
 mod registration;
@@ -66,6 +68,8 @@ pub struct ReplicationConfig {
     /// What one leader sends to replicas that a reassignment adds, until they are in sync, bytes/s. Default:
     /// no limit.
     pub move_bytes_per_s: Option<u64>,
+    /// A high watermark waits this long for a frame that goes to its follower anyway. Default: 1 ms.
+    pub commit_delay: Duration,
     /// High watermarks that have changed are stored this often. Default: 500 ms.
     pub checkpoint_interval: Duration,
     /// The controller is told of new checkpoints this often. Default: 3 s.
@@ -85,6 +89,7 @@ impl Default for ReplicationConfig {
             read_bytes: 1 << 20,
             feed_bytes: 8 << 20,
             move_bytes_per_s: None,
+            commit_delay: Duration::from_millis(1),
             checkpoint_interval: Duration::from_millis(500),
             report_interval: Duration::from_secs(3),
             compare_timeout: Duration::from_secs(10),
