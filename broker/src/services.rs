@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use thalweg::Log;
+use thalweg_cluster::node::Monitor;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::catalog::modes::Modes;
@@ -56,6 +57,7 @@ pub struct Broker {
     pub(crate) fetch_sessions: FetchSessions,
     pub(crate) aliases: Aliases,
     pub(crate) quotas: Arc<Quotas>,
+    pub(crate) monitor: Arc<Monitor>,
     pub(crate) metadata: Journal,
     pub(crate) topology: Arc<dyn Topology>,
 }

@@ -217,6 +217,11 @@ impl History {
         self.tier.flush().await
     }
 
+    /// The store, without retries or a limit on requests.
+    pub(crate) fn raw_store(&self) -> Arc<dyn ObjectStore> {
+        self.store.inner()
+    }
+
     pub(crate) fn tier(&self) -> &Arc<Tier> {
         &self.tier
     }

@@ -34,6 +34,9 @@ pub(crate) struct ServeArgs {
     /// The region of that S3 bucket
     #[arg(long, value_name = "REGION", requires = "tiering_bucket")]
     tiering_region: Option<String>,
+    /// For `bench cluster`: after SIGUSR1, delay each write to the disk by this long
+    #[arg(long, value_name = "MS", hide = true)]
+    slow_disk_ms: Option<u64>,
     #[command(flatten)]
     config: ConfigArgs,
     #[command(flatten)]
@@ -82,6 +85,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     runtime.block_on(async {
         // Taken over first: who asks for an end while the log opens gets a clean one.
         let mut asked = Box::pin(stop()?);
+        args.slow_disk_ms.map(slow_disk_at_signal).transpose()?;
         let running = if args.stateless {
             tokio::select! {
                 running = Running::start_stateless(config, topic_defaults) => running?,
@@ -114,6 +118,15 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         anyhow::Ok(())
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn slow_disk_at_signal(delay_ms: u64) -> std::io::Result<()> {
+    let mut signals = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::user_defined1())?;
+    tokio::spawn(async move {
+        signals.recv().await;
+        thalweg_io::slow_disk::set_write_delay_ms(delay_ms);
+    });
+    Ok(())
 }
 
 /// The `store.url` that the tiering flags stand for.

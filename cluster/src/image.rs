@@ -81,6 +81,20 @@ pub struct Node {
     /// How many checkpoints it has reported to have stored. A directory with fewer is an old copy.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub checkpoint: u64,
+    /// The roles that it leaves to healthier nodes. A new start ends that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demotion: Option<Demotion>,
+}
+
+/// What a node that runs but is unhealthy gives up. It keeps a role that no healthier node can take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Demotion {
+    /// Its leaderships.
+    FromLeader,
+    /// Those, and its place in each ISR. It goes on copying.
+    FromIsr,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -89,12 +103,13 @@ fn is_zero(number: &u64) -> bool {
 
 impl Node {
     pub(crate) fn new(registration: Registration) -> Node {
-        Node { registration, is_fenced: false, is_draining: false, checkpoint: 0 }
+        Node { registration, is_fenced: false, is_draining: false, checkpoint: 0, demotion: None }
     }
 
     /// Whether a change from one to the other leaves replication as it is.
     pub(crate) fn is_same_peer(&self, other: &Node) -> bool {
-        (&self.registration, self.is_fenced) == (&other.registration, other.is_fenced)
+        (&self.registration, self.is_fenced, self.demotion)
+            == (&other.registration, other.is_fenced, other.demotion)
     }
 }
 
@@ -236,6 +251,17 @@ impl Image {
     pub(crate) fn in_rack(&self, node: NodeId, nodes: &[NodeId]) -> usize {
         let rack = |id: NodeId| self.nodes.get(&id)?.registration.rack.as_ref();
         rack(node).map_or(0, |own| nodes.iter().filter(|id| **id != node && rack(**id) == Some(own)).count())
+    }
+
+    pub(crate) fn demotion(&self, id: NodeId) -> Option<Demotion> {
+        self.nodes.get(&id)?.demotion
+    }
+
+    /// Whether a node is demoted from an ISR that has its minimum in healthy members.
+    pub(crate) fn is_kept_out(&self, id: NodeId, assignment: &Assignment) -> bool {
+        let is_demoted = |id| self.demotion(id) == Some(Demotion::FromIsr);
+        let healthy = assignment.isr.iter().filter(|it| self.is_alive(**it) && !is_demoted(**it));
+        is_demoted(id) && !assignment.is_external && healthy.count() >= assignment.isr_len_min()
     }
 
     /// The replica that has to read its whole log before a reassignment deletes others: the first live one

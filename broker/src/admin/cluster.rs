@@ -41,6 +41,12 @@ pub(super) fn families(figures: &ClusterFigures) -> Vec<Family> {
             None,
             each(is_up),
         ),
+        gauge(
+            "cluster_node_demoted",
+            "Whether a node leaves its roles to healthier ones.",
+            None,
+            each(|node| node.is_demoted.into()),
+        ),
         gauge("cluster_node_leaders", "Partitions that a node leads.", None, each(|node| node.leaders)),
         gauge("cluster_node_replicas", "Replicas that a node has.", None, each(|node| node.replicas)),
         gauge(

@@ -8,7 +8,7 @@ use thalweg_remote::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::survey::{GroupFigures, Survey, TopicFigures};
-use crate::admin::{cluster, modes, remote, transactions};
+use crate::admin::{cluster, health, modes, remote, transactions};
 use crate::metrics::{ANSWER_BOUNDS_NS, ApiFigures, Metrics};
 
 /// Series of one metric at most. Beyond that partitions are added up by topic, and topics by group: a
@@ -26,6 +26,7 @@ const ALL: &str = "all";
 pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     let mut families = engine(&survey.shards);
     families.extend(scheduler(&survey.shards));
+    families.push(health::family(&survey.problems));
     families.extend(requests(metrics));
     families.extend(traffic(metrics));
     families.extend(topics(&survey.topics));
@@ -213,7 +214,7 @@ fn traffic(metrics: &Metrics) -> Vec<Family> {
         counter("connections_accepted", "Client connections accepted.", None, one(traffic.connections.get())),
         counter(
             "connections_refused",
-            "Client connections refused because of limits.connections_max.",
+            "Client connections refused because of limits.connections_max or the limit on open files.",
             None,
             one(traffic.connections_refused.get()),
         ),

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use thalweg_cluster::node::{Node, Problem};
 
+use crate::admin::exposition::Family;
+use crate::admin::families::gauge;
 use crate::admin::server::{Site, Stage};
 use crate::services::Broker;
 
@@ -24,6 +27,9 @@ pub(super) enum Unavailable {
     /// Other nodes have probably taken over.
     #[error("the node is cut off from its cluster")]
     Isolated,
+    /// Its disk has stalled, or other nodes have taken its roles.
+    #[error("the broker is unhealthy")]
+    Unhealthy,
 }
 
 impl IntoResponse for Unavailable {
@@ -44,18 +50,43 @@ pub(super) fn serving(stage: &Stage) -> Result<Arc<Broker>, Unavailable> {
 fn check(stage: &Stage) -> Result<(), Unavailable> {
     let broker = serving(stage)?;
     broker.log.ended().map_or(Ok(()), |error| Err(Unavailable::Ended(error)))?;
+    // Other problems leave it ready: if all disks are full, an operator must still get through.
+    let is_stalled = broker.monitor.problems().contains_key(&Problem::DiskStalled);
+    if is_stalled || broker.topology.node().is_ok_and(Node::is_demoted) {
+        return Err(Unavailable::Unhealthy);
+    }
     if broker.topology.is_isolated() { Err(Unavailable::Isolated) } else { Ok(()) }
 }
 
-/// `/healthz`: 503 only if a new start would help.
-pub(super) async fn is_alive(State(site): State<Site>) -> Result<&'static str, Unavailable> {
-    match check(&site.stage()) {
-        Err(ended @ Unavailable::Ended(_)) => Err(ended),
-        _ => Ok("alive\n"),
+/// A line with the result, and one for each problem.
+fn respond(stage: &Stage, result: Result<&str, Unavailable>) -> (StatusCode, String) {
+    let status = if result.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut lines = vec![result.map_or_else(|error| error.to_string(), str::to_owned)];
+    if let Ok(broker) = serving(stage) {
+        match broker.topology.node() {
+            Ok(node) => lines.extend(node.problems(node.id())),
+            Err(_) => lines.extend(broker.monitor.problems().into_values()),
+        }
     }
+    (status, lines.join("\n") + "\n")
+}
+
+/// `/healthz`: 503 only if a new start would help.
+pub(super) async fn is_alive(State(site): State<Site>) -> (StatusCode, String) {
+    let stage = site.stage();
+    let ended = check(&stage).err().filter(|error| matches!(error, Unavailable::Ended(_)));
+    respond(&stage, ended.map_or(Ok("alive"), Err))
 }
 
 /// `/readyz`: 503 if clients would not be served.
-pub(super) async fn is_ready(State(site): State<Site>) -> Result<&'static str, Unavailable> {
-    check(&site.stage()).map(|()| "ready\n")
+pub(super) async fn is_ready(State(site): State<Site>) -> (StatusCode, String) {
+    let stage = site.stage();
+    respond(&stage, check(&stage).map(|()| "ready"))
+}
+
+pub(super) fn family(problems: &[Problem]) -> Family {
+    let series = Problem::ALL
+        .iter()
+        .map(|(it, name)| (vec![("problem", (*name).to_owned())], problems.contains(it).into()));
+    gauge("unhealthy", "Whether this broker has a problem that keeps it from making progress.", None, series)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::{PartitionInfo, ShardStats, Ticket};
+use thalweg_cluster::node::Problem;
 use thalweg_remote::modes::{ModeStats, StorageMode};
 use thalweg_remote::threads::spawn_blocking;
 use thalweg_remote::tier::TierStatus;
@@ -31,6 +32,7 @@ const SIZED_MAX: usize = 1000;
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub shards: Vec<ShardStats>,
+    pub problems: Vec<Problem>,
     pub topics: Vec<TopicFigures>,
     pub groups: Vec<GroupFigures>,
     pub transactions: TransactionFigures,
@@ -160,6 +162,7 @@ impl Survey {
             history,
             remote,
             modes,
+            problems: broker.monitor.problems().into_keys().collect(),
             partitions_to_move,
             cluster,
         }

@@ -11,6 +11,7 @@ use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Found, Journal};
+use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::roles::Led;
 use crate::node::{BrokerError, Parts, Ports, Running, blocking, open_engine};
@@ -59,6 +60,7 @@ impl Running {
         }
         let ports = Ports::bind(&mut config, &defaults).await?;
         let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
+        engine.reserve_space(priority_on_node);
         check_start(&config, None).await.map_err(BrokerError::from)?;
         let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
         let mut node =

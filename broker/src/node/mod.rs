@@ -4,6 +4,7 @@ mod cluster;
 mod commands;
 mod error;
 mod founding;
+mod health;
 mod host;
 mod parts;
 mod replicas;

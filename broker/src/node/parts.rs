@@ -63,6 +63,7 @@ impl Parts {
             transactions: Transactions::new(services, group_partitions, found),
             metrics: Arc::default(),
             aliases: Aliases::new(config.limits.connections_max as usize),
+            monitor: topology.node().map(|node| node.monitor().clone()).unwrap_or_default(),
             request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
             outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),
             // However little it is, one response goes at a time.

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join};
 use thalweg::Engine;
 use thalweg_cluster::node::{Node, RunningNode};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admin::Admin;
@@ -16,8 +16,8 @@ use crate::catalog::{NO_STORE, TopicError, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::ConsumerGroupsConfig;
 use crate::node::replicas::OpenReplicas;
-use crate::node::{BrokerError, stateless};
-use crate::server::{Bound, Stop};
+use crate::node::{BrokerError, health, stateless};
+use crate::server::{Admission, Bound, Stop};
 use crate::services::Broker;
 use crate::settings::Settings;
 use crate::transactions::{self, TransactionsConfig};
@@ -208,12 +208,13 @@ async fn taken_over(broker: &Broker) -> BrokerError {
 /// Starts the listeners and the background task. It is neither generic nor async, so the request
 /// path is compiled once, in this crate, and not in every crate that calls [`Running::serve`].
 fn spawn_tasks(broker: &Arc<Broker>, listeners: Vec<Bound>, stop: &Stop) -> (JoinSet<()>, JoinHandle<()>) {
-    let places = Arc::new(Semaphore::new(broker.config.limits.connections_max as usize));
+    let admission = Arc::new(Admission::of(broker));
     let mut tasks = JoinSet::new();
     for listener in listeners {
-        tasks.spawn(listener.serve(broker.clone(), places.clone(), Stop(stop.0.clone())));
+        tasks.spawn(listener.serve(broker.clone(), admission.clone(), Stop(stop.0.clone())));
     }
-    let background = join(maintain(broker.clone()), transactions::sweep(broker.transactions.clone()));
+    let background =
+        join(maintain(broker.clone(), admission), transactions::sweep(broker.transactions.clone()));
     (tasks, tokio::spawn(background.map(drop)))
 }
 
@@ -225,7 +226,7 @@ fn gave_up(ended: tokio::task::JoinError) -> BrokerError {
     }
 }
 
-async fn maintain(broker: Arc<Broker>) {
+async fn maintain(broker: Arc<Broker>, admission: Arc<Admission>) {
     let watching = async {
         while let Some(history) = &broker.history {
             tokio::time::sleep(WATCH_EVERY).await;
@@ -235,6 +236,7 @@ async fn maintain(broker: Arc<Broker>) {
     let topics = &broker.topics;
     let changing = OptionFuture::from(broker.modes.as_ref().map(|modes| topics.change_modes(modes)));
     tokio::join!(
+        health::watch(&broker, &admission),
         watching,
         changing,
         topics.producers.maintain(),

@@ -10,6 +10,7 @@ use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::groups::group_of_key;
 use crate::metadata::{Found, Journal, JournalError};
+use crate::node::health::priority_on_single_broker;
 use crate::node::{BrokerError, Parts, Ports, Running, blocking, cluster_id, open_engine};
 use crate::partition::ProducerStates;
 use crate::recovery::heal_metadata;
@@ -60,6 +61,7 @@ impl Running {
         let ports = Ports::bind(&mut config, &defaults).await?;
         let opening = blocking(move || {
             let engine = open_engine(&config)?;
+            engine.reserve_space(priority_on_single_broker);
             heal_metadata(&engine, &config.engine.data_dir)?;
             Ok((config, engine))
         });

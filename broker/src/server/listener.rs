@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg_cluster::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::config::{ListenerConfig, host_and_port};
 use crate::requests::Client;
 use crate::security::{Peer, Tls, TlsError, certificate_principal};
+use crate::server::Admission;
 use crate::server::connection::{Connection, End};
 use crate::server::disconnects::DisconnectLog;
 use crate::services::Broker;
@@ -72,6 +73,18 @@ impl Stop {
         *self.0.borrow()
     }
 
+    /// The same for one connection, which also stops after `time`.
+    fn or_after(&self, time: Duration) -> Stop {
+        let ((stopping, stopped), mut broker) = (watch::channel(false), self.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = tokio::time::timeout(time, broker.wait()) => _ = stopping.send(true),
+                () = stopping.closed() => {}
+            }
+        });
+        Stop(stopped)
+    }
+
     /// Resolves when the broker stops.
     pub(crate) async fn wait(&mut self) {
         // An error means that nobody can say it any more: the broker is gone.
@@ -96,7 +109,7 @@ impl Bound {
     }
 
     /// Takes connections until the broker stops, then waits until they have their answers.
-    pub(crate) async fn serve(self, broker: Arc<Broker>, places: Arc<Semaphore>, mut stop: Stop) {
+    pub(crate) async fn serve(self, broker: Arc<Broker>, admission: Arc<Admission>, mut stop: Stop) {
         let mut connections = JoinSet::new();
         let mut full = false;
         let disconnects = Arc::new(DisconnectLog::default());
@@ -111,15 +124,16 @@ impl Bound {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Out of descriptors: those who are there go on, and some will leave.
+                    admission.accept_failed(&error);
                     tracing::warn!(%error, "could not accept a connection; will retry");
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                     continue;
                 }
             };
-            let Ok(place) = places.clone().try_acquire_owned() else {
+            let Some((place, time)) = admission.admit() else {
                 // Those who are refused come again at once: one line is enough.
                 if !std::mem::replace(&mut full, true) {
-                    tracing::warn!(%peer, "refusing new connections: limits.connections_max is reached");
+                    tracing::warn!(%peer, "refusing new connections: {} is reached", admission.limit());
                 }
                 broker.metrics.traffic.connections_refused.add(1);
                 continue;
@@ -132,7 +146,8 @@ impl Bound {
                 peer,
             };
             let connected = broker.metrics.connect();
-            let (tls, stop) = (self.tls.as_ref().map(Tls::acceptor), stop.clone());
+            let tls = self.tls.as_ref().map(Tls::acceptor);
+            let stop = time.map_or_else(|| stop.clone(), |time| stop.or_after(time));
             let disconnects = disconnects.clone();
             connections.spawn(async move {
                 let end = match tls {

@@ -1,10 +1,12 @@
 //! Connections: from bytes to requests, and answers back in the order of the requests.
 
+mod admission;
 mod connection;
 mod disconnects;
 mod listener;
 mod threads;
 
+pub(crate) use admission::Admission;
 pub(crate) use listener::Stop;
 pub use listener::{Bound, ListenError};
 pub use threads::runtime;

@@ -30,12 +30,20 @@ pub(crate) struct LocalCluster {
     config: Option<PathBuf>,
     nodes: BTreeMap<NodeId, LocalNode>,
     running: BTreeMap<NodeId, Child>,
+    /// The command that starts a node.
+    pub serve: &'static [&'static str],
 }
 
 impl LocalCluster {
     /// The nodes get the ids from 1 on. None is running yet.
     pub(crate) fn new(folder: PathBuf, config: Option<PathBuf>, nodes: Vec<LocalNode>) -> LocalCluster {
-        LocalCluster { folder, config, nodes: (1..).zip(nodes).collect(), running: BTreeMap::new() }
+        LocalCluster {
+            folder,
+            config,
+            nodes: (1..).zip(nodes).collect(),
+            running: BTreeMap::new(),
+            serve: &["serve"],
+        }
     }
 
     /// A node's address for clients.
@@ -79,7 +87,7 @@ impl LocalCluster {
 
     /// Does not wait until the node is ready.
     pub(crate) fn start(&mut self, node: NodeId) -> anyhow::Result<()> {
-        let child = self.spawn(node, &["serve"])?;
+        let child = self.spawn(node, self.serve)?;
         assert!(self.running.insert(node, child).is_none(), "node {node} was running");
         Ok(())
     }

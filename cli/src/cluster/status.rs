@@ -39,6 +39,11 @@ pub(super) fn show(global: &Global, status: &ClusterStatus) -> anyhow::Result<()
     for (node, error) in status.nodes.iter().filter_map(|node| Some((node.id, node.error.as_ref()?))) {
         out.line(format_args!("cannot connect to node {node}: {error}"))?;
     }
+    for node in &status.nodes {
+        for problem in &node.problems {
+            out.line(format_args!("node {}: {problem}", node.id))?;
+        }
+    }
     Ok(out.flush()?)
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The controller only decides. Its caller commits the changes in order before any node applies them.
 
+pub(crate) mod demotion;
 mod internal;
 mod load;
 mod placement;
@@ -70,6 +71,7 @@ impl Controller {
             }
             Request::AlterIsr { key, version, isr } => self.alter_isr(key, version, &isr),
             Request::Fence(node) => self.set_fenced(node, true),
+            Request::Demote { node, incarnation, demotion } => self.demote(node, incarnation, demotion),
             Request::Unfence(node) => self.set_fenced(node, false),
             Request::CreateTopic { topic, partitions, replication_factor, min_isr } => {
                 let replicas = vec![Vec::new(); partitions as usize];

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::image::{NodeId, PartitionKey, Registration};
+use crate::image::{Demotion, NodeId, PartitionKey, Registration};
 
 /// A request for a change of the metadata. Those of nodes may be lost, late or repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,6 +145,15 @@ pub enum Request {
         is_external: bool,
         /// The topic's `min.insync.replicas`.
         min_isr: usize,
+    },
+    /// Sets or ends a node's demotion, and moves the roles that healthier nodes can take now.
+    Demote {
+        /// The node.
+        node: NodeId,
+        /// Its present start.
+        incarnation: u64,
+        /// What it gives up.
+        demotion: Option<Demotion>,
     },
 }
 

@@ -2,15 +2,17 @@
 //! controller replaces failed leaders.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::controller::{Request, plan_internal_moves};
-use crate::image::{Image, NodeId};
+use crate::controller::{Request, demotion, plan_internal_moves};
+use crate::image::{Demotion, FEATURE_LEVEL_2, Image, NodeId};
 use crate::node::deciding::Deciding;
 use crate::node::driver::Event;
-use crate::node::health::{Health, TICK};
+use crate::node::health::{Health, TICK, repeat_heartbeat};
 use crate::node::messages::{Heartbeat, Proposal};
 use crate::node::records::{self, Record};
 use crate::node::{Node, NodeError};
@@ -22,15 +24,24 @@ use crate::quorum::state::Command;
 const PREFER_EVERY_TICKS: u64 = 50;
 const PREFER_AFTER: Duration = Duration::from_secs(10);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an unhealthy Raft leader waits for its successor before it asks again.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The requests that fence the nodes that have failed, and unfence those that are back. No node could
-/// register before this one took its role, at `since`.
-fn fencing(node: &Node, image: &Image, since: Instant, knows_it: fn(&Heartbeat) -> bool) -> Vec<Request> {
+/// register before this one took its role, at `since`. A node that responds is fenced too if it `is_out`.
+fn fencing(
+    node: &Node,
+    image: &Image,
+    since: Instant,
+    knows_it: fn(&Heartbeat) -> bool,
+    is_out: impl Fn(NodeId) -> bool,
+) -> Vec<Request> {
     let decide = |(id, known): (&NodeId, &crate::image::Node)| {
         let is_current = |beat: &Heartbeat| beat.incarnation == known.registration.incarnation;
+        let must_go = |beat: &Heartbeat| beat.is_leaving || is_out(*id);
         match (node.health(*id), known.is_fenced) {
             (Health::Dead, false) => Some(Request::Fence(*id)),
-            (Health::Alive(beat, _), false) if is_current(&beat) && beat.is_leaving => {
+            (Health::Alive(beat, _), false) if is_current(&beat) && must_go(&beat) => {
                 Some(Request::Fence(*id))
             }
             // Its process has ended, and the next one is slow to register.
@@ -39,7 +50,7 @@ fn fencing(node: &Node, image: &Image, since: Instant, knows_it: fn(&Heartbeat) 
             {
                 Some(Request::Fence(*id))
             }
-            (Health::Alive(beat, _), true) if is_current(&beat) && !beat.is_leaving && knows_it(&beat) => {
+            (Health::Alive(beat, _), true) if is_current(&beat) && !must_go(&beat) && knows_it(&beat) => {
                 Some(Request::Unfence(*id))
             }
             _ => None,
@@ -51,7 +62,17 @@ fn fencing(node: &Node, image: &Image, since: Instant, knows_it: fn(&Heartbeat) 
 /// The proposals that the controller makes at a tick.
 pub(super) fn of_controller(node: &Node, deciding: &Deciding, since: Instant, tick: u64) -> Vec<Proposal> {
     let (image, state) = (deciding.image(), node.0.quorum.state());
-    let mut requests = fencing(node, image, since, |beat| beat.is_fenced);
+    // Such a node gets no metadata, so it would not learn that its partitions change.
+    let is_fenced_in_quorum = |id| state.image.nodes.get(&id).is_some_and(|it| it.is_fenced);
+    let mut requests = fencing(node, image, since, |beat| beat.is_fenced, is_fenced_in_quorum);
+    if tick.is_multiple_of(5) {
+        let nodes = state.image.nodes.iter();
+        requests.extend(
+            nodes.filter_map(|(id, it)| {
+                demotion::request(image, *id, it.registration.incarnation, it.demotion)
+            }),
+        );
+    }
     requests.iter().for_each(|request| tracing::info!(?request, "the state of a node has changed"));
     let mut records = Vec::new();
     if records::feature_level(&deciding.values) < node.feature_level() {
@@ -81,6 +102,7 @@ fn preferred(node: &Node, image: &Image) -> Vec<Request> {
                 && it.target.is_none()
                 && it.isr.contains(first)
                 && image.is_alive(*first)
+                && image.demotion(*first).is_none()
                 && is_steady(*first)
         })
     });
@@ -89,11 +111,15 @@ fn preferred(node: &Node, image: &Image) -> Vec<Request> {
 
 /// Sends heartbeats, and passes the time on to the driver.
 pub(super) async fn tick(node: Node) -> Result<(), NodeError> {
-    let mut ticks = interval(TICK);
+    let (mut ticks, mut repeated) = (interval(TICK), JoinSet::new());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for count in 0.. {
         ticks.tick().await;
-        node.0.peers.tick();
+        while repeated.try_join_next().is_some() {}
+        for peer in node.0.peers.tick().into_iter().filter(|_| node.feature_level() >= FEATURE_LEVEL_2) {
+            repeated.spawn(repeat_heartbeat(node.clone(), peer));
+        }
+        node.check_vitals();
         let is_isolated = is_isolated(&node);
         if node.0.is_isolated.send_if_modified(|before| std::mem::replace(before, is_isolated) != is_isolated)
         {
@@ -162,19 +188,50 @@ fn report(node: &Node, peer: NodeId, event: &LinkEvent<'_>) {
     }
 }
 
-/// On the Raft leader, fences failed nodes in the quorum, which elects another controller if need be.
+/// On the Raft leader, fences failed nodes and demotes unhealthy ones in the quorum, which elects another
+/// controller if need be. The controller then does the same in the metadata.
 pub(super) async fn watch_controller(node: Node) -> Result<(), NodeError> {
+    tokio::select! {
+        never = judge_members(&node) => match never {},
+        never = step_down_if_unhealthy(&node) => match never {},
+    }
+}
+
+async fn judge_members(node: &Node) -> Infallible {
     let mut since = Instant::now();
     loop {
         sleep(TICK).await;
         if !node.0.quorum.is_leader() {
             since = Instant::now();
-        } else {
-            for request in
-                fencing(&node, &node.0.quorum.state().image, since, |beat| beat.is_fenced_in_quorum)
-            {
-                let _ = node.command(Command::Decide(request), Instant::now() + STEP_TIMEOUT).await;
+            continue;
+        }
+        let state = node.0.quorum.state();
+        let mut requests =
+            fencing(node, &state.image, since, |beat| beat.is_fenced_in_quorum, |id| node.is_stalled(id));
+        for id in state.members.keys().filter(|_| state.feature_level() >= FEATURE_LEVEL_2) {
+            let Some((incarnation, wanted)) = node.verdict(*id) else { continue };
+            if wanted != state.image.demotion(*id) {
+                let problems = node.problems(*id);
+                tracing::warn!(node = id, demotion = ?wanted, ?problems, "changing a node's roles");
             }
+            requests.extend(demotion::request(&state.image, *id, incarnation, wanted));
+        }
+        for request in requests {
+            let _ = node.command(Command::Decide(request), Instant::now() + STEP_TIMEOUT).await;
+        }
+    }
+}
+
+/// This does not wait for a commit, which the node may be unable to make.
+async fn step_down_if_unhealthy(node: &Node) -> Infallible {
+    let is_unfit = |id| matches!(node.verdict(id), Some((_, Some(Demotion::FromIsr))));
+    let is_up = |beat: Heartbeat| !beat.is_leaving && !beat.is_fenced_in_quorum;
+    let is_fit = |id| !is_unfit(id) && matches!(node.health(id), Health::Alive(beat, _) if is_up(beat));
+    loop {
+        sleep(TICK).await;
+        if node.0.quorum.is_leader() && is_unfit(node.id()) {
+            let _ = timeout(STEP_TIMEOUT, node.0.quorum.hand_over(is_fit)).await;
+            sleep(TRANSFER_TIMEOUT).await;
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::node::driver::Event;
 use crate::node::health::{Health, Lease, Peers};
 use crate::node::messages::{Call, Heartbeat, Outcome, Proposal, Reply};
 use crate::node::records::{BARRIER_KEY, Metadata, Record};
+use crate::node::vitals::Checkup;
 use crate::node::{ChangeError, METADATA, Member, NodeError};
 use crate::peer::transport::Dialer;
 use crate::quorum::Quorum;
@@ -78,6 +79,7 @@ pub(super) struct Shared {
     pub dialer: Dialer,
     pub quorum: Quorum,
     pub peers: Peers,
+    pub checkup: Checkup,
     pub events: mpsc::Sender<Event>,
     pub metadata: RwLock<Metadata>,
     /// The metadata up to here has reached the host.

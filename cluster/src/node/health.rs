@@ -2,6 +2,9 @@
 //!
 //! A peer counts as alive only by round trips, so a one-way partition fails over too. Silence is counted in
 //! this node's own ticks: a node that was paused does not take all others for dead.
+//!
+//! Heartbeats share a connection and threads with clients' work. One that is late is repeated on a connection
+//! of its own, between the threads that run Raft, so that a busy node is not taken for dead.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,23 +15,30 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 
 use crate::image::NodeId;
-use crate::node::Member;
-use crate::node::messages::{Call, Heartbeat, Reply};
+use crate::node::messages::{Call, Heartbeat, REQUEST_BYTES_MAX, Reply, Vitals};
+use crate::node::triage::View;
+use crate::node::{Member, Node};
 use crate::peer::link::Link;
-use crate::peer::transport::{Greeting, Process};
+use crate::peer::transport::{Greeting, Process, Purpose};
+use crate::peer::wire;
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Heartbeats are sent every so many ticks.
 const HEARTBEAT_TICKS: u32 = 2;
+/// A peer that responds only to repeated heartbeats for this many failure timeouts is not merely busy.
+const BUSY_TIMEOUTS_MAX: u32 = 3;
 const WARN_EVERY_TICKS: u32 = 100;
 
 struct Peer {
     link: Arc<Link>,
     /// Since its last response.
     silent_ticks: u32,
+    /// Since its last response on the link.
+    late_ticks: u32,
     /// Since it was last silent or restarted.
     alive_ticks: u32,
     last: Option<Heartbeat>,
+    vitals: Option<Vitals>,
     /// The process that has last sent a heartbeat to this node, if its greeting named it.
     caller: Option<Process>,
     /// The heartbeat in flight, and its age.
@@ -42,6 +52,25 @@ struct Peer {
     trouble: Option<String>,
     /// Since that was last logged.
     warned_ticks: u32,
+}
+
+impl Peer {
+    /// Takes the response to a heartbeat that was sent at `asked_at`.
+    fn take(&mut self, reply: Reply, asked_at: Instant) {
+        let (heartbeat, vitals) = match reply {
+            Reply::Heartbeat(heartbeat) => (heartbeat, None),
+            Reply::Vitals(heartbeat, vitals) => (heartbeat, Some(vitals)),
+            _ => return,
+        };
+        // A repeated heartbeat may have overtaken this one.
+        if asked_at >= self.confirmed_at {
+            if self.last.is_none_or(|last| last.incarnation != heartbeat.incarnation) {
+                self.alive_ticks = 0;
+            }
+            (self.silent_ticks, self.confirmed_at) = (0, asked_at);
+            (self.last, self.vitals) = (Some(heartbeat), vitals);
+        }
+    }
 }
 
 pub(super) struct Peers {
@@ -107,6 +136,8 @@ impl Peers {
                     silent_ticks: 0,
                     alive_ticks: 0,
                     last: None,
+                    vitals: None,
+                    late_ticks: 0,
                     caller: None,
                     asked: None,
                     asked_at: Instant::now(),
@@ -131,7 +162,7 @@ impl Peers {
     pub(super) fn restarted(&self, node: NodeId, incarnation: u64) {
         let is_outdated = |peer: &&mut Peer| peer.last.is_none_or(|last| last.incarnation != incarnation);
         if let Some(peer) = self.lock().get_mut(&node).filter(is_outdated) {
-            (peer.silent_ticks, peer.alive_ticks, peer.last) = (0, 0, None);
+            (peer.silent_ticks, peer.alive_ticks, peer.last, peer.vitals) = (0, 0, None, None);
         }
     }
 
@@ -181,31 +212,43 @@ impl Peers {
         self.lock().get(&node)?.trouble.clone()
     }
 
-    /// Collects responses and sends the heartbeats that are due.
-    pub(super) fn tick(&self) {
-        for peer in self.lock().values_mut() {
+    /// Collects responses and sends the heartbeats that are due. Returns the peers to which one should be
+    /// [repeated](repeat_heartbeat).
+    pub(super) fn tick(&self) -> Vec<NodeId> {
+        let (mut late, repeat_ticks) = (Vec::new(), (self.timeout_ticks / 4).max(HEARTBEAT_TICKS));
+        for (node, peer) in self.lock().iter_mut() {
+            peer.late_ticks = peer.late_ticks.saturating_add(1);
             peer.silent_ticks = peer.silent_ticks.saturating_add(1);
             peer.warned_ticks = peer.warned_ticks.saturating_add(1);
             peer.alive_ticks =
                 if peer.silent_ticks < self.timeout_ticks { peer.alive_ticks.saturating_add(1) } else { 0 };
             match peer.asked.take().map(|(mut reply, age)| (reply.try_recv(), reply, age)) {
-                Some((Ok(Reply::Heartbeat(heartbeat)), ..)) => {
-                    if peer.last.is_none_or(|last| last.incarnation != heartbeat.incarnation) {
-                        peer.alive_ticks = 0;
-                    }
-                    (peer.silent_ticks, peer.last, peer.trouble) = (0, Some(heartbeat), None);
-                    (peer.confirmed_at, peer.has_disowned) = (peer.asked_at, false);
+                Some((Ok(reply), ..)) => {
+                    (peer.late_ticks, peer.trouble) = (0, None);
+                    peer.has_disowned = matches!(reply, Reply::Replaced);
+                    peer.take(reply, peer.asked_at);
                 }
-                Some((Ok(Reply::Replaced), ..)) => peer.has_disowned = true,
                 Some((Err(TryRecvError::Empty), _, age)) if age >= self.timeout_ticks => peer.link.reset(),
                 Some((Err(TryRecvError::Empty), reply, age)) => peer.asked = Some((reply, age + 1)),
                 _ => {}
             }
-            if peer.asked.is_none() && peer.silent_ticks + 1 >= HEARTBEAT_TICKS {
+            if peer.asked.is_none() && peer.late_ticks.saturating_add(1) >= HEARTBEAT_TICKS {
                 peer.asked = Some((peer.link.call(Call::Heartbeat), 0));
                 peer.asked_at = Instant::now();
             }
+            let may_be_busy = (1..=BUSY_TIMEOUTS_MAX * self.timeout_ticks).contains(&peer.late_ticks);
+            if may_be_busy && peer.late_ticks.is_multiple_of(repeat_ticks) {
+                late.push(*node);
+            }
         }
+        late
+    }
+
+    /// Those of the peers that are alive.
+    pub(super) fn vitals(&self) -> View {
+        let peers = self.lock();
+        let alive = peers.iter().filter(|(_, peer)| peer.silent_ticks < self.timeout_ticks);
+        alive.filter_map(|(node, peer)| Some((*node, peer.vitals.clone()?))).collect()
     }
 
     pub(super) fn health(&self, node: NodeId) -> Health {
@@ -214,5 +257,21 @@ impl Peers {
             Some(_) => Health::Unknown,
             None => Health::Dead,
         }
+    }
+}
+
+/// Sends one heartbeat to a peer's Raft listener.
+pub(super) async fn repeat_heartbeat(node: Node, peer: NodeId) {
+    let Some(member) = node.members().remove(&peer) else { return };
+    let asked_at = Instant::now();
+    let asking = wire::within(node.0.config.failure_timeout(), async {
+        let mut stream = node.0.dialer.dial(peer, &member.raft, Purpose::Heartbeat).await?;
+        wire::send(&mut stream, wire::encode(&(0_u64, Call::Heartbeat))).await?;
+        wire::decode::<(u64, Reply)>(&wire::receive(&mut stream, REQUEST_BYTES_MAX).await?)
+    });
+    if let Ok((_, reply)) = asking.await
+        && let Some(peer) = node.0.peers.lock().get_mut(&peer)
+    {
+        peer.take(reply, asked_at);
     }
 }

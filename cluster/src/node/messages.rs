@@ -8,8 +8,8 @@ use thalweg::Offset;
 
 use crate::controller::{Refusal, Request};
 use crate::image::NodeId;
-use crate::node::Record;
 use crate::node::commands::Submission;
+use crate::node::{Problem, Record};
 use crate::quorum::state::Command;
 
 /// The largest request or response.
@@ -101,6 +101,8 @@ pub(crate) enum Reply {
     },
     /// To a heartbeat: another process responds at the caller's address in the member list.
     Replaced,
+    /// To a heartbeat, from feature level 2 on, once the node has registered.
+    Vitals(Heartbeat, Vitals),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -116,6 +118,16 @@ pub(crate) struct Heartbeat {
     pub is_fenced_in_quorum: bool,
     /// Whether its metadata has the caller as fenced, or another process under its id.
     pub has_fenced_caller: bool,
+}
+
+/// Whether a node makes progress.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Vitals {
+    pub problems: BTreeMap<Problem, String>,
+    /// The median latency of its disk's recent commits, µs.
+    pub commit_us: Option<u64>,
+    /// The members that do not respond to it.
+    pub unreachable: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

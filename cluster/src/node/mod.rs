@@ -11,6 +11,7 @@
 //! | `commands` | Sends the broker's commands to the controller, to be executed at most once. |
 //! | `deciding`, `group_commit` | The controller's side of a change of the metadata. |
 //! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
+//! | `monitor`, `vitals`, `triage` | This node's problems, how it compares with others, and who is demoted. |
 //! | `campaigning` | Lets the voter with the longest Raft log win after a restart. |
 //! | `feature_level` | Which records and frames all members understand. |
 //! | `server` | Responds to other nodes. |
@@ -28,12 +29,15 @@ mod handle;
 mod health;
 mod identity;
 pub(crate) mod messages;
+mod monitor;
 mod records;
 mod runner;
 mod running;
 mod server;
 mod shards;
 mod status;
+mod triage;
+mod vitals;
 
 pub use error::{ChangeError, NodeError};
 pub use feature_level::FEATURE_LEVEL_MAX;
@@ -42,6 +46,7 @@ pub use handle::{Host, Node};
 pub(crate) use identity::ClusterId;
 pub use identity::{Member, is_node};
 pub use messages::{Outcome, Proposal};
+pub use monitor::{Monitor, Problem};
 pub use records::{Metadata, Record};
 pub use running::RunningNode;
 pub use status::{ClusterStatus, NodeState, NodeStatus};

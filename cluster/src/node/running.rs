@@ -9,6 +9,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use thalweg::{Log, Offset};
+use thalweg_remote::threads::Threads;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,10 +43,20 @@ pub struct RunningNode {
     /// Until the node has a host.
     events: Option<mpsc::Receiver<Event>>,
     tasks: JoinSet<()>,
+    /// The thread of Raft and the heartbeats, which must not wait for clients.
+    control: (Handle, Threads),
 }
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
     TcpListener::bind(address).await.map_err(|error| NodeError::Listen(address, Arc::new(error)))
+}
+
+/// Runs `work` on another runtime, which then owns the tasks and sockets that it makes.
+async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = Result<T, NodeError>> + Send + 'static,
+) -> Result<T, NodeError> {
+    runtime.spawn(work).await.map_err(|error| NodeError::Quorum(error.to_string()))?
 }
 
 impl RunningNode {
@@ -61,7 +73,9 @@ impl RunningNode {
         listeners: Vec<(String, u16)>,
     ) -> Result<RunningNode, NodeError> {
         config.validate()?;
-        let (wal, raft) = (bind(config.wal_address).await?, bind(config.raft_address).await?);
+        let control = Threads::single("control").map_err(|error| NodeError::Quorum(error.to_string()))?;
+        let (wal, raft) =
+            (bind(config.wal_address).await?, run_on(&control.0, bind(config.raft_address)).await?);
         let tls = config.tls.as_ref().map(|tls| Tls::open(tls, id)).transpose()?;
         let (directory, allow_plaintext) = (log.identity(), config.allow_plaintext);
         let transport = Arc::new(Transport { node: id, directory, tls, allow_plaintext });
@@ -69,7 +83,8 @@ impl RunningNode {
         let incarnation = getrandom::u64().map_err(|error| unusable(data_dir, error))?;
         let process = Process { incarnation, feature_level_max: config.supported_feature_level() };
         let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
-        let quorum = Quorum::start(log, dialer.clone(), config.failure_timeout()).await?;
+        let quorum =
+            run_on(&control.0, Quorum::start(log.clone(), dialer.clone(), config.failure_timeout())).await?;
         if let Stage::Founder(seed) = identity.stage.clone() {
             let is_alone = seed.members.len() == 1;
             quorum.found(id, directory, seed).await?;
@@ -99,6 +114,7 @@ impl RunningNode {
             settled: watch::Sender::new(Offset(0)),
             is_registered: watch::Sender::new(false),
             is_isolated: watch::Sender::new(false),
+            checkup: Default::default(),
             lease: Lease::new(),
             is_metadata_proven: watch::Sender::new(false),
             is_stopping: false.into(),
@@ -108,9 +124,10 @@ impl RunningNode {
             settling: Default::default(),
             service: Default::default(),
         }));
-        let mut running = RunningNode { node: node.clone(), events: Some(queued), tasks: JoinSet::new() };
+        let mut running =
+            RunningNode { node: node.clone(), events: Some(queued), tasks: JoinSet::new(), control };
         running.spawn(server::listen(node.clone(), wal, false));
-        running.spawn(server::listen(node, raft, true));
+        running.spawn_control(server::listen(node, raft, true));
         Ok(running)
     }
 
@@ -125,6 +142,12 @@ impl RunningNode {
         self.tasks.spawn(async move { task.await.unwrap_or_else(|error| node.fail(error)) });
     }
 
+    fn spawn_control(&mut self, task: impl Future<Output = Result<(), NodeError>> + Send + 'static) {
+        let runtime = self.control.0.clone();
+        let _entered = runtime.enter();
+        self.spawn(task);
+    }
+
     /// Starts replication, and waits until the node has caught up with the metadata and has registered. That
     /// takes until a majority of the voters runs.
     ///
@@ -137,9 +160,9 @@ impl RunningNode {
             self.tasks.spawn(driver.run());
             self.spawn(read_metadata(node.clone()));
             self.spawn(duties::follow_quorum(node.clone()));
-            self.spawn(duties::tick(node.clone()));
+            self.spawn_control(duties::tick(node.clone()));
             self.spawn(defer_to_longest_log(node.clone()));
-            self.spawn(duties::watch_controller(node.clone()));
+            self.spawn_control(duties::watch_controller(node.clone()));
             self.spawn(duties::adjust_membership(node.clone()));
         }
         let mut is_registered = node.0.is_registered.subscribe();

@@ -75,7 +75,7 @@ async fn serve(
     let (stream, greeting) = accepting.await?;
     drop(place);
     match greeting.purpose {
-        Purpose::Requests => respond_to_all(node, stream, &greeting).await,
+        Purpose::Requests | Purpose::Heartbeat => respond_to_all(node, stream, &greeting).await,
         Purpose::Frames => receive_frames(node, stream, greeting.from).await,
         Purpose::Raft => {
             node.0.quorum.server().connection(stream, from).await;
@@ -100,7 +100,7 @@ fn judge(node: &Node, greeting: &Greeting, is_for_raft: bool) -> Result<(), Reje
         Err(Rejection::Removed)
     } else if greeting.feature_level_max() < node.feature_level() {
         reject(unsupported(greeting.from, greeting.feature_level_max(), node.feature_level()))
-    } else if is_for_raft != (greeting.purpose == Purpose::Raft) {
+    } else if is_for_raft != matches!(greeting.purpose, Purpose::Raft | Purpose::Heartbeat) {
         reject(format!("the addresses of node {id} are swapped: check --wal and --raft"))
     } else {
         Ok(())
@@ -180,7 +180,7 @@ fn heartbeat(node: &Node, caller: &Greeting, connected_at: Instant) -> Reply {
     if let Some(known) = node.metadata().image.nodes.get(&caller.from).map(|it| &it.registration) {
         heartbeat.has_fenced_caller |= known.directory != caller.directory || is_other(known.incarnation);
     }
-    Reply::Heartbeat(heartbeat)
+    node.with_vitals(heartbeat)
 }
 
 impl Node {

@@ -73,6 +73,12 @@ pub struct NodeStatus {
     pub error: Option<String>,
     /// The highest feature level that it supports, if it responds.
     pub feature_level_max: Option<u32>,
+    /// What keeps it from making progress, if it responds.
+    #[serde(default)]
+    pub problems: Vec<String>,
+    /// Whether it leaves its roles to healthier nodes.
+    #[serde(default)]
+    pub is_demoted: bool,
 }
 
 /// The cluster, as one node sees it.
@@ -166,6 +172,8 @@ impl Node {
                 metadata_digest: None,
                 error: self.0.peers.trouble(*id),
                 feature_level_max: self.supported_feature_level(*id),
+                problems: self.problems(*id),
+                is_demoted: state.image.demotion(*id).is_some(),
             });
         }
         status

@@ -27,6 +27,8 @@ pub(crate) enum Purpose {
     Requests,
     Frames,
     Raft,
+    /// As `Requests`, but to the Raft listener, which does not share a thread with clients.
+    Heartbeat,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -57,8 +57,8 @@ fn failed(error: impl ToString) -> NodeError {
 }
 
 impl Quorum {
-    pub(crate) async fn start(log: &Log, dialer: Dialer, timeout: Duration) -> Result<Quorum, NodeError> {
-        let ((sender, state), engine) = (watch::channel(Arc::default()), log.clone());
+    pub(crate) async fn start(engine: Log, dialer: Dialer, timeout: Duration) -> Result<Quorum, NodeError> {
+        let (sender, state) = watch::channel(Arc::default());
         let opening = thalweg_remote::threads::spawn_blocking(move || {
             Storage::open(RaftStore::open(&engine)?.group(0)?, Machine { state: sender, applied: None })
         });

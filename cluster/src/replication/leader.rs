@@ -272,9 +272,10 @@ impl Leader {
     /// The ISR with the followers that have caught up, and without those that lag, down to its minimum.
     fn better_isr(&self, context: &Context, assignment: &Assignment) -> Option<Vec<(NodeId, u64)>> {
         let is_member = |node: &NodeId| assignment.isr.contains(node);
+        let may_join = |node| !context.image.is_kept_out(node, assignment) && self.has_caught_up(node);
         let belongs = |node: &NodeId| {
             *node == context.own.node
-                || (self.is_in_time(context, *node) && (is_member(node) || self.has_caught_up(*node)))
+                || (self.is_in_time(context, *node) && (is_member(node) || may_join(*node)))
         };
         if assignment.replicas.iter().all(|node| belongs(node) == is_member(node)) {
             return None;

@@ -1,10 +1,11 @@
 //! Failures and operators' actions, within what the product promises to survive.
 //!
 //! Faults that destroy no data overlap freely. A disk is restored, wiped or corrupted only in a healthy
-//! cluster, and one at a time.
+//! cluster, and one at a time. So is a node left half dead, because clients must then make progress.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join;
 
@@ -13,7 +14,10 @@ use super::phases::Run;
 use super::plan::Plan;
 use crate::client::retry;
 use crate::world::network::{self, CLIENTS, STORE};
-use crate::world::{Disk, Kind, Sim, State, pass, store, until};
+use crate::world::{Defect, Disk, Kind, Sim, State, pass, store, until};
+
+/// Ten seconds to move the roles, and two for a client's timeout and backoff.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -35,6 +39,10 @@ pub(super) enum Fault {
     RestoreDisk,
     WipeDisk,
     CorruptDisk,
+    SlowDisk,
+    HungDisk,
+    /// One node has a lasting [`Defect`].
+    HalfDead,
 }
 
 use Fault::*;
@@ -43,7 +51,7 @@ impl Fault {
     #[rustfmt::skip]
     pub(super) const ALL: &[Fault] = &[
         Kill, PowerCut, KillAll, Stop, Pause, Isolate, CutLink, LoseResponses, FlakyNetwork, StoreOutage,
-        FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk,
+        FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk, SlowDisk, HungDisk, HalfDead,
     ];
 
     pub(super) fn applies_to(self, plan: &Plan) -> bool {
@@ -52,6 +60,8 @@ impl Fault {
             StoreOutage | FlakyStore => plan.has_store,
             DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
             KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
+            HalfDead => plan.kind == Kind::Cluster,
+            SlowDisk | HungDisk => plan.kind != Kind::Stateless,
             // Only replicas repair each other.
             CorruptDisk => {
                 plan.kind == Kind::Cluster
@@ -61,8 +71,8 @@ impl Fault {
         }
     }
 
-    fn destroys_data(self) -> bool {
-        matches!(self, RestoreDisk | WipeDisk | CorruptDisk)
+    fn is_exclusive(self) -> bool {
+        matches!(self, RestoreDisk | WipeDisk | CorruptDisk | HalfDead)
     }
 }
 
@@ -73,7 +83,7 @@ pub(super) async fn inject(run: &Run, faults: &[Fault]) {
     let mut faults = faults.iter().copied().peekable();
     while let Some(first) = faults.next() {
         injector.take_snapshots();
-        match faults.next_if(|second| !first.destroys_data() && !second.destroys_data() && chance(50)) {
+        match faults.next_if(|second| !first.is_exclusive() && !second.is_exclusive() && chance(50)) {
             Some(second) => drop(join(injector.inject(first), injector.inject(second)).await),
             None => injector.inject(first).await,
         }
@@ -115,7 +125,7 @@ struct Injector<'a> {
 impl Injector<'_> {
     async fn inject(&self, fault: Fault) {
         pass(fastrand::u64(0..2000)).await;
-        if fault.destroys_data() {
+        if fault.is_exclusive() {
             settle(self.run).await;
         }
         let (sim, node) = (self.sim, self.sim.any_node());
@@ -142,8 +152,11 @@ impl Injector<'_> {
             RestoreDisk => self.restore_disk().await,
             WipeDisk => self.take_down(|| self.wipe(node)).await,
             CorruptDisk => self.corrupt_disk().await,
+            SlowDisk => during(|| sim.disk(node).delay_writes(50), || sim.disk(node).repair()).await,
+            HungDisk => self.hang_disk(node).await,
+            HalfDead => self.half_dead(node).await,
         }
-        if fault.destroys_data() {
+        if fault.is_exclusive() {
             settle(self.run).await;
         }
     }
@@ -156,6 +169,29 @@ impl Injector<'_> {
         self.sim.terminate(node);
         until("the node has stopped", async || self.sim.state(node) != State::Stopping).await;
         self.take_down(|| ()).await;
+    }
+
+    async fn hang_disk(&self, node: i32) {
+        let ms = fastrand::u64(..9000);
+        self.sim.disk(node).hang(ms);
+        pass(ms).await;
+    }
+
+    async fn half_dead(&self, node: i32) {
+        let (sim, nodes) = (self.sim, *self.sim.nodes().end());
+        let mut defects = vec![Defect::FullDisk, Defect::HungDisk, Defect::SlowDisk, Defect::NoDescriptors];
+        defects.push(Defect::BrokenLink(node % nodes + 1));
+        defects.extend(self.run.plan.has_store.then_some(Defect::NoStore));
+        let defect = fastrand::choice(defects).unwrap();
+        let mode = if defect == Defect::NoStore { "diskless" } else { "local" };
+        let topic = format!("progress-{mode}");
+        sim.create_topic(&topic, nodes, &[("storage.mode", mode)]).await;
+        // Nodes that have had a problem lately do not count as healthier.
+        pass(6000).await;
+        sim.impair(node, defect);
+        let slowest = sim.slowest_write(&topic, 10_000).await;
+        promise!(slowest < WRITE_TIME_MAX, "a write takes {slowest:?} while node {node} has {defect:?}");
+        sim.repair();
     }
 
     async fn flaky_network(&self) {

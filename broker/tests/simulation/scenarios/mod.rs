@@ -4,6 +4,8 @@ mod corruption;
 mod diskless;
 mod fetch_sessions;
 mod follower_reads;
+mod full_disks;
+mod half_dead;
 mod metadata;
 mod mode_changes;
 mod producers;

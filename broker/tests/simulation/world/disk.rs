@@ -1,6 +1,6 @@
 //! A node's data directory.
 
-use thalweg_io::sim::SimDisk;
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions, system};
 use thalweg_remote::store::{Memory, ObjectStore};
 
 use super::store::at_once;
@@ -26,6 +26,31 @@ impl Disk {
             at_once(copy.manifest.create(&object.name, at_once(self.manifest.get(&object.name))));
         }
         copy
+    }
+
+    /// Shrinks the disk until so many bytes are free. It must have its original size.
+    pub(crate) fn leave_free(&self, bytes: u64) {
+        self.files.set_capacity(SimOptions::random().capacity_bytes - self.files.free_bytes() + bytes);
+    }
+
+    /// Nothing completes for so long.
+    pub(crate) fn hang(&self, ms: u64) {
+        self.files.hang_until(system::now().plus_us(ms * 1000));
+    }
+
+    pub(crate) fn delay_writes(&self, ms: u64) {
+        self.files.plan(FaultRule::new(OpKind::Write, Effect::Delay(ms * 1_000_000)).always());
+    }
+
+    pub(crate) fn run_out_of_descriptors(&self) {
+        let error = Effect::Error(rustix::io::Errno::MFILE.raw_os_error());
+        self.files.plan(FaultRule::new(OpKind::Open, error).always());
+    }
+
+    /// Undoes the faults above. A hang ends by itself.
+    pub(crate) fn repair(&self) {
+        self.files.clear_faults();
+        self.files.set_capacity(SimOptions::random().capacity_bytes);
     }
 
     /// Flips a bit wherever a file whose path contains `path_part` has `text`. Returns how often.

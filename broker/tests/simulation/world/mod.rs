@@ -2,6 +2,7 @@
 
 mod deployment;
 mod disk;
+mod half_dead;
 pub(crate) mod network;
 mod operator;
 mod run;
@@ -11,6 +12,7 @@ pub(crate) mod store;
 
 pub(crate) use deployment::{Sim, State};
 pub(crate) use disk::Disk;
+pub(crate) use half_dead::Defect;
 pub(crate) use operator::{recover, try_recover};
 pub(crate) use run::{TIMEOUT, number_from_env, pass, run, simulate, until};
 pub(crate) use setup::{Kind, Setup};

@@ -4,6 +4,7 @@ mod failover;
 mod idle_partitions;
 mod metadata;
 pub(super) mod requests;
+mod slow_disk;
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -73,6 +74,7 @@ async fn measure(global: &Global, folder: &Path, scale: Scale, report: &mut Repo
     let (_, alone_ms) = produce(&mut single, 1, one).await?;
     report.add("single broker, 1 in flight, p50", alone_ms, "ms")?;
     drop(single);
+    slow_disk::measure(global, folder, full, report).await?;
 
     let cluster = &mut brokers(global, folder.join("cluster"), 3)?;
     cluster.assemble().await?;

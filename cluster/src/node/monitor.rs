@@ -1,0 +1,143 @@
+//! What keeps this process from making progress. A single broker has a monitor too.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use thalweg::{AppendError, Log, ShardProgress};
+
+/// A disk has stalled when writes have waited this long without any progress.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// The latency of commits is the median over this many samples.
+const SAMPLES: usize = 40;
+/// What a healthy disk may take for each byte, so that large commits do not make it seem slow: 100 MB/s.
+const NS_PER_BYTE: u64 = 10;
+/// Reasons travel in every heartbeat.
+const REASON_CHARS_MAX: usize = 300;
+
+/// What can be wrong with a process that runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Problem {
+    /// The disk has no room for records.
+    DiskFull,
+    /// The log can't make files for another reason.
+    DiskFailing,
+    /// The disk stores nothing, not even metadata.
+    DiskStalled,
+    /// The disk is far slower than those of the other nodes.
+    DiskSlow,
+    /// There are no file descriptors for new clients.
+    Descriptors,
+    /// The object store does not respond.
+    Store,
+    /// A node that others reach does not respond.
+    Peer,
+}
+
+impl Problem {
+    /// Each with its name in metrics.
+    pub const ALL: &[(Problem, &str)] = &[
+        (Problem::DiskFull, "disk_full"),
+        (Problem::DiskFailing, "disk_failing"),
+        (Problem::DiskStalled, "disk_stalled"),
+        (Problem::DiskSlow, "disk_slow"),
+        (Problem::Descriptors, "descriptors"),
+        (Problem::Store, "store"),
+        (Problem::Peer, "peer"),
+    ];
+}
+
+/// The present problems of a process. It finds those of the disk itself, and is told of the others.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Monitor {
+    problems: Mutex<BTreeMap<Problem, String>>,
+    disk: Mutex<Disk>,
+}
+
+#[derive(Debug, Default)]
+struct Disk {
+    /// The last sample of each, and for how long it has had work and made no progress.
+    shards: Vec<(ShardProgress, Duration)>,
+    /// For each sample, the latency of a commit since the one before, µs.
+    commits_us: VecDeque<Option<u64>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Monitor {
+    /// Each with a sentence for operators.
+    #[must_use]
+    pub fn problems(&self) -> BTreeMap<Problem, String> {
+        lock(&self.problems).clone()
+    }
+
+    /// Records a problem with its reason, or that it is absent. Its start and its end are logged.
+    pub fn set(&self, problem: Problem, reason: Option<String>) {
+        let printable = |it: char| if it.is_control() { ' ' } else { it };
+        let reason = reason.map(|it| String::from_iter(it.chars().take(REASON_CHARS_MAX).map(printable)));
+        let before = match &reason {
+            Some(reason) => lock(&self.problems).insert(problem, reason.clone()),
+            None => lock(&self.problems).remove(&problem),
+        };
+        match (before, reason) {
+            (None, Some(reason)) => tracing::warn!(reason, "this broker is unhealthy"),
+            (Some(reason), None) => tracing::info!(reason, "a problem of this broker has ended"),
+            _ => {}
+        }
+    }
+
+    /// Samples the log's progress. Call it once in each `interval`. It counts calls and reads no clock, so a
+    /// paused process does not take its disk for hung.
+    pub fn sample(&self, log: &Log, interval: Duration) {
+        let shards = log.progress();
+        let is_hung = lock(&self.disk).sample(&shards, interval) >= STALLED_AFTER;
+        let stalled = if is_hung {
+            Some(format!("the disk has completed no write for over {STALLED_AFTER:?}"))
+        } else {
+            let is_exhausted = shards.iter().any(|it| it.is_exhausted);
+            is_exhausted.then(|| "the space reserved for metadata is used up".to_owned())
+        };
+        self.set(Problem::DiskStalled, stalled);
+        let shortages = || shards.iter().filter_map(|it| it.shortage.as_ref());
+        let is_full = |error: &AppendError| matches!(error, AppendError::OutOfSpace { .. });
+        let full = "the disk is full; delete a topic, lower its retention, or add space";
+        self.set(Problem::DiskFull, shortages().any(is_full).then(|| full.to_owned()));
+        self.set(Problem::DiskFailing, shortages().find(|it| !is_full(it)).map(ToString::to_string));
+    }
+
+    /// The median latency of recent commits, µs, if at least so many were sampled.
+    pub(super) fn commit_us(&self, samples_min: usize) -> Option<u64> {
+        let samples = Vec::from_iter(lock(&self.disk).commits_us.iter().flatten().copied());
+        Some(samples).filter(|it| it.len() >= samples_min).and_then(median)
+    }
+}
+
+impl Disk {
+    /// Returns the longest stall of a shard.
+    fn sample(&mut self, shards: &[ShardProgress], interval: Duration) -> Duration {
+        self.shards.resize_with(shards.len(), Default::default);
+        let mut slowest_us = None;
+        for ((before, stall), now) in self.shards.iter_mut().zip(shards) {
+            *stall =
+                if now.has_work && now.steps == before.steps { *stall + interval } else { Duration::ZERO };
+            let micros = now.commit_ns.saturating_sub(now.commit_bytes * NS_PER_BYTE) / 1000;
+            slowest_us = slowest_us.max((now.commits != before.commits).then_some(micros));
+            before.clone_from(now);
+        }
+        self.commits_us.push_front(slowest_us);
+        self.commits_us.truncate(SAMPLES);
+        self.shards.iter().map(|(_, stall)| *stall).max().unwrap_or_default()
+    }
+}
+
+/// Of two in the middle, the higher one.
+pub(super) fn median(mut values: Vec<u64>) -> Option<u64> {
+    values.sort_unstable();
+    values.get(values.len() / 2).copied()
+}

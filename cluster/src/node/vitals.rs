@@ -1,0 +1,114 @@
+//! Compares this node with its peers, and says what is wrong with each.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::image::{Demotion, FEATURE_LEVEL_2, NodeId};
+use crate::node::health::{Health, TICK};
+use crate::node::messages::{Heartbeat, Reply, Vitals};
+use crate::node::monitor::median;
+use crate::node::triage::{Triage, View, cut_off_from};
+use crate::node::{Monitor, Node, Problem};
+
+/// A disk is slow if so many sampled commits take at least this long, and this many times its peers' median.
+const SLOW_SAMPLES_MIN: usize = 5;
+const SLOW_US_MIN: u64 = 20_000;
+const SLOW_FACTOR: u64 = 5;
+/// Nodes notice within this many ticks of each other that a peer has stopped or started.
+const CUT_OFF_TICKS_MIN: u32 = 10;
+
+/// What a node keeps between its ticks.
+#[derive(Default)]
+pub(super) struct Checkup {
+    monitor: Arc<Monitor>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    view: View,
+    triage: Triage,
+    cut_off_ticks: u32,
+}
+
+impl Node {
+    /// This node's problems. The program adds those that only it can see.
+    #[must_use]
+    pub fn monitor(&self) -> &Arc<Monitor> {
+        &self.0.checkup.monitor
+    }
+
+    /// Whether this node leaves its roles to healthier ones.
+    #[must_use]
+    pub fn is_demoted(&self) -> bool {
+        self.0.quorum.state().image.demotion(self.id()).is_some()
+    }
+
+    /// What is wrong with a member that responds, in sentences for operators.
+    #[must_use]
+    pub fn problems(&self, id: NodeId) -> Vec<String> {
+        let Some(vitals) = self.checkup().view.get(&id).cloned() else { return Vec::new() };
+        let mut problems = Vec::from_iter(vitals.problems.into_values());
+        if self.0.quorum.state().image.demotion(id).is_some() {
+            problems.push("demoted: other nodes have its roles until it has been healthy for a while".into());
+        }
+        problems
+    }
+
+    fn checkup(&self) -> MutexGuard<'_, State> {
+        self.0.checkup.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// See [`Triage::verdict`].
+    pub(super) fn verdict(&self, id: NodeId) -> Option<(u64, Option<Demotion>)> {
+        self.checkup().triage.verdict(id)
+    }
+
+    /// See [`Triage::is_stalled`].
+    pub(super) fn is_stalled(&self, id: NodeId) -> bool {
+        self.checkup().triage.is_stalled(id)
+    }
+
+    /// The response to a heartbeat.
+    pub(super) fn with_vitals(&self, heartbeat: Heartbeat) -> Reply {
+        match self.checkup().view.get(&self.id()).filter(|_| self.feature_level() >= FEATURE_LEVEL_2) {
+            Some(vitals) => Reply::Vitals(heartbeat, vitals.clone()),
+            None => Reply::Heartbeat(heartbeat),
+        }
+    }
+
+    /// Called at each tick.
+    pub(super) fn check_vitals(&self) {
+        let (monitor, quorum, mut view) = (self.monitor(), self.0.quorum.state(), self.0.peers.vitals());
+        monitor.sample(&self.0.log, TICK);
+        monitor.set(Problem::DiskSlow, slowness(monitor, &view));
+        // A node registers only once it is in the metadata log's ISR, so it must not be demoted earlier.
+        if *self.0.is_registered.borrow() {
+            let is_silent =
+                |id: &NodeId| *id != self.id() && !matches!(self.0.peers.health(*id), Health::Alive(..));
+            let unreachable = quorum.members.keys().copied().filter(is_silent).collect();
+            view.insert(
+                self.id(),
+                Vitals { problems: monitor.problems(), commit_us: monitor.commit_us(1), unreachable },
+            );
+        }
+        let (cut_off, mut state) = (cut_off_from(&view, self.id()), self.checkup());
+        state.triage.tick(&view, &quorum.image, self.0.config.failure_timeout());
+        state.view = view;
+        state.cut_off_ticks = if cut_off.is_empty() { 0 } else { state.cut_off_ticks.saturating_add(1) };
+        let reason = (state.cut_off_ticks >= CUT_OFF_TICKS_MIN).then(|| {
+            let nodes = Vec::from_iter(cut_off.iter().map(|id| format!("node {id}"))).join(", ");
+            format!("cannot reach {nodes}, although other nodes can")
+        });
+        drop(state);
+        monitor.set(Problem::Peer, reason);
+    }
+}
+
+fn slowness(monitor: &Monitor, peers: &View) -> Option<String> {
+    let own = monitor.commit_us(SLOW_SAMPLES_MIN)?;
+    let usual = median(peers.values().filter_map(|it| it.commit_us).collect())?;
+    let [own_ms, usual_ms] = [own, usual].map(|micros| micros as f64 / 1e3);
+    (own >= SLOW_US_MIN.max(usual.saturating_mul(SLOW_FACTOR))).then(|| {
+        format!("the disk is slow: a commit takes {own_ms:.0} ms, and {usual_ms:.1} ms on other nodes")
+    })
+}
