@@ -78,7 +78,7 @@ impl Stop {
         let ((stopping, stopped), mut broker) = (watch::channel(false), self.clone());
         tokio::spawn(async move {
             tokio::select! {
-                _ = tokio::time::timeout(time, broker.wait()) => _ = stopping.send(true),
+                _ = tokio::time::timeout(time, broker.wait()) => stopping.send_modify(|it| *it = true),
                 () = stopping.closed() => {}
             }
         });

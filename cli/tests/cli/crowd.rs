@@ -4,10 +4,13 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::home::{Home, PATIENCE};
+use crate::port::Port;
 use crate::served::Served;
 
 const CONNECTIONS: u64 = 10_000;
@@ -94,4 +97,34 @@ fn ten_thousand_idle_connections_hold_nobody_up() {
     // The broker ends, whoever is still there.
     drop(broker);
     drop(idle);
+}
+
+#[test]
+fn clients_leave_descriptors_for_the_probes_and_for_deleting_a_topic() {
+    let (home, admin) = (Home::new(), Port::reserve());
+    let engine = "shards = 1\nwal.file_bytes = 4194304\ncache.bytes = 33554432\ncommit.strategy = \"dsync\"";
+    home.write("config.toml", format!("admin.address = \"{}\"\n[engine]\n{engine}", admin.address()));
+    let broker = Served::spawned_by(home, |home, args| {
+        home.command_within("ulimit -n 400", args).stdout(Stdio::piped()).spawn().unwrap()
+    });
+    let get = |path: &str| {
+        let mut stream = TcpStream::connect(admin.address()).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+        std::io::read_to_string(stream).unwrap()
+    };
+    let until = |holds: &dyn Fn() -> bool| {
+        let start = Instant::now();
+        while !holds() {
+            assert!(start.elapsed() < PATIENCE, "{}", get("/readyz"));
+            std::thread::sleep(Duration::from_millis(300));
+        }
+    };
+    broker.run("topic create orders").quiet();
+    let idle = Vec::from_iter((0..450).map(|_| TcpStream::connect(&broker.address).unwrap()));
+    until(&|| get("/readyz").contains("\nready\nno file descriptors are left"));
+    until(&|| get("/metrics").contains("thalweg_unhealthy{problem=\"descriptors\"} 1"));
+    until(&|| broker.run("topic delete orders --yes").code == Some(0));
+    drop(idle);
+    until(&|| get("/healthz").ends_with("\nalive\n"));
 }

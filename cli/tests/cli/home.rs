@@ -65,6 +65,10 @@ impl Home {
     /// Runs the binary to its end behind `limits`, commands of a shell such as `ulimit -f 3072`.
     #[track_caller]
     pub(crate) fn run_within(&self, limits: &str, args: &str) -> Ran {
+        Ran::from(self.command_within(limits, args).output().unwrap())
+    }
+
+    pub(crate) fn command_within(&self, limits: &str, args: &str) -> Command {
         let thalweg = self.command(args.split(' '));
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("{limits}; exec \"$0\" \"$@\"")]);
@@ -75,7 +79,7 @@ impl Home {
                 None => shell.env_remove(name),
             };
         }
-        Ran::from(shell.output().unwrap())
+        shell
     }
 
     /// Runs the binary with `input` as its standard input.

@@ -27,8 +27,12 @@ impl Served {
 
     /// Starts a broker on a directory and a configuration that are already there.
     pub(crate) fn in_home(home: Home) -> Served {
+        Served::spawned_by(home, |home, args| home.spawn(args, Stdio::null()))
+    }
+
+    pub(crate) fn spawned_by(home: Home, spawn: impl FnOnce(&Home, &str) -> Child) -> Served {
         let port = Port::reserve();
-        let mut process = home.spawn(&format!("serve --json --listen {}", port.address()), Stdio::null());
+        let mut process = spawn(&home, &format!("serve --json --listen {}", port.address()));
         let mut ready = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut ready).unwrap();
         let ready: serde_json::Value = serde_json::from_str(&ready).expect("it says that it is ready");

@@ -19,7 +19,7 @@ use crate::node::messages::{Call, Heartbeat, REQUEST_BYTES_MAX, Reply, Vitals};
 use crate::node::triage::View;
 use crate::node::{Member, Node};
 use crate::peer::link::Link;
-use crate::peer::transport::{Greeting, Process, Purpose};
+use crate::peer::transport::{Dialer, Greeting, Process, Purpose};
 use crate::peer::wire;
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -264,14 +264,40 @@ impl Peers {
 pub(super) async fn repeat_heartbeat(node: Node, peer: NodeId) {
     let Some(member) = node.members().remove(&peer) else { return };
     let asked_at = Instant::now();
-    let asking = wire::within(node.0.config.failure_timeout(), async {
-        let mut stream = node.0.dialer.dial(peer, &member.raft, Purpose::Heartbeat).await?;
-        wire::send(&mut stream, wire::encode(&(0_u64, Call::Heartbeat))).await?;
-        wire::decode::<(u64, Reply)>(&wire::receive(&mut stream, REQUEST_BYTES_MAX).await?)
-    });
-    if let Ok((_, reply)) = asking.await
+    if let Ok(reply) =
+        wire::within(node.0.config.failure_timeout(), ask(&node.0.dialer, peer, &member.raft)).await
         && let Some(peer) = node.0.peers.lock().get_mut(&peer)
     {
         peer.take(reply, asked_at);
     }
+}
+
+async fn ask(dialer: &Dialer, peer: NodeId, address: &str) -> std::io::Result<Reply> {
+    let mut stream = dialer.dial(peer, address, Purpose::Heartbeat).await?;
+    wire::send(&mut stream, wire::encode(&(0_u64, Call::Heartbeat))).await?;
+    Ok(wire::decode::<(u64, Reply)>(&wire::receive(&mut stream, REQUEST_BYTES_MAX).await?)?.1)
+}
+
+#[tokio::test]
+async fn a_node_responds_to_a_repeated_heartbeat_while_its_client_thread_is_blocked() {
+    use crate::config::ClusterConfig;
+    use crate::node::identity::{Identity, Stage};
+    use crate::node::{ClusterId, RunningNode};
+
+    let dir = tempfile::tempdir().unwrap();
+    let engine = thalweg::Engine::open_in_memory(thalweg::Config::small(dir.path())).unwrap();
+    let cluster = ClusterId { id: "test".into(), founder: 1, generation: 0 };
+    Identity { node: 1, cluster, stage: Stage::Member }.save(dir.path()).unwrap();
+    let (port, wal_address) = (tokio::net::TcpSocket::new_v4().unwrap(), ([127, 0, 0, 1], 0).into());
+    port.set_reuseaddr(true).and_then(|()| port.bind(wal_address)).unwrap();
+    let raft_address = port.local_addr().unwrap();
+    let config = ClusterConfig { wal_address, raft_address, ..ClusterConfig::default() };
+    let running = RunningNode::open(1, config, &engine, dir.path(), Vec::new()).await.unwrap();
+
+    let dialer = running.node().0.dialer.clone();
+    let (peer, _threads) = thalweg_remote::threads::Threads::single("peer").unwrap();
+    let (reply, replied) = std::sync::mpsc::channel();
+    peer.spawn(async move { reply.send(ask(&dialer, 1, &raft_address.to_string()).await).is_ok() });
+    assert!(matches!(replied.recv_timeout(Duration::from_secs(120)), Ok(Ok(Reply::Heartbeat(_)))));
+    running.stop().await;
 }
