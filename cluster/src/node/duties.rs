@@ -201,7 +201,8 @@ async fn judge_members(node: &Node) -> Infallible {
     let mut since = Instant::now();
     loop {
         sleep(TICK).await;
-        if !node.0.quorum.is_leader() {
+        // Raft may work while this node's links do not, and it would then fence all others.
+        if !node.0.quorum.is_leader() || node.0.lease.has_expired() {
             since = Instant::now();
             continue;
         }
@@ -229,7 +230,7 @@ async fn step_down_if_unhealthy(node: &Node) -> Infallible {
     let is_fit = |id| !is_unfit(id) && matches!(node.health(id), Health::Alive(beat, _) if is_up(beat));
     loop {
         sleep(TICK).await;
-        if node.0.quorum.is_leader() && is_unfit(node.id()) {
+        if node.0.quorum.is_leader() && (is_unfit(node.id()) || node.0.peers.are_links_stuck()) {
             let _ = timeout(STEP_TIMEOUT, node.0.quorum.hand_over(is_fit)).await;
             sleep(TRANSFER_TIMEOUT).await;
         }

@@ -163,6 +163,7 @@ impl Peers {
         let is_outdated = |peer: &&mut Peer| peer.last.is_none_or(|last| last.incarnation != incarnation);
         if let Some(peer) = self.lock().get_mut(&node).filter(is_outdated) {
             (peer.silent_ticks, peer.alive_ticks, peer.last, peer.vitals) = (0, 0, None, None);
+            peer.late_ticks = 0;
         }
     }
 
@@ -242,6 +243,15 @@ impl Peers {
             }
         }
         late
+    }
+
+    /// Whether most peers have long responded only to repeated heartbeats. They will soon take this node for
+    /// dead. Of two nodes, neither can tell which is stuck.
+    pub(super) fn are_links_stuck(&self) -> bool {
+        let (peers, late_ticks) = (self.lock(), (BUSY_TIMEOUTS_MAX - 1) * self.timeout_ticks);
+        let stuck =
+            peers.values().filter(|it| it.silent_ticks < self.timeout_ticks && it.late_ticks >= late_ticks);
+        2 * stuck.count() > peers.len().max(2)
     }
 
     /// Those of the peers that are alive.

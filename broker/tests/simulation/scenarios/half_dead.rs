@@ -7,7 +7,7 @@ use thalweg_cluster::node::{ClusterStatus, NodeStatus};
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, retry};
 use crate::world::Defect::{self, *};
-use crate::world::{Setup, Sim, pass, simulate, store, until};
+use crate::world::{Setup, Sim, network, pass, simulate, store, until};
 
 /// The first node starts as the Raft leader and the controller. This one stays healthy.
 const WITNESS: i32 = 2;
@@ -184,5 +184,26 @@ fn a_demoted_node_keeps_its_sole_replicas_and_stands_in_for_a_dead_node() {
         sim.kill(1);
         assert!(sim.slowest_write("t", 8000).await < Duration::from_secs(10));
         assert!(member(&sim, 3).await.is_demoted);
+    });
+}
+
+/// To its peers, a node whose client threads are stuck responds only on its Raft listener.
+#[test]
+fn a_busy_raft_leader_keeps_its_roles_and_a_stuck_one_loses_them() {
+    simulate(Setup::cluster(3), async |sim| {
+        prepare(&sim, "local").await;
+        let (before, port) = (roles(&sim).await, sim.setup_of(1).cluster.wal_address.port());
+        network::block_port(sim.address(1), port);
+        pass(3000).await;
+        network::heal();
+        pass(2000).await;
+        assert_eq!(roles(&sim).await, before);
+
+        network::block_port(sim.address(1), port);
+        pass(10_000).await;
+        assert!(sim.slowest_write("t", 2000).await < Duration::from_secs(3));
+        assert_eq!(member(&sim, 1).await.leaders, 0);
+        network::heal();
+        sim.healthy().await;
     });
 }

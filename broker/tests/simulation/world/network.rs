@@ -36,6 +36,8 @@ struct Network {
     /// By socket. The two ends of a connection differ in the lowest bit.
     inboxes: BTreeMap<u64, Inbox>,
     sockets: u64,
+    /// See [`block_port`].
+    blocked: BTreeSet<(IpAddr, u16)>,
     /// The directions that are down.
     cuts: BTreeSet<(IpAddr, IpAddr)>,
     powered_off: BTreeSet<IpAddr>,
@@ -113,11 +115,18 @@ pub(crate) fn cut(from: IpAddr, to: IpAddr) {
     NETWORK.with_borrow_mut(|it| it.cuts.insert((from, to)));
 }
 
+/// Breaks a machine's connections. New ones to this port, on it or from it, wait until [`heal`].
+pub(crate) fn block_port(machine: IpAddr, port: u16) {
+    NETWORK.with_borrow_mut(|it| it.blocked.insert((machine, port)));
+    reset(machine);
+}
+
 /// Brings all links up.
 pub(crate) fn heal() {
     tracing::info!("heal the network");
     NETWORK.with_borrow_mut(|it| {
         it.cuts.clear();
+        it.blocked.clear();
         it.retransmit();
     });
 }
@@ -174,7 +183,9 @@ impl net::Network for Interface {
         let (from, to) = (self.0, address.ip());
         Box::pin(async move {
             pass(1).await;
-            while !is_connected(from, to) {
+            let is_blocked =
+                |end: IpAddr| NETWORK.with_borrow(|it| it.blocked.contains(&(end, address.port())));
+            while !is_connected(from, to) || is_blocked(from) || is_blocked(to) {
                 pass(RETRANSMIT_MS).await;
             }
             NETWORK.with_borrow_mut(|it| {
