@@ -72,7 +72,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     } = load(global, &settings)?;
     if args.stateless {
         ensure!(
-            !cluster.enabled,
+            !cluster.is_enabled(),
             "--stateless is for a single broker: the nodes of a cluster keep its metadata on disk"
         );
         ensure!(config.store.url.is_some(), "--stateless needs an object store: set store.url");
@@ -91,7 +91,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
                 running = Running::start_stateless(config, topic_defaults) => running?,
                 () = &mut asked => return Ok(()),
             }
-        } else if cluster.enabled || is_node(&config.engine.data_dir) {
+        } else if cluster.is_enabled() || is_node(&config.engine.data_dir) {
             tokio::select! {
                 running = Running::start_in_cluster(config, topic_defaults, cluster) => running?,
                 // A node may wait for its cluster indefinitely.

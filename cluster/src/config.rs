@@ -1,16 +1,19 @@
 //! The settings of a node of a cluster.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::{FEATURE_LEVEL_MAX, NodeError};
+use crate::node::{FEATURE_LEVEL_MAX, Member, NodeError};
 use crate::replication::ReplicationConfig;
 
 /// The partition that has the checkpoints of the metadata log.
 pub(crate) const METADATA_CHECKPOINTS: &str = "replication/checkpoints/metadata";
+
+const SEEDS_MAX: usize = 100;
 
 /// The table `cluster` of the broker's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +22,12 @@ pub(crate) const METADATA_CHECKPOINTS: &str = "replication/checkpoints/metadata"
 pub struct ClusterConfig {
     /// Whether an empty data directory waits to be added to a cluster, instead of becoming a single broker.
     pub enabled: bool,
+    /// The replication listeners of the nodes that found the cluster, and through which any node finds it.
+    /// Each is `host:port`, or a host with the port of `wal_address`.
+    pub seeds: Vec<String>,
+    /// The host at which other nodes reach this one. By default it is the address that the node listens on,
+    /// or for a wildcard address the host that its first listener advertises to clients.
+    pub advertised_host: Option<String>,
     /// The listener for replication and for requests between nodes.
     pub wal_address: SocketAddr,
     /// The listener for Raft.
@@ -60,6 +69,8 @@ impl Default for ClusterConfig {
     fn default() -> ClusterConfig {
         ClusterConfig {
             enabled: false,
+            seeds: Vec::new(),
+            advertised_host: None,
             wal_address: SocketAddr::from(([127, 0, 0, 1], 9192)),
             raft_address: SocketAddr::from(([127, 0, 0, 1], 9292)),
             rack: None,
@@ -73,6 +84,23 @@ impl Default for ClusterConfig {
             feature_level_max: None,
         }
     }
+}
+
+/// Whether others can connect to this name or IP address.
+fn is_host(host: &str) -> bool {
+    let is_name =
+        (1..=255).contains(&host.len()) && host.chars().all(|it| it.is_alphanumeric() || "-._".contains(it));
+    let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
+    bare.parse::<IpAddr>().map_or(is_name, |ip| !ip.is_unspecified())
+}
+
+pub(crate) fn is_host_and_port(address: &str) -> bool {
+    let is_port = |port: &str| port.len() <= 5 && port.parse::<u16>().is_ok_and(|port| port > 0);
+    address.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port))
+}
+
+fn with_port(host: &str, port: u16) -> String {
+    host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
 }
 
 impl ClusterConfig {
@@ -97,13 +125,55 @@ impl ClusterConfig {
             return Err(NodeError::setting("rack", rack, "must have at most 255 bytes"));
         }
         for (key, address) in [("wal_address", self.wal_address), ("raft_address", self.raft_address)] {
+            if address.port() == 0 && self.announces() {
+                return Err(NodeError::setting(key, address, "needs a fixed port, which the node announces"));
+            }
             if !address.ip().is_loopback() && self.tls.is_none() && !self.allow_plaintext {
                 let rule = "is not on loopback, so it needs cluster.tls (see `thalweg cluster certs`), or \
                     cluster.allow_plaintext on a network that you trust";
                 return Err(NodeError::setting(key, address, rule));
             }
         }
+        if let Some(host) = self.advertised_host.as_ref().filter(|host| !is_host(host)) {
+            let rule = "must be a host name or an IP address that other nodes can reach, without a port";
+            return Err(NodeError::setting("advertised_host", host.escape_debug(), rule));
+        }
+        let seeds = self.seed_addresses();
+        if let Some(seed) = seeds.iter().find(|seed| !is_host_and_port(seed)) {
+            return Err(NodeError::setting("seeds", seed.escape_debug(), "must be HOST or HOST:PORT"));
+        } else if seeds.len() < self.seeds.len() || seeds.len() > SEEDS_MAX {
+            let rule = format!("must name at most {SEEDS_MAX} nodes, and each only once");
+            return Err(NodeError::setting("seeds", self.seeds.join(","), rule));
+        }
         Ok(())
+    }
+
+    /// Whether an empty data directory becomes a node of a cluster. Seeds imply `enabled`.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.enabled || !self.seeds.is_empty()
+    }
+
+    pub(crate) fn seed_addresses(&self) -> BTreeSet<String> {
+        let port = self.wal_address.port();
+        self.seeds
+            .iter()
+            .map(|seed| if is_host(seed) { with_port(seed, port) } else { seed.clone() })
+            .collect()
+    }
+
+    /// Whether the node knows its addresses. Otherwise the operator gives them, and they may be a proxy's.
+    pub(crate) fn announces(&self) -> bool {
+        !self.seeds.is_empty() || self.advertised_host.is_some()
+    }
+
+    /// The addresses that the node announces, given what its first listener advertises to clients.
+    pub(crate) fn member(&self, (host, port): &(String, u16)) -> Member {
+        let reachable = |bound: SocketAddr| match &self.advertised_host {
+            None if !bound.ip().is_unspecified() => bound.to_string(),
+            advertised => with_port(advertised.as_ref().unwrap_or(host), bound.port()),
+        };
+        Member::new(with_port(host, *port), reachable(self.wal_address), reachable(self.raft_address))
     }
 
     pub(crate) fn supported_feature_level(&self) -> u32 {
@@ -130,4 +200,19 @@ impl ClusterConfig {
             (Duration::from_millis(self.lag_max_ms), Some(self.move_bytes_per_s));
         ReplicationConfig { lag_max, move_bytes_per_s, ..ReplicationConfig::default() }
     }
+}
+
+#[test]
+fn seeds_and_announced_addresses_have_defaults() {
+    let seeds = ["a", "b:1", "::1", "[::2]", "[::3]:1"].map(String::from).into();
+    let mut config = ClusterConfig { seeds, ..ClusterConfig::default() };
+    config.validate().unwrap();
+    assert_eq!(
+        Vec::from_iter(config.seed_addresses()),
+        ["[::1]:9192", "[::2]:9192", "[::3]:1", "a:9192", "b:1"]
+    );
+    config.wal_address.set_ip([0, 0, 0, 0].into());
+    assert_eq!(config.member(&("k".into(), 1)), Member::new("k:1", "k:9192", "127.0.0.1:9292"));
+    config.advertised_host = Some("::1".into());
+    assert_eq!(config.member(&("k".into(), 1)), Member::new("k:1", "[::1]:9192", "[::1]:9292"));
 }

@@ -19,6 +19,18 @@ pub trait Network {
 
     /// Connects to an address.
     fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
+
+    /// Looks up `host:port`.
+    fn resolve(&self, address: &str) -> io::Result<SocketAddr>;
+}
+
+/// Looks up `host:port`. Nothing is cached, so a name may move to another address.
+pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let simulated = Process::service::<Box<dyn Network>>().map(|network| network.resolve(address));
+    match simulated {
+        Some(resolved) => Ok(vec![resolved?]),
+        None => Ok(lookup_host(address).await?.collect()),
+    }
 }
 
 /// A listener of a simulated network.

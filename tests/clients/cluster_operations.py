@@ -3,7 +3,7 @@
     target/clients/venv/bin/python3 tests/clients/cluster_operations.py --thalweg BINARY [--only TEXT]
 
 The tests of a suite share a cluster, which is healthy when each starts. Several suites run at a time.
-This file has the tests of administration; cluster_recovery.py, cluster_peers.py and cluster_racks.py have the others.
+This file has the tests of administration; the files cluster_*.py that it imports have the others.
 """
 
 import contextlib
@@ -15,6 +15,7 @@ import struct
 import subprocess
 import time
 
+import cluster_orchestrator
 import cluster_peers
 import cluster_racks
 import cluster_recovery
@@ -213,6 +214,7 @@ SUITES = [
         a_throttled_move_is_no_faster_than_its_rate,
     ]),
     *cluster_recovery.SUITES,
+    *cluster_orchestrator.SUITES,
     *cluster_peers.SUITES,
     *cluster_racks.SUITES,
     Suite([cluster_dev_serves_and_ends_with_its_children]),

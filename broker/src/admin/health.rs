@@ -18,6 +18,9 @@ pub(super) enum Unavailable {
     /// It has just been started.
     #[error("the broker is starting and is still opening the log")]
     Opening,
+    /// The cluster cannot count on this node yet.
+    #[error("{0}")]
+    Joining(String),
     /// It is about to end.
     #[error("the broker is shutting down")]
     Stopping,
@@ -42,6 +45,7 @@ impl IntoResponse for Unavailable {
 pub(super) fn serving(stage: &Stage) -> Result<Arc<Broker>, Unavailable> {
     match stage {
         Stage::Opening => Err(Unavailable::Opening),
+        Stage::Joining(reason) => Err(Unavailable::Joining(reason.borrow().clone())),
         Stage::Serving(broker) => Ok(broker.clone()),
         Stage::Stopping | Stage::Ended => Err(Unavailable::Stopping),
     }
@@ -55,6 +59,7 @@ fn check(stage: &Stage) -> Result<(), Unavailable> {
     if is_stalled || broker.topology.node().is_ok_and(Node::is_demoted) {
         return Err(Unavailable::Unhealthy);
     }
+    broker.topology.node().map_or(Ok(()), |node| node.check_ready()).map_err(Unavailable::Joining)?;
     if broker.topology.is_isolated() { Err(Unavailable::Isolated) } else { Ok(()) }
 }
 
@@ -78,7 +83,7 @@ pub(super) async fn is_alive(State(site): State<Site>) -> (StatusCode, String) {
     respond(&stage, ended.map_or(Ok("alive"), Err))
 }
 
-/// `/readyz`: 503 if clients would not be served.
+/// `/readyz`: 503 if clients would not be served, or if it is not safe to stop another node.
 pub(super) async fn is_ready(State(site): State<Site>) -> (StatusCode, String) {
     let stage = site.stage();
     respond(&stage, check(&stage).map(|()| "ready"))

@@ -32,6 +32,8 @@ pub(super) enum Stage {
     /// The log is being opened.
     #[default]
     Opening,
+    /// A node waits for its cluster, for this reason.
+    Joining(watch::Receiver<String>),
     /// Clients are served.
     Serving(Arc<Broker>),
     /// Clients get their last answers.
@@ -97,6 +99,11 @@ impl Admin {
             }
         });
         Ok(Admin { address, stage, tasks })
+    }
+
+    /// The log is open, and the node waits for its cluster.
+    pub(crate) fn joining(&self, reason: watch::Receiver<String>) {
+        self.stage.send_replace(Stage::Joining(reason));
     }
 
     /// Clients are served from now on.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use thalweg::Log;
 use thalweg_cluster::config::ClusterConfig;
-use thalweg_cluster::node::{Node, NodeError, RunningNode};
+use thalweg_cluster::node::{Node, NodeError, RunningNode, Startup};
 
 use crate::admin::Reporter;
 use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Found, Journal};
+use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::roles::Led;
@@ -44,7 +45,7 @@ pub(super) fn with_cluster_defaults(mut defaults: Settings) -> Settings {
 impl Running {
     /// As [`start_with`](Self::start_with), for a node of a cluster. The directory must be one of a node, or
     /// be empty. This waits until the node has joined: for an empty directory, until it is added to a
-    /// cluster.
+    /// cluster, or the seeds have formed one.
     ///
     /// # Errors
     /// [`ClusterError`].
@@ -63,8 +64,12 @@ impl Running {
         engine.reserve_space(priority_on_node);
         check_start(&config, None).await.map_err(BrokerError::from)?;
         let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
-        let mut node =
-            RunningNode::open(config.node_id, cluster, &engine, &config.engine.data_dir, advertised).await?;
+        let startup = startup(Log::clone(&engine), config.clone(), defaults.clone());
+        if let Some(admin) = &ports.admin {
+            admin.joining(startup.waiting());
+        }
+        let (id, data_dir) = (config.node_id, &config.engine.data_dir);
+        let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
         let host = open(config, defaults, &engine, node.node()).await?;
         let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
         node.join(Arc::new(host)).await?;
@@ -72,6 +77,13 @@ impl Running {
         broker.security.initialize().await.map_err(BrokerError::from)?;
         Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
     }
+}
+
+fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {
+    Startup::new(move |seeds| {
+        let member = seeds[&config.node_id].clone();
+        found_cluster(&log, &config, defaults, member, seeds).map(drop).map_err(|error| error.to_string())
+    })
 }
 
 /// A broker without metadata, which it gets from its node.

@@ -45,19 +45,31 @@ pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result
     let engine = open_engine(config)?;
     check_deletions_are_uploaded(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
-    let mut found = found_in(&Metadata::read(&engine)?);
-    if engine.partition(node::METADATA_NAME).is_err() {
-        Journal::open(&engine).map_err(BrokerError::from)?;
-    }
+    let id = found_cluster(&engine, config, defaults, member, BTreeMap::new())?;
+    close(engine).map(|()| id)
+}
+
+/// Writes the first metadata of a cluster, and returns its id. `cluster init` has no `seeds`.
+pub(super) fn found_cluster(
+    log: &Log,
+    config: &BrokerConfig,
+    defaults: Settings,
+    member: Member,
+    seeds: BTreeMap<NodeId, Member>,
+) -> Result<String, ClusterError> {
+    let mut found = found_in(&Metadata::read(log)?);
     let (id, new_id) = cluster_id(&mut found).map_err(BrokerError::from)?;
-    let mut founding = Founding::begin(&engine, &config.engine.data_dir, config.node_id, &id)?;
+    let mut founding = Founding::begin_with_seeds(log, &config.engine.data_dir, config.node_id, &id, seeds)?;
+    if log.partition(node::METADATA_NAME).is_err() {
+        Journal::open(log).map_err(BrokerError::from)?;
+    }
     let mut changes =
         Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut found).map_err(BrokerError::from)?));
-    changes.extend(move_groups(&engine, &mut found).map_err(BrokerError::from)?);
+    changes.extend(move_groups(log, &mut found).map_err(BrokerError::from)?);
     let partitions =
         partitions(&mut found, with_cluster_defaults(defaults), &mut founding).map_err(BrokerError::from)?;
-    founding.finish(&engine, member, &partitions, changes.into_iter().map(Record::from).collect())?;
-    close(engine).map(|()| id)
+    founding.finish(log, member, &partitions, changes.into_iter().map(Record::from).collect())?;
+    Ok(id)
 }
 
 /// A single broker finds its partitions in the remote manifest by id, but a cluster finds them by name. It

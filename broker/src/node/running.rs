@@ -37,7 +37,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 /// The listeners for clients and the admin port.
 pub(super) struct Ports {
     pub listeners: Vec<Bound>,
-    admin: Option<Admin>,
+    pub admin: Option<Admin>,
 }
 
 impl Ports {

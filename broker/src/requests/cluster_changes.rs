@@ -3,7 +3,7 @@
 use kafka_protocol::ResponseError;
 use thalweg_cluster::controller::{Controller, Request, plan_internal_moves, plan_moves};
 use thalweg_cluster::image::{Image, NodeId, PartitionKey};
-use thalweg_cluster::node::{Member, Node, Proposal, Record};
+use thalweg_cluster::node::{Member, NODES_MAX, Node, Proposal, Record};
 
 use crate::catalog::{Catalog, TopicError};
 use crate::config::host_and_port;
@@ -12,7 +12,6 @@ use crate::refusal::Refusal;
 use crate::topology::{ClusterOperation, Topology};
 
 const ADDRESS_BYTES_MAX: usize = 300;
-const NODES_MAX: usize = 1000;
 
 fn invalid(why: impl Into<String>) -> Refusal {
     Refusal::new(ResponseError::InvalidRequest, why)

@@ -1,12 +1,11 @@
 //! TLS for a listener: its certificate, read again when it is renewed, and what clients' certificates say.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
 
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use thalweg_cluster::peer::Reloading;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -16,9 +15,6 @@ use x509_cert::der::Decode;
 
 use crate::config::TlsConfig;
 use crate::session::Principal;
-
-/// How often the files are looked at, while there are new connections.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// Why a listener can't speak TLS.
 #[derive(Debug, thiserror::Error)]
@@ -48,20 +44,8 @@ pub enum TlsError {
 /// TLS of one listener.
 pub struct Tls {
     config: TlsConfig,
-    loaded: Mutex<Loaded>,
+    loaded: Mutex<Reloading<TlsAcceptor>>,
 }
-
-struct Loaded {
-    acceptor: TlsAcceptor,
-    /// The files when they were read.
-    stamps: Vec<Stamp>,
-    checked: Instant,
-    /// Why newer files can't be used, as it was logged.
-    trouble: Option<String>,
-}
-
-/// Changes whenever a file is written or replaced. None: there is none.
-type Stamp = Option<(SystemTime, u64)>;
 
 impl Tls {
     /// Reads the files of a listener.
@@ -69,10 +53,8 @@ impl Tls {
     /// # Errors
     /// [`TlsError`].
     pub fn open(config: &TlsConfig) -> Result<Tls, TlsError> {
-        // The stamps first: a file that changes while it is read is read again.
-        let stamps = stamps(config);
-        let acceptor = acceptor(config)?;
-        let loaded = Loaded { acceptor, stamps, checked: Instant::now(), trouble: None };
+        let files = [&config.certificate, &config.key].into_iter().chain(&config.client_roots);
+        let loaded = Reloading::new(files.cloned().collect(), || acceptor(config))?;
         Ok(Tls { config: config.clone(), loaded: Mutex::new(loaded) })
     }
 
@@ -80,43 +62,8 @@ impl Tls {
     /// most. If new files can't be used the last good ones stay, and the log says why.
     #[must_use]
     pub fn acceptor(&self) -> TlsAcceptor {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        if loaded.checked.elapsed() >= CHECK_EVERY {
-            loaded.checked = Instant::now();
-            loaded.refresh(&self.config);
-        }
-        loaded.acceptor.clone()
+        self.loaded.lock().unwrap_or_else(PoisonError::into_inner).get(|| acceptor(&self.config))
     }
-}
-
-impl Loaded {
-    /// Reads the files again if one has changed.
-    fn refresh(&mut self, config: &TlsConfig) {
-        let stamps = stamps(config);
-        if stamps == self.stamps {
-            return;
-        }
-        match acceptor(config) {
-            Ok(acceptor) => {
-                tracing::info!(certificate = ?config.certificate, "reloaded the TLS certificate");
-                *self = Loaded { acceptor, stamps, checked: self.checked, trouble: None };
-            }
-            // Tried again at the next check: a certificate may be written before its key.
-            Err(error) => {
-                let trouble = Some(error.to_string());
-                if trouble != self.trouble {
-                    tracing::warn!(%error, "cannot load the new TLS certificate; still using the old one");
-                    self.trouble = trouble;
-                }
-            }
-        }
-    }
-}
-
-fn stamps(config: &TlsConfig) -> Vec<Stamp> {
-    let files = [Some(&config.certificate), Some(&config.key), config.client_roots.as_ref()];
-    let stamp = |file: &PathBuf| fs::metadata(file).and_then(|meta| Ok((meta.modified()?, meta.len()))).ok();
-    files.into_iter().flatten().map(stamp).collect()
 }
 
 fn acceptor(config: &TlsConfig) -> Result<TlsAcceptor, TlsError> {

@@ -12,7 +12,7 @@ use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
 use crate::config::{
-    cluster, consumer_groups, env, io_policy, prefault, stored, topic_defaults, transactions,
+    cluster, consumer_groups, env, io_policy, placeholders, prefault, stored, topic_defaults, transactions,
 };
 use crate::values::address::{HostPort, KAFKA_PORT};
 
@@ -88,6 +88,7 @@ fn load_from(
         let (key, text) = set.split_once('=').with_context(|| format!("--set {set}: expected KEY=VALUE"))?;
         layers.put_text(key.trim(), text, Source::Argument("--set"))?;
     }
+    placeholders::expand(&mut layers, &variables)?;
     check(layers)
 }
 
@@ -182,6 +183,32 @@ mod tests {
         assert_eq!(effective.source("limits.idle_ms").to_string(), "THALWEG_LIMITS__IDLE_MS");
         assert_eq!(*effective.source("limits.slow_ms"), Source::Argument("--set"));
         assert_eq!(*effective.source("limits.connections_max"), Source::Default);
+    }
+
+    #[test]
+    fn one_file_serves_all_nodes_of_a_cluster() {
+        let mut given = given(
+            "node_id = '${ORDINAL}'\n[[listeners]]\nadvertised = '${HOSTNAME}:1'\n\
+             [cluster]\nrack = '${ZONE}'",
+        );
+        given.variables = vec![("HOSTNAME", "log2-07.dc1"), ("THALWEG_CLUSTER__SEEDS", "a, b:1")];
+        given.refused(&["broker.toml:5:1", "cluster.rack", "\"ZONE\" is not set"]);
+        given.variables.push(("ZONE", "${east}"));
+        let Effective { config, cluster, .. } = given.load().unwrap();
+        assert_eq!((config.node_id, config.listeners[0].advertised.as_deref()), (7, Some("log2-07.dc1:1")));
+        assert_eq!((cluster.rack.as_deref(), cluster.seeds.len()), (Some("${east}"), 2));
+        for (set, reason) in [
+            ("cluster.rack=${ZONE", "closing brace"),
+            ("cluster.seeds=a,a:9192", "only once"),
+            ("cluster.seeds=http://a", "HOST:PORT"),
+            ("cluster.seeds=0.0.0.0:1", "HOST:PORT"),
+            ("cluster.advertised_host=a:1", "without a port"),
+        ] {
+            given.set = vec![set];
+            given.refused(&["--set", reason]);
+        }
+        given.variables[0].1 = "log.dc1";
+        given.refused(&["broker.toml:1:1", "does not end in a number"]);
     }
 
     #[test]

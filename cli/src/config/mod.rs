@@ -11,6 +11,7 @@ mod kafka;
 mod keys;
 mod layers;
 mod load;
+mod placeholders;
 mod prefault;
 mod show;
 mod stored;

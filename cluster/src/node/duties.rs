@@ -164,6 +164,7 @@ pub(super) async fn follow_quorum(node: Node) -> Result<(), NodeError> {
     loop {
         let mut members = states.borrow_and_update().members.clone();
         members.remove(&node.id());
+        node.0.quorum.addresses.apply(&mut members);
         node.0.peers.connect(&members, |peer, address| {
             let own = std::sync::Arc::downgrade(&node.0);
             Link::start(node.0.dialer.clone(), peer, address, move |event| {
@@ -171,7 +172,12 @@ pub(super) async fn follow_quorum(node: Node) -> Result<(), NodeError> {
             })
         });
         let _ = node.0.events.send(Event::QuorumChanged).await;
-        if states.changed().await.is_err() {
+        let changed = tokio::select! {
+            biased;
+            changed = states.changed() => changed,
+            () = node.0.quorum.addresses.changed.notified() => Ok(()),
+        };
+        if changed.is_err() {
             // Raft has stopped, which the next tick reports.
             return Ok(());
         }

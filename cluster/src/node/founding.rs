@@ -7,6 +7,7 @@ use thalweg::{LeaderEpoch, Log, Offset, Replica};
 
 use crate::config::METADATA_CHECKPOINTS;
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
+use crate::node::bootstrap::FORMING_KEY;
 use crate::node::group_commit::batches;
 use crate::node::identity::{ClusterId, Identity, Stage, unusable};
 use crate::node::records::{Metadata, REBUILT_KEY, Record, feature_level};
@@ -23,6 +24,7 @@ const BATCH_BYTES: usize = 512 << 10;
 pub struct Founding {
     data_dir: PathBuf,
     identity: Identity,
+    seeds: BTreeMap<NodeId, Member>,
     external: BTreeSet<u128>,
     external_partitions: BTreeSet<PartitionKey>,
 }
@@ -33,16 +35,36 @@ impl Founding {
     /// # Errors
     /// [`NodeError::Directory`] if it is a node already.
     pub fn begin(log: &Log, data_dir: &Path, node: NodeId, cluster_id: &str) -> Result<Founding, NodeError> {
-        if let Some(known) = Identity::load(data_dir)?.filter(|known| known.stage != Stage::Incomplete) {
+        Founding::begin_with_seeds(log, data_dir, node, cluster_id, BTreeMap::new())
+    }
+
+    /// As [`begin`](Self::begin). If there are `seeds`, the log must be empty, and the cluster serves clients
+    /// only once they have all joined.
+    ///
+    /// # Errors
+    /// [`NodeError::Directory`].
+    pub fn begin_with_seeds(
+        log: &Log,
+        data_dir: &Path,
+        node: NodeId,
+        cluster_id: &str,
+        seeds: BTreeMap<NodeId, Member>,
+    ) -> Result<Founding, NodeError> {
+        let stage = if seeds.is_empty() { Stage::Incomplete } else { Stage::Bootstrapping };
+        if !seeds.is_empty() && !log.partitions().is_empty() {
+            return Err(unusable(data_dir, "it is not empty; run `thalweg cluster init`"));
+        }
+        if let Some(known) = Identity::load(data_dir)?.filter(|known| known.stage != stage) {
             let reason = format!("it is already node {} of cluster {}", known.node, known.cluster.id);
             return Err(unusable(data_dir, reason));
         }
         let cluster = ClusterId { id: cluster_id.to_owned(), founder: log.identity(), generation: 0 };
-        let identity = Identity { node, cluster, stage: Stage::Incomplete };
+        let identity = Identity { node, cluster, stage };
         identity.save(data_dir)?;
         Ok(Founding {
             data_dir: data_dir.to_owned(),
             identity,
+            seeds,
             external: BTreeSet::new(),
             external_partitions: BTreeSet::new(),
         })
@@ -86,8 +108,11 @@ impl Founding {
         // The first start raises the level as far as its settings allow.
         let mut all = vec![Record::feature_level(feature_level(&before.values))];
         all.extend(before.image.changes_to(&image).iter().map(Record::of).chain(records));
-        self.identity.stage =
-            Stage::Founder(Seed { members: BTreeMap::from([(id, member)]), epoch: append(log, all)? });
+        if !self.seeds.is_empty() {
+            all.push(Record::json(FORMING_KEY.into(), Some(&Vec::from_iter(self.seeds.keys()))));
+        }
+        self.seeds.insert(id, member);
+        self.identity.stage = Stage::Founder(Seed { members: self.seeds, epoch: append(log, all)? });
         self.identity.save(&self.data_dir)
     }
 }
@@ -154,11 +179,20 @@ pub fn recover_quorum(
 
 /// Deletes the Raft log and the checkpoints that were reported to it, and on request the metadata log.
 pub(super) async fn forget_quorum(log: &Log, with_metadata: bool) -> Result<(), NodeError> {
+    delete_partitions(log, |name| {
+        name.starts_with(quorum::PARTITIONS)
+            || name == METADATA_CHECKPOINTS
+            || (with_metadata && name == METADATA_NAME)
+    })
+    .await
+}
+
+pub(super) async fn delete_partitions(
+    log: &Log,
+    is_unwanted: impl Fn(&str) -> bool,
+) -> Result<(), NodeError> {
     for partition in log.partitions() {
-        if partition.name().starts_with(quorum::PARTITIONS)
-            || partition.name() == METADATA_CHECKPOINTS
-            || (with_metadata && partition.name() == METADATA_NAME)
-        {
+        if is_unwanted(partition.name()) {
             log.start_delete(partition.name())
                 .map_err(NodeError::metadata)?
                 .await

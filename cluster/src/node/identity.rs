@@ -46,6 +46,8 @@ impl Member {
 pub(super) enum Stage {
     /// `cluster init` has to complete the directory.
     Incomplete,
+    /// The first seed was making a cluster of its empty directory. The next start empties it again.
+    Bootstrapping,
     /// The next start founds the quorum.
     Founder(Seed),
     Member,

@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `identity` | The file that says which cluster a data directory belongs to. |
 //! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
+//! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
+//! | `announcing` | New nodes and new addresses reach the member list. |
+//! | `readiness` | Whether it is safe to stop another node. |
 //! | `running` | Starts and stops the node. |
 //! | `handle` | What the broker calls. |
 //! | `driver` | The task that replicates and applies the metadata log. |
@@ -16,6 +19,8 @@
 //! | `feature_level` | Which records and frames all members understand. |
 //! | `server` | Responds to other nodes. |
 
+mod announcing;
+mod bootstrap;
 pub(crate) mod campaigning;
 mod commands;
 mod deciding;
@@ -30,6 +35,7 @@ mod health;
 mod identity;
 pub(crate) mod messages;
 mod monitor;
+mod readiness;
 mod records;
 mod runner;
 mod running;
@@ -39,6 +45,7 @@ mod status;
 mod triage;
 mod vitals;
 
+pub use announcing::NODES_MAX;
 pub use error::{ChangeError, NodeError};
 pub use feature_level::FEATURE_LEVEL_MAX;
 pub use founding::{Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs};
@@ -48,7 +55,7 @@ pub use identity::{Member, is_node};
 pub use messages::{Outcome, Proposal};
 pub use monitor::{Monitor, Problem};
 pub use records::{Metadata, Record};
-pub use running::RunningNode;
+pub use running::{RunningNode, Startup};
 pub use status::{ClusterStatus, NodeState, NodeStatus};
 
 use crate::image::PartitionKey;

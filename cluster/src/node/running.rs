@@ -1,13 +1,12 @@
 //! Starts and stops a node.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use thalweg::{Log, Offset};
 use thalweg_remote::threads::Threads;
 use tokio::runtime::Handle;
@@ -19,15 +18,19 @@ use crate::config::ClusterConfig;
 use crate::controller::Request;
 use crate::image::{NodeId, Registration};
 use crate::net::TcpListener;
+use crate::node::announcing::{announce, announcement};
+use crate::node::bootstrap::{Bootstrap, Bootstrapped};
 use crate::node::campaigning::defer_to_longest_log;
 use crate::node::driver::{Driver, Event, read_metadata};
-use crate::node::founding::forget_quorum;
+use crate::node::founding::{delete_partitions, forget_quorum};
 use crate::node::handle::Shared;
 use crate::node::health::{Health, Lease, Peers, TICK};
 use crate::node::identity::{Identity, Stage, unusable};
-use crate::node::{ChangeError, Host, Node, NodeError, Proposal, duties, server};
+use crate::node::readiness::{Waiting, warn_of_lost_majority};
+use crate::node::{ChangeError, Host, Member, Node, NodeError, Proposal, duties, server};
+use crate::peer::discovery::Announcement;
 use crate::peer::tls::Tls;
-use crate::peer::transport::{Dialer, Greeting, Process, Transport};
+use crate::peer::transport::{Dialer, Process, Transport};
 use crate::quorum::Quorum;
 use crate::quorum::state::Command;
 
@@ -35,7 +38,31 @@ use crate::quorum::state::Command;
 const EVENTS_MAX: usize = 1024;
 /// The longest that each step of a controlled shutdown may take.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
-const REMIND_EVERY: Duration = Duration::from_secs(10);
+
+type Found = Box<dyn FnOnce(BTreeMap<NodeId, Member>) -> Result<(), String> + Send>;
+
+/// The program's part in the start of a node.
+#[non_exhaustive]
+pub struct Startup {
+    found: Found,
+    waiting: Waiting,
+}
+
+impl Startup {
+    /// If the node is to found a cluster, `found` gets the seeds, which include the node. It has to complete
+    /// a [`Founding`](super::Founding) with them, and may block.
+    pub fn new(
+        found: impl FnOnce(BTreeMap<NodeId, Member>) -> Result<(), String> + Send + 'static,
+    ) -> Startup {
+        Startup { found: Box::new(found), waiting: Waiting::default() }
+    }
+
+    /// Tells what the node is waiting for, until it has joined.
+    #[must_use]
+    pub fn waiting(&self) -> watch::Receiver<String> {
+        self.waiting.reason.subscribe()
+    }
+}
 
 /// A node with its tasks. Dropping it stops them as a crash would.
 pub struct RunningNode {
@@ -45,6 +72,9 @@ pub struct RunningNode {
     tasks: JoinSet<()>,
     /// The thread of Raft and the heartbeats, which must not wait for clients.
     control: (Handle, Threads),
+    waiting: Waiting,
+    /// Until the node has a host, if it knows its addresses.
+    announcement: Option<Announcement>,
 }
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
@@ -72,6 +102,22 @@ impl RunningNode {
         data_dir: &Path,
         listeners: Vec<(String, u16)>,
     ) -> Result<RunningNode, NodeError> {
+        let startup = Startup::new(|_| Err("this program cannot found a cluster from seeds".into()));
+        RunningNode::open_with(id, config, log, data_dir, listeners, startup).await
+    }
+
+    /// As [`open`](Self::open), but with `cluster.seeds` an empty directory may also found the cluster.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn open_with(
+        id: NodeId,
+        config: ClusterConfig,
+        log: &Log,
+        data_dir: &Path,
+        listeners: Vec<(String, u16)>,
+        Startup { found, waiting }: Startup,
+    ) -> Result<RunningNode, NodeError> {
         config.validate()?;
         let control = Threads::single("control").map_err(|error| NodeError::Quorum(error.to_string()))?;
         let (wal, raft) =
@@ -79,22 +125,16 @@ impl RunningNode {
         let tls = config.tls.as_ref().map(|tls| Tls::open(tls, id)).transpose()?;
         let (directory, allow_plaintext) = (log.identity(), config.allow_plaintext);
         let transport = Arc::new(Transport { node: id, directory, tls, allow_plaintext });
-        let identity = prepare(log, data_dir, &transport, &wal).await?;
         let incarnation = getrandom::u64().map_err(|error| unusable(data_dir, error))?;
+        let own = announcement(&config, &transport, incarnation, &listeners);
+        let bootstrap = Bootstrap::new(&config, &transport, &wal, own.as_ref(), &waiting);
+        let identity = prepare(log, data_dir, bootstrap, found).await?;
+        let announcement = own.map(|own| Announcement { cluster: Some(identity.cluster.clone()), ..own });
         let process = Process { incarnation, feature_level_max: config.supported_feature_level() };
         let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
         let quorum =
             run_on(&control.0, Quorum::start(log.clone(), dialer.clone(), config.failure_timeout())).await?;
-        if let Stage::Founder(seed) = identity.stage.clone() {
-            let is_alone = seed.members.len() == 1;
-            quorum.found(id, directory, seed).await?;
-            if is_alone {
-                quorum.raise_feature_level(process.feature_level_max).await?;
-            }
-        }
-        if identity.stage != Stage::Member {
-            Identity { stage: Stage::Member, ..identity }.save(data_dir)?;
-        }
+        become_member(identity, data_dir, &quorum, directory, process).await?;
         let (events, queued) = mpsc::channel(EVENTS_MAX);
         let node = Node(Arc::new(Shared {
             id,
@@ -124,8 +164,8 @@ impl RunningNode {
             settling: Default::default(),
             service: Default::default(),
         }));
-        let mut running =
-            RunningNode { node: node.clone(), events: Some(queued), tasks: JoinSet::new(), control };
+        let (events, tasks) = (Some(queued), JoinSet::new());
+        let mut running = RunningNode { node: node.clone(), events, tasks, control, waiting, announcement };
         running.spawn(server::listen(node.clone(), wal, false));
         running.spawn_control(server::listen(node, raft, true));
         Ok(running)
@@ -149,7 +189,7 @@ impl RunningNode {
     }
 
     /// Starts replication, and waits until the node has caught up with the metadata and has registered. That
-    /// takes until a majority of the voters runs.
+    /// takes until a majority of the voters runs, and in a new cluster until all seeds do.
     ///
     /// # Errors
     /// [`NodeError`].
@@ -165,18 +205,23 @@ impl RunningNode {
             self.spawn_control(duties::watch_controller(node.clone()));
             self.spawn(duties::adjust_membership(node.clone()));
         }
-        let mut is_registered = node.0.is_registered.subscribe();
+        if let Some(own) = self.announcement.take() {
+            self.spawn(announce(node.clone(), own));
+        }
+        let joined = async {
+            let _ = node.0.is_registered.subscribe().wait_for(|is_registered| *is_registered).await;
+            node.formed().await;
+        };
+        let mut joined = std::pin::pin!(joined);
         loop {
             tokio::select! {
-                _ = is_registered.wait_for(|is_registered| *is_registered) => return Ok(()),
+                () = &mut joined => break,
                 error = node.failed() => return Err(error),
-                () = sleep(REMIND_EVERY) => tracing::warn!(
-                    raft_leader = node.0.quorum.leader(),
-                    controller = node.controller(),
-                    "waiting to join the cluster; a majority of its voters must be running"
-                ),
+                () = sleep(5 * TICK) => self.waiting.set(node.why_not_joined()),
             }
         }
+        self.spawn(warn_of_lost_majority(node.clone()));
+        Ok(())
     }
 
     /// The first half of a controlled shutdown: other nodes take over this one's partitions and roles.
@@ -233,26 +278,63 @@ impl RunningNode {
     }
 }
 
-/// Loads the directory's identity, or gets one from the first node that makes contact.
+/// Founds the quorum if that is due, and records that the directory needs no more preparation.
+async fn become_member(
+    identity: Identity,
+    data_dir: &Path,
+    quorum: &Quorum,
+    directory: u128,
+    process: Process,
+) -> Result<(), NodeError> {
+    if let Stage::Founder(seed) = identity.stage.clone() {
+        let is_alone = seed.members.len() == 1;
+        quorum.found(identity.node, directory, seed).await?;
+        if is_alone {
+            quorum.raise_feature_level(process.feature_level_max).await?;
+        }
+    }
+    if identity.stage != Stage::Member {
+        Identity { stage: Stage::Member, ..identity }.save(data_dir)?;
+    }
+    Ok(())
+}
+
+/// Loads the directory's identity. An empty directory first has to get one.
 async fn prepare(
     log: &Log,
     data_dir: &Path,
-    transport: &Transport,
-    wal: &TcpListener,
+    bootstrap: Bootstrap<'_>,
+    found: Found,
 ) -> Result<Identity, NodeError> {
+    let (transport, mut identity) = (bootstrap.transport, Identity::load(data_dir)?);
     let refuse = |reason: &str| Err(unusable(data_dir, reason));
-    let Some(identity) = Identity::load(data_dir)? else {
-        if !log.partitions().is_empty() {
-            return refuse(
-                "it has the data of a single broker; run `thalweg cluster init` to make it the first node \
-                 of a cluster, or give a joining node an empty directory",
-            );
+    if identity.take_if(|it| it.stage == Stage::Bootstrapping).is_some() {
+        delete_partitions(log, |_| true).await?;
+    }
+    if identity.is_none() && log.partitions().is_empty() {
+        match bootstrap.run().await {
+            Bootstrapped::Greeted(cluster) => {
+                Identity { node: transport.node, cluster, stage: Stage::Member }.save(data_dir)?
+            }
+            Bootstrapped::Founder(seeds) => {
+                tracing::info!(nodes = ?seeds.keys(), "all seeds are empty; founding a cluster");
+                let founded = thalweg_remote::threads::spawn_blocking(move || found(seeds)).await;
+                let founded = founded.unwrap_or_else(|error| Err(error.to_string()));
+                founded.map_err(|reason| unusable(data_dir, format!("cannot found a cluster: {reason}")))?;
+            }
         }
-        let identity = wait_for_contact(transport, wal).await;
-        return identity.save(data_dir).map(|()| identity);
+        identity = Identity::load(data_dir)?;
+    }
+    let Some(identity) = identity else {
+        return refuse(
+            "it has the data of a single broker; run `thalweg cluster init` to make it the first node of a \
+             cluster, or give a joining node an empty directory",
+        );
     };
     match identity.stage {
-        Stage::Incomplete => refuse("it is not a complete node yet; run `thalweg cluster init`"),
+        Stage::Incomplete | Stage::Bootstrapping => {
+            refuse("it is not a complete node yet; run `thalweg cluster init`")
+        }
         _ if identity.node != transport.node => {
             refuse(&format!("it belongs to node {}, but node_id is {}", identity.node, transport.node))
         }
@@ -263,29 +345,5 @@ async fn prepare(
         Stage::Founder(_) => forget_quorum(log, false).await.map(|()| identity),
         Stage::Superseded => forget_quorum(log, true).await.map(|()| identity),
         Stage::Member => Ok(identity),
-    }
-}
-
-async fn wait_for_contact(transport: &Transport, wal: &TcpListener) -> Identity {
-    const GREETINGS_MAX: usize = 64;
-    let (mut greetings, mut reminders) = (FuturesUnordered::new(), tokio::time::interval(REMIND_EVERY));
-    let mut trouble = None;
-    loop {
-        tokio::select! {
-            accepted = wal.accept(), if greetings.len() < GREETINGS_MAX => match accepted {
-                Ok((stream, _)) => greetings.push(transport.accept(stream, |_| Ok(()))),
-                Err(_) => sleep(TICK).await,
-            },
-            Some(greeted) = greetings.next() => match greeted {
-                Ok((_, Greeting { cluster, to, .. })) => {
-                    return Identity { node: to, cluster, stage: Stage::Member };
-                }
-                Err(error) => trouble = Some(error.to_string()),
-            },
-            _ = reminders.tick() => tracing::warn!(
-                last_refusal = trouble.take(),
-                "the data directory is empty; waiting for `thalweg cluster add-node {}`", transport.node
-            ),
-        }
     }
 }

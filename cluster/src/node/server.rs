@@ -71,9 +71,23 @@ async fn serve(
     is_for_raft: bool,
     place: impl Send,
 ) -> io::Result<()> {
-    let accepting = node.0.dialer.transport.accept(stream, |greeting| judge(node, greeting, is_for_raft));
-    let (stream, greeting) = accepting.await?;
+    let mut unrecorded = None;
+    let respond = |caller| {
+        let response;
+        (response, unrecorded) = node.hear(caller)?;
+        Ok(response)
+    };
+    let accepted = node
+        .0
+        .dialer
+        .transport
+        .accept(stream, |greeting| judge(node, greeting, is_for_raft), respond)
+        .await?;
     drop(place);
+    if let Some((id, member)) = unrecorded {
+        node.record_member(id, member).await;
+    }
+    let Some((stream, greeting)) = accepted else { return Ok(()) };
     match greeting.purpose {
         Purpose::Requests | Purpose::Heartbeat => respond_to_all(node, stream, &greeting).await,
         Purpose::Frames => receive_frames(node, stream, greeting.from).await,

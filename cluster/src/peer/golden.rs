@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::controller::{Refusal, Request};
 use crate::net::{TcpListener, TcpStream};
 use crate::node::messages::{Call, Reply};
+use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
 use crate::peer::wire;
 use crate::quorum::state::Command;
@@ -90,8 +91,26 @@ async fn connections_start_with_the_golden_frames() {
             assert_eq!(json(read), meaning);
             serde_json::from_str(verdict).unwrap()
         };
-        let accepted = transport(to).accept(listener.accept().await.unwrap().0, judge).await;
+        let accepted =
+            transport(to).accept(listener.accept().await.unwrap().0, judge, |_| unreachable!()).await;
         assert_eq!(accepted.is_ok(), dialed.is_ok());
         expect(&mut stream, &response).await;
+    }
+}
+
+#[tokio::test]
+async fn announcements_are_the_golden_frames() {
+    check_variants::<Discovered>("discovered");
+    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let transport = Transport { node: 1, directory: 1, tls: None, allow_plaintext: false };
+    for ((announcement, meaning), (response, verdict)) in frames("announcement").zip(frames("discovered")) {
+        let own: Announcement = serde_json::from_str(meaning).unwrap();
+        let (discovered, ()) = tokio::join!(transport.announce(&address, &own), async {
+            let mut stream = listener.accept().await.unwrap().0;
+            expect(&mut stream, &announcement).await;
+            stream.write_all(&response).await.unwrap();
+        });
+        assert_eq!(json(&discovered.as_ref().map_err(Rejection::of)), verdict);
     }
 }

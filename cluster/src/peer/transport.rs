@@ -4,20 +4,27 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls_pki_types::{CertificateDer, ServerName};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thalweg_raft::openraft::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::lookup_host;
 
 use crate::image::NodeId;
-use crate::net::TcpStream;
+use crate::net::{TcpStream, resolve};
 use crate::node::ClusterId;
-use crate::peer::tls::{Tls, names_node, server_name};
+use crate::peer::discovery::{Announcement, Discovered};
+use crate::peer::tls::{Tls, dns_name, names_node};
 use crate::peer::wire::{self, HEADER_BYTES, malformed, within};
 
 /// The last byte is the version of the protocol. The greeting and its response keep their form in all.
 const MAGIC: [u8; 8] = *b"TLWPER\x00\x01";
+const ANNOUNCEMENT_MAGIC: [u8; 8] = *b"TLWANN\x00\x01";
 const GREETING_BYTES_MAX: usize = 4096;
+/// Enough for an address of every member.
+const DISCOVERED_BYTES_MAX: usize = 512 << 10;
+/// The TLS server name for a node whose id is not known.
+const SEED_NAME: &str = "seed.thalweg";
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a connection carries.
@@ -93,6 +100,31 @@ async fn send_json(stream: &mut Box<dyn Stream>, value: &impl Serialize) -> io::
     wire::send(stream, [&[0; HEADER_BYTES][..], &serde_json::to_vec(value)?].concat()).await
 }
 
+/// A connection, with the peer's certificate if it uses TLS.
+type Connection = (Box<dyn Stream>, Option<CertificateDer<'static>>);
+
+/// The first message of a connection.
+enum Opening {
+    Greeting(Result<Greeting, Rejection>),
+    Announcement(Announcement),
+}
+
+/// Sends the first message, and returns the response.
+async fn open<T: DeserializeOwned>(
+    stream: &mut Box<dyn Stream>,
+    magic: [u8; 8],
+    message: &impl Serialize,
+    response_bytes_max: usize,
+) -> io::Result<T> {
+    stream.write_all(&magic).await?;
+    send_json(stream, message).await?;
+    let response = wire::receive(stream, response_bytes_max).await.map_err(|error| {
+        let hint = "is it a node's listener, and do both or neither use cluster.tls?";
+        io::Error::new(error.kind(), format!("no response to the greeting ({error}): {hint}"))
+    })?;
+    serde_json::from_slice::<Result<T, Rejection>>(&response)?.map_err(io::Error::other)
+}
+
 impl Dialer {
     pub(crate) async fn dial(
         &self,
@@ -104,14 +136,9 @@ impl Dialer {
         let greeting =
             Greeting { cluster: self.cluster.clone(), from, directory, to, purpose, process: self.process };
         within(GREETING_TIMEOUT, async {
-            let mut stream = self.transport.connect(to, address).await?;
-            stream.write_all(&MAGIC).await?;
-            send_json(&mut stream, &greeting).await?;
-            let response = wire::receive(&mut stream, GREETING_BYTES_MAX).await.map_err(|error| {
-                let hint = "is it a node's listener, and do both or neither use cluster.tls?";
-                io::Error::new(error.kind(), format!("no response to the greeting ({error}): {hint}"))
-            })?;
-            serde_json::from_slice::<Result<(), Rejection>>(&response)?.map_err(io::Error::other)?;
+            let (mut stream, certificate) = self.transport.connect(dns_name(to), address).await?;
+            self.transport.check_name(certificate.as_ref(), to).map_err(io::Error::other)?;
+            open::<()>(&mut stream, MAGIC, &greeting, GREETING_BYTES_MAX).await?;
             Ok(stream)
         })
         .await
@@ -119,8 +146,24 @@ impl Dialer {
 }
 
 impl Transport {
-    async fn connect(&self, to: NodeId, address: &str) -> io::Result<Box<dyn Stream>> {
-        let addresses = Vec::from_iter(lookup_host(address).await?);
+    /// Announces this node to whichever node listens at `address`. It has no timeout.
+    pub(crate) async fn announce(&self, address: &str, own: &Announcement) -> io::Result<Discovered> {
+        let (mut stream, certificate) = self.connect(SEED_NAME.to_owned(), address).await?;
+        let response: Discovered = open(&mut stream, ANNOUNCEMENT_MAGIC, own, DISCOVERED_BYTES_MAX).await?;
+        self.check_name(certificate.as_ref(), response.node()).map_err(io::Error::other)?;
+        Ok(response)
+    }
+
+    fn check_name(&self, certificate: Option<&CertificateDer<'_>>, node: NodeId) -> Result<(), Rejection> {
+        if self.tls.is_some() && !certificate.is_some_and(|it| names_node(it, node)) {
+            return Err(Rejection::Other(format!("the certificate is not that of node {node}")));
+        }
+        Ok(())
+    }
+
+    /// The caller must [check the name](Self::check_name) in the certificate.
+    async fn connect(&self, server_name: String, address: &str) -> io::Result<Connection> {
+        let addresses = resolve(address).await?;
         if self.tls.is_none() && !self.allow_plaintext && addresses.iter().any(|it| !it.ip().is_loopback()) {
             return Err(io::Error::other(
                 "it is not on loopback: set cluster.tls or cluster.allow_plaintext",
@@ -128,57 +171,70 @@ impl Transport {
         }
         let stream = TcpStream::connect(&addresses[..]).await?;
         stream.set_nodelay(true)?;
-        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
-        let name = server_name(to).ok_or_else(|| malformed("the node's id is invalid"))?;
-        Ok(Box::new(tls.connector.connect(name, stream).await?))
+        let Some(tls) = &self.tls else { return Ok((Box::new(stream), None)) };
+        let name = ServerName::try_from(server_name).map_err(|_| malformed("the node's id is invalid"))?;
+        let stream = tls.current().connector.connect(name, stream).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+        Ok((Box::new(stream), certificate))
     }
 
-    /// Reads a greeting, and responds as `judge` says. An error is what the peer was told, if anything.
+    /// Reads a greeting, and responds as `judge` says. An error is what the peer was told, if anything. An
+    /// announcement gets its response from `respond`, and ends the connection.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
         judge: impl FnOnce(&Greeting) -> Result<(), Rejection>,
-    ) -> io::Result<(Box<dyn Stream>, Greeting)> {
+        respond: impl FnOnce(Announcement) -> Result<Discovered, Rejection>,
+    ) -> io::Result<Option<(Box<dyn Stream>, Greeting)>> {
         within(GREETING_TIMEOUT, async {
             stream.set_nodelay(true)?;
-            let (mut stream, certificate): (Box<dyn Stream>, _) = match &self.tls {
+            let (mut stream, certificate): Connection = match &self.tls {
                 Some(tls) => {
-                    let stream = tls.acceptor.accept(stream).await?;
+                    let stream = tls.current().acceptor.accept(stream).await?;
                     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
                     (Box::new(stream), certificate)
                 }
                 None => (Box::new(stream), None),
             };
-            let judged = read_greeting(&mut stream).await?.and_then(|greeting| {
+            let greeting = match read_opening(&mut stream).await? {
+                Opening::Greeting(greeting) => greeting,
+                Opening::Announcement(caller) => {
+                    let response =
+                        self.check_name(certificate.as_ref(), caller.from).and_then(|()| respond(caller));
+                    return send_json(&mut stream, &response).await.map(|()| None);
+                }
+            };
+            let judged = greeting.and_then(|greeting| {
                 let Greeting { from, to, .. } = greeting;
-                if self.tls.is_some() && !certificate.is_some_and(|it| names_node(&it, from)) {
-                    return Err(Rejection::Other(format!("the certificate is not that of node {from}")));
-                } else if to != self.node {
+                self.check_name(certificate.as_ref(), from)?;
+                if to != self.node {
                     return Err(Rejection::Other(format!("this is node {}, not node {to}", self.node)));
                 }
                 judge(&greeting).map(|()| greeting)
             });
             send_json(&mut stream, &judged.as_ref().map(drop)).await?;
-            Ok((stream, judged.map_err(io::Error::other)?))
+            Ok(Some((stream, judged.map_err(io::Error::other)?)))
         })
         .await
     }
 }
 
-async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Greeting, Rejection>> {
+async fn read_opening(stream: &mut Box<dyn Stream>) -> io::Result<Opening> {
     let mut magic = [0; MAGIC.len()];
     stream.read_exact(&mut magic).await?;
-    if magic[..7] != MAGIC[..7] {
+    if magic[..7] != MAGIC[..7] && magic != ANNOUNCEMENT_MAGIC {
         return Err(malformed("the peer is not a Thalweg node, or it uses TLS and this node does not"));
     }
     let payload = wire::receive(stream, GREETING_BYTES_MAX).await?;
-    if magic != MAGIC {
+    if magic == ANNOUNCEMENT_MAGIC {
+        return serde_json::from_slice(&payload).map(Opening::Announcement).map_err(malformed);
+    } else if magic != MAGIC {
         let (own, other) = (MAGIC[7], magic[7]);
-        return Ok(Err(Rejection::Other(format!(
+        return Ok(Opening::Greeting(Err(Rejection::Other(format!(
             "the nodes are incompatible: one speaks version {own} of the peer protocol, the other {other}"
-        ))));
+        )))));
     }
-    Ok(Ok(serde_json::from_slice(&payload).map_err(malformed)?))
+    Ok(Opening::Greeting(Ok(serde_json::from_slice(&payload).map_err(malformed)?)))
 }
 
 #[test]

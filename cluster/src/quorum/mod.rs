@@ -1,7 +1,9 @@
 //! The Raft group that keeps the member list and appoints the controller. It stores no other metadata.
 
+mod addresses;
 mod membership;
 pub(crate) mod state;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,17 +11,17 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use thalweg::Log;
 use thalweg_raft::openraft::upstream::async_runtime::WatchReceiver;
 use thalweg_raft::openraft::upstream::{BasicNode, Config, RaftMetrics, SnapshotPolicy};
-use thalweg_raft::openraft::{self, Network, Raft, Server, Stream, TypeConfig};
+use thalweg_raft::openraft::{self, Network, Raft, Server, TypeConfig};
 use thalweg_raft::{GroupLog, RaftStore, Storage};
 use tokio::sync::watch;
 
 use crate::image::NodeId;
 use crate::node::NodeError;
-use crate::peer::transport::{Dialer, Purpose};
+use crate::peer::transport::Dialer;
+use crate::quorum::addresses::{Addresses, RaftDialer};
 use crate::quorum::state::{Command, Machine, QuorumState, Seed};
 
 /// Further nodes are learners.
@@ -36,19 +38,10 @@ fn node_of(raft_id: u64) -> NodeId {
     (raft_id as u32).cast_signed()
 }
 
-/// The dialer has no state that a panic could leave half changed.
-struct RaftDialer(AssertUnwindSafe<Dialer>);
-
-impl openraft::Dialer for RaftDialer {
-    fn dial(&self, target: u64, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let (dialer, address) = (self.0.0.clone(), address.to_owned());
-        Box::pin(async move { dialer.dial(node_of(target), &address, Purpose::Raft).await })
-    }
-}
-
 pub(crate) struct Quorum {
     raft: Raft,
     log: GroupLog,
+    pub addresses: Arc<Addresses>,
     pub state: watch::Receiver<Arc<QuorumState>>,
 }
 
@@ -79,9 +72,11 @@ impl Quorum {
             ..Config::default()
         };
         let (id, log) = (raft_id(dialer.transport.node, dialer.transport.directory), storage.log().clone());
-        let network = Network::with_dialer(RaftDialer(AssertUnwindSafe(dialer)));
+        let addresses = Arc::new(Addresses::default());
+        let network = Network::with_dialer(RaftDialer(AssertUnwindSafe((dialer, addresses.clone()))));
         let raft = openraft::start_with(id, config, storage, network).await.map_err(failed)?;
-        Ok(Quorum { raft, log, state })
+        addresses.metrics.get_or_init(|| raft.metrics());
+        Ok(Quorum { raft, log, addresses, state })
     }
 
     /// Makes this node the only voter of a new quorum. Its Raft log must be empty.
@@ -133,6 +128,11 @@ impl Quorum {
 
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
         self.metrics(|now| now.membership_config.voter_ids().map(node_of).collect())
+    }
+
+    /// Whether this directory of a node is a voter or a learner.
+    pub(crate) fn has_node(&self, node: NodeId, directory: u128) -> bool {
+        self.metrics(|now| now.membership_config.membership().get_node(&raft_id(node, directory)).is_some())
     }
 
     /// Why Raft has stopped, if it has.

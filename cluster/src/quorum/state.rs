@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use crate::controller::{Controller, Request};
 use crate::image::{Assignment, FEATURE_LEVEL_2, Image, Node, NodeId, Registration};
 use crate::node::{METADATA, Member};
-use crate::quorum::VOTERS_MAX;
 
 const EPOCHS_SKIPPED_MAX: u32 = 1024;
 
@@ -80,7 +79,7 @@ impl QuorumState {
             && self.metadata().is_some_and(|assignment| assignment.isr.contains(&node))
     }
 
-    fn apply(&mut self, command: Command) -> Result<(), String> {
+    pub(super) fn apply(&mut self, command: Command) -> Result<(), String> {
         match command {
             Command::Found { .. } if self.metadata().is_some() => {}
             Command::Found { node, directory, seed } => {
@@ -141,9 +140,9 @@ impl QuorumState {
     /// Every registered member stores the metadata log, and a majority of the voters must be in sync. That
     /// minimum rises only once the ISR is large enough, or a joining node would stop all commits.
     fn fit_to_members(&mut self) {
+        let majority = self.voters_wanted() / 2 + 1;
         let Some(assignment) = self.image.partitions.get_mut(&METADATA) else { return };
         let replicas = Vec::from_iter(self.image.nodes.keys().copied());
-        let majority = replicas.len().min(VOTERS_MAX) / 2 + 1;
         let min_isr = assignment.min_isr.max(assignment.isr.len()).min(majority);
         if (&replicas, min_isr) != (&assignment.replicas, assignment.min_isr) {
             (assignment.replicas, assignment.min_isr) = (replicas, min_isr);

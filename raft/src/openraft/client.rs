@@ -33,6 +33,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: u64 = 256 << 10;
 /// The slowest restore that a sender waits for, bytes per second.
 const RESTORE_RATE_MIN: u64 = 1 << 20;
+const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+/// An append gets another second for so many bytes.
+const APPEND_RATE_MIN: u64 = 4 << 10;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -180,6 +183,12 @@ async fn dial_tcp(address: String) -> io::Result<Box<dyn Stream>> {
     Ok(Box::new(stream))
 }
 
+/// A small request fails early, because a node that has lost power may be back at another address.
+fn append_timeout(entries: &Entries) -> Duration {
+    let bytes: u64 = entries.0.iter().map(crate::Entry::size).sum();
+    FRAME_TIMEOUT.min(APPEND_TIMEOUT_MIN + Duration::from_secs(bytes / APPEND_RATE_MIN))
+}
+
 fn unexpected() -> Error {
     Error::CorruptRecord("the response is not of the request's kind".to_owned())
 }
@@ -204,7 +213,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let entries = Entries(request.entries.into_iter().map(to_stored).collect());
         // openraft allows one heartbeat interval, in which a slow link could never deliver a large request.
-        let timeout = if entries.0.is_empty() { option.hard_ttl() } else { FRAME_TIMEOUT };
+        let timeout = if entries.0.is_empty() { option.hard_ttl() } else { append_timeout(&entries) };
         let append = Append { vote: request.vote, previous, commit: request.leader_commit, entries };
         match self.exchange(Request::Append(append), timeout).await.map_err(rpc_error)? {
             Response::Append(response) => {

@@ -1,3 +1,5 @@
+use std::fs;
+
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
@@ -88,7 +90,7 @@ async fn a_renewed_certificate_is_taken_when_it_is_whole() {
     let dir = tempfile::tempdir().unwrap();
     let (old_root, config) = listener(dir.path());
     let tls = Tls::open(&config).unwrap();
-    let refresh = || tls.loaded.lock().unwrap().refresh(&config);
+    let refresh = || tls.loaded.lock().unwrap().refresh(|| acceptor(&config));
 
     let new_root = root();
     let old_key = fs::read(&config.key).unwrap();

@@ -14,7 +14,7 @@ use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
 
 use super::connection::Connection;
-use crate::world::{TIMEOUT, pass};
+use crate::world::{TIMEOUT, network, pass};
 
 /// Each node's listeners, without and with authentication.
 pub(crate) const PORT: u16 = 9092;
@@ -85,7 +85,7 @@ impl Client {
     }
 
     pub(crate) fn address(&self, node: i32) -> IpAddr {
-        [127, 0, self.subnet, node as u8].into()
+        network::address_of(self.subnet, node)
     }
 
     /// An idle connection, or a new one.

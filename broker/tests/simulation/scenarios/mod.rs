@@ -6,6 +6,7 @@ mod fetch_sessions;
 mod follower_reads;
 mod full_disks;
 mod half_dead;
+mod life_cycle;
 mod metadata;
 mod mode_changes;
 mod producers;

@@ -2,11 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::ops::Deref;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use thalweg_cluster::node::Node;
 use thalweg_io::sim::Process;
 use thalweg_remote::store::SimulatedStores;
 use tokio::sync::Notify;
@@ -34,11 +34,12 @@ pub(crate) enum State {
 }
 
 struct Machine {
-    address: IpAddr,
     disk: RefCell<Disk>,
     program: RefCell<Option<Rc<Program>>>,
     state: RefCell<State>,
     sigterm: RefCell<Rc<Notify>>,
+    /// While a node of a cluster serves.
+    node: RefCell<Weak<Node>>,
 }
 
 /// A deployment. It dereferences to a [`Client`] of its own, and clones share it.
@@ -74,8 +75,8 @@ impl Sim {
 
     fn machine(&self, node: i32) -> Rc<Machine> {
         let new = || {
-            let (address, disk, state) = (self.address(node), Disk::empty().into(), State::Down.into());
-            Rc::new(Machine { address, disk, state, program: None.into(), sigterm: RefCell::default() })
+            let (node, disk, state) = (RefCell::default(), Disk::empty().into(), State::Down.into());
+            Rc::new(Machine { node, disk, state, program: None.into(), sigterm: RefCell::default() })
         };
         self.machines.borrow_mut().entry(node).or_insert_with(new).clone()
     }
@@ -89,7 +90,22 @@ impl Sim {
     }
 
     pub(crate) fn setup_of(&self, node: i32) -> Setup {
-        self.setup.borrow().clone().of_node(node, self.address(node))
+        let mut setup = self.setup.borrow().clone().of_node(node, self.address(node));
+        setup.cluster.seeds.extend((1..=setup.seeds).map(|seed| network::name_of(self.number, seed)));
+        setup.cluster.advertised_host = setup.has_names.then(|| network::name_of(self.number, node));
+        setup
+    }
+
+    /// The cluster's part of `/readyz`.
+    pub(crate) fn readiness(&self, node: i32) -> Result<(), String> {
+        let serving = self.machine(node).node.borrow().upgrade();
+        serving.ok_or("the node does not serve")?.check_ready()
+    }
+
+    /// Gives a node that is down a new address. Its name follows it.
+    pub(crate) fn relocate(&self, node: i32) {
+        assert!(self.program(node).is_none(), "node {node} is running");
+        network::relocate(self.number, node);
     }
 
     pub(crate) fn state(&self, node: i32) -> State {
@@ -98,10 +114,10 @@ impl Sim {
 
     fn spawn(&self, node: i32, main: impl Future + 'static) {
         assert!(self.program(node).is_none(), "node {node} is running");
-        let (machine, disk) = (self.machine(node), self.disk(node));
-        let stores = SimulatedStores::new(Arc::new(store::Link(machine.address)), Arc::new(disk.manifest));
-        let process = Process::new(disk.files, vec![network::interface(machine.address), Rc::new(stores)]);
-        network::power_on(machine.address);
+        let (machine, address, disk) = (self.machine(node), self.address(node), self.disk(node));
+        let stores = SimulatedStores::new(Arc::new(store::Link(address)), Arc::new(disk.manifest));
+        let process = Process::new(disk.files, vec![network::interface(address), Rc::new(stores)]);
+        network::power_on(address);
         machine.program.replace(Some(Program::spawn(self.name(node), process, main)));
     }
 
@@ -239,7 +255,8 @@ impl Machine {
             started = Box::pin(setup.start()) => started?,
         };
         self.state.replace(State::Serving);
-        let node = running.node().cloned();
+        let node = running.node().cloned().map(Rc::new);
+        self.node.replace(node.as_ref().map(Rc::downgrade).unwrap_or_default());
         running.serve(sigterm.notified()).await.map_err(explain)?;
         let failure = node.and_then(|node| futures_util::FutureExt::now_or_never(node.failed()));
         failure.map_or(Ok(()), |error| Err(explain(error)))

@@ -41,6 +41,8 @@ struct Network {
     /// The directions that are down.
     cuts: BTreeSet<(IpAddr, IpAddr)>,
     powered_off: BTreeSet<IpAddr>,
+    /// How often each node of each deployment has changed its address.
+    moves: BTreeMap<(u8, i32), u8>,
     jitter_us: u64,
     digest: u32,
 }
@@ -102,6 +104,29 @@ impl Network {
 
 fn deliver_at(at: Nanos, to: u64) {
     schedule(at, move || NETWORK.with_borrow_mut(|it| it.deliver(to)).into_iter().for_each(Waiter::wake));
+}
+
+/// The present address of a deployment's node.
+pub(crate) fn address_of(deployment: u8, node: i32) -> IpAddr {
+    let moves = NETWORK.with_borrow(|it| it.moves.get(&(deployment, node)).copied()).unwrap_or(0);
+    // Even numbers avoid the clients and the store.
+    [127, 2 * moves, deployment, node as u8].into()
+}
+
+/// The name that resolves to [`address_of`].
+pub(super) fn name_of(deployment: u8, node: i32) -> String {
+    format!("{node}.{deployment}.test")
+}
+
+/// Gives a node a new address. Nothing responds at the old one, but clients drop their idle connections to
+/// it, as real ones do when the metadata changes.
+pub(super) fn relocate(deployment: u8, node: i32) {
+    let old = address_of(deployment, node);
+    power_off(old);
+    NETWORK.with_borrow_mut(|it| {
+        it.inboxes.values_mut().for_each(|inbox| inbox.is_closed |= inbox.route == (old, CLIENTS));
+        *it.moves.entry((deployment, node)).or_default() += 1;
+    });
 }
 
 /// Whether packets pass in both directions.
@@ -171,6 +196,18 @@ pub(super) fn interface(machine: IpAddr) -> Rc<dyn Any> {
 struct Interface(IpAddr);
 
 impl net::Network for Interface {
+    fn resolve(&self, address: &str) -> io::Result<SocketAddr> {
+        let by_name = || {
+            let (host, port) = address.split_once(".test:")?;
+            let (node, deployment) = host.split_once('.')?;
+            Some(SocketAddr::new(
+                address_of(deployment.parse().ok()?, node.parse().ok()?),
+                port.parse().ok()?,
+            ))
+        };
+        address.parse().ok().or_else(by_name).ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Accept>> {
         if NETWORK.with_borrow(|it| it.listeners.contains_key(&address)) {
             return Err(ErrorKind::AddrInUse.into());

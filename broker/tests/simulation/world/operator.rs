@@ -29,8 +29,12 @@ impl Sim {
         }
     }
 
-    /// Initializes and starts node 1, and then adds the other nodes.
+    /// Initializes and starts node 1, and then adds the other nodes. With seeds, it only starts all nodes.
     pub(crate) async fn bring_up(&self) {
+        if self.setup.borrow().seeds > 0 {
+            self.nodes().for_each(|node| self.launch(node));
+            return self.healthy().await;
+        }
         self.init().await;
         self.start(1).await;
         for node in self.nodes().skip(1) {
@@ -41,17 +45,18 @@ impl Sim {
         self.healthy().await;
     }
 
-    /// Whether all nodes serve and vote, and all replicas are in sync.
+    /// Whether all nodes serve, those that should vote do, and all replicas are in sync.
     pub(crate) async fn is_healthy(&self) -> bool {
         let is_settled = |status: ClusterStatus| {
             let replicated = status.nodes.iter().filter(|it| it.internal_replicas > 1).count();
-            status.nodes.iter().all(|it| it.state == NodeState::Up && it.is_voter)
+            status.nodes.iter().all(|it| it.state == NodeState::Up)
                 && replicated >= status.nodes.len().min(3)
                 && status.under_replicated + status.offline + status.moving == 0
         };
         for node in self.nodes() {
             if self.state(node) != State::Serving
-                || (self.kind() == Kind::Cluster && !self.status(node).await.is_ok_and(is_settled))
+                || (self.kind() == Kind::Cluster
+                    && !(self.status(node).await.is_ok_and(is_settled) && self.readiness(node).is_ok()))
             {
                 return false;
             }

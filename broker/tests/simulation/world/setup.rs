@@ -26,6 +26,10 @@ pub(crate) struct Setup {
     pub nodes: i32,
     /// The shards of each node in turn. If it is empty, `broker` says.
     pub shards: Vec<u16>,
+    /// So many of the first nodes are seeds. With none, the cluster is set up by commands.
+    pub seeds: i32,
+    /// Whether nodes announce their names instead of their IP addresses.
+    pub has_names: bool,
     pub broker: BrokerConfig,
     pub topic_defaults: Settings,
     pub cluster: ClusterConfig,
@@ -43,7 +47,17 @@ impl Setup {
         (engine.limits.batch_bytes_max, engine.limits.queue_requests_max) = (1100 << 10, 1024);
         engine.cache.bytes = engine.cache_bytes_min();
         let (topic_defaults, cluster, groups) = Default::default();
-        Setup { kind: Kind::Single, nodes: 1, shards: Vec::new(), broker, topic_defaults, cluster, groups }
+        Setup {
+            kind: Kind::Single,
+            nodes: 1,
+            shards: Vec::new(),
+            seeds: 0,
+            has_names: false,
+            broker,
+            topic_defaults,
+            cluster,
+            groups,
+        }
     }
 
     pub(crate) fn stateless() -> Setup {

@@ -74,6 +74,7 @@ pages! {
     backup_examples: "backup-and-repair.md",
     benchmarking_examples: "benchmarking.md",
     cli_examples: "cli.md",
+    cluster_examples: "cluster.md",
     deployment_examples: "deployment.md",
     quota_examples: "quotas.md",
     retention_examples: "retention.md",

@@ -1,0 +1,139 @@
+//! A node tells the seeds and the members where it is. A member that hears of a new node, or of new
+//! addresses, has Raft record them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::config::{ClusterConfig, is_host_and_port};
+use crate::image::NodeId;
+use crate::node::health::Health;
+use crate::node::{Member, Node, NodeError};
+use crate::peer::discovery::{Announcement, Discovered};
+use crate::peer::transport::{Rejection, Transport};
+use crate::peer::wire::within;
+use crate::quorum::state::Command;
+
+pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
+/// The most members that a cluster may have.
+pub const NODES_MAX: usize = 1000;
+
+/// What an empty node announces. None if only the operator knows its addresses.
+pub(super) fn announcement(
+    config: &ClusterConfig,
+    transport: &Transport,
+    incarnation: u64,
+    listeners: &[(String, u16)],
+) -> Option<Announcement> {
+    let addresses = config.member(listeners.first().filter(|_| config.announces())?);
+    let Transport { node: from, directory, .. } = *transport;
+    Some(Announcement { from, directory, incarnation, cluster: None, addresses })
+}
+
+/// Each address with its response.
+pub(super) async fn announce_to(
+    addresses: BTreeSet<String>,
+    own: &Announcement,
+    transport: &Transport,
+    config: &ClusterConfig,
+) -> Vec<(String, io::Result<Discovered>)> {
+    let announce = |address: String| async move {
+        let response = within(config.failure_timeout(), transport.announce(&address, own)).await;
+        (address, response)
+    };
+    join_all(addresses.into_iter().map(announce)).await
+}
+
+/// Announces a member while others may not know where it is. A healthy cluster sends nothing.
+pub(super) async fn announce(node: Node, own: Announcement) -> Result<(), NodeError> {
+    let (config, mut targets) = (&node.0.config, BTreeSet::new());
+    loop {
+        let mut members = node.members();
+        let is_recorded = members.remove(&node.id()).as_ref() == Some(&own.addresses);
+        let is_registered = *node.0.is_registered.borrow();
+        if !is_recorded || !is_registered || node.is_isolated() || node.0.quorum.leader().is_none() {
+            targets.extend(members.into_values().map(|member| member.wal));
+            targets.extend(node.0.quorum.addresses.unrecorded());
+            targets.extend(config.seed_addresses());
+        } else if members.keys().any(|id| matches!(node.health(*id), Health::Dead)) {
+            // If all seeds were wiped, this keeps them from founding another cluster.
+            targets = config.seed_addresses();
+        } else {
+            targets.clear();
+        }
+        let asked = std::mem::take(&mut targets);
+        for (address, response) in announce_to(asked, &own, &node.0.dialer.transport, config).await {
+            match response {
+                // Two nodes that have moved, and are not seeds, find each other only in this way.
+                Ok(Discovered::Member { moved, .. }) => targets.extend(moved.into_iter().take(NODES_MAX)),
+                Ok(Discovered::Empty { .. }) => {}
+                Err(error) => tracing::debug!(address, %error, "could not announce this node"),
+            }
+        }
+        sleep(ANNOUNCE_EVERY).await;
+    }
+}
+
+impl Node {
+    /// Returns the response to an announcement, and the member to [record](Self::record_member), if any.
+    pub(super) fn hear(
+        &self,
+        caller: Announcement,
+    ) -> Result<(Discovered, Option<(NodeId, Member)>), Rejection> {
+        let quorum = &self.0.quorum;
+        let response = Discovered::Member { node: self.id(), moved: quorum.addresses.unrecorded() };
+        if caller.incarnation == self.0.registration.incarnation {
+            return Ok((response, None));
+        }
+        self.check_announcement(&caller).map_err(Rejection::Other)?;
+        let Announcement { from, directory, addresses, cluster, .. } = caller;
+        let (recorded, obstacle) = (quorum.state().members.get(&from).cloned(), self.lost_majority());
+        let is_due = recorded.as_ref().map_or(cluster.is_none(), |recorded| *recorded != addresses);
+        if quorum.has_node(from, directory) {
+            quorum.addresses.set(from, addresses.clone(), recorded);
+        } else if let Some(reason) = obstacle {
+            return Err(Rejection::Other(reason));
+        } else if quorum.leader().is_none() {
+            return Err(Rejection::Other(self.why_not_joined()));
+        } else if is_due && quorum.state().image.is_alive(from) {
+            // One node's broken link is not enough to give a member's id to another directory.
+            return Err(Rejection::Other(format!("node {from} is still up with another data directory")));
+        } else {
+            quorum.addresses.forget(from);
+        }
+        Ok((response, (is_due && obstacle.is_none()).then_some((from, addresses))))
+    }
+
+    fn check_announcement(&self, caller: &Announcement) -> Result<(), String> {
+        let (own, state, id) = (&self.0.dialer.cluster, self.0.quorum.state(), caller.from);
+        let Member { kafka, wal, raft } = &caller.addresses;
+        let has_rival = match self.health(id) {
+            Health::Alive(heartbeat, _) => heartbeat.incarnation != caller.incarnation,
+            health => !matches!(health, Health::Dead),
+        };
+        if caller.cluster.as_ref().is_some_and(|it| (&it.id, it.founder) != (&own.id, own.founder)) {
+            Err(format!("it belongs to another cluster, {}", own.id))
+        } else if state.retired.contains(&caller.directory) || state.leaving.contains_key(&id) {
+            Err(Rejection::Removed.to_string())
+        } else if id < 0 || (state.members.len() >= NODES_MAX && !state.members.contains_key(&id)) {
+            Err(format!("a cluster has at most {NODES_MAX} nodes, with ids of 0 or more"))
+        } else if ![kafka, wal, raft].into_iter().all(|address| is_host_and_port(address)) {
+            Err(format!("an address of node {id} is not a host:port that others can connect to"))
+        } else if has_rival && self.0.peers.link(id).is_none_or(|link| link.address() != wal) {
+            Err(format!("node {id} is still running at another address: is node_id unique?"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The node announces itself again if this fails.
+    pub(super) async fn record_member(&self, node: NodeId, member: Member) {
+        let (address, deadline) = (member.wal.clone(), Instant::now() + ANNOUNCE_EVERY);
+        if self.command(Command::AddMember(node, member), deadline).await.is_ok() {
+            tracing::info!(node, address, "recorded the addresses that a node has announced");
+        }
+    }
+}

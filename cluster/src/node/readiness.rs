@@ -1,0 +1,137 @@
+//! Whether it is safe to stop another node, and what this one is waiting for.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::image::Assignment;
+use crate::node::health::Health;
+use crate::node::{Node, NodeError};
+
+const REMIND_EVERY: Duration = Duration::from_secs(10);
+/// An ordinary start waits for less than this, and logs no warning.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+const START_OVER: &str = "if a disk was lost before the cluster had ever served clients, stop all nodes and \
+    empty their directories";
+
+/// Tells the log and the program why a node does not serve yet.
+pub(super) struct Waiting {
+    pub reason: watch::Sender<String>,
+    started: Instant,
+    logged: Mutex<Option<Instant>>,
+}
+
+impl Default for Waiting {
+    fn default() -> Waiting {
+        let reason = watch::Sender::new("the node is starting".to_owned());
+        Waiting { reason, started: Instant::now(), logged: Mutex::default() }
+    }
+}
+
+impl Waiting {
+    pub(super) fn set(&self, reason: String) {
+        if self.started.elapsed() >= WARN_AFTER {
+            self.log(&reason);
+        }
+        self.reason.send_replace(reason);
+    }
+
+    /// Logs a warning, unless it has just done so.
+    pub(super) fn log(&self, message: &str) {
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.is_none_or(|at| at.elapsed() >= REMIND_EVERY) {
+            *logged = Some(Instant::now());
+            tracing::warn!("{message}");
+        }
+    }
+}
+
+/// Names the way out in the log of a node that has joined.
+pub(super) async fn warn_of_lost_majority(node: Node) -> Result<(), NodeError> {
+    loop {
+        sleep(REMIND_EVERY).await;
+        if let Some(reason) = node.lost_majority() {
+            tracing::warn!("{reason}");
+        }
+    }
+}
+
+impl Node {
+    /// Checks that the cluster can count on this node, so that it is safe to stop another one: the node has
+    /// its place in the quorum, and its replicas are in sync.
+    ///
+    /// # Errors
+    /// What is missing, as a message for the operator.
+    pub fn check_ready(&self) -> Result<(), String> {
+        let (id, quorum) = (self.id(), &self.0.quorum);
+        self.lost_majority().map_or(Ok(()), Err)?;
+        let state = quorum.state();
+        if !state.image.is_alive(id) || !self.metadata().image.is_alive(id) {
+            return Err("the node is fenced".into());
+        } else if !state.is_in_sync(id, self.0.registration.directory) {
+            return Err("the node is catching up with the metadata log".into());
+        } else if quorum.awaits_promotion() {
+            return Err("the node is not a voter yet".into());
+        }
+        // Nothing depends on a replica that is being added, and one without a leader cannot catch up.
+        let is_behind = |it: &&Assignment| {
+            it.replicas.contains(&id)
+                && !it.isr.contains(&id)
+                && !it.adding.contains(&id)
+                && it.leader.is_some()
+        };
+        match self.metadata().image.partitions.values().filter(is_behind).count() {
+            0 => Ok(()),
+            behind => Err(format!("the node is catching up: {behind} of its replicas are not in sync")),
+        }
+    }
+
+    /// Why this node sees no majority of the voters, and the way out.
+    pub(super) fn lost_majority(&self) -> Option<String> {
+        let (voters, mut missing) = (self.0.quorum.voters(), Vec::new());
+        for id in &voters {
+            match self.health(*id) {
+                Health::Alive(heartbeat, _) if !self.0.quorum.has_node(*id, heartbeat.directory) => {
+                    missing.push(format!("node {id} has lost its data"));
+                }
+                Health::Dead => missing.push(format!("node {id} does not respond")),
+                _ => {}
+            }
+        }
+        (2 * missing.len() >= voters.len().max(1)).then(|| {
+            format!(
+                "there is no majority of the voters ({}); if their data is lost for good, stop all nodes and \
+                 run `thalweg cluster recover-quorum` on the one with the newest metadata",
+                missing.join(", ")
+            )
+        })
+    }
+
+    pub(super) fn why_not_joined(&self) -> String {
+        let id = self.id();
+        if let Some(seeds) = self.forming_seeds() {
+            return format!("the cluster is new, and waits until nodes {seeds:?} have joined; {START_OVER}");
+        }
+        let reason = match (self.lost_majority(), self.members().get(&id)) {
+            (Some(reason), _) => reason,
+            (None, None) => "no Raft leader has made contact; if most voters have lost their data, run \
+                `thalweg cluster recover-quorum` on a node that has kept it"
+                .to_owned(),
+            (None, Some(_)) => "it is not registered yet".to_owned(),
+        };
+        let advice = match self.members().get(&id) {
+            Some(own) if self.0.config.announces() => {
+                format!("its recorded addresses are {} and {}", own.wal, own.raft)
+            }
+            Some(own) => format!(
+                "the other nodes expect it at {} and {}, so if it has moved, set cluster.seeds or run \
+                 `thalweg cluster add-node {id}`",
+                own.wal, own.raft
+            ),
+            None => START_OVER.to_owned(),
+        };
+        format!("node {id} is waiting to join the cluster: {reason}; {advice}")
+    }
+}
