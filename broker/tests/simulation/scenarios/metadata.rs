@@ -46,7 +46,8 @@ async fn decides_nothing_from_its_copy(sim: &Sim, lagging: i32, other: i32) {
     let recreate = async {
         sim.delete_topic(other, old).await.unwrap();
         sim.create_topic_at(other, "t", 1, &[]).await.unwrap();
-        sim.produce("t", 0, &["kept"]).await;
+        // The producer may ask the paused node for its id.
+        sim.new_with_timeout(5000).produce("t", 0, &["kept"]).await;
     };
     assert_eq!(
         while_lagging(sim, lagging, recreate, sim.delete_topic(lagging, old)).await,
