@@ -34,6 +34,9 @@ pub(crate) struct ServeArgs {
     /// The region of that S3 bucket
     #[arg(long, value_name = "REGION", requires = "tiering_bucket")]
     tiering_region: Option<String>,
+    /// For `bench cluster`: after SIGUSR1, delay each write to the disk by this long
+    #[arg(long, value_name = "MS", hide = true)]
+    slow_disk_ms: Option<u64>,
     #[command(flatten)]
     config: ConfigArgs,
     #[command(flatten)]
@@ -69,7 +72,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     } = load(global, &settings)?;
     if args.stateless {
         ensure!(
-            !cluster.enabled,
+            !cluster.is_enabled(),
             "--stateless is for a single broker: the nodes of a cluster keep its metadata on disk"
         );
         ensure!(config.store.url.is_some(), "--stateless needs an object store: set store.url");
@@ -82,12 +85,13 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     runtime.block_on(async {
         // Taken over first: who asks for an end while the log opens gets a clean one.
         let mut asked = Box::pin(stop()?);
+        args.slow_disk_ms.map(slow_disk_at_signal).transpose()?;
         let running = if args.stateless {
             tokio::select! {
                 running = Running::start_stateless(config, topic_defaults) => running?,
                 () = &mut asked => return Ok(()),
             }
-        } else if cluster.enabled || is_node(&config.engine.data_dir) {
+        } else if cluster.is_enabled() || is_node(&config.engine.data_dir) {
             tokio::select! {
                 running = Running::start_in_cluster(config, topic_defaults, cluster) => running?,
                 // A node may wait for its cluster indefinitely.
@@ -114,6 +118,15 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         anyhow::Ok(())
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn slow_disk_at_signal(delay_ms: u64) -> std::io::Result<()> {
+    let mut signals = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::user_defined1())?;
+    tokio::spawn(async move {
+        signals.recv().await;
+        thalweg_io::slow_disk::set_write_delay_ms(delay_ms);
+    });
+    Ok(())
 }
 
 /// The `store.url` that the tiering flags stand for.

@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `identity` | The file that says which cluster a data directory belongs to. |
 //! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
+//! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
+//! | `announcing` | New nodes and new addresses reach the member list. |
+//! | `readiness` | Whether it is safe to stop another node. |
 //! | `running` | Starts and stops the node. |
 //! | `handle` | What the broker calls. |
 //! | `driver` | The task that replicates and applies the metadata log. |
@@ -11,10 +14,13 @@
 //! | `commands` | Sends the broker's commands to the controller, to be executed at most once. |
 //! | `deciding`, `group_commit` | The controller's side of a change of the metadata. |
 //! | `health`, `duties` | Heartbeats, and what the Raft leader and the controller do about them. |
+//! | `monitor`, `vitals`, `triage` | This node's problems, how it compares with others, and who is demoted. |
 //! | `campaigning` | Lets the voter with the longest Raft log win after a restart. |
 //! | `feature_level` | Which records and frames all members understand. |
 //! | `server` | Responds to other nodes. |
 
+mod announcing;
+mod bootstrap;
 pub(crate) mod campaigning;
 mod commands;
 mod deciding;
@@ -28,13 +34,18 @@ mod handle;
 mod health;
 mod identity;
 pub(crate) mod messages;
+mod monitor;
+mod readiness;
 mod records;
 mod runner;
 mod running;
 mod server;
 mod shards;
 mod status;
+mod triage;
+mod vitals;
 
+pub use announcing::NODES_MAX;
 pub use error::{ChangeError, NodeError};
 pub use feature_level::FEATURE_LEVEL_MAX;
 pub use founding::{Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs};
@@ -42,8 +53,9 @@ pub use handle::{Host, Node};
 pub(crate) use identity::ClusterId;
 pub use identity::{Member, is_node};
 pub use messages::{Outcome, Proposal};
+pub use monitor::{Monitor, Problem};
 pub use records::{Metadata, Record};
-pub use running::RunningNode;
+pub use running::{RunningNode, Startup};
 pub use status::{ClusterStatus, NodeState, NodeStatus};
 
 use crate::image::PartitionKey;

@@ -36,9 +36,13 @@ struct Network {
     /// By socket. The two ends of a connection differ in the lowest bit.
     inboxes: BTreeMap<u64, Inbox>,
     sockets: u64,
+    /// See [`block_port`].
+    blocked: BTreeSet<(IpAddr, u16)>,
     /// The directions that are down.
     cuts: BTreeSet<(IpAddr, IpAddr)>,
     powered_off: BTreeSet<IpAddr>,
+    /// How often each node of each deployment has changed its address.
+    moves: BTreeMap<(u8, i32), u8>,
     jitter_us: u64,
     digest: u32,
 }
@@ -102,6 +106,29 @@ fn deliver_at(at: Nanos, to: u64) {
     schedule(at, move || NETWORK.with_borrow_mut(|it| it.deliver(to)).into_iter().for_each(Waiter::wake));
 }
 
+/// The present address of a deployment's node.
+pub(crate) fn address_of(deployment: u8, node: i32) -> IpAddr {
+    let moves = NETWORK.with_borrow(|it| it.moves.get(&(deployment, node)).copied()).unwrap_or(0);
+    // Even numbers avoid the clients and the store.
+    [127, 2 * moves, deployment, node as u8].into()
+}
+
+/// The name that resolves to [`address_of`].
+pub(super) fn name_of(deployment: u8, node: i32) -> String {
+    format!("{node}.{deployment}.test")
+}
+
+/// Gives a node a new address. Nothing responds at the old one, but clients drop their idle connections to
+/// it, as real ones do when the metadata changes.
+pub(super) fn relocate(deployment: u8, node: i32) {
+    let old = address_of(deployment, node);
+    power_off(old);
+    NETWORK.with_borrow_mut(|it| {
+        it.inboxes.values_mut().for_each(|inbox| inbox.is_closed |= inbox.route == (old, CLIENTS));
+        *it.moves.entry((deployment, node)).or_default() += 1;
+    });
+}
+
 /// Whether packets pass in both directions.
 pub(super) fn is_connected(one: IpAddr, other: IpAddr) -> bool {
     NETWORK.with_borrow(|it| it.is_up((one, other)) && it.is_up((other, one)))
@@ -113,11 +140,18 @@ pub(crate) fn cut(from: IpAddr, to: IpAddr) {
     NETWORK.with_borrow_mut(|it| it.cuts.insert((from, to)));
 }
 
+/// Breaks a machine's connections. New ones to this port, on it or from it, wait until [`heal`].
+pub(crate) fn block_port(machine: IpAddr, port: u16) {
+    NETWORK.with_borrow_mut(|it| it.blocked.insert((machine, port)));
+    reset(machine);
+}
+
 /// Brings all links up.
 pub(crate) fn heal() {
     tracing::info!("heal the network");
     NETWORK.with_borrow_mut(|it| {
         it.cuts.clear();
+        it.blocked.clear();
         it.retransmit();
     });
 }
@@ -162,6 +196,18 @@ pub(super) fn interface(machine: IpAddr) -> Rc<dyn Any> {
 struct Interface(IpAddr);
 
 impl net::Network for Interface {
+    fn resolve(&self, address: &str) -> io::Result<SocketAddr> {
+        let by_name = || {
+            let (host, port) = address.split_once(".test:")?;
+            let (node, deployment) = host.split_once('.')?;
+            Some(SocketAddr::new(
+                address_of(deployment.parse().ok()?, node.parse().ok()?),
+                port.parse().ok()?,
+            ))
+        };
+        address.parse().ok().or_else(by_name).ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Accept>> {
         if NETWORK.with_borrow(|it| it.listeners.contains_key(&address)) {
             return Err(ErrorKind::AddrInUse.into());
@@ -174,7 +220,9 @@ impl net::Network for Interface {
         let (from, to) = (self.0, address.ip());
         Box::pin(async move {
             pass(1).await;
-            while !is_connected(from, to) {
+            let is_blocked =
+                |end: IpAddr| NETWORK.with_borrow(|it| it.blocked.contains(&(end, address.port())));
+            while !is_connected(from, to) || is_blocked(from) || is_blocked(to) {
                 pass(RETRANSMIT_MS).await;
             }
             NETWORK.with_borrow_mut(|it| {
