@@ -191,9 +191,11 @@ impl Shards {
     /// The shard that has the replica, or else the one with the fewest. Any other would only be slower.
     fn assign(&mut self, key: PartitionKey) -> usize {
         *self.owners.entry(key).or_insert_with(|| {
-            let stored = self.node.0.log.partition(&self.host.locate(key).0).map(|it| it.shard());
+            // A later change may have deleted it, and the host is asked only about partitions that exist.
+            let name = self.node.assignment(key).map(|_| self.host.locate(key).0);
+            let stored = name.and_then(|name| Some(self.node.0.log.partition(&name).ok()?.shard()));
             let fewest = || (0..self.counts.len()).min_by_key(|shard| self.counts[*shard]);
-            let shard = stored.ok().or_else(fewest).expect("a log has a shard");
+            let shard = stored.or_else(fewest).expect("a log has a shard");
             self.counts[shard] += 1;
             shard
         })
