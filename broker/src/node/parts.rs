@@ -16,6 +16,7 @@ use crate::node::BrokerError;
 use crate::partition::ProducerStates;
 use crate::quotas::Quotas;
 use crate::security::Security;
+use crate::server::connection_limit;
 use crate::services::Broker;
 use crate::tiering::History;
 use crate::topology::{Aliases, Topology};
@@ -62,7 +63,7 @@ impl Parts {
             quotas: Quotas::open(metadata.clone(), found)?,
             transactions: Transactions::new(services, group_partitions, found),
             metrics: Arc::default(),
-            aliases: Aliases::new(config.limits.connections_max as usize),
+            aliases: Aliases::new(connection_limit(&config, &log, &*topology) as usize),
             monitor: topology.node().map(|node| node.monitor().clone()).unwrap_or_default(),
             request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
             outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),

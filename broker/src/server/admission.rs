@@ -8,9 +8,12 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
+use thalweg::Log;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::config::BrokerConfig;
 use crate::services::Broker;
+use crate::topology::Topology;
 
 /// Descriptors for the listeners, the runtimes, the admin port and the brief connections.
 const FOR_PROCESS: u64 = 128;
@@ -35,24 +38,31 @@ pub(crate) struct Admission {
     has_run_out: AtomicBool,
 }
 
+/// `limits.connections_max`, or what the limit on open files leaves if that is less.
+pub(crate) fn connection_limit(config: &BrokerConfig, log: &Log, topology: &dyn Topology) -> u64 {
+    let peers = topology.node().map_or(0, |node| node.members().len() as u64 + PEERS_ADDED);
+    let requests = config.store.url.as_ref().map_or(0, |_| u64::from(config.store.requests.requests_max));
+    let for_log = log.shards() as u64 * (FOR_SHARD + u64::from(config.engine.read.open_files_max));
+    let reserved = FOR_PROCESS + for_log + FOR_PEER * peers + STORE_CLIENTS * requests;
+    let limit = getrlimit(Resource::Nofile).current.filter(|_| thalweg_io::sim::Process::current().is_none());
+    fit(config.limits.connections_max.into(), limit.unwrap_or(u64::MAX), reserved)
+}
+
+fn fit(wanted: u64, open_files: u64, reserved: u64) -> u64 {
+    // A broker with many shards and a low limit must still serve some clients.
+    wanted.min(open_files.saturating_sub(reserved).max(open_files / 8))
+}
+
 impl Admission {
     pub(crate) fn of(broker: &Broker) -> Admission {
-        let config = &broker.config;
-        let peers = broker.topology.node().map_or(0, |node| node.members().len() as u64 + PEERS_ADDED);
-        let requests = config.store.url.as_ref().map_or(0, |_| u64::from(config.store.requests.requests_max));
-        let for_log = broker.log.shards() as u64 * (FOR_SHARD + u64::from(config.engine.read.open_files_max));
-        let reserved = FOR_PROCESS + for_log + FOR_PEER * peers + STORE_CLIENTS * requests;
-        let limit =
-            getrlimit(Resource::Nofile).current.filter(|_| thalweg_io::sim::Process::current().is_none());
-        Admission::new(config.limits.connections_max.into(), limit.unwrap_or(u64::MAX), reserved)
+        let connections = connection_limit(&broker.config, &broker.log, &*broker.topology);
+        Admission::new(broker.config.limits.connections_max.into(), connections)
     }
 
-    fn new(wanted: u64, open_files: u64, reserved: u64) -> Admission {
-        // A broker with many shards and a low limit must still serve some clients.
-        let connections = wanted.min(open_files.saturating_sub(reserved).max(open_files / 8));
+    fn new(wanted: u64, connections: u64) -> Admission {
         let is_lowered = connections < wanted;
         if is_lowered {
-            tracing::info!(open_files, reserved, connections, "the limit on open files bounds the clients");
+            tracing::info!(wanted, connections, "the limit on open files bounds the clients");
         }
         let places = |count: u64| Arc::new(Semaphore::new(count as usize));
         let brief_places = places(BRIEF_MAX.min(wanted - connections));
@@ -91,7 +101,7 @@ fn clients_leave_the_reserved_descriptors_and_a_few_more_stay_briefly() {
     for (wanted, reserved, lasting, brief) in
         [(20_000, 400, 624, 16), (20_000, 5000, 128, 16), (10, 400, 10, 0)]
     {
-        let admission = Admission::new(wanted, 1024, reserved);
+        let admission = Admission::new(wanted, fit(wanted, 1024, reserved));
         let places = Vec::from_iter(std::iter::from_fn(|| admission.admit()));
         assert_eq!(places.iter().filter(|(_, time)| time.is_none()).count(), lasting);
         assert_eq!((places.len(), admission.shortage().is_some()), (lasting + brief, brief > 0));

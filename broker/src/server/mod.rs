@@ -6,7 +6,7 @@ mod disconnects;
 mod listener;
 mod threads;
 
-pub(crate) use admission::Admission;
+pub(crate) use admission::{Admission, connection_limit};
 pub(crate) use listener::Stop;
 pub use listener::{Bound, ListenError};
 pub use threads::runtime;
