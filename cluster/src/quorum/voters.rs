@@ -58,6 +58,9 @@ impl QuorumState {
             None
         } else if voters.len() > wanted {
             Some(Step::Demote(surplus))
+        } else if self.feature_level() < FEATURE_LEVEL_2 {
+            // An older leader swaps no voters, so a learner that waited for that would never be ready.
+            None
         } else {
             candidate.filter(|node| load(node) + 1 < load(&surplus)).map(Step::Promote)
         }
@@ -91,6 +94,18 @@ mod tests {
     fn as_many_nodes_vote_as_the_racks_allow() {
         let racks = ["----", "-------", "aaaaaa", "aaaaabb", "aabc", "aaaabc", "aaabbcc"];
         assert_eq!(racks.map(voters_of), ["----", "-----", "aaaaa", "aaabb", "abc", "abc", "aabbc"]);
+    }
+
+    #[test]
+    fn no_swap_is_due_during_a_rolling_upgrade() {
+        let mut state = QuorumState::default();
+        for (id, rack) in (0..).zip("aaabbc".chars()) {
+            state.image.nodes.insert(id, Node::new(Registration::new(0, 0, Some(rack.to_string()))));
+        }
+        let (voters, fit) = (BTreeSet::from_iter(0..5), BTreeSet::from_iter(0..6));
+        assert_eq!(state.next_step(&voters, &fit, Some(0)), None);
+        state.apply(Command::RaiseFeatureLevel(FEATURE_LEVEL_2)).unwrap();
+        assert_eq!(state.next_step(&voters, &fit, Some(0)), Some(Step::Promote(5)));
     }
 
     #[test]
