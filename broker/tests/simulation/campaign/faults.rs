@@ -133,7 +133,7 @@ impl Injector<'_> {
         tracing::info!("inject {fault:?}");
         match fault {
             Kill => self.take_down(|| sim.kill(node)).await,
-            PowerCut => self.take_down(|| sim.cut_power(node)).await,
+            PowerCut => self.take_down(|| self.cut_power(node)).await,
             KillAll => self.take_down(|| sim.nodes().for_each(|node| sim.kill(node))).await,
             Stop => self.stop(node).await,
             Pause => during(|| sim.pause(node), || sim.resume(node)).await,
@@ -163,6 +163,13 @@ impl Injector<'_> {
 
     async fn take_down(&self, begin: impl FnOnce()) {
         during(begin, || revive(self.sim)).await;
+    }
+
+    fn cut_power(&self, node: i32) {
+        self.sim.cut_power(node);
+        if self.run.plan.has_seeds {
+            self.sim.relocate(node);
+        }
     }
 
     async fn stop(&self, node: i32) {

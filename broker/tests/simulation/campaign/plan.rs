@@ -103,6 +103,8 @@ pub(super) struct Plan {
     pub recovers_after: Option<usize>,
     /// Whether an administrator keeps changing the topics' storage modes.
     pub changes_modes: bool,
+    /// Whether the cluster starts from seed nodes. A node then has a new address after a power cut.
+    pub has_seeds: bool,
 }
 
 impl Plan {
@@ -143,10 +145,12 @@ impl Plan {
             faults: Vec::new(),
             recovers_after: None,
             changes_modes: has_store && kind != Kind::Stateless && random.u32(..5) < 2,
+            has_seeds: false,
         };
         let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));
         plan.faults = (0..random.usize(4..9)).map(|_| **random.choice(&possible).unwrap()).collect();
         plan.recovers_after = (has_store && random.u32(..3) == 0).then(|| random.usize(..plan.faults.len()));
+        plan.has_seeds = kind == Kind::Cluster && random.u32(..3) == 0;
         plan
     }
 
@@ -158,6 +162,7 @@ impl Plan {
         };
         if self.has_store { setup.with_store() } else { setup }.with(|it| {
             it.shards = vec![self.shards, 1, self.shards + 1];
+            it.seeds = if self.has_seeds { 3 } else { 0 };
             it.cluster.lag_max_ms = 3000;
             (it.groups.session_timeout_ms, it.groups.heartbeat_interval_ms) = (6000, 1000);
             let tier = &mut it.broker.tier;

@@ -74,6 +74,10 @@ impl Sim {
         if self.kind() != Kind::Stateless {
             successor.offline(1, recover).await;
         }
+        // Seeds found a cluster only on empty directories.
+        if self.setup.borrow().seeds > 0 {
+            successor.init().await;
+        }
         successor.bring_up().await;
         successor
     }
