@@ -212,6 +212,11 @@ mod tests {
     }
 
     #[test]
+    fn a_placeholder_is_text_without_seeds() {
+        assert_eq!(given("cluster.rack = '${ZONE}'").load().unwrap().cluster.rack.unwrap(), "${ZONE}");
+    }
+
+    #[test]
     fn a_value_reads_the_same_in_the_file_the_environment_and_set() {
         let home = std::env::home_dir().unwrap();
         for (key, text, want) in [

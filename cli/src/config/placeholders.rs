@@ -14,6 +14,10 @@ const HOST_NAME_FILE: &str = "/proc/sys/kernel/hostname";
 type Variables = [(OsString, OsString)];
 
 pub(super) fn expand(layers: &mut Layers, variables: &Variables) -> anyhow::Result<()> {
+    // Released configurations have no seeds, and keep their meaning.
+    if layers.tree["cluster"]["seeds"].is_null() {
+        return Ok(());
+    }
     for key in KEYS {
         let expanded = layers.tree.get_mut(key).map_or(Ok(()), |value| walk(key, value, variables));
         expanded.map_err(|(key, error)| anyhow!("{}: {key}: {error:#}", layers.place(&key)))?;
