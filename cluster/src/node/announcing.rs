@@ -92,6 +92,7 @@ impl Node {
         let Announcement { from, directory, addresses, cluster, .. } = caller;
         let (recorded, obstacle) = (quorum.state().members.get(&from).cloned(), self.lost_majority());
         let is_due = recorded.as_ref().map_or(cluster.is_none(), |recorded| *recorded != addresses);
+        let registered = quorum.state().image.nodes.get(&from).map(|it| it.registration.directory);
         if quorum.has_node(from, directory) {
             quorum.addresses.set(from, addresses.clone(), recorded);
         } else if let Some(reason) = obstacle {
@@ -101,6 +102,11 @@ impl Node {
         } else if is_due && quorum.state().image.is_alive(from) {
             // One node's broken link is not enough to give a member's id to another directory.
             return Err(Rejection::Other(format!("node {from} is still up with another data directory")));
+        } else if is_due && cluster.is_some() && registered.is_some_and(|it| it != directory) {
+            // Its successor may have the only copy of newer records.
+            return Err(Rejection::Other(format!(
+                "node {from} was replaced: empty this directory to rejoin"
+            )));
         } else {
             quorum.addresses.forget(from);
         }

@@ -320,3 +320,28 @@ fn the_quorum_and_the_metadata_log_survive_the_loss_of_a_rack() {
         });
     }
 }
+
+#[test]
+fn a_replaced_machine_does_not_take_its_id_back() {
+    simulate(seeded(3), async |sim| {
+        write(&sim).await;
+        let old = sim.disk(3).snapshot();
+        replace_machine(&sim, 3);
+        sim.launch(3);
+        sim.healthy().await;
+        sim.reassign(1, "t", 0, &[3]).await.unwrap();
+        let replicas = async || Some(sim.metadata(1, "t").await.ok()?.partitions[0].replica_nodes.len());
+        until("node 3 has the only replica", async || replicas().await == Some(1)).await;
+        sim.stop(3).await;
+        let new = sim.disk(3).snapshot();
+        for (disk, may_join) in [(old, false), (new, true)] {
+            sim.kill(3);
+            sim.restore(3, &disk);
+            sim.relocate(3);
+            sim.launch(3);
+            pass(10_000).await;
+            assert_eq!(sim.state(3) == State::Serving, may_join);
+        }
+        check(&sim).await;
+    });
+}
