@@ -247,7 +247,9 @@ impl Host for BrokerHost {
             self.follow_external(*key);
             match *key == METADATA || node.assignment(*key).is_some_and(|it| it.replicas.contains(&node.id()))
             {
-                true => self.configure(*key),
+                // Of all settings, only the age of tombstones depends on the assignment.
+                true if replicas.is_compacted(*key) => self.configure(*key),
+                true => {}
                 false => drop(replicas.lock().remove(key)),
             }
         }

@@ -84,6 +84,10 @@ impl OpenReplicas {
         self.lock().get(&key).map(|open| open.partition.clone())
     }
 
+    pub(super) fn is_compacted(&self, key: PartitionKey) -> bool {
+        self.lock().get(&key).is_some_and(|open| open.config.compact)
+    }
+
     pub(super) fn of_topic(&self, topic: u128) -> Vec<PartitionKey> {
         self.lock()
             .range(PartitionKey::new(topic, 0)..=PartitionKey::new(topic, u32::MAX))
