@@ -92,6 +92,8 @@ class Faults(Operated):
         super().__init__(*arguments)
         self.many_topics, self.disk = many_topics, Disk(self.folder)
         self.disks = self.disk.path
+        # Only real threads can show a race between the replicators of a node.
+        self.own[2] += ["engine.shards=2", "client_threads=2"]
 
     def __exit__(self, *_):
         with self.disk:

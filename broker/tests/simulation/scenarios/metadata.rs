@@ -1,8 +1,9 @@
 //! Admin requests at nodes that lag, and with outcomes that are not known.
 
+use futures_util::future::join_all;
 use kafka_protocol::ResponseError::{
     ClusterAuthorizationFailed, CoordinatorNotAvailable, GroupAuthorizationFailed, PolicyViolation,
-    RequestTimedOut, UnknownTopicId,
+    RequestTimedOut, TopicAlreadyExists, UnknownTopicId,
 };
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -176,6 +177,33 @@ fn a_command_whose_response_is_lost_is_executed_once() {
             let (created, ()) = join!(sim.create_topic_at(other, &name, 1, &[]), lose_response);
             assert_eq!(created, sim.metadata(other, &name).await.map(|topic| topic.topic_id));
             pass(500).await;
+        }
+    });
+}
+
+#[test]
+fn concurrent_commands_see_each_other_and_run_once_when_the_controller_dies() {
+    simulate(Setup::cluster(3), async |sim| {
+        for delay_ms in [0, 1, 2, 4, 1000] {
+            let (controller, other) = controller_and_other(&sim).await;
+            // Four clients on two nodes compete for each name.
+            let name = |number: usize| format!("t{delay_ms}-{number}");
+            let create = async |at: usize| {
+                sim.create_topic_at([other, other % 3 + 1][at % 2], &name(at / 4), 1, &[]).await
+            };
+            let kill = async {
+                pass(delay_ms).await;
+                sim.kill(controller);
+            };
+            let (results, ()) = join!(join_all((0..16).map(create)), kill);
+            sim.start(controller).await;
+            sim.healthy().await;
+            for (number, results) in results.chunks(4).enumerate() {
+                let id =
+                    retry(async || sim.metadata(controller, &name(number)).await).await.unwrap().topic_id;
+                let winners = results.iter().copied().filter(|it| *it != Err(TopicAlreadyExists));
+                assert_eq!(Vec::from_iter(winners), [Ok(id)]);
+            }
         }
     });
 }
