@@ -98,7 +98,8 @@ def a_rolling_restart_onto_new_addresses_loses_nothing(cluster):
     wrong = compare(producers, read_all(cluster.bootstrap(), "load"))
     assert not any(wrong.values()), wrong
     expected = [cluster.addresses[node][1] for node in NODES]
-    until("the new addresses", lambda: [it["addresses"]["wal"] for it in cluster.healthy()["nodes"]] == expected)
+    until("the new addresses",
+          lambda: [it["addresses"]["wal"] for it in cluster.healthy()["nodes"]] == expected)
 
 
 def a_cluster_that_has_moved_survives_restarts(cluster):

@@ -31,7 +31,8 @@ def consumers_read_in_their_rack_until_its_replica_is_removed(cluster):
     cluster.create("orders")
     cluster.place("orders", [1, 2, 3])
     bootstrap, seen = cluster.bootstrap(), ([], [])
-    python = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_rack="rack-3", auto_offset_reset="earliest")
+    python = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_rack="rack-3",
+                                 auto_offset_reset="earliest")
     settings = {**READER, "bootstrap.servers": bootstrap, "client.rack": "rack-3"}
     with contextlib.closing(python), Consumer(settings) as librdkafka:
         python.assign([kafka.TopicPartition("orders", 0)])
@@ -67,7 +68,8 @@ def kafka_python_leaves_a_follower_that_lacks_its_offset(cluster):
     admin = AdminClient({"bootstrap.servers": bootstrap})
     [deleted] = admin.delete_records([TopicPartition("trimmed", 0, 5)]).values()
     deleted.result()
-    python = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_rack="rack-3", auto_offset_reset="earliest")
+    python = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_rack="rack-3",
+                                 auto_offset_reset="earliest")
     with contextlib.closing(python):
         python.assign([partition])
         # This also loads the metadata, without which it ignores a redirect.
@@ -75,7 +77,8 @@ def kafka_python_leaves_a_follower_that_lacks_its_offset(cluster):
         python.seek(partition, 0)
         # As if the leader had redirected it just before the deletion.
         python._subscription.assignment[partition].update_preferred_read_replica(3, None)
-        until("it to read", lambda: 9 in [it.offset for it in python.poll(100).get(partition, [])], pause_max=0)
+        until("it to read", lambda: 9 in [it.offset for it in python.poll(100).get(partition, [])],
+              pause_max=0)
 
 
 SUITES = [Suite(set_up=with_racks, tests=[
