@@ -1,6 +1,6 @@
 //! Random lives of a log against a simple model of what it promised.
 //!
-//! `THALWEG_SEEDS=from..to` runs other seeds; a failing seed prints its number and its last steps.
+//! `THALWEG_MODEL_SEEDS=from..to` runs other seeds; a failure prints its seed and its last steps.
 
 mod rough;
 mod run;
@@ -16,7 +16,7 @@ use run::Story;
 
 /// Seeds of the test command.
 fn seeds(count: u64) -> std::ops::Range<u64> {
-    let given = std::env::var("THALWEG_SEEDS").ok();
+    let given = std::env::var("THALWEG_MODEL_SEEDS").ok();
     let parsed = given.as_deref().and_then(|range| {
         let (from, to) = range.split_once("..")?;
         Some(from.parse().ok()?..to.parse().ok()?)

@@ -2,7 +2,7 @@
 //!
 //! | variable | what | default |
 //! |---|---|---|
-//! | `THALWEG_CLUSTER_SEEDS` | simulated clusters; `from..to` for others than the first | 200 |
+//! | `THALWEG_ISR_SEEDS` | simulated clusters; `from..to` for others than the first | 200 |
 
 #![forbid(unsafe_code)]
 
@@ -33,7 +33,7 @@ fn run(seed: u64) -> World {
 }
 
 fn seeds() -> Range<u64> {
-    let given = std::env::var("THALWEG_CLUSTER_SEEDS").unwrap_or_else(|_| "200".to_owned());
+    let given = std::env::var("THALWEG_ISR_SEEDS").unwrap_or_else(|_| "200".to_owned());
     let (from, to) = given.split_once("..").unwrap_or(("0", &given));
     from.parse().unwrap()..to.parse().unwrap()
 }
@@ -47,7 +47,7 @@ fn committed_records_survive_and_replicas_converge() {
             match std::panic::catch_unwind(|| run(seed).history.acks) {
                 Ok(count) => acked.fetch_add(count, Ordering::Relaxed),
                 Err(_) => {
-                    eprintln!("again: THALWEG_CLUSTER_SEEDS={seed}..{}", seed + 1);
+                    eprintln!("again: THALWEG_ISR_SEEDS={seed}..{}", seed + 1);
                     failed.fetch_add(1, Ordering::Relaxed)
                 }
             };
