@@ -53,7 +53,7 @@ async fn a_partition_that_is_named_many_times_is_looked_at_once() {
     request.topics = vec![request.topics[0].clone(); 2];
     let answer = Raw::connect(world.open).await.call(&request, FETCH).await;
     let named: Vec<_> = answer.responses.iter().map(|topic| topic.partitions.len()).collect();
-    assert_eq!(named, [1, 0]);
+    assert_eq!(named, [1]);
     world.end().await;
 }
 
