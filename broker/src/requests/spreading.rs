@@ -4,6 +4,8 @@
 //! for an object store, that is about 40 partitions a second. When a connection is at that limit, the broker
 //! refuses batches, so that the producer asks for metadata. The response then names aliases of the brokers
 //! as leaders. To the producer this is an ordinary change of leader. Other clients keep the real leaders.
+//!
+//! A topic must ask for this: librdkafka busy-polls in the thread of each connection whose records wait.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};

@@ -184,7 +184,7 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         "hybrid and diskless: bytes at which buffered records are uploaded"),
     define("remote.storage.batch.timeout.ms", Int(0, 10_000), "100", "log.remote.storage.batch.timeout.ms",
         "hybrid and diskless: longest time that a record is buffered before its upload"),
-    define("remote.storage.producer.connections", Int(1, 1000), "64",
+    define("remote.storage.producer.connections", Int(1, 1000), "1",
         "log.remote.storage.producer.connections",
         "hybrid and diskless: connections over which an idempotent librdkafka producer may be spread"),
     define("remote.storage.read.cache.size", Long(0), "104857600", "log.remote.storage.read.cache.size",
