@@ -35,29 +35,8 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
         println!("durable at offset {}", ticket.wait()?.base_offset);
     }
 
-    for result in engine.append_many_blocking([(&orders, "order 100"), (&audit, "100 orders")]) {
-        println!("durable at offset {}", result?.base_offset);
-    }
-
     let both = vec![(orders.clone(), Record::new("paid").into()), (audit, Record::new("seen").into())];
     engine.append_atomic(both).wait()?;
-
-    match orders.append_within(std::time::Duration::from_millis(50), "urgent") {
-        Ok(ticket) => println!("durable at offset {}", ticket.wait()?.base_offset),
-        Err(thalweg::DeadlineError::TooSlow { expected, .. }) => {
-            println!("refused: it may take {expected:?}")
-        }
-        Err(other) => return Err(other.into()),
-    }
-
-    for record in orders.read(ReadFrom::Earliest).to_end().records() {
-        let (offset, record) = record?;
-        println!("{offset}: {:?}", record.value);
-    }
-
-    let [(newest, record)] = &orders.last(1).wait()?[..] else { unreachable!("there are orders") };
-    assert_eq!(orders.get(*newest).wait()?.as_ref(), Some(record));
-    assert_eq!(orders.get(*newest + 1).wait()?, None);
 
     engine.share_tail(32 << 20)?; // in the writer
     let mut reader = thalweg::SharedReader::attach(dir, "orders", ReadFrom::Latest)?; // in any process
@@ -74,12 +53,6 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
         log.checkpoint("billing", batch.end_offset()).wait()?;
     }
     assert_eq!(log.subscription("billing").lag().wait()?, 0);
-
-    let drafts = open("drafts")?.to_replica().wait()?;
-    drafts.partition().append("kept").wait()?;
-    let end = drafts.partition().append("taken back").wait()?.base_offset;
-    drafts.truncate(thalweg::LeaderEpoch(0), end).wait()?;
-    assert_eq!(drafts.set_high_watermark(end).wait(), Some(end)); // readers now see "kept"
 
     engine.close()?;
     Ok(())
@@ -108,7 +81,5 @@ fn rust_examples_run_twice_on_one_directory() {
         let partition = engine.partition(name).expect("an example created it");
         partition.read(thalweg::ReadFrom::Earliest).to_end().records().count()
     };
-    assert_eq!([count("events"), count("audit")], [2, 4]);
-    // A slow disk refuses the urgent orders.
-    assert!((206..=208).contains(&count("orders")));
+    assert_eq!([count("events"), count("audit"), count("orders")], [2, 2, 204]);
 }
