@@ -176,8 +176,8 @@ mod tests {
             assert!(index.contains(&format!("`{id}`")), "{id} is not in the index");
             let heading = format!("(`{id}`)\n");
             let section = page.split("\n## ").find(|section| section.contains(&heading)).unwrap();
-            for field in ["read", "now", "for good", "worth", "risk", "since", "source", "measure"] {
-                assert!(section.contains(&format!("\n| {field} | ")), "{topic}.md: {id} lacks `{field}`");
+            for field in ["Impact", "Check", "Fix", "Persist", "Risk", "Measure", "Source"] {
+                assert!(section.contains(&format!("\n- **{field}:** ")), "{topic}.md: {id} lacks `{field}`");
             }
         }
     }
