@@ -20,7 +20,8 @@ from posixpath import dirname, join, normpath
 SELF = "tests/tidy.py"  # names what it looks for
 NAMES = {"utils", "common", "helpers", "impls", "misc", "v2"}
 TOP = set("""Cargo.toml Cargo.lock README.md ARCHITECTURE.md LICENSE rust-toolchain.toml rustfmt.toml
-    clippy.toml deny.toml io engine raft remote cluster broker cli tuning bindings bench tests docs""".split())
+    clippy.toml deny.toml io engine raft remote cluster broker cli tuning bindings bench tests docs deploy
+    CHANGELOG.md""".split())
 MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend on
     "io": set(), "engine": {"io"}, "raft": {"engine", "io"}, "remote": {"engine", "io"},
     "cluster": {"raft", "remote", "engine", "io"},

@@ -48,6 +48,7 @@ AREAS = {
     "groups": Area(),
     "failover": Area(),
     "modes": Area(),
+    "deploy": Area(),
     "compat": Area(),
 }
 WHOLE = Area(targets="--tests", uses=" ".join(area.uses for area in AREAS.values()))

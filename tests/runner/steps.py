@@ -94,6 +94,8 @@ class Steps:
                    tier="full", report=report_of("full"))
         yield Step("all features without the lock file", ["tests/compat/unlocked.py", "--full"], tier="full")
         yield Step("packages", ["tests/packages"], tier="full", needs=["kcat", "pkg-config", "venv"])
+        yield Step("the installed release", ["tests/installed"],
+                   tier="full", needs=["dpkg-shlibdeps", "ip", "kcat"])
         scoreboard = os.environ["THALWEG_SCOREBOARD"]
         yield Step("the scoreboard", ["python3", "tests/scoreboard.py", scoreboard, "--check"])
 
@@ -116,6 +118,8 @@ class Steps:
         yield from (step(*suite) for suite in CLIENT_SUITES)
         yield replace(step("a rolling upgrade", "operations", "upgrade.py"), tier="full", is_heavy=True)
         yield step("the admin page in a browser", "broker", "page.py", "chromium")
+        yield step("container manifests", "deploy", "manifests.py", "bwrap", "curl", "openssl")
+        yield step("alerts and the dashboard", "deploy", "monitoring.py", "prometheus", "promtool")
 
     def bench(self, name: str, *arguments: str) -> Step:
         command = [str(THALWEG), "bench", name, "--quick", f"--on={self.scratch}", *arguments]

@@ -9,7 +9,7 @@ class Profiles(unittest.TestCase):
     def test_dist_fully_optimises_every_package(self) -> None:
         profiles = tomllib.loads((Path(__file__).parents[2] / "Cargo.toml").read_text())["profile"]
         self.assertEqual(profiles["dist"]["inherits"], "release")
-        levels = {}
+        levels: dict[str, int | str] = {}
         for profile in profiles["release"], profiles["dist"]:
             tables = {"the default": profile, **profile.get("package", {})}
             levels |= {name: table["opt-level"] for name, table in tables.items() if "opt-level" in table}

@@ -4,8 +4,9 @@ use crate::finding::Finding;
 use crate::host::{Host, Unseen};
 use crate::limits::locked_bytes;
 
-const UNITS: [&str; 3] = [
+const UNITS: [&str; 4] = [
     "/etc/systemd/system/thalweg.service",
+    "/usr/local/lib/systemd/system/thalweg.service",
     "/usr/lib/systemd/system/thalweg.service",
     "/lib/systemd/system/thalweg.service",
 ];

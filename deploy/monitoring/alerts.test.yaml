@@ -1,0 +1,216 @@
+# For `promtool test rules`. Each series has a sample a minute: 10 healthy minutes, 15 with the fault, and 10 healthy.
+rule_files: [alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - series: up{job="thalweg", instance="a"}
+        values: 1+0x9 0+0x14 1+0x9
+    alert_rule_test:
+      - { alertname: ThalwegDown, eval_time: 11m, exp_alerts: [] }
+      - alertname: ThalwegDown
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thalweg, instance: a }
+            exp_annotations: { summary: "a does not respond to scrapes." }
+      - { alertname: ThalwegDown, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_unhealthy{job="thalweg", instance="a", problem="disk_full"}
+        values: 0+0x9 1+0x14 0+0x9
+    alert_rule_test:
+      - { alertname: ThalwegUnhealthy, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThalwegUnhealthy
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thalweg, instance: a, problem: disk_full }
+            exp_annotations: { summary: "a has the problem disk_full. Its /healthz has the details." }
+      - { alertname: ThalwegUnhealthy, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_cluster_offline_partitions{job="thalweg", instance="a"}
+        values: 0+0x9 2+0x14 0+0x9
+      - series: thalweg_cluster_offline_partitions{job="thalweg", instance="b"}
+        values: 0+0x9 2+0x14 0+0x9
+    alert_rule_test:
+      - { alertname: ThalwegPartitionsOffline, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThalwegPartitionsOffline
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thalweg }
+            exp_annotations: { summary: "2 partitions have no leader. Start their replicas." }
+      - { alertname: ThalwegPartitionsOffline, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_cluster_under_replicated_partitions{job="thalweg", instance="a"}
+        values: 0+0x9 2+0x14 0+0x9
+      - series: thalweg_cluster_under_replicated_partitions{job="thalweg", instance="b"}
+        values: 0+0x9 2+0x14 0+0x9
+    alert_rule_test:
+      - { alertname: ThalwegPartitionsUnderReplicated, eval_time: 14m, exp_alerts: [] }
+      - alertname: ThalwegPartitionsUnderReplicated
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg }
+            exp_annotations: { summary: "2 partitions have a replica out of sync. Do not restart another node." }
+      - { alertname: ThalwegPartitionsUnderReplicated, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_cluster_node_up{job="thalweg", instance="a", node="2"}
+        values: 1+0x9 0+0x14 1+0x9
+      - series: thalweg_cluster_node_up{job="thalweg", instance="b", node="2"}
+        values: 1+0x9 0+0x14 1+0x9
+    alert_rule_test:
+      - { alertname: ThalwegNodeUnreachable, eval_time: 11m, exp_alerts: [] }
+      - alertname: ThalwegNodeUnreachable
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, node: "2" }
+            exp_annotations: { summary: "Node 2 is fenced, or another node cannot reach it." }
+      - { alertname: ThalwegNodeUnreachable, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_cluster_is_isolated{job="thalweg", instance="a"}
+        values: 0+0x9 1+0x14 0+0x9
+    alert_rule_test:
+      - { alertname: ThalwegNodeIsolated, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThalwegNodeIsolated
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thalweg, instance: a }
+            exp_annotations: { summary: "a is cut off from its cluster and serves no records." }
+      - { alertname: ThalwegNodeIsolated, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_wal_groups_overdue_total{job="thalweg", instance="a", shard="0"}
+        values: 5+0x9 6+1x14 20+0x9
+    alert_rule_test:
+      - { alertname: ThalwegSlowCommits, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegSlowCommits
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a, shard: "0" }
+            exp_annotations: { summary: "The disk of a is stalling." }
+      - { alertname: ThalwegSlowCommits, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_background_errors_total{job="thalweg", instance="a", shard="0"}
+        values: 5+0x9 6+1x14 20+0x9
+    alert_rule_test:
+      - { alertname: ThalwegBackgroundErrors, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegBackgroundErrors
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a, shard: "0" }
+            exp_annotations: { summary: "Background work is failing on a. Its log has the cause." }
+      - { alertname: ThalwegBackgroundErrors, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_io_throttled_seconds_total{job="thalweg", instance="a", class="append"}
+        values: 5+3x9 44+12x14 215+3x9
+    alert_rule_test:
+      - { alertname: ThalwegBackpressure, eval_time: 14m, exp_alerts: [] }
+      - alertname: ThalwegBackpressure
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a, class: append }
+            exp_annotations: { summary: "Producers on a are waiting for disk maintenance." }
+      - { alertname: ThalwegBackpressure, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_connections_refused_total{job="thalweg", instance="a"}
+        values: 5+0x9 6+1x14 20+0x9
+    alert_rule_test:
+      - { alertname: ThalwegConnectionsRefused, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegConnectionsRefused
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a }
+            exp_annotations: { summary: "a has reached its limit on connections or open files." }
+      - { alertname: ThalwegConnectionsRefused, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_transaction_oldest_seconds{job="thalweg", instance="a", observer="partition"}
+        values: 900+0x9 1260+0x14 900+0x9
+    alert_rule_test:
+      - { alertname: ThalwegTransactionHanging, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegTransactionHanging
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a, observer: partition }
+            exp_annotations: { summary: "A transaction on a has been open for 20 minutes. See `thalweg txn`." }
+      - { alertname: ThalwegTransactionHanging, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_history_pressure_ratio{job="thalweg", instance="a"}
+        values: 0.7+0x9 0.9+0x14 0.7+0x9
+    alert_rule_test:
+      - { alertname: ThalwegUploadsFallingBehind, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThalwegUploadsFallingBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a }
+            exp_annotations: { summary: "The upload backlog of a is near the limit that slows producers." }
+      - { alertname: ThalwegUploadsFallingBehind, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_storage_overflows_total{job="thalweg", instance="a", mode="diskless"}
+        values: 5+0x9 6+1x14 20+0x9
+    alert_rule_test:
+      - { alertname: ThalwegStoreWritesRefused, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegStoreWritesRefused
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thalweg, instance: a, mode: diskless }
+            exp_annotations: { summary: "a refuses diskless writes, because the store is slow or down." }
+      - { alertname: ThalwegStoreWritesRefused, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_storage_unmerged_objects{job="thalweg", instance="a", mode="hybrid"}
+        values: 192+0x9 200+0x14 192+0x9
+    alert_rule_test:
+      - { alertname: ThalwegWalObjectsNotMerged, eval_time: 14m, exp_alerts: [] }
+      - alertname: ThalwegWalObjectsNotMerged
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a, mode: hybrid }
+            exp_annotations: { summary: "a is falling behind in merging WAL objects." }
+      - { alertname: ThalwegWalObjectsNotMerged, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_history_damaged_objects_total{job="thalweg", instance="a"}
+        values: 0+0x9 1+0x14 0+0x9
+    alert_rule_test:
+      - { alertname: ThalwegCorruptObject, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegCorruptObject
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thalweg, instance: a }
+            exp_annotations: { summary: "a has found corruption in the object store since it started." }
+      - { alertname: ThalwegCorruptObject, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_damaged_segments_total{job="thalweg", instance="a"}
+        values: 0+0x9 1+0x14 0+0x9
+    alert_rule_test:
+      - { alertname: ThalwegCorruptSegment, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegCorruptSegment
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thalweg, instance: a }
+            exp_annotations: { summary: "a has found corruption on its disk since it started." }
+      - { alertname: ThalwegCorruptSegment, eval_time: 34m, exp_alerts: [] }

@@ -1,0 +1,109 @@
+# Prometheus alert rules. Scrape all nodes of a cluster in one job, whose name starts with "thalweg".
+groups:
+  - name: thalweg
+    rules:
+      - alert: ThalwegDown
+        expr: up{job=~"thalweg.*"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not respond to scrapes."
+
+      - alert: ThalwegUnhealthy
+        expr: thalweg_unhealthy == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.problem }}. Its /healthz has the details."
+
+      - alert: ThalwegPartitionsOffline
+        expr: max by (job) (thalweg_cluster_offline_partitions) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} partitions have no leader. Start their replicas."
+
+      - alert: ThalwegPartitionsUnderReplicated
+        expr: max by (job) (thalweg_cluster_under_replicated_partitions) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} partitions have a replica out of sync. Do not restart another node."
+
+      - alert: ThalwegNodeUnreachable
+        expr: min by (job, node) (thalweg_cluster_node_up) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} is fenced, or another node cannot reach it."
+
+      - alert: ThalwegNodeIsolated
+        expr: thalweg_cluster_is_isolated == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is cut off from its cluster and serves no records."
+
+      - alert: ThalwegSlowCommits
+        expr: increase(thalweg_wal_groups_overdue_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is stalling."
+
+      - alert: ThalwegBackgroundErrors
+        expr: increase(thalweg_background_errors_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Background work is failing on {{ $labels.instance }}. Its log has the cause."
+
+      - alert: ThalwegBackpressure
+        expr: rate(thalweg_io_throttled_seconds_total{class="append"}[5m]) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Producers on {{ $labels.instance }} are waiting for disk maintenance."
+
+      - alert: ThalwegConnectionsRefused
+        expr: increase(thalweg_connections_refused_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has reached its limit on connections or open files."
+
+      - alert: ThalwegTransactionHanging
+        expr: thalweg_transaction_oldest_seconds > 1200
+        labels: { severity: warning }
+        annotations:
+          summary: "A transaction on {{ $labels.instance }} has been open for 20 minutes. See `thalweg txn`."
+
+      - alert: ThalwegUploadsFallingBehind
+        expr: thalweg_history_pressure_ratio > 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The upload backlog of {{ $labels.instance }} is near the limit that slows producers."
+
+      - alert: ThalwegStoreWritesRefused
+        expr: increase(thalweg_storage_overflows_total[5m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses {{ $labels.mode }} writes, because the store is slow or down."
+
+      - alert: ThalwegWalObjectsNotMerged
+        expr: thalweg_storage_unmerged_objects > 192
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is falling behind in merging WAL objects."
+
+      - alert: ThalwegCorruptObject
+        expr: thalweg_history_damaged_objects_total > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found corruption in the object store since it started."
+
+      # The broker scrubs its disk only with tiered storage.
+      - alert: ThalwegCorruptSegment
+        expr: thalweg_damaged_segments_total > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found corruption on its disk since it started."
