@@ -242,6 +242,24 @@ def links(tree):
         if not tree.known & {(place := normpath(join(dirname(path), match.group(1)))), f"{place}/"}:
             yield path, line, f"the link to `{match.group(1)}` leads nowhere: correct or remove it"
 
+def without_fences(page: str) -> str:
+    """Markdown with spaces for its fenced code blocks; positions stay."""
+    return re.sub(r"(?ms)^ *(`{3,}|~{3,})[^`\n]*\n.*?^ *\1", lambda block: spaces(block.group()), page)
+
+def heading_anchors(page: str) -> set[str]:
+    """The anchors that GitHub gives to a page's headings. A repeated one gets `-1`, `-2` and so on."""
+    titles = (re.sub(r"\]\([^)]*\)", "", title) for title in re.findall(r"(?m)^#{1,6} +(.*)", page))
+    counts = Counter(re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles)
+    return {f"{anchor}-{n}" if n else anchor for anchor, count in counts.items() for n in range(count)}
+
+def anchors(tree: Tree) -> Iterator[tuple[str, int, str]]:
+    """A link into a Markdown page names one of its headings. `links` reports a missing page."""
+    pages = {path: without_fences(text) for path, text in tree.of(".md")}
+    for path, line, _, match in find(pages.items(), r"\]\((?![a-z]+:)([^)\s#]*)#([^)\s]+)"):
+        target = normpath(join(dirname(path), match.group(1))) if match.group(1) else path
+        if target in pages and match.group(2) not in heading_anchors(pages[target]):
+            yield path, line, f"{target} has no heading for `#{match.group(2)}`: correct or remove the link"
+
 RULES = {  # each gives path, line, and what is wrong and what to do
     "columns": lambda tree: find(tree.of(".rs"), r"^.{111,}$", "over 110 columns: wrap the line"),
     "blanks": lambda tree: find(tree.of("", but="LICENSE"), r"\t|[ \r]+$", "a tab or trailing blanks: use spaces"),
@@ -269,6 +287,7 @@ RULES = {  # each gives path, line, and what is wrong and what to do
     "named_paths": named_paths,
     "named_tests": named_tests,
     "links": links,
+    "anchors": anchors,
     "machine": lambda tree: find(tree.of("", but=SELF), MACHINE, "`{}` is about one machine"
                                  ": leave it out"),
 }
@@ -355,6 +374,18 @@ pip --index-url x; cd /root/x /home/me http://10.0.0.1 registry+https://x [sourc
 `engine/src/gone.rs` `gone.rs` `gone/` `engine/gone` `engine/*.py` ~named_paths*5
 [here](docs/end.txt#a) [gone](gone.md) ~links
 `not_long` `thalweg_background_errors_of_a_disk` `a_test_of_this_name_is_there` `a_test_that_is_gone` ~named_tests
+## B
+[a](docs/page.md#the-io_uring-ring-and-its-map) [a](docs/page.md#limits-1) [a](https://b.c/page.md#gone)
+[a](docs/page.md#gone) [a](docs/page.md#limits-2) [a](docs/page.md#comment) [a](#limits) ~anchors*4
+[a](gone.md#a) ~links
+== docs/page.md: # The `io_uring` ring, and [its map](../ARCHITECTURE.md#map)
+## Limits
+```sh
+# comment
+[a](#example)
+```
+### Limits
+[a](#limits) [a](#Limits) [a](../README.md#gone) ~anchors*2
 == ARCHITECTURE.md: # Map
     engine/   lib.rs
     gone/     log/gone.rs ~named_paths*2'''
