@@ -43,7 +43,7 @@ fn limited(
 
 fn note(what: &str, counts: &[[u64; 2]]) {
     let sum = |which: usize| counts.iter().map(|count| count[which]).sum();
-    scoreboard::count(what, &[("went on", sum(0)), ("ended and said why", sum(1))]);
+    scoreboard::count(what, &[("continued", sum(0)), ("exited", sum(1))]);
 }
 
 #[test]

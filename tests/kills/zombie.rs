@@ -139,7 +139,7 @@ fn the_lock_outlives_its_owner_until_the_last_write_has_landed() {
                 Err(why) => panic!("{backend}, round {round}: {why}"),
             }
         }
-        let counted = [("kills with a write on its way", ROUNDS), ("locks that outlived their owner", waits)];
+        let counted = [("kills during a write", ROUNDS), ("locks that outlived their owner", waits)];
         scoreboard::count(&format!("slow device, {backend}"), &counted);
         // A system call ends before its process does; a ring's write does not.
         assert!(waits > 0 || backend == "blocking", "no write was on its way in {ROUNDS} rounds");

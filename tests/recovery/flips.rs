@@ -236,10 +236,10 @@ fn note(what: &str, counts: &Counts, marked: bool) {
     let of = |outcome| counts.get(&outcome).copied().unwrap_or(0);
     let counted = [
         ("flips", counts.values().sum()),
-        ("whole", of(Outcome::Whole)),
+        ("intact", of(Outcome::Whole)),
         ("refused", of(Outcome::Refused)),
         ("unreadable", of(Outcome::Unreadable)),
-        ("last group dropped", of(Outcome::LastGroupGone)),
+        ("torn", of(Outcome::LastGroupGone)),
     ];
     scoreboard::count(&format!("bit flips, {what}"), &counted);
     assert!(!marked || of(Outcome::LastGroupGone) == 0, "{what}: {counts:?}");

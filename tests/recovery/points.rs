@@ -150,5 +150,5 @@ fn a_cut_at_every_turn_of_many_short_lives_loses_nothing_acknowledged() {
         "{points} power cuts in {lives} lives from seed {first}, {:.0}/s",
         points as f64 / started.elapsed().as_secs_f64()
     );
-    scoreboard::count("crash points", &[("cuts", points), ("lives", lives)]);
+    scoreboard::count("crash points", &[("cuts", points), ("runs", lives)]);
 }

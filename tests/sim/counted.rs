@@ -28,7 +28,7 @@ counted! {
     /// Worlds.
     seeds,
     /// Restarts.
-    lives,
+    restarts,
     /// Power cuts, of the world or of a copy, after each of which everything was looked at.
     crash_points,
     /// Power cuts while recovering among them.
@@ -39,8 +39,8 @@ counted! {
     faults,
     /// Copies of the disk that were opened and read.
     copies,
-    /// Copies that were damaged.
-    damaged,
+    /// Copies that were corrupted.
+    corrupted,
     /// Of those, how many said so; the damage to the others was to nothing in use.
     detected,
     /// Records acknowledged.

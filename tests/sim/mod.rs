@@ -49,7 +49,7 @@ fn every_promise_is_kept_in_every_world() {
             shrink::live(&swarm).map(|lived| lived.counted)
         });
     }
-    run::worlds("whole lives", &run::seeds("THALWEG_SIM_SEEDS", 1000), |seed| {
+    run::worlds("simulation", &run::seeds("THALWEG_SIM_SEEDS", 1000), |seed| {
         shrink::live(&Swarm::draw(seed)).map(|lived| lived.counted)
     });
 }
@@ -92,7 +92,7 @@ const FOUND: [(u64, &[Kind]); 11] = [
 #[test]
 fn what_was_found_once_is_not_there_any_more() {
     for (seed, more) in FOUND {
-        run::worlds("whole lives", &(seed..seed + 1), |seed| {
+        run::worlds("simulation", &(seed..seed + 1), |seed| {
             let swarm = more.iter().fold(Swarm::draw(seed), |swarm, kind| swarm.with(*kind));
             shrink::live(&swarm).map(|lived| lived.counted)
         });
@@ -101,7 +101,7 @@ fn what_was_found_once_is_not_there_any_more() {
 
 #[test]
 fn the_same_seed_is_the_same_world() {
-    run::worlds("whole lives, twice", &run::seeds("THALWEG_SIM_SAME", 200), |seed| {
+    run::worlds("determinism", &run::seeds("THALWEG_SIM_SAME", 200), |seed| {
         let swarm = Swarm::draw(seed);
         let (first, second) = (shrink::live(&swarm)?, shrink::live(&swarm)?);
         if first == second { Ok(first.counted) } else { Err(shrink::two_worlds(&swarm, &first, &second)) }

@@ -26,7 +26,7 @@ pub(crate) fn seeds(variable: &str, count: u64) -> Range<u64> {
 }
 
 /// What the worlds of replicas count.
-const REPLICA_COUNTS: [&str; 6] = ["seeds", "lives", "crash_points", "acked", "refused", "read"];
+const REPLICA_COUNTS: [&str; 6] = ["seeds", "restarts", "crash_points", "acked", "refused", "read"];
 
 /// Lives every seed's world; panics with what failed, made small.
 pub(crate) fn worlds(

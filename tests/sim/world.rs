@@ -188,7 +188,7 @@ impl<'a> World<'a> {
         answered::none_left(self);
         self.drop_watchers();
         self.seen = promises::counters::Seen::default();
-        self.counted.lives += 1;
+        self.counted.restarts += 1;
         if self.random.chance(0.25) {
             promises::idempotent::opens_alike(self);
         }

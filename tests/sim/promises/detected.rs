@@ -36,7 +36,7 @@ pub(crate) fn told_when_closed(world: &mut World<'_>) {
 fn told_of(world: &mut World<'_>, disk: &SimDisk, sound: &Contents, closed: bool) {
     let disk = disk.snapshot();
     let what = harm(&disk, closed, &mut world.random);
-    world.counted.damaged += 1;
+    world.counted.corrupted += 1;
     let mut shard = match simulated::open(&disk, &world.config()) {
         Ok(shard) => shard,
         Err(_) => return world.counted.detected += 1,

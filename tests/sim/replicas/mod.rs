@@ -247,8 +247,8 @@ impl<'a> World<'a> {
         } else {
             self.disk.kill()
         }
-        (self.counted.crash_points, self.counted.lives) =
-            (self.counted.crash_points + 1, self.counted.lives + 1);
+        (self.counted.crash_points, self.counted.restarts) =
+            (self.counted.crash_points + 1, self.counted.restarts + 1);
         self.disk.clear_faults();
         (self.shard, self.acked) = self.recover(&self.disk);
         self.in_flight.clear();
