@@ -40,7 +40,7 @@ pub(crate) struct CreateArgs {
     /// For a hybrid or diskless topic, the bytes at which buffered records are uploaded [default: 1MiB]
     #[arg(long, value_name = "SIZE", value_parser = size::bytes)]
     remote_storage_batch_size: Option<u64>,
-    /// For a hybrid or diskless topic, the longest time that a record is buffered [default: 100]
+    /// For a hybrid or diskless topic, how long records are buffered [default: 100]
     #[arg(long, value_name = "MS", value_parser = milliseconds)]
     remote_storage_batch_timeout_ms: Option<u64>,
     /// Succeed if the topic already exists, and leave it unchanged
