@@ -5,7 +5,7 @@ from nodes import TIMEOUT_SECONDS, until
 from operated import CLIENT, READER
 from runner import Suite
 
-PARTITIONS = 24
+PARTITIONS = 48
 
 
 def a_spread_producer_stores_each_record_once_across_a_kill(rig):
@@ -26,8 +26,7 @@ def a_spread_producer_stores_each_record_once_across_a_kill(rig):
             found[message.partition()].append(int(message.value()))
         return all(rounds[-1] in values for values in found)
 
-    rig.create_with_flags("wide", "--storage-mode=diskless", f"--partitions={PARTITIONS}",
-                          "--set=remote.storage.producer.connections=12")
+    rig.create_with_flags("wide", "--storage-mode=diskless", f"--partitions={PARTITIONS}")
     servers, rounds, errors = {"bootstrap.servers": rig.bootstrap()}, [], []
     producer = Producer({**CLIENT, **servers, "enable.idempotence": True})
     until("the producer to be spread", is_spread)

@@ -5,7 +5,7 @@
 //! refuses batches, so that the producer asks for metadata. The response then names aliases of the brokers
 //! as leaders. To the producer this is an ordinary change of leader. Other clients keep the real leaders.
 //!
-//! A topic must ask for this: librdkafka busy-polls in the thread of each connection whose records wait.
+//! A producer gets few aliases, because librdkafka can busy-poll in the thread of each connection.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -23,6 +23,9 @@ use crate::topology::{Alias, ProducerAliases};
 
 /// The most requests that an idempotent producer has in flight on a connection.
 const IN_FLIGHT_MAX: usize = 5;
+/// A connection serves this many partitions within two uploads. With more than five it also fills up while
+/// the store is down, which ends librdkafka's polling.
+const PARTITIONS_PER_CONNECTION: usize = 8;
 /// How long a redirect refuses batches. If they were stored, the request for metadata would wait behind them,
 /// and their partitions could not move before they are committed.
 const REDIRECT_TIME: Duration = Duration::from_millis(500);
@@ -49,8 +52,13 @@ impl Layout {
 
     /// As many neighbours as there are brokers share an alias, because they usually have different leaders.
     fn alias(self, index: usize, brokers: usize) -> Alias {
-        let group = self.start + index / brokers;
-        Alias((group % (self.connections / brokers).max(1)) as u16)
+        let groups = self.partitions.div_ceil(brokers * PARTITIONS_PER_CONNECTION).max(1);
+        let groups = groups.min(self.aliases_max(brokers));
+        Alias(((self.start + index / brokers % groups) % self.aliases_max(brokers)) as u16)
+    }
+
+    fn aliases_max(self, brokers: usize) -> usize {
+        (self.connections / brokers).max(1)
     }
 
     fn aliases(self, brokers: usize) -> impl Iterator<Item = Alias> {

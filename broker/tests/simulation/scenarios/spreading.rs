@@ -11,7 +11,7 @@ use crate::client::{Connection, Producer, check, text};
 use crate::world::{Setup, Sim, pass, simulate};
 
 const LIBRDKAFKA: (&str, &str) = ("librdkafka", "2.10.0");
-const SPREAD: (&str, &str) = ("remote.storage.producer.connections", "64");
+const CONNECTIONS: &str = "remote.storage.producer.connections";
 
 async fn connect(sim: &Sim, (name, version): (&str, &str)) -> Connection {
     let mut connection = sim.new_client().connect(1).await.unwrap();
@@ -58,10 +58,11 @@ async fn leaders_after(
 fn only_an_idempotent_librdkafka_at_its_limit_is_spread() {
     simulate(Setup::single().with_store(), async |sim| {
         let diskless = ("storage.mode", "diskless");
-        sim.create_topic("t", 12, &[diskless, SPREAD]).await;
-        sim.create_topic("local", 12, &[SPREAD]).await;
-        sim.create_topic("default", 12, &[diskless]).await;
-        sim.create_topic("2", 12, &[diskless, (SPREAD.0, "2")]).await;
+        sim.create_topic("t", 110, &[diskless]).await;
+        sim.create_topic("local", 12, &[]).await;
+        sim.create_topic("off", 12, &[diskless, (CONNECTIONS, "1")]).await;
+        sim.create_topic("small", 8, &[diskless]).await;
+        sim.create_topic("2", 12, &[diskless]).await;
         let leaders =
             async |client, load| leaders_after(&sim, client, Producer::idempotent(&sim).await, load).await;
         let (count, _connection) = leaders(LIBRDKAFKA, ("t", 5)).await;
@@ -70,7 +71,7 @@ fn only_an_idempotent_librdkafka_at_its_limit_is_spread() {
         assert_eq!(brokers_on_a_new_connection(&sim, "missing").await, 13);
         assert!(sim.read("t", 4, Committed).await.is_empty(), "the refused batch is stored");
         assert_eq!(leaders(LIBRDKAFKA, ("2", 5)).await.0, 2);
-        for load in [("t", 4), ("local", 5), ("default", 5)] {
+        for load in [("t", 4), ("local", 5), ("off", 5), ("small", 5)] {
             assert_eq!(leaders(LIBRDKAFKA, load).await.0, 1, "{load:?}");
         }
         for client in [("librdkafka", "2.8.0"), ("apache-kafka-java", "4.1.0")] {
@@ -83,7 +84,7 @@ fn only_an_idempotent_librdkafka_at_its_limit_is_spread() {
 #[test]
 fn aliases_take_at_most_half_of_the_connections() {
     simulate(Setup::stateless().with(|it| it.broker.limits.connections_max = 30), async |sim| {
-        sim.create_topic("t", 10, &[SPREAD]).await;
+        sim.create_topic("t", 80, &[]).await;
         let leaders =
             async || leaders_after(&sim, LIBRDKAFKA, Producer::idempotent(&sim).await, ("t", 5)).await;
         let (count, connection) = leaders().await;

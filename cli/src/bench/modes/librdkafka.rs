@@ -18,14 +18,14 @@ const LOADS: [(usize, u32, usize); 7] = [
     (1000, 20_000, 100),
 ];
 
-/// Runs a producer against a new topic, which lets the broker spread an idempotent one.
+/// Runs a producer against a new topic with default settings.
 async fn trial<T: Send + 'static>(
     bench: &Bench,
     partitions: usize,
     setting: (&'static str, &'static str),
     run: impl FnOnce(&DefaultProducer) -> thalweg_bench::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
-    bench.create(TOPIC, Diskless, partitions, &[("remote.storage.producer.connections", 64)]).await?;
+    bench.create(TOPIC, Diskless, partitions, &[]).await?;
     let address = bench.broker.address.clone();
     let producing = move || run(&DefaultProducer::connect(&address, TOPIC, &[setting])?);
     let outcome = tokio::task::spawn_blocking(producing).await?.map_err(anyhow::Error::from_boxed)?;
