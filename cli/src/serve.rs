@@ -7,11 +7,13 @@ use anyhow::ensure;
 use clap::Args;
 use serde::Serialize;
 use thalweg_broker::broker::Running;
+use thalweg_broker::config::BrokerConfig;
+use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::is_node;
 
 use crate::Global;
 use crate::config::{ConfigArgs, Effective, load};
-use crate::output::{Out, remark};
+use crate::output::{Out, remark, warn};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 #[derive(Debug, Args)]
@@ -53,6 +55,9 @@ struct Ready {
     commit: String,
     why: String,
     stateless: bool,
+    /// The first listener that needs neither TLS nor a login.
+    #[serde(skip)]
+    open_listener: Option<String>,
 }
 
 pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode> {
@@ -79,6 +84,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     }
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
+        warn_of_unreadable_files(&config, &cluster);
         return Ok(ExitCode::SUCCESS);
     }
     let runtime = thalweg_broker::server::runtime(config.client_threads)?;
@@ -118,6 +124,20 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         anyhow::Ok(())
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Only a warning, because a configuration may be checked on another machine, or by another user.
+fn warn_of_unreadable_files(config: &BrokerConfig, cluster: &ClusterConfig) {
+    let listeners = config.listeners.iter().filter_map(|listener| listener.tls.as_ref());
+    let for_clients =
+        listeners.flat_map(|tls| [&tls.certificate, &tls.key].into_iter().chain(&tls.client_roots));
+    let for_nodes = cluster.tls.iter().flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]);
+    let passwords = config.security.first_user.iter().map(|user| &user.password_file);
+    for path in for_clients.chain(for_nodes).chain(passwords) {
+        if let Err(error) = rustix::fs::access(path, rustix::fs::Access::READ_OK) {
+            warn(format_args!("cannot read {}: {error}", path.display()));
+        }
+    }
 }
 
 fn slow_disk_at_signal(delay_ms: u64) -> std::io::Result<()> {
@@ -161,7 +181,10 @@ impl Ready {
         let engine = running.engine();
         let chosen = engine.backend();
         let reason = chosen.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+        let mut listeners = running.listeners().iter().zip(&running.broker().config.listeners);
+        let open = listeners.find(|(_, config)| config.tls.is_none() && !config.authentication);
         Ready {
+            open_listener: open.map(|(bound, _)| bound.address.to_string()),
             listeners: running.listeners().iter().map(|bound| bound.address.to_string()).collect(),
             admin: running.admin_address().map(|address| format!("http://{address}")),
             data_dir: running.broker().config.engine.data_dir.display().to_string(),
@@ -178,7 +201,6 @@ fn say(global: &Global, ready: &Ready) -> anyhow::Result<()> {
     if global.json {
         out.json(ready)?;
     } else {
-        let first = ready.listeners.first().map(thalweg_tuning::shell_word).unwrap_or_default();
         out.line(format_args!("thalweg {} is ready for Kafka clients", env!("CARGO_PKG_VERSION")))?;
         out.line(format_args!("  listening  {}", ready.listeners.join(", ")))?;
         if let Some(admin) = &ready.admin {
@@ -190,9 +212,11 @@ fn say(global: &Global, ready: &Ready) -> anyhow::Result<()> {
             out.line(format_args!("  data       {}", ready.data_dir))?;
             out.line(format_args!("  disk       {}, {}: {}", ready.backend, ready.commit, ready.why))?;
         }
-        out.paragraph("Try it:")?;
-        out.line(format_args!("  echo hello | kcat -b {first} -t greetings -P"))?;
-        out.line(format_args!("  kcat -b {first} -t greetings -C -e"))?;
+        if let Some(address) = ready.open_listener.as_ref().map(thalweg_tuning::shell_word) {
+            out.paragraph("Try it:")?;
+            out.line(format_args!("  echo hello | kcat -b {address} -t greetings -P"))?;
+            out.line(format_args!("  kcat -b {address} -t greetings -C -e"))?;
+        }
     }
     out.flush()?;
     Ok(())

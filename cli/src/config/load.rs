@@ -189,13 +189,14 @@ mod tests {
     fn one_file_serves_all_nodes_of_a_cluster() {
         let mut given = given(
             "node_id = '${ORDINAL}'\n[[listeners]]\nadvertised = '${HOSTNAME}:1'\n\
-             [cluster]\nrack = '${ZONE}'",
+             [cluster]\nrack = '${ZONE}'\n[engine]\ndata_dir = '/data-${ORDINAL}'",
         );
         given.variables = vec![("HOSTNAME", "log2-07.dc1"), ("THALWEG_CLUSTER__SEEDS", "a, b:1")];
         given.refused(&["broker.toml:5:1", "cluster.rack", "\"ZONE\" is not set"]);
         given.variables.push(("ZONE", "${east}"));
         let Effective { config, cluster, .. } = given.load().unwrap();
         assert_eq!((config.node_id, config.listeners[0].advertised.as_deref()), (7, Some("log2-07.dc1:1")));
+        assert_eq!(config.engine.data_dir.to_str(), Some("/data-7"));
         assert_eq!((cluster.rack.as_deref(), cluster.seeds.len()), (Some("${east}"), 2));
         for (set, reason) in [
             ("cluster.rack=${ZONE", "closing brace"),

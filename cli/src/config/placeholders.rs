@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::config::layers::Layers;
 
 /// Other settings, such as user names and URLs, may contain `${` as ordinary text.
-const KEYS: [&str; 4] = ["node_id", "listeners", "admin", "cluster"];
+const KEYS: [&str; 5] = ["node_id", "listeners", "admin", "cluster", "engine"];
 const HOST_NAME_FILE: &str = "/proc/sys/kernel/hostname";
 
 type Variables = [(OsString, OsString)];
