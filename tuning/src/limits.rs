@@ -50,8 +50,7 @@ pub(crate) fn memlock(host: &Host) -> Result<Finding, Unseen> {
             .by_hand("prlimit --pid $$ --memlock=unlimited:unlimited")
             .advice(format!("to make it persistent, {for_good}")),
         None => finding.advice(format!("this process cannot raise the limit itself: {for_good}")),
-        Some(_) => finding
-            .advice(format!("{for_good}; then restart the process, because it locks memory at startup")),
+        Some(_) => finding.advice(format!("{for_good}; then restart the process")),
     })
 }
 

@@ -8,12 +8,13 @@ use crate::bench::figures::Report;
 
 const TOPIC: &str = "librdkafka";
 /// Partitions, records per second, and bytes per record.
-const LOADS: [(usize, u32, usize); 7] = [
+const LOADS: [(usize, u32, usize); 8] = [
     (1, 500, 100),
     (1, 20_000, 100),
     (1, 20_000, 1000),
     (10, 500, 100),
     (10, 20_000, 100),
+    (50, 20_000, 100),
     (1000, 500, 100),
     (1000, 20_000, 100),
 ];
