@@ -155,6 +155,8 @@ pub enum Task {
     Raft,
     /// Readers in other processes, deadlines, the C API and tokio-uring.
     Embed,
+    /// Sustained load on Thalweg and, with the `peers` feature, on other engines; not among [`Task::all`].
+    SideBySide,
 }
 
 impl Task {
@@ -167,7 +169,7 @@ impl Task {
 
     /// All tasks that can be named.
     pub fn known() -> impl Iterator<Item = Task> {
-        Benchmark::known().map(Task::Benchmark).chain(Task::OWN)
+        Benchmark::known().map(Task::Benchmark).chain(Task::OWN).chain([Task::SideBySide])
     }
 
     /// Its name on the command line.
@@ -196,6 +198,9 @@ impl Task {
             }
             Task::Raft => ("raft", "Raft storage: synced saves to 1, 100 and 10,000 groups, and reopening"),
             Task::Embed => ("embed", "Readers in other processes, deadlines, the C API and tokio-uring"),
+            Task::SideBySide => {
+                ("side-by-side", "Sustained load, beside okaywal and raft-engine in a build with `peers`")
+            }
         }
     }
 
@@ -207,6 +212,7 @@ impl Task {
             Task::Waiting => peers::waiting::run(bench),
             Task::Raft => peers::raft::run(bench),
             Task::Embed => embed::run(bench),
+            Task::SideBySide => peers::side_by_side::run(bench, duration),
         }
     }
 }
@@ -245,7 +251,8 @@ pub fn run(
     run_tasks(folder, config, store, effort, Duration::ZERO, &tasks, progress)
 }
 
-/// Like [`run`], for any tasks. Each load of [`Task::CatchUp`] and [`Task::Sustained`] lasts `duration`.
+/// Like [`run`], for any tasks. Each load of [`Task::CatchUp`], [`Task::Sustained`] and
+/// [`Task::SideBySide`] lasts `duration`.
 ///
 /// # Errors
 /// As for [`run`].

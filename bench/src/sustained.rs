@@ -16,7 +16,7 @@ use crate::{Result, partitions};
 
 const NAME: &str = "sustained";
 /// Appends in flight, of one record each.
-const IN_FLIGHT: usize = 1024;
+pub(crate) const IN_FLIGHT: usize = 1024;
 /// Throughput is counted per second, but in at least so many intervals.
 const INTERVALS_MIN: u32 = 4;
 /// How often disk use is sampled.

@@ -88,6 +88,7 @@ class Steps:
                    tier="full", report=report_of("full"))
         for name in "peers", "waiting", "raft", "kafka":
             yield replace(self.bench(name, "--rounds=1"), areas=(), tier="full")
+        yield replace(self.bench("side-by-side", "--duration=0.5"), areas=(), tier="full")
         # openraft 0.9 changes the features of serde and tokio, so most crates are compiled again.
         old = "cargo nextest run --profile full -p thalweg-raft --no-default-features --features openraft-0-9"
         yield Step("openraft 0.9", [*old.split(), "--test=openraft_0_9"],

@@ -20,7 +20,7 @@ impl About {
     }
 
     /// With the version it was built with.
-    fn versioned(self) -> String {
+    pub(super) fn versioned(self) -> String {
         let version = self.package.filter(|package| *package != "thalweg").and_then(locked_version);
         version.map_or_else(|| self.label(), |version| format!("{} {version}", self.name))
     }

@@ -113,15 +113,25 @@ impl Load {
 
     /// [`WRITERS`] threads, each one record at a time.
     pub(super) fn by_threads(&self, append: impl Fn(usize, &[u8]) -> Result<()> + Sync) -> Result<Loaded> {
-        let ready = Barrier::new(WRITERS);
+        self.on_threads(WRITERS, 1, |writer, n| append(writer, self.record(writer + n)))
+    }
+
+    /// Each of `threads` repeats `append(writer, n)`, which appends `records` records.
+    pub(super) fn on_threads(
+        &self,
+        threads: usize,
+        records: u64,
+        append: impl Fn(usize, usize) -> Result<()> + Sync,
+    ) -> Result<Loaded> {
+        let ready = Barrier::new(threads);
         let (append, ready) = (&append, &ready);
         thread::scope(|scope| {
-            let writers: Vec<_> = (0..WRITERS)
+            let writers: Vec<_> = (0..threads)
                 .map(|writer| {
                     scope.spawn(move || {
                         ready.wait();
                         let start = Instant::now();
-                        let part = self.repeat(1, |n| append(writer, self.record(writer + n)))?;
+                        let part = self.repeat(records, |n| append(writer, n))?;
                         Ok::<_, crate::Error>((start, Instant::now(), part))
                     })
                 })

@@ -26,6 +26,7 @@ mod raft_engine;
 #[cfg(feature = "peers")]
 mod redb;
 mod run;
+pub(crate) mod side_by_side;
 #[cfg(feature = "peers")]
 mod sqlite;
 mod thalweg;
@@ -67,6 +68,11 @@ trait Peer: Send + Sync {
 
     /// The same for several records as one: all of them are on the device, by one commit.
     fn append_batch(&self, writer: usize, records: &[&[u8]]) -> Result<()>;
+
+    /// Discards old records, in an engine that leaves this to its caller.
+    fn maintain(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// What has rows: a peer, or a way to drive Thalweg or the device.

@@ -10,6 +10,8 @@ use super::{About, Peer, Result};
 /// 768 records.
 const FILE_BYTES: u32 = 32 << 20;
 const CHECKPOINT_BYTES: u64 = FILE_BYTES as u64 * 3 / 4;
+/// Holds a large batch, which the default of 16 KiB splits into many system calls.
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// `commit()`: page cache, then `fdatasync` by one caller for all that wait, into zero-filled and
 /// recycled files; it keeps nothing: a full file is emptied, where the others keep all records.
@@ -22,6 +24,15 @@ impl OkayWal {
         let config = Configuration::default_for(dir.join("okaywal"))
             .preallocate_bytes(FILE_BYTES)
             .checkpoint_after_bytes(CHECKPOINT_BYTES);
+        Ok(OkayWal(config.open(LogVoid)?))
+    }
+
+    /// Discards its records whenever it holds `bytes`: it can't discard only the oldest.
+    pub(super) fn retaining(dir: &Path, bytes: u64) -> Result<OkayWal> {
+        let config = Configuration::default_for(dir.join("okaywal"))
+            .preallocate_bytes(u32::try_from(bytes)? + FILE_BYTES)
+            .checkpoint_after_bytes(bytes)
+            .buffer_bytes(BUFFER_BYTES);
         Ok(OkayWal(config.open(LogVoid)?))
     }
 }

@@ -1,13 +1,14 @@
 //! raft-engine: the log of TiKV. Many logs ("regions") in one file, as Thalweg's partitions.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Mutex;
 
 use protobuf::descriptor::UninterpretedOption;
-use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
+use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize};
 use serde::{Deserialize, Serialize};
 
-use super::load::{Load, WRITERS};
+use super::load::{Load, RECORD_BYTES, WRITERS};
 use super::{About, Peer, Result};
 
 /// Length of a file when they are prefilled, and how much is: more than a run appends.
@@ -71,14 +72,38 @@ pub(super) struct RaftEngine {
     engine: Engine,
     /// By writer, each with a region of its own: the next index, which must be dense.
     next: Vec<Mutex<u64>>,
+    /// How many of the newest records [`Peer::maintain`] keeps.
+    retained_records: u64,
+    /// The last index of every region at each earlier [`Peer::maintain`], oldest first.
+    positions: Mutex<VecDeque<[u64; WRITERS]>>,
 }
 
 impl RaftEngine {
     pub(super) fn open(dir: &Path, files: Files) -> Result<RaftEngine> {
         let name = if files == Files::Growing { "raft-engine" } else { "raft-engine-prefilled" };
-        let config = files.config(&dir.join(name), PREFILLED_BYTES);
+        RaftEngine::with(files, files.config(&dir.join(name), PREFILLED_BYTES), u64::MAX)
+    }
+
+    /// Keeps the newest `bytes` of records, in prefilled and recycled files, without compression.
+    pub(super) fn retaining(dir: &Path, bytes: u64) -> Result<RaftEngine> {
+        let config = Config {
+            // A purge may rewrite live entries in the oldest 70% of the files, so those should have none.
+            purge_threshold: ReadableSize(4 * bytes),
+            batch_compression_threshold: ReadableSize(0),
+            ..Files::Prefilled.config(&dir.join("raft-engine"), 5 * bytes)
+        };
+        RaftEngine::with(Files::Prefilled, config, bytes / RECORD_BYTES as u64)
+    }
+
+    fn with(files: Files, config: Config, retained_records: u64) -> Result<RaftEngine> {
         let next = (0..WRITERS).map(|_| Mutex::new(1)).collect();
-        let peer = RaftEngine { files, engine: Engine::open(config)?, next };
+        let peer = RaftEngine {
+            files,
+            engine: Engine::open(config)?,
+            next,
+            retained_records,
+            positions: Mutex::default(),
+        };
         if files == Files::Prefilled {
             peer.leave_first_file()?;
         }
@@ -118,6 +143,27 @@ impl Peer for RaftEngine {
 
     fn append_batch(&self, writer: usize, records: &[&[u8]]) -> Result<()> {
         self.write(writer, records, true)?;
+        Ok(())
+    }
+
+    fn maintain(&self) -> Result<()> {
+        let mut positions = self.positions.lock().map_err(|_| "maintenance panicked")?;
+        let now: [u64; WRITERS] =
+            std::array::from_fn(|writer| self.engine.last_index(writer as u64 + 1).unwrap_or(0));
+        // A region that is compacted to its end has no last index.
+        let before = positions.back().copied().unwrap_or(now);
+        let now: [u64; WRITERS] = std::array::from_fn(|writer| now[writer].max(before[writer]));
+        positions.push_back(now);
+        let expired_records = now.iter().sum::<u64>().saturating_sub(self.retained_records);
+        let expired = positions.partition_point(|position| position.iter().sum::<u64>() < expired_records);
+        if let Some(position) = positions.drain(..expired).next_back() {
+            let mut batch = LogBatch::default();
+            for (region, last) in (1..).zip(position).filter(|(_, last)| *last > 0) {
+                batch.add_command(region, Command::Compact { index: last + 1 });
+            }
+            self.engine.write(&mut batch, false)?;
+        }
+        self.engine.purge_expired_files()?;
         Ok(())
     }
 }

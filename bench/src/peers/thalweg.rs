@@ -28,8 +28,7 @@ const SPREAD_PARTITIONS: usize = 1000;
 
 /// Opens the styles that block, each with its own engine below the directory `parent`.
 pub(super) fn open_waiting(bench: &Bench<'_>, parent: &str) -> Result<Vec<Box<dyn Subject>>> {
-    let engine = bench.engine(&format!("{parent}/one"), |_| {})?;
-    let wait = Wait { partition: engine.create("log", PartitionConfig::default())?, _engine: engine };
+    let wait = Wait::open(bench, &format!("{parent}/one"), PartitionConfig::default())?;
     let engine = bench.engine(&format!("{parent}/spread"), |_| {})?;
     let partitions = crate::partitions::create(&engine, SPREAD_PARTITIONS, PartitionConfig::default())?;
     Ok(vec![Box::new(Driven(wait)), Box::new(Spread { partitions, engine })])
@@ -37,17 +36,22 @@ pub(super) fn open_waiting(bench: &Bench<'_>, parent: &str) -> Result<Vec<Box<dy
 
 /// Opens all styles. Those of the engine share one, and one partition.
 pub(super) fn open(bench: &Bench<'_>) -> Result<Vec<Box<dyn Subject>>> {
-    let engine = bench.engine("thalweg", |_| {})?;
-    let partition = engine.create("log", PartitionConfig::default())?;
-    let (spin, tickets) = (Spin(partition.clone()), Tickets(partition.clone()));
-    let wait = Driven(Wait { partition, _engine: engine });
-    Ok(vec![Box::new(wait), Box::new(spin), Box::new(tickets), Box::new(Turn::open(bench)?)])
+    let wait = Wait::open(bench, "thalweg", PartitionConfig::default())?;
+    let (spin, tickets) = (Spin(wait.partition.clone()), Tickets(wait.partition.clone()));
+    Ok(vec![Box::new(Driven(wait)), Box::new(spin), Box::new(tickets), Box::new(Turn::open(bench)?)])
 }
 
 /// Any thread appends, and sleeps until the answer is there.
-struct Wait {
-    partition: Partition,
+pub(super) struct Wait {
+    pub(super) partition: Partition,
     _engine: Engine,
+}
+
+impl Wait {
+    pub(super) fn open(bench: &Bench<'_>, name: &str, config: PartitionConfig) -> Result<Wait> {
+        let engine = bench.engine(name, |_| {})?;
+        Ok(Wait { partition: engine.create("log", config)?, _engine: engine })
+    }
 }
 
 impl Peer for Wait {

@@ -18,7 +18,7 @@ const NAME: &str = "waiting";
 const QUICK_ONE_IN: u32 = 3;
 /// raft-engine fills over a GB of files when it opens. A virtual disk then stalls for seconds after the
 /// flush, which would count against whichever engine is measured first.
-const SETTLE: Duration = Duration::from_secs(15);
+pub(super) const SETTLE: Duration = Duration::from_secs(15);
 
 pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("opening the engines to compare");

@@ -179,10 +179,8 @@ acknowledgements, so a stall also pauses the load.</p>
 }
 
 fn group(name: &str, curves: &[&Curve]) -> String {
-    let looks = looks(curves.iter().map(|curve| curve.id.ends_with(FLOOR)));
-    let drawn: Vec<Drawn> =
-        curves.iter().zip(&looks).map(|(curve, look)| drawn_curve(curve, *look)).collect();
-    let chart = latency_chart(name, drawn).map(|chart| chart.draw()).unwrap_or_default();
+    let looks = curve_looks(curves);
+    let chart = latency_chart(name, curves).map(|chart| chart.draw()).unwrap_or_default();
     let mut rows = String::new();
     for (curve, look) in curves.iter().zip(&looks) {
         let times = [curve.p50_ns, curve.p99_ns, curve.p999_ns, curve.max_ns];
@@ -246,7 +244,21 @@ fn drawn_curve(curve: &Curve, look: Look) -> Drawn {
     Drawn { name: curve.what.clone(), look, points, marks }
 }
 
-fn latency_chart(name: &str, mut lines: Vec<Drawn>) -> Option<Chart> {
+fn curve_looks(curves: &[&Curve]) -> Vec<Look> {
+    looks(curves.iter().map(|curve| curve.id.ends_with(FLOOR)))
+}
+
+/// The page's latency charts, in order, each as an SVG file.
+pub(super) fn latency_images(curves: &[Curve]) -> Vec<String> {
+    groups(curves)
+        .iter()
+        .filter_map(|(name, curves)| Some(latency_chart(name, curves)?.image(name)))
+        .collect()
+}
+
+fn latency_chart(name: &str, curves: &[&Curve]) -> Option<Chart> {
+    let mut lines: Vec<Drawn> =
+        curves.iter().zip(curve_looks(curves)).map(|(curve, look)| drawn_curve(curve, look)).collect();
     // The floor lies beneath what is measured against it.
     lines.sort_by_key(|line| line.look != Look::Floor);
     let all = || lines.iter().flat_map(|line| &line.points);
@@ -371,6 +383,18 @@ mod tests {
         }
         assert_eq!(page.matches("<figure>").count(), 3);
         assert!(page.contains("class=\"floor\""));
+    }
+
+    #[test]
+    fn latency_images_are_well_formed_and_escape_their_text() {
+        for report in [sample::report(), sample::awkward()] {
+            let images = latency_images(&report.curves);
+            assert!(!images.is_empty());
+            for image in images {
+                check_well_formed(&image);
+                assert!(!image.contains("<script") && !image.contains("NaN"), "{image}");
+            }
+        }
     }
 
     #[test]

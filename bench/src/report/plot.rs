@@ -1,4 +1,4 @@
-//! Line charts as inline SVG, drawn twice: for a wide window and for a narrow one.
+//! Line charts as SVG: inline for a wide window and for a narrow one, or as a file.
 
 use super::axis::Axis;
 use super::text::{escape, wrap};
@@ -109,6 +109,7 @@ const NARROW: Frame = Frame {
     bottom: 44.0,
     names: false,
 };
+const IMAGE: Frame = Frame { class: "image", width: 720.0, height: 320.0, ..WIDE };
 /// Width of a letter on an axis, about.
 const LETTER: f64 = 6.6;
 /// Between two lines of text.
@@ -130,6 +131,21 @@ impl Chart {
     /// The chart in both sizes; the style sheet shows the one that fits.
     pub(crate) fn draw(&self) -> String {
         self.draw_in(&WIDE) + &self.draw_in(&NARROW)
+    }
+
+    /// The chart as an SVG file. It has its own background, because the page around it may have any colour.
+    pub(crate) fn image(&self, heading: &str) -> String {
+        let (style, heading, chart) = (include_str!("image.css"), escape(heading), self.draw_in(&IMAGE));
+        let (width, height) = (IMAGE.width, IMAGE.height + 2.0 * LINE_HEIGHT);
+        format!(
+            r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" viewBox="0 0 {width} {height}">
+<style>{style}</style>
+<rect class="card" width="100%" height="100%" rx="8"/>
+<text class="title" x="50%" y="20" text-anchor="middle">{heading}</text>
+<g transform="translate(8 8)">{chart}</g>
+</svg>
+"#
+        )
     }
 
     fn draw_in(&self, frame: &Frame) -> String {

@@ -1,4 +1,5 @@
-//! A report in a folder: `report.json`, `report.html` and a `.hgrm` for each histogram.
+//! A report in a folder: `report.json`, `report.html`, an SVG of each latency chart and
+//! a `.hgrm` for each histogram.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use hdrhistogram::Histogram;
 
 use super::hgrm::{curve, write_hgrm};
-use super::html::html;
+use super::html::{html, latency_images};
 use super::json::to_json;
 use crate::Result;
 use crate::result::{Curve, Loop, Report};
@@ -47,6 +48,9 @@ pub fn save(report: &Report, recorded: &[Recorded], dir: &Path) -> Result<Vec<Pa
         let mut text = Vec::new();
         write_hgrm(histogram, &mut text)?;
         files.push((file_name(&curve.id), text));
+    }
+    for (image, number) in latency_images(&report.curves).into_iter().zip(1..) {
+        files.push((format!("latency-{number}.svg"), image.into_bytes()));
     }
     let mut names = BTreeSet::new();
     if let Some((name, _)) = files.iter().find(|(name, _)| !names.insert(name.as_str())) {
@@ -98,7 +102,8 @@ mod tests {
         let recorded = sample::recorded();
         for _ in 0..2 {
             let written = save(&sample::report(), &recorded, &place).unwrap();
-            assert_eq!(written.len(), 2 + recorded.len());
+            assert_eq!(written.len(), 2 + recorded.len() + 2);
+            assert_eq!(written.last(), Some(&place.join("latency-2.svg")));
             assert_eq!(written[0], place.join("report.html"));
         }
         assert_eq!(read(&place).unwrap().rows.len(), sample::report().rows.len());

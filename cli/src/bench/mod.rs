@@ -41,7 +41,7 @@ pub(crate) struct BenchArgs {
     /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
     what: Vec<Task>,
-    /// Run all benchmarks
+    /// Run all benchmarks except `peers` and `side-by-side`
     #[arg(long, conflicts_with = "what")]
     all: bool,
     /// Run fewer and shorter trials: good for an overview, too noisy to quote
@@ -59,11 +59,11 @@ pub(crate) struct BenchArgs {
     /// Duration of one measurement in a trial: seconds, or a duration such as 500ms
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     seconds: Option<f64>,
-    /// How long each load of `catch-up` and `sustained` lasts: seconds, or a duration such as 2min
-    /// [default: 10; 60 with --all; 1 with --quick]
+    /// How long each load of `catch-up`, `sustained` and `side-by-side` lasts: seconds, or a duration such
+    /// as 2min [default: 10; 60 with --all; 1 with --quick]
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     duration: Option<f64>,
-    /// Write report.html, report.json and the percentile files to this directory
+    /// Write report.html, report.json, the latency charts and the percentile files to this directory
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }
@@ -179,10 +179,16 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
             effort.seconds
         );
     }
+    if args.what == [Task::SideBySide] {
+        if args.rounds.is_some() || args.seconds.is_some() {
+            bail!("`side-by-side` runs each load once: give --duration instead of --rounds or --seconds");
+        }
+        (effort.rounds, effort.seconds) = (1, load_duration(args)?.as_secs_f64());
+    }
     Ok(effort)
 }
 
-/// How long each load of `catch-up` and `sustained` lasts.
+/// How long each load of `catch-up`, `sustained` and `side-by-side` lasts.
 fn load_duration(args: &BenchArgs) -> anyhow::Result<Duration> {
     let seconds = match args.duration {
         Some(seconds) => seconds,
@@ -193,9 +199,10 @@ fn load_duration(args: &BenchArgs) -> anyhow::Result<Duration> {
     if !(0.1..=3600.0).contains(&seconds) {
         bail!("--duration={seconds}: must be 0.1 to 3600 seconds");
     }
-    let applies = args.all || args.what.iter().any(|task| matches!(task, Task::CatchUp | Task::Sustained));
+    let applies = args.all
+        || args.what.iter().any(|task| matches!(task, Task::CatchUp | Task::Sustained | Task::SideBySide));
     if args.duration.is_some() && !applies {
-        bail!("--duration applies only to `catch-up` and `sustained`; the other benchmarks take --seconds");
+        bail!("--duration applies only to `catch-up`, `sustained` and `side-by-side`; others take --seconds");
     }
     Ok(Duration::from_secs_f64(seconds))
 }

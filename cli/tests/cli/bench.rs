@@ -24,12 +24,25 @@ fn a_run_leaves_its_reports_and_nothing_else_and_can_be_compared() {
 }
 
 #[test]
+fn side_by_side_reports_and_draws_every_load() {
+    let home = Home::new();
+    let report = home.run("bench side-by-side --quick --duration 0.1 --report out --json").json().remove(0);
+    for (load, number) in ["one", "many", "batch", "batches", "pipelined"].into_iter().zip(1..) {
+        let id = format!("side-by-side.{load}.thalweg.rate");
+        assert!(report["figures"].as_array().unwrap().iter().any(|figure| figure["id"] == id), "{id}");
+        let image = std::fs::read_to_string(home.path(&format!("out/latency-{number}.svg"))).unwrap();
+        assert!(image.starts_with("<svg xmlns=") && image.contains(">thalweg</text>"), "{image}");
+    }
+}
+
+#[test]
 fn what_can_not_be_measured_is_refused() {
     let home = Home::new();
     home.run("bench append --on nowhere").fails(2, &["--on=nowhere", "no such directory"]);
     home.run("bench append --rounds 0").fails(2, &["--rounds=0", "--rounds must be at least 1"]);
     home.run("bench sustained --duration 0").fails(2, &["--duration=0", "0.1 to 3600"]);
     home.run("bench tail --duration 5").fails(2, &["--duration applies only", "--seconds"]);
+    home.run("bench side-by-side --rounds 3").fails(2, &["each load once", "--duration"]);
     home.run("bench").fails(2, &["Usage"]);
     home.run("bench everything").fails(2, &["everything", "possible values: append, read, tail"]);
     home.run("bench tail --store memory:").fails(2, &["--store", "only to the `tier`"]);
