@@ -264,10 +264,15 @@ fn latency_chart(name: &str, curves: &[&Curve]) -> Option<Chart> {
     let all = || lines.iter().flat_map(|line| &line.points);
     let most_x = all().map(|(x, _)| *x).reduce(f64::max)?;
     let (least, most) = (all().map(|(_, y)| *y).reduce(f64::min)?, all().map(|(_, y)| *y).reduce(f64::max)?);
+    let tick = |us: f64| match us {
+        ..1e3 => format!("{} µs", units::short(us)),
+        1e3..1e6 => format!("{} ms", units::short(us / 1e3)),
+        _ => format!("{} s", units::short(us / 1e6)),
+    };
     Some(Chart {
-        title: format!("{name}: latency in µs over percentiles"),
+        title: format!("{name}: latency by percentile"),
         x: Axis::percentiles(most_x),
-        y: Axis::log_around("latency, µs", least, most, units::short),
+        y: Axis::log_around("latency", least, most, tick),
         lines,
     })
 }
