@@ -296,8 +296,8 @@ pub struct SecurityConfig {
     pub super_users: Vec<String>,
     /// A user to begin with, made once.
     pub first_user: Option<FirstUser>,
-    /// Whether SASL/PLAIN is open to clients of other machines that don't use TLS. It sends the password
-    /// as it is, to whoever listens on the way; so it is off. With TLS or on loopback it always works.
+    /// Whether remote clients may use SASL/PLAIN and OAUTHBEARER without TLS, which exposes their passwords
+    /// and tokens. With TLS or on loopback they always may.
     pub plain_without_tls: bool,
     /// A client has to log in again after so long, ms; most libraries do it by themselves (KIP-368). 0, as in
     /// Kafka: a login is good for as long as its connection.

@@ -73,6 +73,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         cluster,
         consumer_groups,
         transactions,
+        authentication,
         ..
     } = load(global, &settings)?;
     if args.stateless {
@@ -115,6 +116,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         args.share.apply(running.engine())?;
         running.configure_consumer_groups(consumer_groups)?;
         running.configure_transactions(transactions)?;
+        running.configure_authentication(&authentication)?;
         say(global, &Ready::of(&running))?;
         let node = running.node().cloned();
         running.serve(asked).await?;

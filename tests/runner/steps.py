@@ -29,6 +29,7 @@ CLIENT_SUITES = [
     ("the consumer group protocol", "groups", "consumer_protocol.py"),
     ("tiered topics", "modes", "tiered.py"),
     ("kill -9 under Kafka clients", "failover", "kills.py"),
+    ("tokens and client certificates", "clients", "authentication.py"),
     ("quotas and __consumer_offsets", "groups", "quotas_and_offsets.py"),
 ]
 

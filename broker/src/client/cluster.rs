@@ -8,7 +8,7 @@ use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
 use tokio::time::{Instant, sleep};
 
-use crate::client::{ClientError, Connection, Settings};
+use crate::client::{ClientError, Connection, Settings, Token};
 
 /// Pause before asking again for a coordinator that is not ready.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -33,10 +33,19 @@ pub enum To<'a> {
 /// Connections to the brokers of a cluster, made when they are needed.
 pub struct Cluster {
     settings: Settings,
+    token: Option<Token>,
     first: Connection,
     others: BTreeMap<i32, Connection>,
     addresses: BTreeMap<i32, String>,
     controller: i32,
+}
+
+async fn open(address: &str, settings: &Settings, token: Option<&Token>) -> Result<Connection, ClientError> {
+    let mut connection = Connection::open(address, settings).await?;
+    if let Some(token) = token {
+        token.authenticate(&mut connection).await?;
+    }
+    Ok(connection)
 }
 
 impl Cluster {
@@ -45,7 +54,19 @@ impl Cluster {
     /// # Errors
     /// [`ClientError`].
     pub async fn connect(address: &str, settings: Settings) -> Result<Cluster, ClientError> {
-        let mut first = Connection::open(address, &settings).await?;
+        Cluster::connect_with_token(address, settings, None).await
+    }
+
+    /// As [`connect`](Self::connect). If there is a token, every connection authenticates with it.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn connect_with_token(
+        address: &str,
+        settings: Settings,
+        token: Option<Token>,
+    ) -> Result<Cluster, ClientError> {
+        let mut first = open(address, &settings, token.as_ref()).await?;
         let none = MetadataRequest::default().with_topics(Some(Vec::new()));
         let answer = first.call(&none).await?;
         let address = |host: &str, port| {
@@ -55,7 +76,7 @@ impl Cluster {
         let addresses =
             brokers.map(|broker| (broker.node_id.0, address(&broker.host, broker.port))).collect();
         let controller = answer.controller_id.0;
-        Ok(Cluster { settings, first, others: BTreeMap::new(), addresses, controller })
+        Ok(Cluster { settings, token, first, others: BTreeMap::new(), addresses, controller })
     }
 
     /// The numbers of its brokers.
@@ -89,7 +110,7 @@ impl Cluster {
             return Ok(&mut self.first);
         };
         if !self.others.contains_key(&node) {
-            let connection = Connection::open(address, &self.settings).await?;
+            let connection = open(address, &self.settings, self.token.as_ref()).await?;
             self.others.insert(node, connection);
         }
         Ok(self.others.get_mut(&node).expect("the connection was inserted above"))

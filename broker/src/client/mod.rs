@@ -7,6 +7,7 @@ mod error;
 mod login;
 mod scram;
 mod tls;
+mod token;
 mod versions;
 
 pub use cluster::{Cluster, To};
@@ -15,3 +16,4 @@ pub use error::ClientError;
 pub use login::{Login, Mechanism};
 pub use scram::{Credential, ScramError};
 pub use tls::{Tls, TlsError};
+pub use token::Token;

@@ -17,6 +17,7 @@ use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::groups::ConsumerGroupsConfig;
 use crate::node::replicas::OpenReplicas;
 use crate::node::{BrokerError, health, stateless};
+use crate::security::AuthenticationConfig;
 use crate::server::{Admission, Bound, Stop};
 use crate::services::Broker;
 use crate::settings::Settings;
@@ -97,6 +98,15 @@ impl Running {
     /// [`ConfigError`].
     pub fn configure_transactions(&self, config: TransactionsConfig) -> Result<(), ConfigError> {
         config.validate().map(|()| self.broker.transactions.configure(config))
+    }
+
+    /// Enables SASL/OAUTHBEARER and principal mapping rules. Call it at most once, on the broker's runtime.
+    /// A program that installs a `CryptoProvider` for `jsonwebtoken` must do so first.
+    ///
+    /// # Errors
+    /// [`ConfigError`]. An unreachable issuer is not an error.
+    pub fn configure_authentication(&self, config: &AuthenticationConfig) -> Result<(), ConfigError> {
+        self.broker.security.configure(config)
     }
 
     /// Sets the timing of groups that use the consumer protocol.

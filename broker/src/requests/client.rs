@@ -73,7 +73,7 @@ impl Client {
     pub(crate) fn frame_bytes_max(&self, limits: &LimitsConfig, now: Instant) -> u32 {
         match self.login.is_somebody(now) {
             true => limits.request_bytes_max(),
-            false => limits.unauthenticated_frame_bytes_max,
+            false => self.login.frame_bytes_max(limits.unauthenticated_frame_bytes_max),
         }
     }
 
@@ -100,6 +100,9 @@ impl Client {
         let principal = match self.login.principal(now) {
             Some(principal) => principal,
             None if request.key == ApiKey::ApiVersions => session.principal.clone(),
+            None if self.login.has_expired(now) => {
+                return Err("the SASL session has expired, and the client did not re-authenticate".to_owned());
+            }
             None => return Err(format!("{:?} request received before SASL authentication", request.key)),
         };
         let client_id = request.client_id.as_deref().unwrap_or_default();

@@ -5,20 +5,25 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
+use tokio_rustls::rustls::ServerConnection;
 
 use super::access::Access;
 use super::acl::Lists;
 use super::commands::{ACLS, USERS};
+use super::config::AuthenticationConfig;
 use super::credential::{Credential, ITERATIONS_DEFAULT};
 use super::exchange::{Exchange, Step};
 use super::hash::Hash;
+use super::mapping::MappingRules;
+use super::oauth::Validator;
+use super::tls::certificate_principal;
 use super::users::{User, Users};
-use crate::config::{FirstUser, SecurityConfig};
+use crate::config::{ConfigError, FirstUser, SecurityConfig};
 use crate::metadata::{Change, Found, Initialize, Journal, JournalError, View};
 use crate::session::Principal;
 
@@ -56,6 +61,13 @@ pub struct Security {
     users: RwLock<Users>,
     lists: Arc<Lists>,
     password_checks: Arc<Semaphore>,
+    authentication: OnceLock<Authentication>,
+}
+
+/// What an [`AuthenticationConfig`] enables.
+struct Authentication {
+    rules: Option<MappingRules>,
+    tokens: Option<Arc<Validator>>,
 }
 
 impl Security {
@@ -86,6 +98,7 @@ impl Security {
             users: RwLock::new(Users::new(BTreeMap::new(), random()?)),
             lists: Arc::default(),
             password_checks: Arc::new(Semaphore::new(PASSWORD_CHECKS_MAX)),
+            authentication: OnceLock::new(),
         });
         security.apply(&journal.adopt(found, &[USERS, ACLS, SECRET]))?;
         journal.subscribe(&security);
@@ -109,7 +122,31 @@ impl Security {
         Ok(())
     }
 
-    /// What a client may do, from where he is.
+    /// Enables tokens and mapping rules.
+    pub(crate) fn configure(&self, config: &AuthenticationConfig) -> Result<(), ConfigError> {
+        config.validate()?;
+        let (rules, tokens) = (config.mapping_rules()?, Validator::start(&config.oauth)?.map(Arc::new));
+        let set = self.authentication.set(Authentication { rules, tokens });
+        set.map_err(|_| ConfigError::new("security", "...", "authentication can be configured only once"))
+    }
+
+    pub(super) fn tokens(&self) -> Option<&Arc<Validator>> {
+        self.authentication.get()?.tokens.as_ref()
+    }
+
+    /// The principal of a client's certificate, if it has one. An error says why the rules give it none.
+    pub(crate) fn identify(&self, connection: &ServerConnection) -> Result<Option<Principal>, String> {
+        let Some(rules) = self.authentication.get().and_then(|it| it.rules.as_ref()) else {
+            return Ok(certificate_principal(connection));
+        };
+        connection
+            .peer_certificates()
+            .and_then(|chain| chain.first())
+            .map(|it| rules.principal(it))
+            .transpose()
+    }
+
+    /// What a client may do from this host.
     #[must_use]
     pub fn access(&self, principal: &Principal, host: IpAddr) -> Access {
         let is_super = self.config.super_users.iter().any(|name| **name == *principal.0);

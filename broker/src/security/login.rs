@@ -1,4 +1,4 @@
-//! How the client of one connection becomes somebody, and for how long he stays it.
+//! The authentication state of one connection: its principal, and when its session ends.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,46 +10,66 @@ use bytes::Bytes;
 
 use super::authority::{Security, random};
 use super::exchange::{Exchange, Mechanism, Step};
+use super::oauth::{self, Validator};
 use crate::session::Principal;
 
-/// Longest message of SASL, bytes; an honest one takes a few hundred. What SCRAM begins with is kept, several
-/// times, for as long as the client takes to go on.
+/// Longest message of SCRAM or PLAIN, bytes. SCRAM keeps several copies of one while it waits for the next.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
-/// What is known of a client before he says anything.
+/// What is known of a client before its first request.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Where he is.
+    /// Its address.
     pub address: SocketAddr,
-    /// Whether nobody between can listen.
+    /// Whether the connection is encrypted.
     pub tls: bool,
-    /// Who his certificate says he is, if he has one.
+    /// The principal of its certificate, if it has one.
     pub certificate: Option<Principal>,
 }
 
-/// The login of one connection. It can be shared: requests that arrive while it goes on find him unknown.
+/// The login of one connection. Requests that arrive during the first exchange are unauthenticated.
 pub struct Login {
     security: Arc<Security>,
     peer: Peer,
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
-    /// Who he is if he does not log in; none: he has to.
+    /// The principal without SASL; none if the listener requires SASL.
     given: Option<Principal>,
-    /// Who he has proven to be.
+    /// The principal that SASL has established.
     proven: Option<Principal>,
-    /// Until when, if he has to say it again.
+    /// The length and the end of the session, if the client has to re-authenticate.
+    lifetime: Option<Duration>,
     expires: Option<Instant>,
-    /// An authentication that goes on, and whether its messages come without a header of Kafka's.
-    exchange: Option<(Exchange, bool)>,
+    /// The exchange in progress, and whether its messages come without Kafka's header.
+    exchange: Option<(Pending, bool)>,
+    /// Why a token was rejected. The client's next message is refused with that reason.
+    rejection: Option<&'static str>,
     refused: bool,
+}
+
+/// A mechanism that a client may choose.
+pub(super) enum Offer {
+    Password(Mechanism),
+    Token(Arc<Validator>),
+}
+
+/// What takes the client's next message.
+enum Pending {
+    Password(Box<Exchange>),
+    Token(Arc<Validator>),
 }
 
 impl State {
     fn principal(&self, now: Instant) -> Option<&Principal> {
-        let is_over = self.refused || self.expires.is_some_and(|expires| expires <= now);
+        let is_over = self.refused || self.rejection.is_some() || self.has_expired(now);
         if is_over { None } else { self.proven.as_ref().or(self.given.as_ref()) }
+    }
+
+    fn has_expired(&self, now: Instant) -> bool {
+        self.expires.is_some_and(|expires| expires <= now)
     }
 }
 
@@ -63,24 +83,24 @@ pub(super) enum NoExchange {
 }
 
 impl Login {
-    /// Begins with a connection. If `authentication` is set he is nobody until he has proven who he is;
-    /// else he is who his certificate says, or anonymous, and may still log in.
+    /// With `authentication`, the client has no principal until it logs in. Otherwise it has that of its
+    /// certificate or is anonymous, and may still log in.
     #[must_use]
     pub fn new(security: Arc<Security>, peer: Peer, authentication: bool) -> Login {
         let given = peer.certificate.clone().unwrap_or_else(Principal::anonymous);
         let given = (!authentication).then_some(given);
-        let state = State { given, proven: None, expires: None, exchange: None, refused: false };
+        let state = State { given, ..State::default() };
         Login { security, peer, state: Mutex::new(state) }
     }
 
-    /// Who he is; none while he has to log in, also again because his time is over. Only ApiVersions,
+    /// The principal; none before a required login, and after the session has expired. Only ApiVersions,
     /// SaslHandshake and SaslAuthenticate may be answered then.
     #[must_use]
     pub fn principal(&self, now: Instant) -> Option<Principal> {
         self.state().principal(now).cloned()
     }
 
-    /// Whether he has a [principal](Self::principal).
+    /// Whether the client has a [principal](Self::principal).
     pub(crate) fn is_somebody(&self, now: Instant) -> bool {
         self.state().principal(now).is_some()
     }
@@ -96,43 +116,86 @@ impl Login {
         self.state().exchange.is_some()
     }
 
-    /// Whether he was refused: the connection ends when he has been told.
+    /// Whether the client was refused: the connection ends after the response.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         self.state().refused
     }
 
-    /// What he may log in with. A password in clear text goes only where nobody can listen.
-    pub(super) fn mechanisms(&self) -> impl Iterator<Item = Mechanism> {
+    pub(crate) fn has_expired(&self, now: Instant) -> bool {
+        self.state().has_expired(now)
+    }
+
+    /// The largest request before authentication: `configured`, or more if a bearer token comes next.
+    pub(crate) fn frame_bytes_max(&self, configured: u32) -> u32 {
+        match self.state().exchange {
+            Some((Pending::Token(_), _)) => configured.max(oauth::FRAME_BYTES_MAX),
+            _ => configured,
+        }
+    }
+
+    /// The mechanisms for this client, by name. Those that send a reusable secret need a private connection.
+    pub(super) fn mechanisms(&self) -> impl Iterator<Item = (&'static str, Offer)> {
         let is_local = self.peer.address.ip().to_canonical().is_loopback();
         let plain = self.peer.tls || is_local || self.security.config.plain_without_tls;
-        Mechanism::ALL.into_iter().filter(move |mechanism| plain || *mechanism != Mechanism::Plain)
+        let passwords = Mechanism::ALL.into_iter().filter(move |it| plain || *it != Mechanism::Plain);
+        let token =
+            self.security.tokens().filter(|_| plain).map(|it| ("OAUTHBEARER", Offer::Token(it.clone())));
+        passwords.map(|it| (it.name(), Offer::Password(it))).chain(token)
     }
 
     pub(super) fn begin(&self, mechanism: &str, raw: bool) -> Result<(), NoExchange> {
-        let mechanism = self.mechanisms().find(|known| known.name() == mechanism);
-        let Some(mechanism) = mechanism else {
+        let Some((_, offer)) = self.mechanisms().find(|(name, _)| *name == mechanism) else {
             tracing::info!(peer = %self.peer.address, "authentication failed: unsupported SASL mechanism");
             self.state().refused = true;
             return Err(NoExchange::Mechanism);
         };
-        let nonce = random().map_err(|_| NoExchange::Random)?;
-        self.state().exchange = Some((Exchange::new(mechanism, STANDARD.encode(nonce)), raw));
+        let pending = match offer {
+            Offer::Password(mechanism) => {
+                let nonce = random().map_err(|_| NoExchange::Random)?;
+                Pending::Password(Box::new(Exchange::new(mechanism, STANDARD.encode(nonce))))
+            }
+            Offer::Token(validator) => Pending::Token(validator),
+        };
+        self.state().exchange = Some((pending, raw));
         Ok(())
     }
 
     /// Takes a message of SASL: one that came without a header, or what was in SaslAuthenticate.
-    /// A client that sends more before he has the answer is refused.
+    /// A client that sends more before it has the response is refused.
     pub async fn token(&self, token: Bytes, now: Instant) -> Step {
         // It is taken out: if this is given up half-way, no exchange is left to go on with.
         let exchange = self.state().exchange.take();
+        let rejection = self.state().rejection;
+        if let Some(reason) = rejection {
+            self.state().refused = true;
+            return Step::Refused(reason);
+        }
+        let lifetime_ms = self.security.config.session_lifetime_ms;
+        let mut lifetime = (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms));
+        let began = Instant::now();
         let (exchange, mut step) = match exchange {
+            Some((Pending::Token(validator), raw)) => {
+                let verdict = validator.authenticate(&token).await;
+                let step = match verdict {
+                    Ok((principal, left)) => {
+                        lifetime = Some(lifetime.map_or(left, |limit| limit.min(left)));
+                        Step::Authenticated(principal, Vec::new())
+                    }
+                    Err(reason) => {
+                        tracing::info!(peer = %self.peer.address, reason, "authentication failed");
+                        self.state().rejection = Some(reason);
+                        Step::Continue(oauth::ERROR_CHALLENGE.to_vec())
+                    }
+                };
+                (Some((Pending::Token(validator), raw)), step)
+            }
             _ if token.len() > TOKEN_BYTES_MAX => {
                 (None, Step::Refused("the SASL message is over the limit of 16384 bytes"))
             }
-            Some((exchange, raw)) => {
-                let (exchange, step) = self.security.step(exchange, token).await;
-                (exchange.map(|exchange| (exchange, raw)), step)
+            Some((Pending::Password(exchange), raw)) => {
+                let (exchange, step) = self.security.step(*exchange, token).await;
+                (exchange.map(|exchange| (Pending::Password(Box::new(exchange)), raw)), step)
             }
             None => (None, Step::Refused("SaslAuthenticate must follow a SaslHandshake")),
         };
@@ -146,7 +209,9 @@ impl Login {
             Step::Continue(_) => state.exchange = exchange,
             Step::Authenticated(principal, _) => {
                 state.proven = Some(principal.clone());
-                state.expires = self.lifetime().map(|lifetime| now + lifetime);
+                state.lifetime = lifetime;
+                // The client counts from the response, which may have waited for the issuer.
+                state.expires = lifetime.map(|lifetime| now + began.elapsed() + lifetime);
             }
             Step::Refused(reason) => {
                 tracing::info!(peer = %self.peer.address, reason, "authentication failed");
@@ -156,10 +221,9 @@ impl Login {
         step
     }
 
-    /// How long a login is good for; none: as long as the connection.
+    /// The length of the current session; none if it lasts as long as the connection.
     pub(super) fn lifetime(&self) -> Option<Duration> {
-        let lifetime_ms = self.security.config.session_lifetime_ms;
-        (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms))
+        self.state().lifetime
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -78,7 +78,7 @@ impl<'a> ClientFinal<'a> {
 }
 
 /// A name with `=2C` for a comma and `=3D` for `=`; none if anything else is behind a `=`.
-fn unescape(name: &str) -> Option<String> {
+pub(super) fn unescape(name: &str) -> Option<String> {
     let mut parts = name.split('=');
     let mut plain = parts.next()?.to_owned();
     for part in parts {

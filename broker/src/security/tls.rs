@@ -118,9 +118,8 @@ fn unreadable(key: &'static str, file: &Path, what: &str, error: &pem::Error) ->
     TlsError::File { key, file: file.to_owned(), reason }
 }
 
-/// Who a client's certificate says he is, if he has one: its subject, written as RFC 4514 has it, last part
-/// first, as `User:CN=billing,O=Example`. Kafka's default does the same, but writes kinds of parts that
-/// RFC 4514 has no name for by their number.
+/// The principal of a client's certificate without mapping rules: its subject as in RFC 4514, such as
+/// `User:CN=billing,O=Example`. Unlike Kafka, it writes an attribute such as the email address by name.
 #[must_use]
 pub fn certificate_principal(connection: &ServerConnection) -> Option<Principal> {
     let certificate = Certificate::from_der(connection.peer_certificates()?.first()?).ok()?;

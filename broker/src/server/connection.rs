@@ -103,10 +103,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             // There is another deadline now.
             Event::Arrived(Arrived::Part) => {}
             Event::Arrived(Arrived::Whole(frame)) => {
-                self.last = Instant::now();
-                if self.client.is_known(self.last) {
-                    self.known = self.last;
-                }
+                self.note_activity();
                 self.broker.metrics.traffic.received_bytes.add(4 + frame.bytes.len() as u64);
                 self.waiting = Some(self.client.prepare(frame, self.last).map_err(End::Refused)?);
             }
@@ -122,6 +119,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
+    /// If the session has expired since the last activity, the time to re-authenticate starts now: an idle
+    /// client renews its session only when it has a request to send (KIP-368).
+    fn note_activity(&mut self) {
+        let before = std::mem::replace(&mut self.last, Instant::now());
+        if self.client.is_known(before) {
+            self.known = self.last;
+        }
+    }
+
     /// Reads nothing for a while. No request is in progress: none begins behind one that causes a pause.
     async fn pause(
         &mut self,
@@ -133,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             () = stopping => return Err(End::Stopping),
         }
         // The pause does not count against the client's timeouts.
-        self.last = Instant::now();
+        self.note_activity();
         self.reader.go_on();
         Ok(())
     }
@@ -200,7 +206,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     async fn write(&mut self, answer: Answer) -> Result<(), End> {
-        self.last = Instant::now();
+        self.note_activity();
         if let Some(history) = &self.broker.history
             && !history.may_respond(self.last.into()).await
         {

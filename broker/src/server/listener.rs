@@ -11,7 +11,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::config::{ListenerConfig, host_and_port};
 use crate::requests::Client;
-use crate::security::{Peer, Tls, TlsError, certificate_principal};
+use crate::security::{Peer, Tls, TlsError};
 use crate::server::Admission;
 use crate::server::connection::{Connection, End};
 use crate::server::disconnects::DisconnectLog;
@@ -191,7 +191,12 @@ impl Greeted {
             Ok(Err(error)) => return End::Refused(format!("the TLS handshake failed: {error}")),
             Err(_) => return End::Slow(patience),
         };
-        let certificate = certificate_principal(stream.get_ref().1);
+        let certificate = match self.broker.security.identify(stream.get_ref().1) {
+            Ok(principal) => principal,
+            // SASL names the principal.
+            Err(_) if self.authentication => None,
+            Err(reason) => return End::Refused(reason),
+        };
         let peer = Peer { address: self.peer, tls: true, certificate };
         let client = Client::new(&self.broker, self.authentication, self.advertised, peer);
         Connection::new(stream, self.broker, client).serve(stop).await

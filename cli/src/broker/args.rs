@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use thalweg_broker::client::{ClientError, Cluster, Login, Mechanism, Settings, Tls};
+use thalweg_broker::client::{ClientError, Cluster, Login, Mechanism, Settings, Tls, Token};
 use thalweg_broker::security::Hash;
 
 use crate::broker::hints::explain;
@@ -33,30 +33,39 @@ struct Brokers(Vec<HostPort>);
 
 impl Brokers {
     /// Connects to the first broker that can be reached.
-    async fn connect(&self, settings: Settings, warn: fn(&ClientError)) -> Result<Cluster, ClientError> {
+    async fn connect(
+        &self,
+        settings: Settings,
+        token: Option<Token>,
+        warn: fn(&ClientError),
+    ) -> Result<Cluster, ClientError> {
         let (last, others) = self.0.split_last().expect("the parser returns at least one");
         for address in others {
-            match Cluster::connect(&address.to_string(), settings.clone()).await {
+            match Cluster::connect_with_token(&address.to_string(), settings.clone(), token.clone()).await {
                 Err(error @ (ClientError::Connect { .. } | ClientError::Late { .. })) => warn(&error),
                 done => return done,
             }
         }
-        Cluster::connect(&last.to_string(), settings).await
+        Cluster::connect_with_token(&last.to_string(), settings, token).await
     }
 }
 
 /// Opens further connections with a command's addresses and credentials.
 #[derive(Clone, Debug)]
-pub(crate) struct Connector(Brokers, Settings);
+pub(crate) struct Connector(Brokers, Settings, Option<Token>);
 
 impl Connector {
     /// For a broker without TLS or a login.
     pub(crate) fn plain(address: &str) -> anyhow::Result<Connector> {
-        Ok(Connector(Brokers(address::brokers(address).map_err(anyhow::Error::msg)?), Settings::default()))
+        Ok(Connector(
+            Brokers(address::brokers(address).map_err(anyhow::Error::msg)?),
+            Settings::default(),
+            None,
+        ))
     }
 
     pub(crate) async fn connect(&self) -> Result<Cluster, ClientError> {
-        self.0.connect(self.1.clone(), |_| ()).await
+        self.0.connect(self.1.clone(), self.2.clone(), |_| ()).await
     }
 
     pub(crate) fn timeout(&self) -> std::time::Duration {
@@ -95,6 +104,9 @@ pub(crate) struct BrokerArgs {
     /// The SASL mechanism for --user
     #[arg(long, global = true, value_name = "MECHANISM", value_enum, default_value_t = Sasl::Scram512)]
     sasl: Sasl,
+    /// Authenticate with the OAuth access token in this file (SASL/OAUTHBEARER), instead of --user
+    #[arg(long, global = true, value_name = "FILE")]
+    token_file: Option<PathBuf>,
     /// Timeout for connecting and for each request
     #[arg(
         long, global = true, value_name = "DURATION", default_value_t = Settings::default().timeout.into(),
@@ -117,14 +129,28 @@ impl BrokerArgs {
         &self,
         work: impl AsyncFnOnce(&mut Cluster, Connector) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let settings = self.settings()?;
+        let (token, settings) = (self.token()?, self.settings()?);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let done = runtime.block_on(async {
             let warn = |error: &ClientError| remark(format_args!("warning: {error}; trying the next broker"));
-            let mut cluster = self.broker.connect(settings.clone(), warn).await?;
-            work(&mut cluster, Connector(self.broker.clone(), settings)).await
+            let mut cluster = self.broker.connect(settings.clone(), token.clone(), warn).await?;
+            work(&mut cluster, Connector(self.broker.clone(), settings, token)).await
         });
         done.map_err(explain)
+    }
+
+    fn token(&self) -> anyhow::Result<Option<Token>> {
+        let Some(file) = &self.token_file else { return Ok(None) };
+        ensure!(self.user.is_none(), "--token-file cannot be used with --user or THALWEG_USER");
+        // The path is left out, in case it is the token itself.
+        let read = crate::text_file::read(file).context("cannot read the file of --token-file")?;
+        let token = read.text.trim();
+        let is_token = token.chars().all(|it| it.is_ascii_alphanumeric() || "-._~+/=".contains(it));
+        ensure!(is_token && !token.is_empty(), "{} must contain only the access token", file.display());
+        if !self.tls && self.ca.is_none() {
+            remark(format_args!("warning: --token-file without --tls sends the token unencrypted"));
+        }
+        Ok(Some(Token::new(token)))
     }
 
     fn settings(&self) -> anyhow::Result<Settings> {

@@ -55,6 +55,9 @@ fn refused(code: ResponseError) -> Option<&'static str> {
         | ResponseError::ClusterAuthorizationFailed => {
             "authenticate as an authorized user (--user), or grant the permission with `thalweg acl add`"
         }
+        ResponseError::UnsupportedSaslMechanism => {
+            "tokens need `security.oauth.jwks_url` on the broker, and TLS unless it is on this host"
+        }
         ResponseError::SecurityDisabled => {
             "set `security.authorization = true` in the broker's configuration"
         }

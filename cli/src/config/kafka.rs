@@ -11,7 +11,7 @@ pub(super) enum Equivalent {
     Nothing(&'static str),
 }
 
-const SETTINGS: [(&str, &str); 37] = [
+const SETTINGS: [(&str, &str); 44] = [
     ("advertised.listeners", "listeners.0.advertised"),
     ("allow.everyone.if.no.acl.found", "security.authorization"),
     ("authorizer.class.name", "security.authorization"),
@@ -41,10 +41,17 @@ const SETTINGS: [(&str, &str); 37] = [
     ("queued.max.request.bytes", "limits.requests_bytes_max"),
     ("remote.log.storage.system.enable", "store.url"),
     ("sasl.enabled.mechanisms", "listeners.0.authentication"),
+    ("sasl.oauthbearer.clock.skew.seconds", "security.oauth.clock_skew_ms"),
+    ("sasl.oauthbearer.expected.audience", "security.oauth.audience"),
+    ("sasl.oauthbearer.expected.issuer", "security.oauth.issuer"),
+    ("sasl.oauthbearer.jwks.endpoint.refresh.ms", "security.oauth.jwks_refresh_ms"),
+    ("sasl.oauthbearer.jwks.endpoint.url", "security.oauth.jwks_url"),
+    ("sasl.oauthbearer.sub.claim.name", "security.oauth.principal_claim"),
     ("socket.request.max.bytes", "limits.frame_bytes_max"),
     ("ssl.client.auth", "listeners.0.tls.client_roots"),
     ("ssl.keystore.key", "listeners.0.tls.key"),
     ("ssl.keystore.location", "listeners.0.tls.certificate"),
+    ("ssl.principal.mapping.rules", "security.principal_mapping_rules"),
     ("ssl.truststore.location", "listeners.0.tls.client_roots"),
     ("super.users", "security.super_users"),
     ("transaction.max.timeout.ms", "transactions.timeout_max_ms"),

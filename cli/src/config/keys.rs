@@ -6,7 +6,9 @@ use serde_json::Value;
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
 
 use crate::config::kafka::{self, Equivalent};
-use crate::config::{cluster, consumer_groups, env, io_policy, prefault, topic_defaults, transactions};
+use crate::config::{
+    authentication, cluster, consumer_groups, env, io_policy, prefault, topic_defaults, transactions,
+};
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
 const WRONG_LETTERS: usize = 3;
@@ -30,6 +32,7 @@ impl Keys {
         tree[cluster::TABLE] = cluster::example();
         tree[consumer_groups::TABLE] = consumer_groups::shown(Default::default());
         tree[transactions::TABLE] = transactions::shown(Default::default());
+        authentication::put(&mut tree, &Default::default());
         Keys(tree)
     }
 

@@ -12,7 +12,8 @@ use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
 use crate::config::{
-    cluster, consumer_groups, env, io_policy, placeholders, prefault, stored, topic_defaults, transactions,
+    authentication, cluster, consumer_groups, env, io_policy, placeholders, prefault, stored, topic_defaults,
+    transactions,
 };
 use crate::values::address::{HostPort, KAFKA_PORT};
 
@@ -38,6 +39,7 @@ pub(crate) struct Effective {
     pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
     pub(crate) consumer_groups: thalweg_broker::groups::ConsumerGroupsConfig,
     pub(crate) transactions: thalweg_broker::transactions::TransactionsConfig,
+    pub(crate) authentication: thalweg_broker::security::AuthenticationConfig,
     layers: Layers,
 }
 
@@ -100,6 +102,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let cluster = cluster::take(&mut layers)?;
     let consumer_groups = consumer_groups::take(&mut layers)?;
     let transactions = transactions::take(&mut layers)?;
+    let authentication = authentication::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
     config.engine = fit_batch_limit(config.engine);
     advertise_host_names(&mut config, &mut layers);
@@ -112,6 +115,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
     layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
     layers.tree[transactions::TABLE] = transactions::shown(transactions);
+    authentication::put(&mut layers.tree, &authentication);
     Ok(Effective {
         config,
         topic_defaults,
@@ -120,6 +124,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
         cluster,
         consumer_groups,
         transactions,
+        authentication,
         layers,
     })
 }

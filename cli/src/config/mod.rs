@@ -1,6 +1,7 @@
 //! The broker's settings from all the places where they may stand: defaults, then a file, then the
 //! environment, then the command line. What comes later wins, and each value keeps where it is from.
 
+mod authentication;
 mod cluster;
 mod consumer_groups;
 pub(crate) mod engine;

@@ -7,6 +7,7 @@ use serde_json::Value;
 use thalweg::Config;
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
 use thalweg_broker::groups::ConsumerGroupsConfig;
+use thalweg_broker::security::AuthenticationConfig;
 use thalweg_broker::transactions::TransactionsConfig;
 
 /// A row of a table.
@@ -78,6 +79,9 @@ fn broker(text: &str, engine: &Settings) -> Settings {
     leaves("consumer_groups", &tree["consumer_groups"], &mut defaults);
     tree["transactions"] = serde_json::to_value(TransactionsConfig::default()).expect("it is a tree");
     leaves("transactions", &tree["transactions"], &mut defaults);
+    let authentication = serde_json::to_value(AuthenticationConfig::default()).expect("it is a tree");
+    leaves("security", &authentication, &mut defaults);
+    tree["security"]["oauth"] = authentication["oauth"].clone();
     for (key, value) in &mut defaults {
         *value = tree.pointer(&pointer(key)).cloned().unwrap_or_default();
     }
@@ -89,8 +93,17 @@ fn broker(text: &str, engine: &Settings) -> Settings {
         let transactions: TransactionsConfig = serde_json::from_value(transactions.unwrap_or_default())?;
         let groups = tree.as_object_mut().and_then(|tree| tree.remove("consumer_groups"));
         let groups: ConsumerGroupsConfig = serde_json::from_value(groups.unwrap_or_default())?;
+        let oauth = tree["security"].as_object_mut().and_then(|table| table.remove("oauth"));
+        let authentication: AuthenticationConfig =
+            serde_json::from_value(serde_json::json!({"oauth": oauth}))?;
         let config: BrokerConfig = serde_json::from_value(tree)?;
-        Ok(config.validate().and(transactions.validate()).and(groups.validate()).err().map(|error| error.key))
+        Ok(config
+            .validate()
+            .and(transactions.validate())
+            .and(groups.validate())
+            .and(authentication.validate())
+            .err()
+            .map(|error| error.key))
     };
     Settings { rows: rows(text), defaults, tree, wrong }
 }

@@ -10,6 +10,8 @@ mod listing;
 mod memory;
 mod multipart;
 mod name;
+#[cfg(not(feature = "remote"))]
+mod no_http;
 mod prefixed;
 mod race;
 #[cfg(feature = "remote")]
@@ -34,8 +36,14 @@ pub use self::memory::Memory;
 pub(crate) use self::multipart::parts_of;
 pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
+#[cfg(not(feature = "remote"))]
+#[doc(hidden)]
+pub use self::no_http::Download;
 pub(crate) use self::prefixed::Prefixed;
 pub use self::race::{RaceReport, race};
+#[cfg(feature = "remote")]
+#[doc(hidden)]
+pub use self::remote::Download;
 #[cfg(feature = "etcd")]
 pub(crate) use self::retrying::StatsRecorder;
 pub use self::retrying::{OperationStats, RetryConfig, RetryConfigError, RetryingStore, StoreStats};

@@ -10,6 +10,7 @@ mod azure;
 mod client;
 mod command;
 mod credentials;
+mod download;
 mod environment;
 mod google;
 mod pages;
@@ -28,6 +29,7 @@ use opendal::{Builder, ErrorKind, HttpTransporter, Metadata, OperationContext, O
 use tokio::sync::OnceCell;
 
 use self::attest::Checksums;
+pub use self::download::Download;
 pub(super) use self::environment::Environment;
 use self::parts::{Dialect, S3Uploads, compose};
 pub(super) use self::services::open;

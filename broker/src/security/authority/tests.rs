@@ -33,7 +33,8 @@ pub(in crate::security) fn run<T>(
     engine.wal.file_bytes = 4 << 20;
     engine.cache.bytes = 16 << 20;
     let engine = Engine::open(engine).unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap();
     runtime.block_on(async {
         let (journal, mut found) = Journal::open(&engine).unwrap();
         let security = Security::open(config, journal, &mut found).await.unwrap();

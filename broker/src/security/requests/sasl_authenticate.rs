@@ -27,7 +27,7 @@ pub async fn sasl_authenticate(
     match login.token(request.auth_bytes, Instant::now()).await {
         Step::Continue(bytes) => response.with_auth_bytes(bytes.into()),
         Step::Authenticated(_, bytes) => {
-            // Version 0 has no room for it: such a client is cut off when his time is over (KIP-368).
+            // Version 0 lacks the field: such a client is disconnected when its session ends (KIP-368).
             let lifetime = login.lifetime().filter(|_| version > 0);
             let lifetime_ms = lifetime.map_or(0, |lifetime| lifetime.as_millis() as i64);
             response.with_auth_bytes(bytes.into()).with_session_lifetime_ms(lifetime_ms)

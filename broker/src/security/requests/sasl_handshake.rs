@@ -1,4 +1,4 @@
-//! SaslHandshake: how a client wants to prove who he is.
+//! SaslHandshake: the client chooses a mechanism.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SaslHandshakeRequest, SaslHandshakeResponse};
@@ -15,6 +15,6 @@ pub fn sasl_handshake(login: &Login, version: i16, request: &SaslHandshakeReques
         Err(NoExchange::Mechanism) => ResponseError::UnsupportedSaslMechanism.code(),
         Err(NoExchange::Random) => ResponseError::UnknownServerError.code(),
     };
-    let names = login.mechanisms().map(|mechanism| StrBytes::from_static_str(mechanism.name()));
+    let names = login.mechanisms().map(|(name, _)| StrBytes::from_static_str(name));
     SaslHandshakeResponse::default().with_error_code(error_code).with_mechanisms(names.collect())
 }
