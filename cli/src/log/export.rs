@@ -35,13 +35,13 @@ pub(crate) struct ExportArgs {
     format: Framing,
     /// The first offset, or -N for N offsets before the end
     #[arg(
-        long, value_name = "PLACE", default_value = "earliest", allow_hyphen_values = true,
+        long, value_name = "OFFSET", default_value = "earliest", allow_hyphen_values = true,
         value_parser = Place::parse
     )]
     from: Place,
     /// The offset to stop before, or -N for N offsets before the end
     #[arg(
-        long, value_name = "PLACE", default_value = "latest", allow_hyphen_values = true,
+        long, value_name = "OFFSET", default_value = "latest", allow_hyphen_values = true,
         value_parser = Place::parse
     )]
     to: Place,

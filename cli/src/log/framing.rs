@@ -19,7 +19,8 @@ pub(crate) enum Framing {
     Lines,
     /// Each record is preceded by its length as 4 bytes, big-endian
     LengthPrefixed,
-    /// Each line is a JSON object with a record's key, value, headers and timestamp
+    /// Each line is a JSON object with a record's key, value, headers and timestamp; an import also reads
+    /// the output of `kcat -J`
     #[value(alias = "json")]
     Jsonl,
 }

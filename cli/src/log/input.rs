@@ -243,13 +243,14 @@ struct Cutter {
     count: u64,
     /// Bytes of a batch beside its records.
     overhead: u64,
+    jsonl: jsonl::Parser,
 }
 
 impl Cutter {
     fn new(source: Source, shape: BatchShape) -> Cutter {
         let overhead = Batch::Many(Vec::new()).encoded_len_max();
-        let buf = BytesMut::new();
-        Cutter { source, shape, buf, scanned: 0, at_end: false, position: 0, count: 0, overhead }
+        let (buf, jsonl) = (BytesMut::new(), jsonl::Parser::default());
+        Cutter { source, shape, buf, scanned: 0, at_end: false, position: 0, count: 0, overhead, jsonl }
     }
 
     fn next(&mut self) -> Result<Step, InputError> {
@@ -263,7 +264,10 @@ impl Cutter {
             }
             Cut::Unfinished { .. } if self.at_end => self.last(),
             Cut::Unfinished { value_len: None } if self.buf.len() as u64 > self.line_bytes_max() => {
-                Err(self.measure_long_line())
+                match jsonl::other_format(&self.buf).filter(|_| self.shape.framing == Framing::Jsonl) {
+                    Some(reason) => Err(self.malformed(reason.to_owned())),
+                    None => Err(self.measure_long_line()),
+                }
             }
             Cut::Empty if self.at_end => Ok(Step::End),
             Cut::Unfinished { .. } | Cut::Empty => {
@@ -292,12 +296,7 @@ impl Cutter {
     fn record(&mut self, value: Bytes, source_bytes: u64, no_newline: bool) -> Result<Step, InputError> {
         let size = value.len() as u64;
         let record = match self.shape.framing {
-            Framing::Jsonl => jsonl::parse(&value).map_err(|reason| InputError::Malformed {
-                path: self.source.path.clone(),
-                record: self.shape.framing.name_of(self.count + 1),
-                position: self.position,
-                reason,
-            })?,
+            Framing::Jsonl => self.jsonl.parse(&value).map_err(|reason| self.malformed(reason))?,
             Framing::Lines | Framing::LengthPrefixed => {
                 let mut record = Record { value: Some(value), ..self.shape.template.clone() };
                 let name = Bytes::from_static(NO_NEWLINE_HEADER.as_bytes());
@@ -347,6 +346,11 @@ impl Cutter {
         let room = u64::from(self.shape.limit).saturating_sub(others);
         // A longer value has a longer length before it.
         room.saturating_sub(thalweg::wire::uvarint_len(room + 1) as u64 - 1)
+    }
+
+    fn malformed(&self, reason: String) -> InputError {
+        let (path, record) = (self.source.path.clone(), self.shape.framing.name_of(self.count + 1));
+        InputError::Malformed { path, record, position: self.position, reason }
     }
 
     fn too_long(&self, size: u64, at_least: &'static str) -> InputError {

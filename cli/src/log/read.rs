@@ -16,7 +16,7 @@ pub(crate) struct ReadArgs {
     name: String,
     /// Where to start: earliest, latest, an offset, or -N for N offsets before the end
     #[arg(
-        long, value_name = "PLACE", default_value = "earliest", allow_hyphen_values = true,
+        long, value_name = "OFFSET", default_value = "earliest", allow_hyphen_values = true,
         value_parser = Place::parse
     )]
     from: Place,

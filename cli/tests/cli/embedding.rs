@@ -113,7 +113,7 @@ fn json_lines_keep_keys_headers_and_timestamps() {
     assert!(second["value"]["base64"] == "/wAK" && second["timestamp_ms"] == 1_000_000_000_000_i64);
     home.feed("log import q - --format jsonl", exported.text().as_bytes()).succeeds();
     assert_eq!(home.run("log export q - --format jsonl").quiet(), exported.text());
-    for (line, cause) in [(r#"{"price":1}"#, "price"), (r#"{"value":1}"#, "a string"), ("[", "EOF")] {
+    for (line, cause) in [(r#"{"price":1}"#, "price"), (r#"{"value":1}"#, "a string"), ("{", "EOF")] {
         let input = format!("{{\"value\":\"kept\"}}\n{line}\n");
         home.feed("log import r - --format jsonl", input.as_bytes()).fails(1, &["line 2", cause]);
     }

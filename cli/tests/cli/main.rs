@@ -8,6 +8,7 @@ mod crash;
 mod crowd;
 mod damage;
 mod doctor;
+mod dumps;
 mod embedding;
 mod errors;
 mod escapes;
