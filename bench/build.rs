@@ -1,4 +1,4 @@
-//! Records the commit and the lock file of the build for benchmark results. Both are empty in a package.
+//! Records the commit and the lock file for `--version` and benchmark results. Both are empty in a package.
 
 #![forbid(unsafe_code)]
 
@@ -11,7 +11,8 @@ fn main() {
     let lock = if is_package { Vec::new() } else { std::fs::read("../Cargo.lock").unwrap_or_default() };
     let out = std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
     std::fs::write(Path::new(&out).join("Cargo.lock"), lock).expect("OUT_DIR is writable");
-    if is_package {
+    // Unpacked sources may be inside another repository, whose commit git would report.
+    if is_package || !Path::new("../.git").exists() {
         println!("cargo::rustc-env=THALWEG_COMMIT=");
         return;
     }
@@ -24,11 +25,12 @@ fn main() {
     let status = git(&["--no-optional-locks", "status", "--porcelain", "--untracked-files=no"]);
     let changed = status.is_some_and(|list| !list.is_empty());
     println!("cargo::rustc-env=THALWEG_COMMIT={commit}{}", if changed { "+" } else { "" });
-    // What is measured, too: a change of it that is not committed is what the "+" says.
-    let sources = ["Cargo.lock", "io/src", "engine/src", "broker/src", "bench/src", "cli/src"];
-    let sources = sources.map(|path| format!("../{path}"));
+    // An uncommitted change to any part of the binary must add the "+".
+    let crates = ["io", "engine", "raft", "remote", "cluster", "broker", "tuning", "bench", "cli"];
+    let sources = crates.into_iter().map(|name| format!("../{name}/src")).chain(["../Cargo.lock".to_owned()]);
     // In a linked worktree `.git` is a file, and git keeps these elsewhere.
-    let state = ["HEAD", "index"].into_iter().filter_map(|name| git(&["rev-parse", "--git-path", name]));
+    let state =
+        ["HEAD", "logs/HEAD", "index"].into_iter().filter_map(|name| git(&["rev-parse", "--git-path", name]));
     // Cargo treats a missing path as changed, and would rebuild this crate and the CLI every time.
     for path in state.chain(sources).filter(|path| Path::new(path).exists()) {
         println!("cargo::rerun-if-changed={path}");

@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+/// The commit of this build, followed by `+` if files were modified. Empty for a build without git.
+pub const COMMIT: &str = env!("THALWEG_COMMIT");
+
 /// The conditions of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
@@ -63,7 +66,7 @@ impl Machine {
             scheduler: chosen,
             ack: "flushed".into(),
             version: env!("CARGO_PKG_VERSION").into(),
-            commit: env!("THALWEG_COMMIT").into(),
+            commit: COMMIT.into(),
             began_unix_s: since.as_secs(),
             ..Machine::default()
         }

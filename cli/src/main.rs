@@ -41,14 +41,20 @@ mod verify;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
 use thalweg_io::allocations::OnDemand;
 
+static VERSION: LazyLock<String> = LazyLock::new(|| match thalweg_bench::machine::COMMIT {
+    "" => env!("CARGO_PKG_VERSION").to_owned(),
+    commit => format!("{} ({commit})", env!("CARGO_PKG_VERSION")),
+});
+
 /// A durable log engine and Kafka-compatible broker. Records are acknowledged once they would survive a power
 /// failure.
 #[derive(Debug, Parser)]
-#[command(name = "thalweg", version, max_term_width = 100, subcommand_required = true)]
+#[command(name = "thalweg", version = VERSION.as_str(), max_term_width = 100, subcommand_required = true)]
 struct Cli {
     #[command(flatten)]
     global: Global,

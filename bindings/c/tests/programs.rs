@@ -28,7 +28,8 @@ fn run_under(sanitizers: &str, program: &str, is_static: bool) -> String {
     }
     let mut config = Command::new("pkg-config");
     config.env("PKG_CONFIG_PATH", prefix.join("lib/pkgconfig")).args(is_static.then_some("--static"));
-    let flags = output(config.args(["--cflags", "--libs", "thalweg"]));
+    let this_version = concat!("thalweg = ", env!("CARGO_PKG_VERSION"));
+    let flags = output(config.args(["--cflags", "--libs", this_version]));
     let strict =
         format!("-std=c11 -Wall -Wextra -Werror -g -fsanitize={sanitizers} -fno-sanitize-recover=all");
     let binary = prefix.join("program");

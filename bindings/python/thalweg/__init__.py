@@ -1,6 +1,7 @@
 """A durable log: `open` a data directory, or `attach` to one that another process writes."""
 
 from ._log import Log, Partition, PartitionInfo, Subscription, open
+from ._native import __version__
 from ._reader import Reader, attach
 from ._records import NewRecord, Record
 from .errors import (
@@ -34,6 +35,7 @@ __all__ = [
     "Record",
     "StorageError",
     "Subscription",
+    "__version__",
     "attach",
     "open",
 ]

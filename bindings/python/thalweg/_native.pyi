@@ -9,6 +9,8 @@ _Texts: TypeAlias = list[tuple[str, str]]
 _Record: TypeAlias = tuple[int, int, bytes | None, bytes | None, list[tuple[bytes, bytes | None]]]
 _Reading: TypeAlias = Operation[_Record | None]
 
+__version__: str
+
 class Notifier:
     def fileno(self) -> int: ...
     def take(self) -> list[int]: ...

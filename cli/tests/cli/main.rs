@@ -34,3 +34,4 @@ mod this_host;
 mod tier;
 mod txn;
 mod values;
+mod version;
