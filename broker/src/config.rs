@@ -138,7 +138,7 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// PEM file with the roots of clients' certificates: if given, clients must have one. Who does not log
     /// in besides is the user that its subject names, as `User:CN=billing,O=Example`.
-    #[serde(default)]
+    #[serde(default, alias = "client_ca")]
     pub client_roots: Option<PathBuf>,
 }
 
@@ -184,11 +184,13 @@ pub struct LimitsConfig {
     /// Bytes of answers that are on their way to clients, all connections together. Three quarters are for
     /// fetched records: when they are used up each fetch brings one batch. The rest is for all other answers
     /// of more than 64 KiB: they wait for it, and a larger one than that goes alone.
+    #[serde(alias = "responses_bytes_max")]
     pub answers_bytes_max: u64,
     /// A connection without a request for so long is closed, ms. Ten minutes, as in Kafka: clients expect it.
     pub idle_ms: u64,
     /// Time a client has to send a request that it began, and to say who it is, ms. It has as much to take an
     /// answer that others may have to wait for, for each 16 MiB of it.
+    #[serde(alias = "client_timeout_ms")]
     pub slow_ms: u64,
 }
 
@@ -408,7 +410,7 @@ impl BrokerConfig {
             ("limits.produce_in_flight_max", limits.produce_in_flight_max.into(), 1, ANY),
             ("limits.fetch_bytes_max", limits.fetch_bytes_max.into(), 1, LONGEST),
             ("limits.idle_ms", limits.idle_ms, 1, ANY),
-            ("limits.slow_ms", limits.slow_ms, 1, ANY),
+            ("limits.client_timeout_ms", limits.slow_ms, 1, ANY),
             ("topics.partitions_max", topics.partitions_max.into(), 1, i32::MAX as u64),
             ("topics.partitions", topics.partitions.into(), 1, topics.partitions_max.into()),
             ("groups.session_timeout_min_ms", groups.session_timeout_min_ms.into(), 1, ANY),

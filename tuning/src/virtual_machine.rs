@@ -47,7 +47,7 @@ pub(crate) fn io_timeout(host: &Host) -> Result<Finding, Unseen> {
                 .set(disk.queue(name), &value)
                 .keep(UDEV_FILE, disk.rule(host, name, &value))
                 .advice(
-                    "the log has its own I/O timeout, commit.stuck_ms (30 s by default): raise that too",
+                    "the log has its own I/O timeout, commit.io_timeout_ms (30 s by default): raise that too",
                 ));
         }
     }

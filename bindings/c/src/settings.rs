@@ -6,6 +6,13 @@ use serde_json::Value;
 
 use crate::status::{Failure, Status};
 
+/// Settings whose field in `Config` has their former name. Both names are accepted.
+const RENAMED: [(&str, &str); 3] = [
+    ("commit.io_timeout_ms", "commit.stuck_ms"),
+    ("segment.dedicated_bytes_min", "segment.own_bytes_min"),
+    ("wal.idle_marker_delay_us", "wal.witness_after_us"),
+];
+
 fn to_tree(value: &impl Serialize) -> Result<Value, Failure> {
     serde_json::to_value(value).map_err(|error| Failure::new(Status::Internal, error))
 }
@@ -15,6 +22,7 @@ pub fn apply<T: Serialize + DeserializeOwned>(mut config: T, settings: &str) -> 
     for setting in settings.split_whitespace() {
         let invalid = |reason: &str| Failure::new(Status::Invalid, format!("{setting}: {reason}"));
         let (name, value) = setting.split_once('=').ok_or_else(|| invalid("expected NAME=VALUE"))?;
+        let name = RENAMED.iter().find(|names| names.0 == name).map_or(name, |names| names.1);
         let mut tree = to_tree(&config)?;
         let field = name.split('.').try_fold(&mut tree, |tree, part| tree.get_mut(part));
         let field = field.filter(|field| !field.is_object() && name != "data_dir");

@@ -48,6 +48,20 @@ class Case(unittest.TestCase):
 
 
 class Blocking(Case):
+    def test_the_version_is_that_of_the_workspace(self):
+        self.assertIn(f'\nversion = "{thalweg.__version__}"\n', (CRATE.parents[1] / "Cargo.toml").read_text())
+
+    def test_a_renamed_setting_has_both_names_and_the_last_value_wins(self):
+        for names in [
+            ("commit.io_timeout_ms", "commit.stuck_ms"),
+            ("segment.dedicated_bytes_min", "segment.own_bytes_min"),
+            ("wal.idle_marker_delay_us", "wal.witness_after_us"),
+        ]:
+            for first, last in names, names[::-1]:
+                self.open(settings={first: 1, last: 600_000}).log.close()
+        with self.assertRaisesRegex(thalweg.InvalidError, "=1: must be 1000 to"):
+            self.open(settings={"commit.stuck_ms": 600_000, "commit.io_timeout_ms": 1})
+
     def test_records_keep_every_field_past_a_restart(self):
         events = self.open()
         self.assertEqual(events.append(NewRecord(None, "k", {"h": None, "é": b"\0"}, 1001)), 0)

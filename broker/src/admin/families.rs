@@ -119,7 +119,7 @@ fn engine(shards: &[ShardStats]) -> Vec<Family> {
         ),
         counter(
             "wal_groups_overdue",
-            "Group commits that took longer than a tenth of commit.stuck_ms.",
+            "Group commits that took longer than a tenth of commit.io_timeout_ms.",
             None,
             each(|stats| stats.groups_overdue),
         ),

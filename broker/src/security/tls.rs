@@ -93,9 +93,9 @@ fn verifier(
     file: &Path,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, TlsError> {
-    let refused = |reason: String| TlsError::File { key: "client_roots", file: file.to_owned(), reason };
+    let refused = |reason: String| TlsError::File { key: "client_ca", file: file.to_owned(), reason };
     let mut roots = RootCertStore::empty();
-    for root in certificates("client_roots", file)? {
+    for root in certificates("client_ca", file)? {
         roots.add(root).map_err(|error| refused(error.to_string()))?;
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);

@@ -16,7 +16,7 @@ use crate::transport::outgoing::Held;
 use crate::transport::pieces::Pieces;
 use crate::transport::queue::{Answer, Queue, Turn, requests_max};
 
-/// A client has `limits.slow_ms` to read each so many bytes of a response.
+/// A client has `limits.client_timeout_ms` to read each so many bytes of a response.
 const SLOW_BYTES: usize = 16 << 20;
 
 /// Why a connection ended.
@@ -28,7 +28,7 @@ pub(crate) enum End {
     /// It was quiet for `limits.idle_ms`.
     #[error("no request for {0:?} (limits.idle_ms)")]
     Idle(Duration),
-    /// A request did not arrive within `limits.slow_ms`, or its answer was not taken.
+    /// A request did not arrive within `limits.client_timeout_ms`, or its answer was not taken.
     #[error("the client did not finish a request, authenticate or read a response within {0:?}")]
     Slow(Duration),
     /// The broker stops.

@@ -7,7 +7,7 @@ use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig}
 
 use crate::config::kafka::{self, Equivalent};
 use crate::config::{
-    authentication, cluster, consumer_groups, env, io_policy, prefault, topic_defaults, transactions,
+    authentication, cluster, consumer_groups, env, io_policy, prefault, renamed, topic_defaults, transactions,
 };
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
@@ -33,12 +33,13 @@ impl Keys {
         tree[consumer_groups::TABLE] = consumer_groups::shown(Default::default());
         tree[transactions::TABLE] = transactions::shown(Default::default());
         authentication::put(&mut tree, &Default::default());
-        Keys(tree)
+        Keys(renamed::with_both_names("", &tree))
     }
 
     /// The engine's keys, without `engine.` before them.
     pub(super) fn engine() -> Keys {
-        Keys(serde_json::to_value(thalweg::Config::default()).expect("settings are a tree"))
+        let tree = serde_json::to_value(thalweg::Config::default()).expect("settings are a tree");
+        Keys(renamed::with_both_names("", &tree))
     }
 
     /// A value of the kind that belongs to a key: null where any may. None if there is no such key.
@@ -100,7 +101,7 @@ fn nearest(keys: Vec<String>, wrong: &str, letters_per_mistake: usize) -> Option
         distances.zip(0..).min().unwrap_or((usize::MAX, 0))
     };
     let nearest = keys.into_iter().min_by_key(|key| distance(key))?;
-    (distance(&nearest).0 <= wrong.len() / letters_per_mistake).then_some(nearest)
+    (distance(&nearest).0 <= wrong.len() / letters_per_mistake).then(|| renamed::current(&nearest))
 }
 
 fn names(tree: &Value, path: &str, found: &mut Vec<String>) {

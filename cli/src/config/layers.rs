@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::mem::discriminant;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, bail};
@@ -9,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::config::keys::Keys;
-use crate::config::typed;
+use crate::config::{renamed, typed};
 use crate::errors::{Hint, WithHint};
 
 /// Where a value is from.
@@ -46,12 +47,20 @@ pub(super) struct Layers {
     sources: BTreeMap<String, Source>,
     /// Where tables and lists stand whose values have sources of their own, or are defaults.
     places: BTreeMap<String, Source>,
+    /// The last source of each key as it was written, to detect both names of a setting in one source.
+    written: BTreeMap<String, Source>,
 }
 
 impl Layers {
     /// The defaults alone.
     pub(super) fn new(keys: Keys, defaults: Value) -> Layers {
-        Layers { keys, tree: defaults, sources: BTreeMap::new(), places: BTreeMap::new() }
+        Layers {
+            keys,
+            tree: defaults,
+            sources: BTreeMap::new(),
+            places: BTreeMap::new(),
+            written: BTreeMap::new(),
+        }
     }
 
     /// The part of a broker's settings that is below `engine`.
@@ -61,13 +70,19 @@ impl Layers {
             all.filter_map(|(key, source)| Some((key.strip_prefix("engine.")?.to_owned(), source))).collect()
         };
         let (sources, places) = (below(self.sources), below(self.places));
-        Layers { keys: Keys::engine(), tree: self.tree["engine"].take(), sources, places }
+        Layers {
+            keys: Keys::engine(),
+            tree: self.tree["engine"].take(),
+            sources,
+            places,
+            written: below(self.written),
+        }
     }
 
     /// The settings with their types. An error names the source of the value that is wrong.
     pub(super) fn deserialize<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
         typed::deserialize(&self.tree).map_err(|(path, error)| {
-            let key = dotted(&path);
+            let key = renamed::current(&dotted(&path));
             anyhow!("{}: {key}: {error}", self.place(&key))
         })
     }
@@ -79,13 +94,13 @@ impl Layers {
 
     /// Where a value is from: it was given itself, or all of what it is in.
     pub(super) fn source(&self, key: &str) -> &Source {
-        around(key).find_map(|key| self.sources.get(key)).unwrap_or(&Source::Default)
+        around(&renamed::former(key)).find_map(|key| self.sources.get(key)).unwrap_or(&Source::Default)
     }
 
     /// Where to look for what is wrong with a value: there, or in the table that lacks it.
     pub(super) fn place(&self, key: &str) -> &Source {
-        let place = |key| self.sources.get(key).or_else(|| self.places.get(key));
-        around(key).find_map(place).unwrap_or(&Source::Default)
+        let place = |key: &str| self.sources.get(key).or_else(|| self.places.get(key));
+        around(&renamed::former(key)).find_map(place).unwrap_or(&Source::Default)
     }
 
     /// Notes where a table stands.
@@ -110,11 +125,14 @@ impl Layers {
     }
 
     /// Lays a value over what is there.
-    pub(super) fn put(&mut self, key: &str, value: Value, source: Source) -> anyhow::Result<()> {
+    pub(super) fn put(&mut self, key: &str, mut value: Value, source: Source) -> anyhow::Result<()> {
         if key == "listeners" && value.is_string() {
             let hint = self.keys.hint(key, matches!(source, Source::Environment(_)));
             return Err(anyhow!("{source}: `listeners` is a list of tables, not {value}")).hint(hint);
         }
+        self.check_one_name(key, &source)?;
+        renamed::use_former_names(key, &mut value).with_context(|| source.to_string())?;
+        let key = &renamed::former(key);
         let added = self.element(key.split('.').next().unwrap_or_default());
         let mut place = &mut self.tree;
         for name in key.split('.') {
@@ -141,6 +159,19 @@ impl Layers {
         }
         *place = value;
         self.sources.insert(key.to_owned(), source);
+        Ok(())
+    }
+
+    /// A file and the environment have no order that could decide between the two names of a setting.
+    fn check_one_name(&mut self, key: &str, source: &Source) -> anyhow::Result<()> {
+        let other = [renamed::current(key), renamed::former(key)].into_iter().find(|name| name != key);
+        if let Some(earlier) = other.and_then(|other| self.written.get(&other))
+            && discriminant(earlier) == discriminant(source)
+            && !matches!(source, Source::Argument(_))
+        {
+            bail!("{earlier} and {source}: {}", renamed::conflict(key));
+        }
+        self.written.insert(key.to_owned(), source.clone());
         Ok(())
     }
 

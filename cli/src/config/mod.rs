@@ -14,6 +14,7 @@ mod layers;
 mod load;
 mod placeholders;
 mod prefault;
+mod renamed;
 mod show;
 mod stored;
 mod topic_defaults;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::Global;
-use crate::config::{ConfigArgs, Effective, load};
+use crate::config::{ConfigArgs, Effective, load, renamed};
 use crate::escape::{escaped, write_json};
 use crate::output::Out;
 
@@ -24,10 +24,11 @@ pub(crate) fn run(global: &Global, args: &ConfigArgs) -> anyhow::Result<ExitCode
     let mut out = Out::new()?;
     if global.json {
         let mut sources = serde_json::Map::new();
-        leaves(effective.tree(), "", &mut |key, _| {
+        let config = &renamed::with_both_names("", effective.tree());
+        leaves(config, "", &mut |key, _| {
             sources.insert(key.to_owned(), effective.source(key).to_string().into());
         });
-        out.json(&JsonSettings { config: effective.tree(), sources })?;
+        out.json(&JsonSettings { config, sources })?;
     } else {
         out.write_all(toml(&effective).as_bytes())?;
     }
@@ -76,6 +77,7 @@ fn section(effective: &Effective, table: &Value, key: &str, header: &str, text: 
     let (tables, values): (Vec<_>, Vec<_>) =
         fields.partition(|(_, value)| value.is_object() || value.get(0).is_some_and(Value::is_object));
     let lines = values.iter().map(|(name, value)| {
+        let (name, _) = renamed::names(key, name);
         let line = match value {
             Value::Null => format!("# {name} is unset"), // TOML has no null
             value => format!("{name} = {}", toml_value(value)),

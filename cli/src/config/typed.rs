@@ -5,6 +5,7 @@ use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Visitor};
 use serde_json::{Error, Value};
 
+use crate::config::renamed;
 use crate::values::address::{HostPort, KAFKA_PORT};
 use crate::values::{boolean, duration, number, path, size};
 
@@ -154,6 +155,8 @@ impl<'de> Deserializer<'de> for Typed {
         visitor: V,
     ) -> Result<V::Value, Error> {
         if !self.value.is_object() {
+            let mut fields: Vec<_> = fields.iter().map(|name| renamed::names(&self.key, name).0).collect();
+            fields.dedup();
             let (value, fields) = (&self.value, fields.join(", "));
             return Err(Error::custom(format!("expected a table of settings ({fields}), not {value}")));
         }

@@ -50,7 +50,7 @@ impl Home {
         // Every process would pin the same core.
         command.env("THALWEG_ENGINE__THREADS__PIN", "false");
         // A commit that takes a tenth of this time logs a warning, which `quiet` rejects.
-        command.env("THALWEG_ENGINE__COMMIT__STUCK_MS", "1200000");
+        command.env("THALWEG_ENGINE__COMMIT__IO_TIMEOUT_MS", "1200000");
         command.env_remove("THALWEG_LOG").stdin(Stdio::null());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command

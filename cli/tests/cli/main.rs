@@ -25,6 +25,7 @@ mod produce;
 mod read_only;
 mod records;
 mod recover;
+mod renamed;
 mod served;
 mod settings;
 mod soak;

@@ -50,7 +50,7 @@ fn leaves(path: &str, tree: &Value, found: &mut BTreeMap<String, Value>) {
     }
 }
 
-fn pointer(key: &str) -> String {
+pub(crate) fn pointer(key: &str) -> String {
     format!("/{}", key.replace('.', "/"))
 }
 
@@ -108,9 +108,35 @@ fn broker(text: &str, engine: &Settings) -> Settings {
     Settings { rows: rows(text), defaults, tree, wrong }
 }
 
-fn both() -> [Settings; 2] {
+/// The page before its table of former names, and that table.
+fn page() -> (String, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/settings.md");
     let text = std::fs::read_to_string(path).expect("the tables are there");
+    let (settings, former) = text.split_once("\n## Former names\n").expect("the former names are listed");
+    (settings.to_owned(), former.to_owned())
+}
+
+/// The current and the former key of each renamed setting.
+pub(crate) fn renamed() -> Vec<(String, String)> {
+    let row = |line: &str| {
+        let cells: Vec<_> = line.split('`').collect();
+        let (table, _) = cells[1].rsplit_once('.').expect("it is in a table");
+        (cells[1].to_owned(), format!("{table}.{}", cells[3]))
+    };
+    let rows: Vec<_> = page().1.lines().filter(|line| line.starts_with("| `")).map(row).collect();
+    assert!(!rows.is_empty());
+    rows
+}
+
+/// Replaces the names of renamed settings with those of their fields.
+fn with_field_names(text: String) -> String {
+    renamed().iter().fold(text, |text, (current, former)| {
+        text.replace(current.trim_start_matches("engine."), former.trim_start_matches("engine."))
+    })
+}
+
+fn both() -> [Settings; 2] {
+    let text = with_field_names(page().0);
     let (first, second) = text.split_once("\n## The broker\n").expect("the broker has a part");
     let engine = engine(first);
     let broker = broker(second, &engine);
@@ -122,7 +148,7 @@ impl Settings {
     fn refuses(&self, key: &str, value: u64) -> bool {
         let mut tree = self.tree.clone();
         *tree.pointer_mut(&pointer(key)).expect("the key is there") = value.into();
-        (self.wrong)(tree).map_or(true, |wrong| wrong.as_deref() == Some(key))
+        (self.wrong)(tree).map_or(true, |wrong| wrong.map(with_field_names).as_deref() == Some(key))
     }
 }
 
@@ -136,7 +162,10 @@ fn every_setting_is_in_the_table_with_its_default() {
                 Value::String(text) => text.clone(),
                 other => other.to_string(),
             };
-            assert_eq!(rows[key].default, value, "{key}");
+            let shown = &rows[key].default;
+            let bytes =
+                shown.ends_with("iB").then(|| shown.parse::<bytesize::ByteSize>().unwrap().0.to_string());
+            assert_eq!(bytes.as_ref().unwrap_or(shown), &value, "{key}");
         }
     }
 }

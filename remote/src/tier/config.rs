@@ -40,6 +40,9 @@ pub struct TierConfig {
     pub backlog_age_max_ms: u64,
     /// Grace period before an unreferenced object is deleted, in ms, so that its readers can finish. Default:
     /// 10 min.
+    ///
+    /// The setting is named `gc_grace_ms`, and also accepts the name of this field.
+    #[serde(alias = "gc_grace_ms")]
     pub linger_ms: u64,
     /// How often retention, merging and garbage collection run, in ms. Default: a minute.
     pub check_interval_ms: u64,

@@ -123,5 +123,5 @@ fn an_error_names_the_file_and_what_is_wrong_with_it() {
     assert!(unpaired.contains("server.pem") && unpaired.contains("other.key"), "{unpaired}");
     fs::write(dir.path().join("empty.pem"), "").unwrap();
     let rootless = error(&TlsConfig { client_roots: Some(dir.path().join("empty.pem")), ..good });
-    assert!(rootless.contains("tls.client_roots=") && rootless.contains("empty.pem"), "{rootless}");
+    assert!(rootless.contains("tls.client_ca=") && rootless.contains("empty.pem"), "{rootless}");
 }

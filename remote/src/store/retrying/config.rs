@@ -12,6 +12,9 @@ use crate::store::name::USUAL_BYTES_MAX;
 #[serde(default, deny_unknown_fields)]
 pub struct RetryConfig {
     /// Timeout for one attempt, in ms, excluding transfer time. A busy store responds within a second or two.
+    ///
+    /// The setting is named `timeout_ms`, and also accepts the name of this field.
+    #[serde(alias = "timeout_ms")]
     pub answer_ms: u64,
     /// Slowest acceptable transfer rate, which sets the transfer time added to the timeout. At 2 MiB/s, an
     /// object of 64 MiB gets 32 s.
@@ -20,12 +23,21 @@ pub struct RetryConfig {
     /// extended for larger objects.
     pub deadline_ms: u64,
     /// Longest backoff before the first retry, in ms. It doubles with each retry.
+    ///
+    /// The setting is named `backoff_ms`, and also accepts the name of this field.
+    #[serde(alias = "backoff_ms")]
     pub pause_ms: u64,
     /// Upper limit of the backoff, in ms, and so of the time to notice that a store is back.
+    ///
+    /// The setting is named `backoff_max_ms`, and also accepts the name of this field.
+    #[serde(alias = "backoff_max_ms")]
     pub pause_ms_max: u64,
     /// Most requests in flight. One connection gives about 50 MB/s, so the default fills 10 Gbit/s.
     pub requests_max: u32,
     /// How long a new object may appear to be missing, in ms, for eventually consistent stores.
+    ///
+    /// The setting is named `visibility_delay_ms`, and also accepts the name of this field.
+    #[serde(alias = "visibility_delay_ms")]
     pub settle_ms: u64,
 }
 
@@ -62,9 +74,9 @@ impl RetryConfig {
     /// [`RetryConfigError`] with the first that can't work.
     pub fn validate(&self) -> Result<(), RetryConfigError> {
         let least_one = [
-            ("answer_ms", self.answer_ms),
+            ("timeout_ms", self.answer_ms),
             ("bytes_per_second_min", self.bytes_per_second_min),
-            ("pause_ms", self.pause_ms),
+            ("backoff_ms", self.pause_ms),
             ("requests_max", self.requests_max.into()),
         ];
         if let Some(&(key, value)) = least_one.iter().find(|(_, value)| *value == 0) {
@@ -78,13 +90,13 @@ impl RetryConfig {
             self.deadline_ms >= self.answer_ms,
             "deadline_ms",
             self.deadline_ms,
-            "must be at least answer_ms",
+            "must be at least timeout_ms",
         )?;
         rule(
             self.pause_ms_max >= self.pause_ms,
-            "pause_ms_max",
+            "backoff_max_ms",
             self.pause_ms_max,
-            "must be at least pause_ms",
+            "must be at least backoff_ms",
         )
     }
 
@@ -133,6 +145,6 @@ mod tests {
     fn a_setting_that_cannot_work_is_named() {
         assert_eq!(RetryConfig::default().validate(), Ok(()));
         let config = RetryConfig { deadline_ms: 5, ..RetryConfig::default() };
-        assert_eq!(config.validate().unwrap_err().to_string(), "deadline_ms=5: must be at least answer_ms");
+        assert_eq!(config.validate().unwrap_err().to_string(), "deadline_ms=5: must be at least timeout_ms");
     }
 }
