@@ -24,13 +24,13 @@ pub(crate) struct ServeArgs {
     /// Validate the configuration and exit without starting the broker
     #[arg(long)]
     check_config: bool,
-    /// Write no file: keep all topics diskless, and the broker's metadata in the object store too
+    /// Run without a data directory: all topics are diskless, and metadata is kept in the object store
     #[arg(long)]
     stateless: bool,
     /// Use the object store of --tiering-bucket; another way to give store.url
     #[arg(long, requires = "tiering_bucket")]
     tiering_enabled: bool,
-    /// The name of an S3 bucket, a store's URL, or the absolute path of a folder
+    /// The name of an S3 bucket, a store's URL, or the absolute path of a directory
     #[arg(long, value_name = "BUCKET", requires = "tiering_enabled")]
     tiering_bucket: Option<String>,
     /// The region of that S3 bucket

@@ -15,7 +15,7 @@ pub(crate) struct CertsArgs {
     /// The ids of the nodes that need a certificate
     #[arg(required = true, value_name = "ID", value_delimiter = ',')]
     nodes: Vec<i32>,
-    /// The folder for the files; a certificate authority that is there is used again
+    /// The directory for the files; an existing certificate authority there is reused
     #[arg(long, value_name = "DIR", default_value = "certs")]
     out: PathBuf,
 }

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
 struct Moving {
-    /// From now on, limit what each node sends for moves to this many bytes per second
+    /// From now on, limit each node's reassignment traffic to this many bytes per second
     #[arg(long, value_name = "SIZE", value_parser = size::bytes)]
     throttle: Option<u64>,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub(crate) struct AddArgs {
     /// Its Raft listener, `cluster.raft_address`
     #[arg(long, value_name = "HOST:PORT")]
     raft: String,
-    /// Move no partitions of topics to it
+    /// Do not reassign partitions to the new node
     #[arg(long)]
     no_rebalance: bool,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(crate) struct RemoveArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RebalanceArgs {
-    /// Give each partition this many replicas [default: as many as it has]
+    /// Give each partition this many replicas [default: unchanged]
     #[arg(long, value_name = "N")]
     replication_factor: Option<u16>,
     /// Only this topic

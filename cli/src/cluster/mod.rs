@@ -20,7 +20,7 @@ use crate::config::ConfigArgs;
 /// The commands under `thalweg cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Run a local cluster, with its data in the current folder
+    /// Run a local cluster, with its data in the current directory
     Dev(dev::DevArgs),
     /// Make a data directory that is not in use the first node of a cluster, with all its data
     Init(directory::InitArgs),
@@ -28,9 +28,9 @@ pub(crate) enum ClusterCommand {
     AddNode(members::AddArgs),
     /// Move all partitions off a node, and remove it
     RemoveNode(members::RemoveArgs),
-    /// Even out the replicas and leaders, or change replication factors
+    /// Balance replicas and leaders across the nodes, or change replication factors
     Rebalance(members::RebalanceArgs),
-    /// Elect the preferred leaders, or leaders that may lack records
+    /// Run a preferred or an unclean leader election
     Elect(members::ElectArgs),
     /// Show the nodes, their lag, and partitions that need attention
     Status(BrokerArgs),

@@ -28,7 +28,7 @@ pub(crate) struct ResetArgs {
     /// The group's name
     group: String,
     /// The new position: earliest, latest, an offset, or a time such as 2026-05-17T08:30:00Z
-    #[arg(long, value_name = "WHERE", value_parser = parse_target)]
+    #[arg(long, value_name = "POSITION", value_parser = parse_target)]
     to: Target,
     /// Reset only this topic, which the group need not have consumed; repeatable [default: all topics with
     /// committed offsets]

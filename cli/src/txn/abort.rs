@@ -27,10 +27,10 @@ pub(crate) struct AbortArgs {
     /// The transactional id; its producer is fenced
     #[arg(required_unless_present = "topic")]
     id: Option<String>,
-    /// Abort a transaction that no coordinator knows, in one partition of this topic
+    /// Abort a hanging transaction, which no coordinator knows, in one partition of this topic
     #[arg(long, conflicts_with = "id", requires = "partition", requires = "start_offset")]
     topic: Option<String>,
-    /// That partition
+    /// The partition of the hanging transaction
     #[arg(long, requires = "topic", conflicts_with = "id")]
     partition: Option<i32>,
     /// The transaction's first offset, as `txn describe --topic` shows it

@@ -168,7 +168,7 @@ fn what_an_experiment_has_set_that_was_killed_with_its_guard_is_taken_back_by_un
 #[test]
 fn what_can_not_be_tried_is_said() {
     let home = rehearsal();
-    home.run("doctor experiment").fails(2, &["KNOB"]);
+    home.run("doctor experiment").fails(2, &["SETTING"]);
     home.run("doctor experiment sheduler").fails(2, &["no such setting", "scheduler"]);
     home.run("doctor experiment polling --on absent").fails(2, &["absent", "create the directory first"]);
     home.run("doctor experiment polling --on disk --rounds 5").fails(2, &["must be 6 to 1000"]);

@@ -46,7 +46,7 @@ const PIECE: Duration = Duration::from_millis(500);
 )]
 pub(super) struct ExperimentArgs {
     /// The settings to test; --list shows them all
-    #[arg(value_name = "KNOB", value_parser = known, required_unless_present_any = ["all", "list"])]
+    #[arg(value_name = "SETTING", value_parser = known, required_unless_present_any = ["all", "list"])]
     knobs: Vec<Knob>,
     /// Test every setting that this host supports
     #[arg(long, conflicts_with = "knobs")]
