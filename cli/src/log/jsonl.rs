@@ -4,6 +4,7 @@ mod fields;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use serde_json::value::RawValue;
 use thalweg::Record;
 
@@ -27,7 +28,7 @@ struct Line<'a> {
     #[serde(default)]
     topic: Option<String>,
     #[serde(default)]
-    partition: Option<i32>,
+    partition: Option<Value>,
     #[serde(default)]
     payload: Option<&'a RawValue>,
     #[serde(default)]
@@ -35,7 +36,7 @@ struct Line<'a> {
     #[serde(default)]
     tstype: Option<String>,
     #[serde(default)]
-    broker: Option<i32>,
+    broker: Option<IgnoredAny>,
 }
 
 impl Line<'_> {
@@ -67,7 +68,7 @@ impl Line<'_> {
 pub(super) struct Parser {
     /// The first topic and partition that a line named.
     topic: Option<String>,
-    partition: Option<i32>,
+    partition: Option<Value>,
 }
 
 impl Parser {
@@ -101,7 +102,10 @@ impl Parser {
     fn warn_of_losses(&mut self, line: &Line<'_>, fields: &Fields<'_>) {
         let topics =
             line.topic.as_ref().is_some_and(|it| *self.topic.get_or_insert_with(|| it.clone()) != *it);
-        let partitions = line.partition.is_some_and(|it| *self.partition.get_or_insert(it) != it);
+        let partitions = line
+            .partition
+            .as_ref()
+            .is_some_and(|it| *self.partition.get_or_insert_with(|| it.clone()) != *it);
         if topics || partitions {
             warn(format_args!(
                 "records of several {} are merged into one partition, in the order of the input; to keep \
@@ -147,6 +151,14 @@ fn explain(line: &[u8], error: &serde_json::Error) -> String {
         ),
         None if message.starts_with("unknown field") => {
             format!("{message}; to import each whole line as a value, use --format lines")
+        }
+        None if error.is_syntax() => {
+            let near: Vec<u8> =
+                line.iter().copied().skip(error.column().saturating_sub(10)).take(30).collect();
+            let near = String::from_utf8_lossy(&near);
+            format!(
+                "invalid JSON near `{near}`: {message}; each line must be one object, and end in LF or CRLF"
+            )
         }
         None => message,
     }
@@ -229,6 +241,8 @@ mod tests {
             (b"\xff\xfe{\0}\0", "UTF-16"),
             (b"\x1f\x8b\x08", "gzip"),
             (b"{", "pretty-printed"),
+            (br#"{"value":NaN}"#, "NaN"),
+            (b"% Reached end of topic", "invalid JSON near `% Reached"),
             (b"[]", "JSON array"),
             (b"[{},{},{},{},{},{}]", "JSON array"),
         ];
