@@ -79,12 +79,35 @@ def cell(end):
     return shown[kind]
 
 
-def table(results, features=FEATURES):
+def table(results, features):
     heads = list(results)
     lines = ["| | " + " | ".join(heads) + " |", "|---|" + "---|" * len(heads)]
     for feature in features:
         cells = [cell(results[client].get(feature, "")) for client in heads]
         lines.append(f"| {feature} | {' | '.join(cells)} |")
+    return "\n".join(lines)
+
+
+def summary(results):
+    """The matrix for the manual: what each client did not pass, grouped by the reason."""
+    def named(features):
+        """Scenarios that share a prefix, such as `transaction:`, have it once."""
+        groups = {}
+        for feature in features:
+            group, _, name = feature.partition(": ")
+            groups.setdefault(group, []).append(name)
+        for group, names in groups.items():
+            is_whole = len(names) == sum(it.partition(": ")[0] == group for it in FEATURES)
+            yield group if is_whole else f"{group} ({'; '.join(names)})"
+
+    lines = ["| Client | Scenarios that it does not pass |", "|---|---|"]
+    for client, ends in results.items():
+        reasons = {}
+        for feature in FEATURES:
+            if (verdict := cell(ends.get(feature, "")) or "not run") != "yes":
+                reasons.setdefault(verdict.removeprefix("no: "), []).append(feature)
+        gaps = [f"{', '.join(named(features))}: {reason}." for reason, features in reasons.items()]
+        lines.append(f"| {client} | {' '.join(gap[0].upper() + gap[1:] for gap in gaps) or 'None.'} |")
     return "\n".join(lines)
 
 
@@ -117,7 +140,7 @@ def main():
     if asked.write:
         before, behind = asked.write.read_text().split("<!-- the matrix begins -->")
         behind = behind.split("<!-- the matrix ends -->")[1]
-        matrix = f"<!-- the matrix begins -->\n{table(results)}\n<!-- the matrix ends -->"
+        matrix = f"<!-- the matrix begins -->\n{summary(results)}\n<!-- the matrix ends -->"
         asked.write.write_text(before + matrix + behind)
 
 

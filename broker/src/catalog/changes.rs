@@ -66,9 +66,8 @@ impl Catalog {
         edits: Edits,
         only_check: bool,
     ) -> Result<(), Rejection> {
-        self.journal
-            .execute(ConfigureDefaults { policy: self.policy.clone(), scope, edits, only_check })
-            .await?
+        let (policy, is_cluster) = (self.policy.clone(), self.local.get().is_none());
+        self.journal.execute(ConfigureDefaults { policy, scope, edits, only_check, is_cluster }).await?
     }
 
     /// Waits until a single broker has opened the partitions of a hybrid or diskless topic.

@@ -6,6 +6,7 @@ use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::node::Record;
 use uuid::Uuid;
 
 use crate::catalog::offsets_topic::OFFSETS_TOPIC;
@@ -190,6 +191,9 @@ pub(crate) struct ConfigureDefaults {
     pub scope: Scope,
     pub edits: Edits,
     pub only_check: bool,
+    /// Whether the rates set the throttle of reassignments, which a single broker does not have.
+    #[serde(default)]
+    pub is_cluster: bool,
 }
 
 impl Command for ConfigureDefaults {
@@ -201,10 +205,13 @@ impl Command for ConfigureDefaults {
         let invalid = |error: SettingsError| Refusal::new(ResponseError::InvalidRequest, error.to_string());
         let mut defaults = defaults(draft, &self.policy);
         let before = Settings::default().with_defaults(&defaults);
+        let throttle_before = defaults.throttle();
         let layer = self.scope.layer(Arc::make_mut(&mut defaults));
-        *layer = self.edits.apply(layer).map_err(invalid)?;
+        let edited = self.edits.apply_to_broker(layer).map_err(invalid)?;
+        // A change reconfigures every partition, and Kafka's tools repeat theirs for each broker.
+        let change = (edited != *layer).then(|| self.scope.change(&edited));
+        *layer = edited;
         self.policy.check_settings(layer).map_err(invalid)?;
-        let change = self.scope.change(layer);
         let after = Settings::default().with_defaults(&defaults);
         after.check_together().map_err(invalid)?;
         if self.only_check {
@@ -216,7 +223,13 @@ impl Command for ConfigureDefaults {
                 draft.assign(Request::SetMinIsr(id.as_u128(), settings.with_defaults(&defaults).min_isr()));
             }
         }
-        draft.write(change);
+        // `thalweg cluster` sets the same throttle, and other edits must leave that in force.
+        if self.is_cluster && (self.edits.sets_throttle() || defaults.throttle() != throttle_before) {
+            draft.write(Record::throttle(defaults.throttle()).into());
+        }
+        if let Some(change) = change {
+            draft.write(change);
+        }
         Ok(())
     }
 }

@@ -11,6 +11,7 @@ mod token;
 mod versions;
 
 pub use cluster::{Cluster, To};
+pub(crate) use connection::CLIENT_ID;
 pub use connection::{Connection, Settings};
 pub use error::ClientError;
 pub use login::{Login, Mechanism};

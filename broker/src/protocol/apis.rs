@@ -64,7 +64,7 @@ pub static APIS: &[Api] = &[
     // send records uncompressed, without a word, unless version 0 is advertised (KAFKA-18659).
     Api { advertised: 0..=12, ..api(ApiKey::Produce, "Produce", 3..=12, 9, shapes::PRODUCE) },
     api(ApiKey::Fetch, "Fetch", 4..=16, 12, shapes::FETCH),
-    api(ApiKey::ListOffsets, "ListOffsets", 1..=8, 6, shapes::LIST_OFFSETS),
+    api(ApiKey::ListOffsets, "ListOffsets", 1..=9, 6, shapes::LIST_OFFSETS),
     api(ApiKey::Metadata, "Metadata", 0..=12, 9, shapes::METADATA),
     Api { advertised: 1..=9, ..api(ApiKey::OffsetCommit, "OffsetCommit", 2..=9, 8, shapes::OFFSET_COMMIT) },
     api(ApiKey::OffsetFetch, "OffsetFetch", 1..=9, 6, shapes::OFFSET_FETCH),
@@ -145,22 +145,36 @@ pub static APIS: &[Api] = &[
         shapes::ALTER_USER_SCRAM_CREDENTIALS,
     ),
     api(ApiKey::DescribeCluster, "DescribeCluster", 0..=1, 0, shapes::DESCRIBE_CLUSTER),
+    api(ApiKey::DescribeQuorum, "DescribeQuorum", 0..=2, 0, shapes::DESCRIBE_QUORUM),
+    api(ApiKey::UpdateFeatures, "UpdateFeatures", 0..=2, 0, shapes::UPDATE_FEATURES),
 ];
 
-/// The answer to ApiVersions: every API with its advertised range, and the feature with which a client gets a
-/// new epoch for each transaction (KIP-890).
+/// Kafka's features, each with its lowest supported level and the level in force. Java clients before 3.9
+/// cannot read a lowest level of 0 (KAFKA-17011).
+pub(crate) const FEATURES: [(&str, i16, i16); 3] = [
+    // The consumer protocol (KIP-848).
+    ("group.version", 1, 1),
+    // 4.0-IV2, the first with both other features. Tools take the cluster's Kafka release from it.
+    ("metadata.version", 24, 24),
+    // A client gets a new epoch for each transaction (KIP-890).
+    ("transaction.version", 1, 2),
+];
+
+/// The response to ApiVersions: every API with its advertised range, and the features.
 #[must_use]
 pub fn api_versions() -> ApiVersionsResponse {
-    let name = || "transaction.version".into();
-    // Java clients before 3.9 can't read a minimum of 0 (KAFKA-17011).
-    let supported = SupportedFeatureKey::default().with_name(name()).with_min_version(1).with_max_version(2);
-    let finalized =
-        FinalizedFeatureKey::default().with_name(name()).with_min_version_level(2).with_max_version_level(2);
+    let supported = FEATURES.map(|(name, lowest, level)| {
+        SupportedFeatureKey::default().with_name(name.into()).with_min_version(lowest).with_max_version(level)
+    });
+    let finalized = FEATURES.map(|(name, _, level)| {
+        let feature = FinalizedFeatureKey::default().with_name(name.into());
+        feature.with_min_version_level(level).with_max_version_level(level)
+    });
     ApiVersionsResponse::default()
         .with_api_keys(APIS.iter().map(advertise).collect())
-        .with_supported_features(vec![supported])
+        .with_supported_features(supported.into())
         .with_finalized_features_epoch(1)
-        .with_finalized_features(vec![finalized])
+        .with_finalized_features(finalized.into())
 }
 
 /// One entry of the answer to ApiVersions.

@@ -18,6 +18,7 @@ mod transaction_shapes;
 mod unserved;
 
 pub(crate) use answers::check as check_answer;
+pub(crate) use apis::FEATURES;
 pub use apis::{APIS, Api, api_versions};
 pub use bounds::{BodyError, ELEMENT_BYTES_MAX, ELEMENTS_MAX, TAGS_MAX, decoded_bytes_max};
 pub use fetch_response::{FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch, encode_fetch};

@@ -365,3 +365,18 @@ pub(super) const ALTER_PARTITION_REASSIGNMENTS: &[Field] = &[
 ];
 pub(super) const LIST_PARTITION_REASSIGNMENTS: &[Field] =
     &[fixed("timeout_ms", 4), list("topics", &[text("name"), numbers("partition_indexes", 4)])];
+pub(super) const DESCRIBE_QUORUM: &[Field] =
+    &[list("topics", &[text("topic_name"), list("partitions", &[fixed("partition_index", 4)])])];
+pub(super) const UPDATE_FEATURES: &[Field] = &[
+    fixed("timeout_ms", 4),
+    list(
+        "feature_updates",
+        &[
+            text("feature"),
+            fixed("max_version_level", 2),
+            fixed("allow_downgrade", 1).until(0),
+            fixed("upgrade_type", 1).since(1),
+        ],
+    ),
+    fixed("validate_only", 1).since(1),
+];

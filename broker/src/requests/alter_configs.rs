@@ -1,4 +1,4 @@
-//! AlterConfigs and IncrementalAlterConfigs: the settings of a topic, or the broker's defaults for them.
+//! AlterConfigs and IncrementalAlterConfigs: the settings of a topic or of the broker.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
@@ -8,10 +8,11 @@ use kafka_protocol::messages::{
 
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::config_resource::ConfigResource;
+use crate::requests::mirroring::{ignores_tiering, is_strict};
 use crate::requests::parts::run_all;
 use crate::requests::{Call, cluster_operations};
 use crate::security::Operation;
-use crate::settings::{DEFINITIONS, Definition, Edit, Edits, SettingsError};
+use crate::settings::{Definition, Edit, Edits, SettingsError, broker_settings};
 use crate::topology::{OPERATION_KEY, RESOURCE_TYPE};
 
 /// One change of one setting, as the request has it.
@@ -120,12 +121,10 @@ async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Re
     if let Some(edit) = edits.iter().find(|edit| edit.operation != Edit::DELETE && edit.value.is_none()) {
         return Err(invalid_request(format!("{}: the value must not be null", edit.key)));
     }
-    let edits = edits.iter().map(|given| {
+    let edits = edits.iter().filter(|given| !is_ignored(call, resource, given)).map(|given| {
         let key = match resource {
             ConfigResource::Topic(_) => given.key,
-            ConfigResource::Broker(_) => {
-                topic_setting_of(given).map_err(|it| invalid_request(it.to_string()))?
-            }
+            ConfigResource::Broker(_) => stored_name(given).map_err(|it| invalid_request(it.to_string()))?,
         };
         Ok(Edit {
             operation: given.operation,
@@ -144,9 +143,21 @@ async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Re
     }
 }
 
-/// The topic setting whose default a broker setting is.
-fn topic_setting_of(edit: &Given<'_>) -> Result<&'static str, SettingsError> {
-    if let Some(setting) = DEFINITIONS.iter().find(|setting| setting.broker_name == Some(edit.key)) {
+/// Deleting a setting that does not exist succeeds, as in Kafka: tools delete all that they may have set.
+fn is_ignored(call: &Call, resource: ConfigResource<'_>, edit: &Given<'_>) -> bool {
+    match (resource, edit.operation) {
+        (ConfigResource::Topic(name), Edit::SET) => {
+            ignores_tiering(call, name, edit.key, edit.value.unwrap_or_default())
+        }
+        (ConfigResource::Topic(_), Edit::DELETE) => Definition::find(edit.key).is_none() && !is_strict(call),
+        (ConfigResource::Broker(_), Edit::DELETE) => broker_settings().all(|(name, _)| name != edit.key),
+        _ => false,
+    }
+}
+
+/// A broker's default is stored under the name of the topic setting.
+fn stored_name(edit: &Given<'_>) -> Result<&'static str, SettingsError> {
+    if let Some((_, setting)) = broker_settings().find(|(name, _)| *name == edit.key) {
         return Ok(setting.name);
     }
     let meant = match edit.key {
@@ -156,7 +167,7 @@ fn topic_setting_of(edit: &Given<'_>) -> Result<&'static str, SettingsError> {
     };
     let rule = match meant {
         Some(meant) => format!("cannot be changed on a running broker; use {meant}"),
-        None => "only the defaults of topic settings can be changed on a running broker".to_owned(),
+        None => "only topic defaults and replication throttles can be changed on a running broker".to_owned(),
     };
     Err(SettingsError::new(edit.key, edit.value.unwrap_or_default(), rule))
 }

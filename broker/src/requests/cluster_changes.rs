@@ -9,6 +9,7 @@ use crate::catalog::{Catalog, TopicError};
 use crate::config::host_and_port;
 use crate::metadata::REPLICATION_TIMEOUT;
 use crate::refusal::Refusal;
+use crate::settings::THROTTLE_MIN;
 use crate::topology::{ClusterOperation, Topology};
 
 const ADDRESS_BYTES_MAX: usize = 300;
@@ -71,7 +72,9 @@ pub(super) async fn operate(
             // The controller is about to start the internal moves anyway; this way the caller waits for them.
             decide_all(node, &[plan_internal_moves(&image), plan(catalog, &image, factor)?].concat()).await
         }
-        ClusterOperation::Throttle(Some(..1024)) => Err(invalid("the throttle must be at least 1 KiB/s")),
+        ClusterOperation::Throttle(Some(..THROTTLE_MIN)) => {
+            Err(invalid("the throttle must be at least 1 KiB/s"))
+        }
         ClusterOperation::Throttle(rate) => {
             let build = || Ok::<_, Refusal>((Proposal::of_records(vec![Record::throttle(rate)]), ()));
             node.change(REPLICATION_TIMEOUT, build).await.map(drop)

@@ -10,6 +10,7 @@ use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use crate::catalog::NewPartitions;
 use crate::refusal::{Refusal, duplicates};
 use crate::requests::Call;
+use crate::requests::mirroring::{ignores_tiering, is_portable};
 use crate::requests::parts::run_all;
 use crate::security::{Operation, Resource};
 use crate::settings::{DEFINITIONS, Definition, Settings};
@@ -85,7 +86,8 @@ async fn create(
     let given = topic
         .configs
         .iter()
-        .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
+        .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())))
+        .filter(|(key, value)| !ignores_tiering(call, &topic.name, key, value));
     let wanted =
         Settings::new(given).map_err(Refusal::from).and_then(|it| Ok((it, partitions_of(call, topic)?)));
     let created = call.broker.topics.create_topic(&topic.name, wanted, only_check).await?;
@@ -141,6 +143,7 @@ fn describe(settings: &Settings) -> Vec<CreatableTopicConfigs> {
     let one = |setting: &'static Definition| {
         let (source, value) = settings.sources_of_topic(setting).next()?;
         let config = CreatableTopicConfigs::default().with_name(setting.name.into());
+        let config = config.with_read_only(!is_portable(setting.name, value));
         Some(config.with_value(Some(value.to_owned().into())).with_config_source(source as i8))
     };
     DEFINITIONS.iter().filter_map(one).collect()

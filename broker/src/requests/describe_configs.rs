@@ -12,9 +12,10 @@ use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use crate::catalog::Scope;
 use crate::refusal::Refusal;
 use crate::requests::config_resource::ConfigResource;
+use crate::requests::mirroring::is_portable;
 use crate::requests::{Call, cluster_operations};
 use crate::security::Operation;
-use crate::settings::{DEFINITIONS, Definition, Kind, Settings, Source, check_name};
+use crate::settings::{DEFINITIONS, Definition, Kind, Settings, Source, broker_settings, check_name};
 use crate::topology::RESOURCE_TYPE;
 
 /// The number of the boolean type in DescribeConfigs.
@@ -62,7 +63,9 @@ fn describe(
             let topic = call.broker.topics.readable(name);
             let topic = topic.ok_or(Refusal::of(ResponseError::UnknownTopicOrPartition))?;
             let one = |setting: &'static Definition| {
-                entry(request, setting, setting.name, topic.settings.sources_of_topic(setting))
+                let entry = entry(request, setting, setting.name, topic.settings.sources_of_topic(setting))?;
+                let is_read_only = !is_portable(setting.name, entry.value.as_deref()?);
+                Some(entry.with_read_only(is_read_only))
             };
             let moving =
                 Some(call.broker.topics.registry.partitions_to_move(&topic)).filter(|count| *count > 0);
@@ -75,10 +78,12 @@ fn describe(
     let defaults = call.broker.topics.with_defaults(Settings::default());
     // For the cluster, Kafka lists only what was set for the cluster.
     let is_listed = |(source, _): &(Source, &str)| scope == Scope::Broker || *source == Source::Cluster;
-    let one = |setting: &'static Definition| {
-        entry(request, setting, setting.broker_name?, defaults.sources(setting).filter(is_listed))
+    let one = |(name, setting): (&'static str, &'static Definition)| {
+        // As in Kafka, a rate is listed only while it is set. Tools wait for it to disappear.
+        let exists = defaults.is_given(setting.name) || Definition::find(setting.name).is_some();
+        entry(request, setting, name, defaults.sources(setting).filter(is_listed)).filter(|_| exists)
     };
-    let mut configs: Vec<_> = DEFINITIONS.iter().filter_map(one).collect();
+    let mut configs: Vec<_> = broker_settings().filter_map(one).collect();
     if scope == Scope::Broker {
         configs.extend(read_only(call));
     }

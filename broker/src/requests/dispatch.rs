@@ -11,8 +11,8 @@ use crate::protocol;
 use crate::quotas::{alter_client_quotas, describe_client_quotas};
 use crate::requests::{
     Call, alter_configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
-    describe_configs, describe_log_dirs, elect_leaders, init_producer_id, list_offsets, metadata,
-    offset_for_leader_epoch, reassignments,
+    describe_configs, describe_log_dirs, describe_quorum, elect_leaders, init_producer_id, list_offsets,
+    metadata, offset_for_leader_epoch, reassignments, update_features,
 };
 use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
@@ -54,6 +54,8 @@ pub(crate) async fn answer(call: &Call, request: RequestKind) -> Option<Response
         RequestKind::DescribeLogDirs(request) => {
             ResponseKind::DescribeLogDirs(describe_log_dirs::answer(call, request).await)
         }
+        RequestKind::DescribeQuorum(request) => describe_quorum::answer(call, &request).await.into(),
+        RequestKind::UpdateFeatures(request) => update_features::answer(call, &request).into(),
         other => match crate::requests::transactions::respond(call, other).await {
             Ok(response) => response,
             Err(other) => return topics(call, other).await,

@@ -14,12 +14,14 @@ mod delete_topics;
 mod describe_cluster;
 mod describe_configs;
 mod describe_log_dirs;
+mod describe_quorum;
 mod dispatch;
 mod elect_leaders;
 mod fetch;
 mod init_producer_id;
 mod list_offsets;
 mod metadata;
+mod mirroring;
 mod offset_for_leader_epoch;
 mod parts;
 mod produce;
@@ -28,9 +30,10 @@ mod refused_batches;
 mod room;
 mod spreading;
 mod transactions;
+mod update_features;
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -56,6 +59,8 @@ pub(crate) struct Caller {
     alarm: SharedAlarm,
     meter: Meter,
     refused_batches: RefusedBatches,
+    /// Set by the first warning, because MirrorMaker repeats its request for every topic.
+    warned_of_tiering: OnceLock<()>,
     spreading: Option<Arc<Spreading>>,
 }
 
@@ -75,6 +80,7 @@ impl Caller {
             access,
             alarm: SharedAlarm::new(),
             refused_batches: RefusedBatches::default(),
+            warned_of_tiering: OnceLock::new(),
             spreading,
         })
     }

@@ -56,6 +56,8 @@ pub(super) fn only_looks(request: &RequestKind) -> bool {
         | RequestKind::ListPartitionReassignments(_)
         | RequestKind::DescribeConfigs(_)
         | RequestKind::DescribeLogDirs(_)
+        | RequestKind::DescribeQuorum(_)
+        | RequestKind::UpdateFeatures(_)
         | RequestKind::DescribeAcls(_)
         | RequestKind::DescribeClientQuotas(_)
         | RequestKind::DescribeUserScramCredentials(_) => true,

@@ -158,6 +158,8 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         "no effect: every replica that a reassignment adds is throttled"),
     define("index.interval.bytes", Int(0, i32::MAX), "4096", "log.index.interval.bytes",
         "no effect: the engine sizes its own indexes"),
+    define("internal.segment.bytes", Int(i32::MIN, i32::MAX), "1073741824", "",
+        "no effect: segment.bytes takes small values too"),
     define("leader.replication.throttled.replicas", Replicas, "", "",
         "no effect: every replica that a reassignment adds is throttled"),
     define("max.compaction.lag.ms", Long(1), NEVER, "log.cleaner.max.compaction.lag.ms",
@@ -199,6 +201,22 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         "where records are committed: on the replicas' disks, on the leader's and in the object store, or \
          only there"),
 ];
+
+const fn rate(name: &'static str, what: &'static str) -> Definition {
+    define(name, Long(0), NEVER, name, what)
+}
+
+/// The settings that a broker has, and a topic has not.
+pub(super) const RATES: &[Definition] = &[
+    rate("leader.replication.throttled.rate", "bytes/s that each node sends for reassignments"),
+    rate("follower.replication.throttled.rate", "as leader.replication.throttled.rate; the lower applies"),
+    rate("replica.alter.log.dirs.io.max.bytes.per.second", "no effect: a broker has one data directory"),
+];
+
+/// The settings that can be changed on a running broker, each with its name there.
+pub(crate) fn broker_settings() -> impl Iterator<Item = (&'static str, &'static Definition)> {
+    DEFINITIONS.iter().chain(RATES).filter_map(|setting| Some((setting.broker_name?, setting)))
+}
 
 impl Definition {
     pub(crate) fn find(name: &str) -> Option<&'static Definition> {
@@ -247,7 +265,9 @@ impl Definition {
                 Ok(items) => Ok(items.join(",")),
                 Err(rule) => Err(format!("{rule}, or both separated by a comma")),
             },
-            Replicas if value == "*" || items().all(is_replica) => Ok(items().collect::<Vec<_>>().join(",")),
+            Replicas if items().eq(["*"]) || items().all(is_replica) => {
+                Ok(items().collect::<Vec<_>>().join(","))
+            }
             Replicas => Err("must be * or a list of partition:broker".into()),
             Version if is_version(value) => Ok(value.to_owned()),
             Version => Err("must be a Kafka version, such as 3.0-IV1".into()),
@@ -267,14 +287,17 @@ fn number(value: &str, least: i64, most: i64) -> Result<String, String> {
     }
 }
 
-fn is_replica(item: &str) -> bool {
-    item.split_once(':')
-        .is_some_and(|(partition, broker)| partition.parse::<u32>().is_ok() && broker.parse::<u32>().is_ok())
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
+fn is_replica(item: &str) -> bool {
+    item.split_once(':').is_some_and(|(partition, broker)| is_digits(partition) && is_digits(broker))
+}
+
+/// Kafka ignores what follows the release's numbers.
 fn is_version(value: &str) -> bool {
-    let release = value.split_once("-IV").map_or(value, |(release, _)| release);
-    value.len() <= 16 && release.contains('.') && release.split('.').all(|part| part.parse::<u8>().is_ok())
+    value.len() <= 64 && value.split(['.', '-']).take_while(|part| is_digits(part)).count() >= 2
 }
 
 #[cfg(test)]
@@ -301,6 +324,8 @@ mod tests {
             ("compression.type", "ZSTD", "zstd"),
             ("min.cleanable.dirty.ratio", "1", "1.0"),
             ("min.cleanable.dirty.ratio", ".010", "0.01"),
+            ("min.cleanable.dirty.ratio", "1.0E-4", "0.0001"),
+            ("leader.replication.throttled.replicas", "*,", "*"),
             ("leader.replication.throttled.replicas", "0:1, 1:1", "0:1,1:1"),
             ("message.format.version", "0.10.2-IV0", "0.10.2-IV0"),
         ] {
@@ -313,7 +338,7 @@ mod tests {
         let manual =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka-clients.md"));
         let manual = manual.unwrap();
-        for Definition { name, broker_name, .. } in DEFINITIONS {
+        for Definition { name, broker_name, .. } in DEFINITIONS.iter().chain(RATES) {
             for name in broker_name.iter().chain([name]) {
                 assert!(manual.contains(&format!("`{name}`")), "{name}");
             }

@@ -3,11 +3,13 @@
 mod definitions;
 mod edits;
 pub(crate) mod name;
+mod throttle;
 mod values;
 
-pub(crate) use definitions::{DEFINITIONS, Definition};
+pub(crate) use definitions::{DEFINITIONS, Definition, broker_settings};
 pub use definitions::{Kind, SETTINGS, Setting, all_settings, defaultable_settings};
 pub(crate) use edits::{Edit, Edits};
 pub(crate) use name::{check as check_name, in_engine as name_in_engine, of_replica, replica_name};
-pub(crate) use values::{Defaults, MODE, Source};
+pub(crate) use throttle::THROTTLE_MIN;
+pub(crate) use values::{Defaults, MODE, Source, TIERED};
 pub use values::{Settings, SettingsError, TimestampType};

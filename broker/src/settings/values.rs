@@ -12,7 +12,7 @@ use thalweg_remote::tier::KeyCompaction;
 use crate::batch::Compression;
 use crate::settings::definitions::{DEFINITIONS, Definition, Setting};
 
-const TIERED: &str = "remote.storage.enable";
+pub(crate) const TIERED: &str = "remote.storage.enable";
 
 /// Whose time a record carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,9 +102,12 @@ impl Settings {
     /// # Errors
     /// [`SettingsError`] if there is no such setting, or it can't have that value.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingsError> {
-        let normalised = find(key).and_then(|definition| definition.normalise(value));
-        let value = normalised.map_err(|rule| SettingsError::new(key, value, rule))?;
-        self.own.insert(key.to_owned(), value);
+        self.insert(find(key).map_err(|rule| SettingsError::new(key, value, rule))?, value)
+    }
+
+    pub(super) fn insert(&mut self, setting: &Definition, value: &str) -> Result<(), SettingsError> {
+        let value = setting.normalise(value).map_err(|rule| SettingsError::new(setting.name, value, rule))?;
+        self.own.insert(setting.name.to_owned(), value);
         Ok(())
     }
 
@@ -113,9 +116,12 @@ impl Settings {
     /// # Errors
     /// [`SettingsError`] if there is no such setting.
     pub fn unset(&mut self, key: &str) -> Result<(), SettingsError> {
-        find(key).map_err(|rule| SettingsError::new(key, "", rule))?;
-        self.own.remove(key);
+        self.remove(find(key).map_err(|rule| SettingsError::new(key, "", rule))?);
         Ok(())
+    }
+
+    pub(super) fn remove(&mut self, setting: &Definition) {
+        self.own.remove(setting.name);
     }
 
     /// Value of a setting, and whether it was set for this topic.

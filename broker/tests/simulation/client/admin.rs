@@ -8,6 +8,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, DeleteRecordsRequest,
@@ -20,7 +21,8 @@ use uuid::Uuid;
 use super::{Client, Result, To, check, retry, text};
 use crate::world::until;
 
-const TOPIC_RESOURCE: i8 = 2;
+pub(crate) const TOPIC_RESOURCE: i8 = 2;
+pub(crate) const BROKER_RESOURCE: i8 = 4;
 const TIMEOUT_MS: i32 = 30_000;
 
 impl Client {
@@ -123,8 +125,21 @@ impl Client {
         Ok(serde_json::from_str(&json).unwrap())
     }
 
-    async fn alter(&self, node: i32, (kind, name): (i8, &str), key: &str, value: &str) -> Result<()> {
-        let configs = vec![AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)))];
+    async fn alter(&self, node: i32, resource: (i8, &str), key: &str, value: &str) -> Result<()> {
+        self.edit(node, resource, &[(key, Some(value))]).await
+    }
+
+    /// Sets each key that has a value, and deletes the others.
+    pub(crate) async fn edit(
+        &self,
+        node: i32,
+        (kind, name): (i8, &str),
+        edits: &[(&str, Option<&str>)],
+    ) -> Result<()> {
+        let configs = Vec::from_iter(edits.iter().map(|(key, value)| {
+            let config = AlterableConfig::default().with_name(text(key)).with_value(value.map(text));
+            config.with_config_operation(value.is_none().into())
+        }));
         let resource =
             AlterConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
         let request =
@@ -132,13 +147,23 @@ impl Client {
         check(self.call(node, &request, 1).await?.responses[0].error_code)
     }
 
-    async fn describe(&self, node: i32, (kind, name): (i8, &str), key: &str) -> Result<String> {
+    pub(crate) async fn describe(&self, node: i32, resource: (i8, &str), key: &str) -> Result<String> {
+        let configs = self.configs(node, resource, Some(key)).await?;
+        Ok(configs.first().map_or("", |it| it.value.as_deref().unwrap()).to_owned())
+    }
+
+    /// One setting, or all.
+    pub(crate) async fn configs(
+        &self,
+        node: i32,
+        (kind, name): (i8, &str),
+        key: Option<&str>,
+    ) -> Result<Vec<DescribeConfigsResourceResult>> {
         let resource =
             DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
-        let resources = vec![resource.with_configuration_keys(Some(vec![text(key)]))];
+        let resources = vec![resource.with_configuration_keys(key.map(|key| vec![text(key)]))];
         let request = DescribeConfigsRequest::default().with_resources(resources);
         let result = self.call(node, &request, 4).await?.results.remove(0);
-        check(result.error_code)
-            .map(|()| result.configs.first().map_or("", |it| it.value.as_deref().unwrap()).to_owned())
+        check(result.error_code).map(|()| result.configs)
     }
 }

@@ -134,13 +134,19 @@ impl Client {
         self.list_offset(topic, partition, LATEST, Isolation::Uncommitted).await
     }
 
-    async fn list_offset(&self, topic: &str, partition: i32, timestamp: i64, isolation: Isolation) -> i64 {
+    pub(crate) async fn list_offset(
+        &self,
+        topic: &str,
+        partition: i32,
+        timestamp: i64,
+        isolation: Isolation,
+    ) -> i64 {
         let part = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
         let topics = vec![ListOffsetsTopic::default().with_name(text(topic)).with_partitions(vec![part])];
         let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(topics);
         let request = request.with_isolation_level(isolation as i8);
         let send = async |node| {
-            let found = self.call(node, &request, 7).await?.topics.remove(0).partitions.remove(0);
+            let found = self.call(node, &request, 9).await?.topics.remove(0).partitions.remove(0);
             check(found.error_code).map(|()| found.offset)
         };
         let found = self.route(To::Leader(topic, partition), send).await;

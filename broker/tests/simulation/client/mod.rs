@@ -12,6 +12,7 @@ mod producer;
 mod routing;
 mod security;
 
+pub(crate) use admin::{BROKER_RESOURCE, TOPIC_RESOURCE};
 pub(crate) use connection::Connection;
 pub(crate) use consumer::{Fetched, Isolation};
 pub(crate) use fetch_session::FetchSession;

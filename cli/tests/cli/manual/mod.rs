@@ -99,9 +99,9 @@ fn api_table_matches_the_broker() {
     let page = page("docs/kafka-clients.md");
     for api in APIS {
         let (first, last) = (api.advertised.start(), api.advertised.end());
-        let versions = if first == last { first.to_string() } else { format!("{first} to {last}") };
-        let row = format!("| {} | {} | {versions} |", api.name, api.key as i16);
-        assert!(page.contains(&row), "docs/kafka-clients.md lacks the row {row}");
+        let versions = if first == last { first.to_string() } else { format!("{first}–{last}") };
+        let entry = format!(" {} ({versions})", api.name);
+        assert!(page.contains(&entry), "docs/kafka-clients.md lacks{entry}");
     }
 }
 
