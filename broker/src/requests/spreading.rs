@@ -7,12 +7,13 @@
 //!
 //! A producer gets few aliases, because librdkafka can busy-poll in the thread of each connection.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiVersionsRequest, BrokerId, MetadataResponse};
+use thalweg_cluster::image::FEATURE_LEVEL_2;
 
 use crate::batch::BatchHeader;
 use crate::catalog::Topic;
@@ -52,18 +53,15 @@ impl Layout {
 
     /// As many neighbours as there are brokers share an alias, because they usually have different leaders.
     fn alias(self, index: usize, brokers: usize) -> Alias {
-        let groups = self.partitions.div_ceil(brokers * PARTITIONS_PER_CONNECTION).max(1);
-        let groups = groups.min(self.aliases_max(brokers));
-        Alias(((self.start + index / brokers % groups) % self.aliases_max(brokers)) as u16)
+        let aliases = usize::from(self.aliases(brokers));
+        let used = self.partitions.div_ceil(brokers * PARTITIONS_PER_CONNECTION).clamp(1, aliases);
+        Alias(((self.start + index / brokers % used) % aliases) as u16)
     }
 
-    fn aliases_max(self, brokers: usize) -> usize {
-        (self.connections / brokers).max(1)
-    }
-
-    fn aliases(self, brokers: usize) -> impl Iterator<Item = Alias> {
-        let firsts = (0..self.partitions).step_by(brokers);
-        firsts.take(self.connections).map(move |index| self.alias(index, brokers))
+    /// A producer gets all of them, even if this topic uses fewer. Otherwise nodes that lead different topics
+    /// would list different aliases, and the producer drops every broker that a response lacks.
+    fn aliases(self, brokers: usize) -> u16 {
+        (self.connections / brokers).max(1) as u16
     }
 }
 
@@ -107,15 +105,23 @@ impl Spreading {
         let producer =
             producer.get_or_insert_with(|| call.broker.aliases.of(header.producer_id, &call.session));
         let Some(layout) = Layout::of(topic) else { return Ok(()) };
+        let batch = (topic.id, index, header.producer_epoch, header.base_sequence);
+        if !producer.arrives_in_order(batch) {
+            return Err(moved());
+        }
+        let redirect = || {
+            producer.expect_retry(batch);
+            Err(moved())
+        };
         if *is_granted && redirected_at.is_some_and(|at| at.elapsed() < REDIRECT_TIME) {
-            return Err(redirect());
+            return redirect();
         }
         // Another node has spread this producer, and the responses of this one must not undo that.
         if recent.is_empty()
             && Arc::strong_count(producer) > 1
-            && let Some(brokers) = broker_count(call)
+            && let Some(brokers) = broker_count(call).filter(|brokers| layout.aliases(*brokers) > 1)
         {
-            producer.grant(&layout.aliases(brokers).collect());
+            producer.grant(layout.aliases(brokers));
         }
         recent.truncate(IN_FLIGHT_MAX - 1);
         recent.push_front((layout, index as usize));
@@ -127,10 +133,10 @@ impl Spreading {
             return Ok(());
         }
         *redirected_at = Some(Instant::now());
-        let wanted = BTreeSet::from_iter(recent.iter().flat_map(|(layout, _)| layout.aliases(brokers)));
-        *is_granted = producer.grant(&wanted);
+        let wanted = recent.iter().map(|(layout, _)| layout.aliases(brokers)).fold(0, u16::max);
+        *is_granted = producer.grant(wanted);
         tracing::debug!(peer = %call.session.peer, granted = *is_granted, "a producer needs aliases");
-        if *is_granted { Err(redirect()) } else { Ok(()) }
+        if *is_granted { redirect() } else { Ok(()) }
     }
 
     /// Adds the producer's aliases to the brokers, and makes them the leaders of their partitions.
@@ -144,7 +150,8 @@ impl Spreading {
             None => return,
         };
         let aliases = response.brokers.iter().flat_map(|broker| {
-            granted.iter().map(|it| Some(broker.clone().with_node_id(BrokerId(it.of(broker.node_id.0)?))))
+            (0..granted)
+                .map(|it| Some(broker.clone().with_node_id(BrokerId(Alias(it).of(broker.node_id.0)?))))
         });
         let Some(aliases) = aliases.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty()) else { return };
         for described in &mut response.topics {
@@ -152,7 +159,7 @@ impl Spreading {
             let Some(layout) = topic.and_then(|topic| Layout::of(&topic)) else { continue };
             for partition in &mut described.partitions {
                 let alias = layout.alias(partition.partition_index as usize, response.brokers.len());
-                if let Some(id) = granted.get(&alias).and_then(|alias| alias.of(partition.leader_id.0)) {
+                if let Some(id) = alias.of(partition.leader_id.0).filter(|_| alias.0 < granted) {
                     partition.leader_id = BrokerId(id);
                 }
             }
@@ -161,13 +168,16 @@ impl Spreading {
     }
 }
 
-fn redirect() -> Refusal {
+fn moved() -> Refusal {
     let why = "the partition has moved to another connection; refresh the metadata";
     Refusal::new(ResponseError::NotLeaderOrFollower, why)
 }
 
-/// The number of live brokers, if all can have aliases.
+/// The number of live brokers, if all can have aliases. A node at feature level 1 may list none.
 fn broker_count(call: &Call) -> Option<usize> {
+    if call.broker.topology.node().is_ok_and(|node| node.feature_level() < FEATURE_LEVEL_2) {
+        return None;
+    }
     let (brokers, _) = call.brokers();
     brokers.iter().all(|broker| Alias(0).of(broker.id).is_some()).then_some(brokers.len())
 }

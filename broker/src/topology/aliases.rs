@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
 
 use thalweg_cluster::image::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use uuid::Uuid;
 
 use crate::mutex::lock;
 use crate::session::Session;
@@ -12,9 +14,16 @@ use crate::session::Session;
 /// The ids of aliases start here, and each node has this many.
 const FIRST_ID: NodeId = 1_000_000_000;
 const IDS_PER_NODE: NodeId = 1000;
+/// How long later batches wait for a redirected one. Its producer may have retried it on another node.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bounds a producer's memory. librdkafka has at most five batches of a partition in flight.
+const REDIRECTED_MAX: usize = 10_000;
+
+/// The topic, the partition, the producer's epoch and the first sequence number.
+pub(crate) type BatchId = (Uuid, i32, i16, i32);
 
 /// The number of an alias. It is the same for all brokers.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Alias(pub u16);
 
 impl Alias {
@@ -48,17 +57,18 @@ impl Aliases {
             all.retain(|_, aliases| aliases.strong_count() > 0);
         }
         let (connections, session) = (self.connections.clone(), session.clone());
-        let new = Arc::new(ProducerAliases { producer_id, session, connections, granted: Mutex::default() });
+        let (granted, redirected) = Default::default();
+        let new = Arc::new(ProducerAliases { producer_id, session, connections, granted, redirected });
         all.insert(producer_id, Arc::downgrade(&new));
         new
     }
 
-    /// The aliases of all producers to which a connection may belong that has sent no batch yet.
-    pub(crate) fn possibly_of(&self, session: &Session) -> BTreeSet<Alias> {
+    /// The most aliases of any producer to which a connection may belong that has sent no batch yet.
+    pub(crate) fn possibly_of(&self, session: &Session) -> u16 {
         let is_alike = |it: &Session| it.peer.ip() == session.peer.ip() && it.client_id == session.client_id;
         let all = lock(&self.by_producer);
         let producers = all.values().filter_map(Weak::upgrade).filter(|it| is_alike(&it.session));
-        producers.flat_map(|it| it.granted()).collect()
+        producers.map(|it| it.granted()).max().unwrap_or(0)
     }
 }
 
@@ -68,23 +78,46 @@ pub(crate) struct ProducerAliases {
     /// Of its first connection.
     session: Session,
     connections: Arc<Semaphore>,
-    granted: Mutex<(BTreeSet<Alias>, Vec<OwnedSemaphorePermit>)>,
+    granted: Mutex<(u16, Vec<OwnedSemaphorePermit>)>,
+    /// The redirected batches that have not returned, and the time of the latest.
+    redirected: Mutex<Option<(BTreeSet<BatchId>, Instant)>>,
 }
 
 impl ProducerAliases {
-    /// Adds these aliases, unless the broker has too few connections left for them.
-    pub(crate) fn grant(&self, wanted: &BTreeSet<Alias>) -> bool {
+    /// Raises the number of aliases to `wanted`, unless the broker has too few connections left.
+    pub(crate) fn grant(&self, wanted: u16) -> bool {
         let (granted, permits) = &mut *lock(&self.granted);
-        let count = wanted.difference(granted).count() as u32;
-        if count > 0 {
-            let Ok(permit) = self.connections.clone().try_acquire_many_owned(count) else { return false };
+        if wanted > *granted {
+            let more = u32::from(wanted - *granted);
+            let Ok(permit) = self.connections.clone().try_acquire_many_owned(more) else { return false };
             permits.push(permit);
-            granted.extend(wanted);
+            *granted = wanted;
         }
         true
     }
 
-    pub(crate) fn granted(&self) -> BTreeSet<Alias> {
-        lock(&self.granted).0.clone()
+    pub(crate) fn granted(&self) -> u16 {
+        lock(&self.granted).0
+    }
+
+    pub(crate) fn expect_retry(&self, batch: BatchId) {
+        let mut redirected = lock(&self.redirected);
+        let mut batches = redirected.take().map(|it| it.0).unwrap_or_default();
+        batches.extend((batches.len() < REDIRECTED_MAX).then_some(batch));
+        *redirected = Some((batches, Instant::now()));
+    }
+
+    /// Records a batch's arrival, unless it has overtaken a redirected one. librdkafka lets the new
+    /// connection send just before the old one has put the refused batch back into the queue.
+    pub(crate) fn arrives_in_order(&self, batch: BatchId) -> bool {
+        let mut redirected = lock(&self.redirected);
+        redirected.take_if(|(_, at)| at.elapsed() >= RETRY_TIMEOUT);
+        let Some((batches, _)) = &mut *redirected else { return true };
+        let (topic, partition, epoch, _) = batch;
+        let is_next = batches.range((topic, partition, epoch, i32::MIN)..batch).next().is_none();
+        if is_next {
+            batches.remove(&batch);
+        }
+        is_next
     }
 }

@@ -7,7 +7,7 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, ProduceRequest};
 
 use crate::client::Isolation::Committed;
-use crate::client::{Connection, Producer, check, text};
+use crate::client::{Batch, Connection, Producer, check, text};
 use crate::world::{Setup, Sim, pass, simulate};
 
 const LIBRDKAFKA: (&str, &str) = ("librdkafka", "2.10.0");
@@ -37,14 +37,9 @@ async fn leaders_after(
     (topic, requests): (&str, i32),
 ) -> (usize, Connection) {
     let mut connection = connect(sim, client).await;
-    for partition in 0..requests {
-        connection.send(&producer.batch(topic, partition, &["sent"]).request, 9).await.unwrap();
-    }
-    let mut errors = Vec::new();
-    for _ in 0..requests {
-        let response = connection.receive::<ProduceRequest>(9).await.unwrap();
-        errors.extend(check(response.responses[0].partition_responses[0].error_code).err());
-    }
+    let batches = Vec::from_iter((0..requests).map(|partition| producer.batch(topic, partition, &["sent"])));
+    let codes = produce(&mut connection, &batches).await;
+    let errors = Vec::from_iter(codes.into_iter().filter_map(|code| check(code).err()));
     connection.send(&MetadataRequest::default().with_topics(None), 12).await.unwrap();
     let metadata = connection.receive::<MetadataRequest>(12).await.unwrap();
     let topic = metadata.topics.iter().find(|it| it.name == Some(text(topic))).unwrap();
@@ -92,5 +87,33 @@ fn aliases_take_at_most_half_of_the_connections() {
         drop(connection);
         pass(100).await;
         assert_eq!(leaders().await.0, 10);
+    });
+}
+
+async fn produce(connection: &mut Connection, batches: &[Batch]) -> Vec<i16> {
+    for batch in batches {
+        connection.send(&batch.request, 9).await.unwrap();
+    }
+    let mut codes = Vec::new();
+    for _ in batches {
+        let response = connection.receive::<ProduceRequest>(9).await.unwrap();
+        codes.push(response.responses[0].partition_responses[0].error_code);
+    }
+    codes
+}
+
+#[test]
+fn no_batch_overtakes_a_redirected_one_on_another_connection() {
+    simulate(Setup::stateless(), async |sim| {
+        sim.create_topic("t", 10, &[]).await;
+        let (mut producer, moved) = (Producer::idempotent(&sim).await, NotLeaderOrFollower.code());
+        let mut batches = Vec::from_iter((0..5).map(|partition| producer.batch("t", partition, &["first"])));
+        batches.push(producer.batch("t", 4, &["second"]));
+        let (mut old, mut new) = (connect(&sim, LIBRDKAFKA).await, connect(&sim, LIBRDKAFKA).await);
+        assert_eq!(produce(&mut old, &batches[..5]).await, [0, 0, 0, 0, moved]);
+        assert_eq!(brokers_on_a_new_connection(&sim, "missing").await, 13, "also the unused aliases");
+        assert_eq!(produce(&mut new, &batches[5..]).await, [moved]);
+        assert_eq!(produce(&mut new, &batches[4..]).await, [0, 0]);
+        assert_eq!(sim.read("t", 4, Committed).await, ["first", "second"]);
     });
 }
