@@ -145,6 +145,9 @@ pub struct WalConfig {
     /// measured when the directory was made it bounds the bytes not yet in segments.
     pub recovery_target_ms: u32,
     /// After this long without a group, µs, a marker makes the last one provably durable.
+    ///
+    /// The setting is named `idle_marker_delay_us`, and also accepts the name of this field.
+    #[serde(alias = "idle_marker_delay_us")]
     pub witness_after_us: u32,
 }
 
@@ -228,6 +231,9 @@ pub struct SegmentConfig {
     /// stay as they are.
     pub seal_files_max: u32,
     /// A partition with this many bytes in what is sealed as one gets a segment of its own.
+    ///
+    /// The setting is named `dedicated_bytes_min`, and also accepts the name of this field.
+    #[serde(alias = "dedicated_bytes_min")]
     pub own_bytes_min: u64,
     /// A WAL file is promoted to a segment in place if at most this many partitions share it. While commits
     /// keep the device busy, any file may be, and is regrouped later. 0 promotes none.
@@ -366,8 +372,8 @@ impl Config {
             ("shards", self.shards.unwrap_or(1).into(), 1, 1024),
             ("threads.poll_us", threads.poll_us.into(), 0, WAIT_US_MAX),
             ("wal.recovery_target_ms", wal.recovery_target_ms.into(), 10, 600_000),
-            ("wal.witness_after_us", wal.witness_after_us.into(), 100, any),
-            ("commit.stuck_ms", commit.stuck_ms.into(), 1000, 3_600_000),
+            ("wal.idle_marker_delay_us", wal.witness_after_us.into(), 100, any),
+            ("commit.io_timeout_ms", commit.stuck_ms.into(), 1000, 3_600_000),
             ("group.linger_us", group.linger_us.into(), 0, WAIT_US_MAX),
             ("group.in_flight_max", group.in_flight_max.into(), 1, 64),
             ("limits.batch_bytes_max", limits.batch_bytes_max.into(), 1024, 1 << 30),

@@ -167,7 +167,7 @@ pub struct ShardStats {
     pub waiting_fetches: u64,
     /// Groups written, markers included.
     pub groups: u64,
-    /// Groups that the device took longer for than a tenth of `commit.stuck_ms`.
+    /// Groups that the device took longer for than a tenth of `commit.io_timeout_ms`.
     pub groups_overdue: u64,
     /// Groups that a waiting caller wrote on its own thread.
     pub groups_by_callers: u64,

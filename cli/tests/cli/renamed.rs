@@ -81,7 +81,7 @@ fn output_and_errors_use_the_current_name() {
 fn the_engine_s_own_file_and_variables_take_both_names() {
     let home = Home::new();
     home.write("config.toml", "commit = { io_timeout_ms = 1, strategy = 'dsync' }\nwal.file_bytes = '4MiB'");
-    run(&home, &[], "log create p").fails(1, &["config.toml:1:12", "=1: must be"]);
+    run(&home, &[], "log create p").fails(1, &["config.toml:1:12", "commit.io_timeout_ms=1: must be"]);
     let both = ["commit.stuck_ms", "engine.commit.io_timeout_ms"];
     run(&home, &both, "log create p").fails(1, &["both are set"]);
     home.run("log create p").quiet();
@@ -90,9 +90,6 @@ fn the_engine_s_own_file_and_variables_take_both_names() {
 #[test]
 fn serde_reads_both_names_and_writes_the_former() {
     for (current, former) in renamed() {
-        if current.starts_with("engine.") {
-            continue;
-        }
         let read = |keys: &[&str]| toml::from_str::<BrokerConfig>(&file(keys));
         let tree = |key: &str| -> Value { serde_json::to_value(read(&[key]).unwrap()).unwrap() };
         assert_eq!(tree(&current), tree(&former));

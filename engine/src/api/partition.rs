@@ -111,7 +111,7 @@ impl Partition {
     /// a time: if the shard is idle, the calling thread makes the write itself, which saves two wake-ups.
     /// Concurrent callers share the shard's commit groups as usual.
     ///
-    /// If the device hangs, the shard stops after `commit.stuck_ms` and fails all other callers. The thread
+    /// A hung device stops the shard after `commit.io_timeout_ms` and fails all other callers. The thread
     /// that is in the write returns that error only when the kernel ends the write.
     ///
     /// # Errors

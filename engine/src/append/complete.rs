@@ -59,7 +59,7 @@ impl<B: Backend> Committer<B> {
         self.durable.push_back(formed);
     }
 
-    /// Stops the shard if the device has not answered for `commit.stuck_ms`. What is on its way may be
+    /// Stops the shard if the device has not answered for `commit.io_timeout_ms`. What is on its way may be
     /// stored or not: its callers are told so, instead of waiting for ever.
     pub(crate) fn check_io_timeout(&mut self, now: Nanos) -> bool {
         let Some(oldest) = self.in_flight.front() else { return false };
@@ -82,7 +82,7 @@ impl<B: Backend> Committer<B> {
                 let ms = self.core.config.commit.stuck_ms;
                 self.stop(
                     formed,
-                    &format!("commit group {group}: I/O timed out after {ms} ms (commit.stuck_ms)"),
+                    &format!("commit group {group}: I/O timed out after {ms} ms (commit.io_timeout_ms)"),
                 );
                 true
             }

@@ -9,10 +9,12 @@ use thalweg_io::CommitStrategy;
 pub struct CommitConfig {
     /// The strategy; the default measures and takes the best.
     pub strategy: CommitSetting,
-    /// Longest that the device may leave a group without an answer, ms: then the shard stops and says so,
-    /// and what waited is told that it may be stored or not. 30 s is how long Linux waits by itself before
-    /// it gives up on a request to a SCSI disk. A strategy that commits on the shard's own thread waits with
-    /// the disk, and can't tell.
+    /// I/O timeout for a commit, ms. When it expires the shard stops, and pending appends may or may not be
+    /// stored. The default, 30 s, is Linux's timeout for SCSI disks. It has no effect with a strategy that
+    /// commits on the shard's own thread.
+    ///
+    /// The setting is named `io_timeout_ms`, and also accepts the name of this field.
+    #[serde(alias = "io_timeout_ms")]
     pub stuck_ms: u32,
 }
 

@@ -34,7 +34,7 @@ pub struct PartitionConfig {
     /// costs the shard a segment each time, which all its partitions share.
     pub segment_age_max_ms: Option<u64>,
     /// Bytes of a run, about: retention drops whole runs. Each has a file of its own then, so that none is
-    /// made smaller than `segment.own_bytes_min`. Default: as it comes, up to what is sealed or merged.
+    /// made smaller than `segment.dedicated_bytes_min`. Default: as it comes, up to what is sealed or merged.
     pub segment_bytes_max: Option<u64>,
     /// Records stay on disk until the partition's [`History`](crate::History) has them: retention lets
     /// nothing go before. Where keys are compacted, all that was compacted leaves the disk the first time: it

@@ -109,7 +109,7 @@ impl GroupLog {
     /// It takes one sync, which it shares with other groups, if it fits in the engine's
     /// `limits.batch_bytes_max`. A larger one takes several, and a crash may leave a prefix of its entries.
     /// While no other save is in flight, the calling thread makes the write itself, so it waits as long as
-    /// the device hangs. Waiting for [`start_save`](Self::start_save) ends after `commit.stuck_ms`.
+    /// the device hangs. Waiting for [`start_save`](Self::start_save) ends after `commit.io_timeout_ms`.
     ///
     /// # Errors
     /// [`Error::InvalidIndex`] for a gap, a committed entry that would be replaced, or a commit index beyond
