@@ -1,7 +1,7 @@
 //! Counting heap allocations, to show that an append makes none.
 //!
-//! A program that wants the figure makes [`Counted`] its allocator. It is the system's, with one
-//! relaxed load a call while nobody counts. [`OnDemand`] does without that load.
+//! A program that wants the count makes [`Counted`] its allocator. It is the system's, with one relaxed load
+//! a call while counting is off. [`OnDemand`] does without that load.
 
 mod on_demand;
 

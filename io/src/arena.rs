@@ -120,15 +120,15 @@ impl Arena {
     }
 }
 
-/// Memory of large buffers that stays with the process while nobody uses it, for work that will want it
-/// again. Anybody may use it meanwhile. Dropping this gives it back to the kernel.
+/// Memory of large buffers that stays with the process while it is unused, for work that will want it again.
+/// Any thread may use it meanwhile. Dropping this gives it back to the kernel.
 pub struct Reserved {
     arena: Option<&'static Arena>,
     pages: u32,
 }
 
 impl Reserved {
-    /// So many `bytes` more, rounded up to huge pages; 128 MiB stay at most, whoever asks. It makes none
+    /// Reserves `bytes` more, rounded up to huge pages; 128 MiB stay at most, over all callers. It makes none
     /// resident that were not used.
     #[must_use]
     pub fn new(bytes: usize) -> Reserved {

@@ -17,7 +17,7 @@
 //! 6. A buffer belongs to its operation from `submit` until its completion is reaped, and comes
 //!    back with it, error or not.
 //! 7. A buffer is freed only after its operation. Dropping a backend waits for what is in flight, but in
-//!    somebody's executor, where the operations go on without it.
+//!    the host's executor, where the operations go on without it.
 //!
 //! Paths are relative to the data directory the backend was opened on.
 
@@ -148,7 +148,7 @@ impl Buffer {
 /// One request. Buffers and positions of reads and writes are multiples of [`BLOCK`].
 #[derive(Debug)]
 pub enum Op {
-    /// Opens `path`; answers [`Reply::Opened`].
+    /// Opens `path`; returns [`Reply::Opened`].
     Open {
         /// Relative to the data directory.
         path: PathBuf,
@@ -160,8 +160,8 @@ pub enum Op {
         /// The file to close; its id may be used again afterwards.
         file: FileId,
     },
-    /// Fills `buf` from `position`; answers [`Reply::Read`] with the bytes read, which are fewer
-    /// than `buf` holds only at the end of the file.
+    /// Fills `buf` from `position`; returns [`Reply::Read`] with the bytes read, which are fewer than `buf`
+    /// holds only at the end of the file.
     Read {
         /// Where to read.
         file: FileId,
@@ -170,7 +170,7 @@ pub enum Op {
         /// Filled from its start.
         buf: AlignedBuf,
     },
-    /// Writes all of `buf` at `position`; answers [`Reply::Done`].
+    /// Writes all of `buf` at `position`; returns [`Reply::Done`].
     Write {
         /// Where to write.
         file: FileId,
@@ -186,9 +186,9 @@ pub enum Op {
         /// The file.
         file: FileId,
     },
-    /// Reserves space so that `file` is at least `len` bytes long. The blocks read as zeros; only
-    /// writing them makes later commits cheap. Answers [`Reply::Done`], or [`Reply::Unreserved`] where
-    /// the file system has no `fallocate`: the length grows, and a write may still find no space.
+    /// Reserves space so that `file` is at least `len` bytes long. The blocks read as zeros; only writing
+    /// them makes later commits cheap. Returns [`Reply::Done`], or [`Reply::Unreserved`] where the file
+    /// system has no `fallocate`: the length grows, and a write may still find no space.
     Allocate {
         /// The file.
         file: FileId,
@@ -224,7 +224,7 @@ pub enum Op {
         /// Path of the directory; empty for the data directory itself.
         path: PathBuf,
     },
-    /// Lists a directory in name order; answers [`Reply::Listed`].
+    /// Lists a directory in name order; returns [`Reply::Listed`].
     List {
         /// Path of the directory; empty for the data directory itself.
         path: PathBuf,
@@ -259,7 +259,7 @@ pub enum Presence {
     Unknown,
 }
 
-/// What a successful operation answers.
+/// What a successful operation returns.
 #[derive(Debug)]
 pub enum Reply {
     /// The operation has nothing to say.
@@ -286,7 +286,7 @@ pub struct Completion {
     pub tag: Tag,
     /// The operation's buffer, for reads and writes.
     pub buffer: Option<Buffer>,
-    /// The answer, or a final error.
+    /// The reply, or a final error.
     pub result: io::Result<Reply>,
 }
 
@@ -302,19 +302,19 @@ pub trait Backend: 'static {
     /// completion. Does not wait for anything. Returns how many completions it moved.
     fn poll(&mut self, out: &mut Vec<Completion>) -> usize;
 
-    /// Sleeps until a completion is ready, [`Wake::notify`] is called or `deadline` has passed.
-    /// May return early. A backend that lives in somebody's executor returns at once.
+    /// Sleeps until a completion is ready, [`Wake::notify`] is called or `deadline` has passed. May return
+    /// early. A backend that runs in the host program's executor returns at once.
     fn park(&mut self, deadline: Option<Nanos>);
 
-    /// As [`park`](Self::park), for a backend whose thread belongs to somebody's executor.
-    /// The future holds nothing of the backend, so that others may use it meanwhile.
+    /// As [`park`](Self::park), for a backend whose thread belongs to the host program's executor. The future
+    /// holds nothing of the backend, so that others may use it meanwhile.
     fn idle(&mut self, deadline: Option<Nanos>) -> impl Future<Output = ()> + use<Self> {
         self.park(deadline);
         std::future::ready(())
     }
 
-    /// Lets whoever else wants the core have it for a moment, for a caller that looks for what it
-    /// waits for instead of sleeping. False where looking again brings nothing: it should park.
+    /// Yields the core to other threads, for a caller that busy-polls. Returns false if polling again is
+    /// useless, and the caller should park.
     fn yield_core(&self) -> bool {
         false
     }

@@ -1,8 +1,7 @@
 //! Which backend this host can run, found out by trying.
 //!
-//! io_uring is switched off on many hosts: by a sysctl, by a container's seccomp profile, by an
-//! old kernel. The shard then works with [`BlockingBackend`](crate::BlockingBackend), and whoever
-//! started it is told why.
+//! io_uring is switched off on many hosts: by a sysctl, by a container's seccomp profile, by an old kernel.
+//! The shard then works with [`BlockingBackend`](crate::BlockingBackend), and the caller is told why.
 
 use std::fmt;
 use std::fs;
@@ -69,7 +68,7 @@ impl fmt::Display for BackendKind {
     }
 }
 
-/// The answer to a [`BackendChoice`].
+/// The result of a [`BackendChoice`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
     /// The backend to open.

@@ -53,7 +53,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Looks at the file `path`, and changes nothing.
+    /// Inspects the file `path`, and changes nothing.
     ///
     /// # Errors
     /// The host's; `Unsupported` where the file system does not tell.

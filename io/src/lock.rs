@@ -45,7 +45,7 @@ pub enum LockError {
     Held {
         /// The data directory.
         root: PathBuf,
-        /// Who has it, as far as it said.
+        /// The process that holds the lock, if it has identified itself.
         holder: Option<Holder>,
         /// How long we waited.
         waited: Duration,
@@ -54,7 +54,7 @@ pub enum LockError {
     Io {
         /// The data directory.
         root: PathBuf,
-        /// What the host answered.
+        /// The operating system's error.
         source: io::Error,
     },
 }

@@ -101,7 +101,7 @@ impl Region {
         self.chunks
     }
 
-    /// Chunks nobody holds.
+    /// The number of unused chunks.
     #[must_use]
     pub fn free_chunks(&self) -> usize {
         self.free.len()
@@ -179,7 +179,7 @@ pub struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// The bytes not yet published. Their content is whatever an earlier life left.
+    /// The bytes not yet published. Their content is whatever an earlier use left.
     pub fn spare(&mut self) -> &mut [u8] {
         let len = self.chunk.region.chunk_bytes - self.published;
         // SAFETY: there is one `ChunkWriter` per chunk (`Region::take` hands an index out once until
@@ -188,8 +188,8 @@ impl ChunkWriter {
         unsafe { slice::from_raw_parts_mut(self.chunk.base().add(self.published), len) }
     }
 
-    /// Publishes the next `len` bytes and returns a view of them. They never change again while
-    /// anybody holds the chunk.
+    /// Publishes the next `len` bytes and returns a view of them. They never change again while a view or the
+    /// writer holds the chunk.
     ///
     /// # Panics
     /// If `len` is more than is left.

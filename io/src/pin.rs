@@ -106,7 +106,7 @@ impl Claim {
         Claim::new(std::iter::repeat_n(cores, count))
     }
 
-    /// Takes `count` of `cores` in turn, whoever else has them.
+    /// Takes `count` of `cores` in turn, even if other claims have them.
     #[must_use]
     pub fn in_order(cores: &[usize], count: usize) -> Claim {
         Claim::new(cores.chunks(1).cycle().take(count))

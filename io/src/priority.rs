@@ -1,4 +1,4 @@
-//! How a thread that works in the background gives way to those that somebody waits for.
+//! How a background thread yields to latency-sensitive threads.
 
 use std::cell::Cell;
 use std::io;
@@ -38,10 +38,10 @@ thread_local! {
 /// Gives the calling thread, and those that it starts from now on, a smaller share of its core and long
 /// turns.
 ///
-/// Since Linux 6.12 whoever wakes up and has shorter turns than the running thread goes first at once. Else
-/// he may wait for some milliseconds until its turn is over, and the kernel thread that ends a commit is one
-/// of those who wake up. But who has just had more than his share waits all the same, until the kernel
-/// chooses anew: for that there is [`make_way`].
+/// Since Linux 6.12, a waking thread with a shorter time slice preempts the running one at once. Otherwise it
+/// may wait some milliseconds for that slice to end, and this includes the kernel thread that completes a
+/// commit. A thread that has just had more than its share still waits until the kernel reschedules, which
+/// [`make_way`] triggers.
 ///
 /// # Errors
 /// The kernel refuses the one or the other, as a container may have it. It does what it allows.
@@ -72,8 +72,8 @@ pub fn ask_for_way() {
     DEMAND.ask();
 }
 
-/// Offers the core to whoever waits for it, if the calling thread has called [`give_way`], has worked for a
-/// while, and somebody [has asked](ask_for_way). To be called every few microseconds of long work.
+/// Offers the core to waiting threads, if the calling thread has called [`give_way`], has worked for a while,
+/// and another thread [has asked](ask_for_way). To be called every few microseconds of long work.
 ///
 /// An offer costs the thread the rest of its turn, so beside one that never sleeps it would get next to
 /// nothing done. While more than a tenth of the time is lost that way there are no offers.

@@ -151,8 +151,8 @@ impl<B: Backend> Reactor<B> {
         self.inner.tasks.borrow().is_none()
     }
 
-    /// Hands requests to the kernel, takes completions and wakes whoever waited for them.
-    /// Returns whether anything happened.
+    /// Hands requests to the kernel, takes completions and wakes the tasks that wait for them. Returns
+    /// whether anything happened.
     pub fn poll_io(&self) -> bool {
         let mut reaped = self.inner.reaped.take();
         let count = self.inner.backend.borrow_mut().poll(&mut reaped);
@@ -204,7 +204,7 @@ impl<B: Backend> Reactor<B> {
     /// Lets background tasks take up to `steps` steps. Returns how many they took.
     ///
     /// # Panics
-    /// If a task does: nobody may take it for one that waits.
+    /// If a task panics, so that it is not mistaken for one that waits.
     pub fn run_tasks(&self, steps: usize) -> usize {
         let Some(tasks) = self.inner.tasks.borrow().clone() else { return 0 };
         let taken = (0..steps).take_while(|_| tasks.try_tick()).count();

@@ -1,7 +1,7 @@
 //! Keeps the host program's signals away from the library's threads.
 //!
 //! The kernel delivers a process's signal to any thread that does not block it. A host that waits with
-//! `sigwait` or `signalfd` would be killed through one of ours.
+//! `sigwait` or `signalfd` would be killed through a thread of the library.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Whether somebody keeps this host's clock right.
+//! Whether a time service synchronises this host's clock.
 
 use std::io;
 

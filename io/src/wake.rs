@@ -9,9 +9,9 @@ use rustix::event::{EventfdFlags, eventfd};
 
 /// Ends a shard's sleep.
 ///
-/// The shard calls [`prepare`](Wake::prepare), looks at its queues once more, parks, and calls
-/// [`finish`](Wake::finish). A sender pushes to the queue and calls [`notify`](Wake::notify): an
-/// atomic load while the shard is awake, one `write(2)` when it sleeps.
+/// The shard calls [`prepare`](Wake::prepare), checks its queues once more, parks, and calls
+/// [`finish`](Wake::finish). A sender pushes to the queue and calls [`notify`](Wake::notify): an atomic load
+/// while the shard is awake, one `write(2)` when it sleeps.
 #[derive(Debug)]
 pub struct Wake {
     asleep: AtomicBool,

@@ -1,4 +1,4 @@
-//! A backend inside somebody's glommio executor.
+//! A backend inside the host program's glommio executor.
 //!
 //! For programs that already live in one. It is not the fast way: glommio keeps three rings per
 //! executor, and its I/O buffers cannot be ours, so every byte is copied once more.

@@ -16,11 +16,10 @@ use super::state::State;
 /// Virtual time that one `poll` takes, ns: a loop that never parks still gets on.
 pub const POLL_NS: u64 = 200;
 
-/// One shard's backend on a [`SimDisk`](super::SimDisk), for one life of its process.
+/// One shard's backend on a [`SimDisk`](super::SimDisk), for one incarnation of its process.
 ///
-/// Dropping it waits, in virtual time, for what is in flight. After a power cut it stays usable
-/// and answers every operation with an error of kind
-/// [`BrokenPipe`](std::io::ErrorKind::BrokenPipe).
+/// Dropping it waits, in virtual time, for what is in flight. After a power cut it stays usable and fails
+/// every operation with an error of kind [`BrokenPipe`](std::io::ErrorKind::BrokenPipe).
 #[derive(Debug)]
 pub struct SimBackend {
     state: Rc<RefCell<State>>,

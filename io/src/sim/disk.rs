@@ -33,7 +33,7 @@ impl SimDisk {
         SimDisk { state: Rc::new(RefCell::new(State::new(seed, options))) }
     }
 
-    /// A backend for one shard of the present life.
+    /// A backend for one shard of the present incarnation.
     ///
     /// # Panics
     /// If the host has no event descriptor left.
@@ -47,8 +47,8 @@ impl SimDisk {
         self.state.borrow_mut().crash(None);
     }
 
-    /// As [`crash`](Self::crash), with `keep` in the place of the seed: it is asked for every
-    /// thing undecided, in a fixed order, and answers whether it survives.
+    /// As [`crash`](Self::crash), with `keep` in the place of the seed: it is asked for every undecided
+    /// change, in a fixed order, and returns whether it survives.
     pub fn crash_choosing(&self, mut keep: impl FnMut(Undecided<'_>) -> bool) {
         self.state.borrow_mut().crash(Some(&mut keep));
     }
@@ -118,7 +118,7 @@ impl SimDisk {
         Nanos(self.state.borrow().now)
     }
 
-    /// Which life it is: the number of power cuts and kills so far.
+    /// The number of power cuts and kills so far.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.state.borrow().incarnation
@@ -252,7 +252,7 @@ impl SimDisk {
         self.state.borrow().free_bytes()
     }
 
-    /// Files that backends of the present life have open: descriptors, on a real host.
+    /// Files that backends of the present incarnation have open: descriptors, on a real host.
     #[must_use]
     pub fn open_files(&self) -> usize {
         let state = self.state.borrow();

@@ -70,8 +70,8 @@ pub enum Effect {
     /// Fails with this `errno`. A failed write leaves any subset of its sectors; a failed sync
     /// loses what it should have covered, and the next one succeeds; anything else did not happen.
     Error(i32),
-    /// A write leaves a prefix of its sectors and fails with `EIO`. A read answers fewer bytes
-    /// than there are, as if the file ended there.
+    /// A write leaves a prefix of its sectors and fails with `EIO`. A read returns fewer bytes than there
+    /// are, as if the file ended there.
     Short,
     /// A sync, directory sync or durable write succeeds and makes nothing durable.
     Lie,
@@ -98,7 +98,7 @@ pub enum Effect {
 /// ```
 #[derive(Clone, Debug)]
 pub struct FaultRule {
-    /// The operations it looks at.
+    /// The operations it applies to.
     pub op: OpKind,
     /// Only those on paths that contain this.
     pub path_contains: String,

@@ -1,10 +1,10 @@
 //! A deterministic disk in memory, with everything a power cut may do to it.
 //!
-//! A [`SimDisk`] outlives the processes that use it. Each process (a test's "life") takes one
-//! [`SimBackend`] per shard from [`SimDisk::backend`]; [`SimDisk::crash`] is a power cut, after
-//! which the backends of the earlier life answer every operation with an error and the next life
-//! takes new ones. Everything is drawn from the disk's seed: the same seed and the same calls give
-//! the same bytes, the same times and the same [`SimDisk::trace_hash`].
+//! A [`SimDisk`] outlives the processes that use it. Each process (an incarnation) takes one [`SimBackend`]
+//! per shard from [`SimDisk::backend`]; [`SimDisk::crash`] is a power cut, after which the backends of the
+//! earlier incarnation fail every operation with an error and the next incarnation takes new ones. Everything
+//! is drawn from the disk's seed: the same seed and the same calls give the same bytes, the same times and
+//! the same [`SimDisk::trace_hash`].
 //!
 //! # The model
 //! * **Content.** A file is pages of 4,096 B, kept or lost in sectors of 512 B, which are atomic.
