@@ -121,9 +121,9 @@ pub struct ThreadConfig {
     /// Pin each shard to the core with the fewest shards, also of other processes. Default: yes, a shard that
     /// moves loses its caches.
     pub pin: bool,
-    /// The longest that a shard looks for a commit's end or the next request instead of sleeping,
-    /// µs: only while they are expected within it. 500 covers the commit of any SSD, whose time a
-    /// wake-up would add to; a shard with less to do sleeps. 0 sleeps at once.
+    /// The longest that a shard polls for a completion or the next request instead of sleeping, µs: only
+    /// while they are expected within it. 500 covers the commit of any SSD, whose time a wake-up would add
+    /// to; a shard with less to do sleeps. 0 sleeps at once.
     pub poll_us: u32,
 }
 
@@ -195,7 +195,7 @@ impl Default for CacheConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// Largest batch, and largest joint append, as encoded. 1 MiB is Kafka's default too.
+    /// Largest batch, and largest atomic append, as encoded. 1 MiB is Kafka's default too.
     pub batch_bytes_max: u32,
     /// Requests a mailbox holds.
     pub queue_requests_max: u32,
@@ -279,7 +279,7 @@ impl Default for SegmentConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ReadConfig {
-    /// Bytes one fetch gathers before it answers.
+    /// Bytes one fetch gathers before it returns.
     pub fetch_bytes_max: u32,
     /// Bytes that readers far behind may have read ahead of themselves beyond that, per shard: 5 MiB
     /// each, for as many as it suffices.
@@ -288,7 +288,8 @@ pub struct ReadConfig {
     pub disk_fetches_max: u32,
     /// Segment files kept open, per shard.
     pub open_files_max: u32,
-    /// Fetches waiting at the end of partitions, per shard.
+    /// Fetches waiting at the end of partitions, per shard. A dropped one counts until its partition grows,
+    /// more readers wait on it, or this bound is reached.
     pub waiting_max: u32,
 }
 

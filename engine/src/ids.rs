@@ -53,7 +53,7 @@ number!(
 );
 
 impl Offset {
-    /// The last offset that a log may begin at. What can ever be appended has room behind it, also for
+    /// The last offset that a log may begin at. It leaves enough offsets for all later appends, also for
     /// clients that count in 63 bits.
     pub const BEGIN_MAX: Offset = Offset(1 << 62);
 

@@ -42,7 +42,7 @@
 //!   which the record is after any crash or power cut, if the disk keeps what it acknowledged.
 //! - Readers see records in offset order, without gap or duplicate, and by default only records
 //!   that survive a power cut: nothing that was read is ever un-read.
-//! - Damage is reported and never served. What was acknowledged is never cut off silently: see
+//! - Corruption is reported and never served. What was acknowledged is never cut off silently: see
 //!   [`wal::decide`] for the one rule by which recovery may drop the end of a log.
 //! - After a failed write or sync nothing is acknowledged: the shard stops and says why.
 //!

@@ -212,6 +212,6 @@ pub struct ShardStats {
     pub group: Latency,
     /// From the write's start to its durable completion.
     pub device: Latency,
-    /// From durable to the caller's answer.
+    /// From durable to the caller's acknowledgement.
     pub publish: Latency,
 }

@@ -78,11 +78,11 @@ impl GroupParts {
     }
 }
 
-/// An append on its way through a mailbox.
+/// An append that passes through a mailbox.
 pub struct Letter(Request);
 
 impl Letter {
-    /// An append of `batch`, with a slot for the answer of its own.
+    /// An append of `batch`, with its own slot for the result.
     pub fn new(batch: impl Into<Batch>) -> Letter {
         let part = part(PartitionId(0), batch.into());
         let budget = part.bytes_max;

@@ -65,7 +65,7 @@ impl Superblock {
     /// Decodes it.
     ///
     /// # Errors
-    /// [`Malformed`] if it is damaged, or of another version.
+    /// [`Malformed`] if it is corrupt, or of another version.
     pub fn decode(bytes: &[u8]) -> Result<Superblock, Malformed> {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8, "superblock magic")?;
@@ -98,7 +98,7 @@ impl Superblock {
 /// Reads the superblock; `None` if the directory has none.
 ///
 /// # Errors
-/// The host's, or of kind `InvalidData` if it is damaged.
+/// The host's, or of kind `InvalidData` if it is corrupt.
 pub async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<Superblock>> {
     let (file, len) = match reactor.open(SUPERBLOCK_NAME, OpenMode::Read).await {
         Ok(opened) => opened,

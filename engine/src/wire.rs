@@ -157,7 +157,7 @@ impl<'a> Fields<'a> {
         Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
     }
 
-    /// Bytes behind their length as a varint.
+    /// Bytes prefixed with their length as a varint.
     ///
     /// # Errors
     /// [`Malformed::Short`] if the length is more than is there.
@@ -166,7 +166,7 @@ impl<'a> Fields<'a> {
         self.take(usize::try_from(len).unwrap_or(usize::MAX), field)
     }
 
-    /// Bytes behind their length plus one as a varint; 0 stands for "none".
+    /// Bytes prefixed with their length plus one as a varint; 0 stands for "none".
     ///
     /// # Errors
     /// [`Malformed::Short`] if the length is more than is there.
@@ -256,7 +256,7 @@ pub fn push_uvarint(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&bytes[..len]);
 }
 
-/// Appends bytes behind their length.
+/// Appends bytes prefixed with their length.
 pub fn push_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     push_uvarint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

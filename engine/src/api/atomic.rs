@@ -30,9 +30,9 @@ struct ShardParts {
 impl Log {
     /// Appends to several partitions: all of it is stored, or nothing, also after a crash.
     ///
-    /// Over several shards this costs each shard a group, and holds up what comes behind it there
-    /// until the slowest shard has it on disk. If one of them has stopped already, or has no room, it is
-    /// refused at once and takes no offset; the other shards go on.
+    /// Across shards, this costs each shard a commit group, and delays its later appends until the slowest
+    /// shard has it on disk. If one of them has stopped or is out of space, the append is refused at once and
+    /// takes no offset; the other shards continue.
     pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<AtomicAppendResult> {
         self.append_atomic_if(batches.into_iter().map(|(partition, batch)| (partition, None, batch)))
     }

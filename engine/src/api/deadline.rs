@@ -35,6 +35,10 @@ impl Partition {
     /// An accepted append is never cancelled, so it can be late if the device stalls without warning. A
     /// refusal does not stop later appends.
     ///
+    /// Full commit groups ahead count three times, so under overload the log accepts less than it could.
+    /// After refusals the estimate falls until a commit confirms it, so that the shard notices a recovered
+    /// device, at the price of an occasional late append.
+    ///
     /// # Errors
     /// [`DeadlineError`].
     pub fn append_within(

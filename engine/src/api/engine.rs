@@ -71,7 +71,7 @@ impl Engine {
     /// shard, recovers, and is ready.
     ///
     /// # Errors
-    /// [`OpenError`]. Damage to acknowledged records is refused, with the place.
+    /// [`OpenError`]. If acknowledged records are corrupt, the error says where.
     pub fn open(config: Config) -> Result<Engine, OpenError> {
         #[cfg(feature = "planted")]
         if let Some(process) = Process::current() {

@@ -18,13 +18,13 @@ pub struct FetchOptions {
     /// Most bytes of all batches together, headers included. The first is given whatever its length. It
     /// is also what is read from disk at a time. 1 MiB, as much as a batch may have.
     pub bytes_max: u32,
-    /// At the end of the log: wait until there is something, instead of answering with nothing.
+    /// Whether to wait for records at the end of the log, instead of returning none.
     pub wait: bool,
     /// Which records are shown.
     pub level: ReadLevel,
-    /// Whether the records are to be kept elsewhere, by the [`History`](crate::History) of a `tiered`
-    /// partition: from disk they are then read faster than they come in, also if that makes appends slower.
-    /// Where keys are compacted they are as stored, and not as cached before that.
+    /// Whether the records are read for upload to the [`RemoteLog`](crate::RemoteLog) of a `tiered`
+    /// partition. They are then read from disk faster than they arrive, even if that slows appends. A
+    /// compacted partition returns them as stored, and not as cached before compaction.
     pub for_history: bool,
 }
 
@@ -40,7 +40,7 @@ pub struct Fetched {
     /// Whole batches, in offset order. The first may begin before the offset asked for:
     /// [`BatchView::records`] leaves those records out, the batch's own offsets do not.
     pub batches: Vec<BatchView>,
-    /// Where to go on: the offset after the last batch, or behind records that compaction removed.
+    /// Where to continue: the offset after the last batch, or after records that compaction removed.
     pub next: Offset,
     /// The partition's first offset.
     pub log_start: Offset,
@@ -48,8 +48,8 @@ pub struct Fetched {
     pub end: Offset,
 }
 
-/// A fetch under way: a future that needs no runtime, and can be waited for. Resolves once; dropping it
-/// takes the request back.
+/// A fetch in flight: a future that needs no runtime, and can be waited for. Resolves once; dropping it
+/// cancels the request.
 #[must_use = "await or wait for the fetch to get its batches"]
 pub struct Fetching {
     partition: PartitionId,
@@ -75,7 +75,7 @@ impl Fetching {
         Fetching { partition, link, options, past_watermark, start, from: start, ticket }
     }
 
-    /// Sleeps until the answer is there.
+    /// Blocks until the fetch completes.
     ///
     /// # Errors
     /// [`FetchError`].

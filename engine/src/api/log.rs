@@ -284,7 +284,7 @@ impl Log {
         })
     }
 
-    /// Starts to make a partition: many can be under way at once.
+    /// Starts to create a partition. Many creations can be in flight at once.
     pub fn start_create(&self, name: &str, config: PartitionConfig) -> Creating {
         self.start_create_on(name, config, |shard| self.inner.links[shard].mailbox.refusal().is_none())
     }
@@ -426,8 +426,8 @@ impl Log {
     }
 }
 
-/// A partition in the making: a future, or something to wait for. Dropping it forgets the answer: the
-/// partition is made all the same.
+/// A pending creation of a partition: a future that can also be waited for. Dropping it discards the result,
+/// but the partition is still created.
 #[must_use = "the partition exists when this resolves"]
 pub struct Creating {
     log: Log,

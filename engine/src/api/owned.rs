@@ -84,10 +84,10 @@ pub(super) fn settled<B: Backend>(reactor: Reactor<B>) -> Pin<Box<dyn Future<Out
 
 /// A data directory of one shard, driven by the caller: the fastest way to embed the log.
 ///
-/// Call [`turn`](Self::turn) in your loop; it never blocks. Appends and reads go through
-/// [`log`](Self::log) as with an [`Engine`](crate::Engine), but their tickets resolve only while
-/// somebody turns: look at [`Ticket::is_ready`](crate::Ticket::is_ready), or let
-/// [`block_on`](Self::block_on) turn for you. A `wait` on this thread fails instead.
+/// Call [`turn`](Self::turn) in your loop; it never blocks. Appends and reads go through [`log`](Self::log)
+/// as with an [`Engine`](crate::Engine), but their tickets resolve only while your loop turns the shard:
+/// check [`Ticket::is_ready`](crate::Ticket::is_ready), or let [`block_on`](Self::block_on) turn for you. A
+/// `wait` on this thread fails instead.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -187,7 +187,7 @@ impl OwnedShard {
         reactor.block_on(OwnedShard::open_async(&reactor, config, lock, device))
     }
 
-    /// Opens a shard inside somebody's executor, whose thread must not block: glommio's or tokio-uring's.
+    /// Opens a shard inside the caller's executor, whose thread must not block: glommio's or tokio-uring's.
     ///
     /// # Errors
     /// [`OpenError`].

@@ -30,7 +30,7 @@ use crate::mailbox::{Mailbox, Refused, Request};
 use crate::record::Batch;
 use crate::wal::control::Control;
 
-/// The answer to an append.
+/// The result of an append.
 pub type AppendResult = Result<Appended, AppendError>;
 
 /// Slots that a shard's callers share.
@@ -96,10 +96,10 @@ impl Partition {
 
     /// Appends a record or a batch. The ticket resolves when it is on the disk.
     ///
-    /// Appends of one thread keep their order. One that finds the queue full stands in line until
-    /// there is room; see [`Ticket`]. One that is refused takes no offset, and those behind it may be stored
-    /// all the same: where they must not be, use [`append_if`](Partition::append_if). If its ticket was
-    /// dropped, they are not: see [`AppendError::EarlierAppendLost`].
+    /// Appends of one thread keep their order. One that finds the queue full waits for space; see [`Ticket`].
+    /// One that is refused takes no offset, and later ones may still be stored: where they must not be, use
+    /// [`append_if`](Partition::append_if). If its ticket was dropped, they are not: see
+    /// [`AppendError::EarlierAppendLost`].
     ///
     /// # Errors
     /// The ticket's: see [`AppendError`].
@@ -205,7 +205,7 @@ impl Partition {
         Fetching::new(self.id, self.link.clone(), from, options, false)
     }
 
-    /// Moves the log start offset forward: records below it go, for good.
+    /// Advances the log start offset, which permanently removes the records below it.
     ///
     /// # Errors
     /// [`ControlError::BeyondEnd`] if it is beyond what is flushed; [`ControlError::HistoryUnknown`] if
@@ -214,7 +214,7 @@ impl Partition {
         self.link.control(Control::Trim { partition: self.id, log_start })
     }
 
-    /// Lets a partition that was never written to begin at `offset`: its older records are kept elsewhere.
+    /// Lets a partition that was never written to begin at `offset`: its older records are in remote storage.
     ///
     /// # Errors
     /// [`ControlError::BeyondEnd`] if anything was appended to it; [`ControlError::BeginsTooLate`] above

@@ -24,10 +24,9 @@ use crate::record::{BatchView, Record};
 /// first may begin before the start that was asked for: [`BatchView::records`] leaves those records
 /// out, the batch's own offsets do not.
 ///
-/// One fetch is under way while the batches of the one before are looked at; several larger ones, for
-/// a reader that has a long way to go from disk (`read.ahead_bytes_max`). A reader that is slower
-/// than retention finds itself moved to the log start offset; [`skipped`](Reader::skipped)
-/// counts what it missed.
+/// One fetch is in flight while the caller processes the previous one. A reader that catches up from disk has
+/// several larger ones (`read.ahead_bytes_max`). A reader that is slower than retention is moved to the log
+/// start offset; [`skipped`](Reader::skipped) counts what it missed.
 pub struct Reader {
     partition: PartitionId,
     link: ShardLink,
@@ -143,9 +142,8 @@ impl Reader {
         poll_fn(|context| self.poll_batch(context)).await
     }
 
-    /// The next batch, looked for without sleeping, giving the core to whoever else wants it: for
-    /// programs that would rather burn a core than pay a wake-up. None at the end, if the reader
-    /// stops there.
+    /// Busy-waits for the next batch, yielding to other threads. This uses a core and saves a wake-up. None
+    /// at the end, if the reader stops there.
     ///
     /// # Errors
     /// [`FetchError`]; after it the reader ends.

@@ -13,7 +13,7 @@ use crate::mailbox::loss::Refusal;
 use crate::mailbox::slot::{Driver, Slot, SlotPool, block_on};
 use crate::mailbox::{Mailbox, Request, Waiting};
 
-/// An answer on its way. Resolves once; dropping it forgets the answer, not the request.
+/// The pending result of a request. Resolves once; dropping it does not cancel the request.
 ///
 /// A request that finds the queue full waits in line, and is queued when its turn comes: requests keep the
 /// order in which they were made. `try_append` refuses instead.
@@ -123,7 +123,7 @@ impl<T> Ticket<T> {
         self.responder.as_ref().filter(|responder| responder.origin.is_inherited())
     }
 
-    /// Whether the answer is there. It takes no lock.
+    /// Whether the result is ready. It takes no lock.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.slot.as_ref().is_some_and(|slot| slot.is_ready() || self.inherited().is_some())
@@ -144,8 +144,7 @@ impl<T> Ticket<T> {
         block_on(self)
     }
 
-    /// Looks for the answer without sleeping, giving the core to whoever else wants it: for
-    /// programs that would rather burn a core than pay a wake-up.
+    /// Busy-waits for the result, yielding to other threads. This uses a core and saves a wake-up.
     pub fn spin(mut self) -> T {
         if self.responder.as_ref().and_then(|responder| responder.driver).is_some_and(Driver::is_here) {
             return block_on(self);

@@ -26,7 +26,7 @@ pub struct PartitionConfig {
     /// How long a compacted partition keeps a tombstone, ms, so that readers see it: by its timestamp, and
     /// since compaction first found it if the log stays open. A day.
     pub tombstone_age_ms: u64,
-    /// How long compaction leaves records alone, ms, by their timestamps: whoever reads within it sees
+    /// How long compaction leaves records alone, ms, by their timestamps: a reader that lags by less sees
     /// every one of them. Default: 0, until they are sealed.
     pub compact_lag_ms: u64,
     /// Age at which the partition's records are sealed though the WAL file is not full, ms: retention and
@@ -36,10 +36,10 @@ pub struct PartitionConfig {
     /// Bytes of a run, about: retention drops whole runs. Each has a file of its own then, so that none is
     /// made smaller than `segment.dedicated_bytes_min`. Default: as it comes, up to what is sealed or merged.
     pub segment_bytes_max: Option<u64>,
-    /// Records stay on disk until the partition's [`History`](crate::History) has them: retention lets
-    /// nothing go before. Where keys are compacted, all that was compacted leaves the disk the first time: it
-    /// may lack the tombstones of what the history still has. For the same reason it stays on there, unless
-    /// `tombstone_age_ms` is [`u64::MAX`]. Default: no, what retention drops is gone.
+    /// Whether retention keeps records on disk until the partition's [`RemoteLog`](crate::RemoteLog) has
+    /// them. With compaction, everything compacted so far leaves the disk the first time, because it may lack
+    /// tombstones for remote records. For the same reason, a compacted partition stays tiered unless
+    /// `tombstone_age_ms` is [`u64::MAX`]. Default: false.
     pub tiered: bool,
 }
 

@@ -117,7 +117,7 @@ impl From<&Profiled> for DumpedCommit {
 /// about replicas.
 ///
 /// # Errors
-/// [`InspectError`] if the directory can't be looked at; damage is a piece like any other.
+/// [`InspectError`] if the directory can't be read. Corruption is reported as a piece, not as an error.
 pub fn dump(
     data_dir: &Path,
     records: bool,

@@ -2,7 +2,7 @@
 //! nothing, [`dump`] shows what is in the files, [`repair`] saves what can be saved and says what
 //! can't.
 //!
-//! All of them take the directory's lock, so they never look at a log in use. Only a repair that is applied
+//! All of them take the directory's lock, so they never inspect a log in use. Only a repair that is applied
 //! writes to the directory; the others share the lock with other readers, and work on a read-only copy.
 
 mod catalog;
@@ -63,7 +63,7 @@ pub enum InspectError {
         /// What is wrong.
         reason: String,
     },
-    /// The superblock is damaged: nothing else says what the directory is.
+    /// The superblock is corrupt: nothing else says what the directory is.
     #[error("{path}: {reason}; the directory can't be read without it: restore it from a backup")]
     Superblock {
         /// The file.
@@ -71,7 +71,7 @@ pub enum InspectError {
         /// What is wrong.
         reason: String,
     },
-    /// A manifest is damaged: nothing else names the partitions.
+    /// A manifest is corrupt: nothing else names the partitions.
     #[error("{0}; the partitions can't be identified without it: restore it from a backup")]
     Manifest(ManifestError),
     /// Something in the way of a repair.
@@ -79,14 +79,14 @@ pub enum InspectError {
     Repair(String),
 }
 
-/// How far a long look has come.
+/// The progress of a long inspection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// What is being read.
     pub path: PathBuf,
     /// Bytes looked at so far.
     pub bytes_done: u64,
-    /// Bytes to look at in all.
+    /// Total bytes to inspect.
     pub bytes_total: u64,
 }
 

@@ -81,8 +81,8 @@ impl RepairReport {
 /// Plans a repair of the data directory at `data_dir`, and carries it out if `apply` says so.
 ///
 /// # Errors
-/// [`InspectError`]; [`InspectError::Superblock`] and [`InspectError::Manifest`] for damage that only
-/// a copy can help against.
+/// [`InspectError`]; [`InspectError::Superblock`] and [`InspectError::Manifest`] for corruption that needs a
+/// backup.
 pub fn repair(data_dir: &Path, apply: bool) -> Result<RepairReport, InspectError> {
     let (_lock, reactor) = open(data_dir, if apply { Access::Change } else { Access::Look })?;
     reactor.block_on(repair_on(&reactor, apply))

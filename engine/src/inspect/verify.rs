@@ -45,13 +45,13 @@ pub struct VerifyReport {
     pub files: u64,
     /// Bytes read.
     pub bytes: u64,
-    /// Segments that are there, damaged ones too.
+    /// Segments that are there, corrupt ones too.
     pub segments: u64,
     /// Groups in the WAL that are whole.
     pub groups: u64,
     /// Batches in segments and in the WAL that are whole.
     pub batches: u64,
-    /// Partitions; those with records in segments, if a manifest is damaged.
+    /// Partitions; those with records in segments, if a manifest is corrupt.
     pub partitions: u64,
     /// What opening would drop from the end of a WAL: never acknowledged.
     pub unfinished: Vec<Damage>,
@@ -60,7 +60,7 @@ pub struct VerifyReport {
 }
 
 impl VerifyReport {
-    /// Whether nothing is damaged.
+    /// Whether nothing is corrupt.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.damage.is_empty()
@@ -70,7 +70,7 @@ impl VerifyReport {
 /// Verifies the data directory at `data_dir`. `progress` is called now and then.
 ///
 /// # Errors
-/// [`InspectError`] if it can't be looked at; damage is in the report.
+/// [`InspectError`] if it can't be read; corruption is in the report.
 pub fn verify(data_dir: &Path, progress: &mut dyn FnMut(&Progress)) -> Result<VerifyReport, InspectError> {
     let (_lock, reactor) = open(data_dir, Access::Look)?;
     reactor.block_on(verify_on(&reactor, progress))

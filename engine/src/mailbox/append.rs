@@ -142,7 +142,7 @@ pub enum AppendError {
 }
 
 impl AppendError {
-    /// Whether the same append may succeed later without anybody's doing.
+    /// Whether the same append may succeed later without reopening the engine.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {

@@ -33,7 +33,7 @@ pub enum ReadLevel {
     /// Records that survive a power cut.
     #[default]
     Flushed,
-    /// Also records that are on their way to the disk: a crash may take back what was read.
+    /// Also records that are not durable yet: a crash may take back what was read.
     Accepted,
 }
 
@@ -64,7 +64,7 @@ pub enum FetchError {
         /// The end.
         end: Offset,
     },
-    /// What is stored there can't be read or is damaged. Other offsets may be fine.
+    /// What is stored there can't be read or is corrupt. Other offsets may be fine.
     #[error(
         "partition {partition}, offset {offset}: file {0:016x}.log, byte {position}: {reason}; \
          run `thalweg verify` to check for more corruption",
@@ -82,7 +82,7 @@ pub enum FetchError {
         /// What is wrong.
         reason: String,
     },
-    /// A batch whose checksum is right holds no records: whoever wrote it did so wrongly.
+    /// A batch has a valid checksum, but its writer did not encode valid records.
     #[error("partition {partition}, the batch at offset {offset}: {reason}")]
     Malformed {
         /// The partition.
@@ -92,7 +92,7 @@ pub enum FetchError {
         /// What is wrong.
         reason: String,
     },
-    /// Who keeps the records that are no longer on disk could not give them. Asking again may help.
+    /// Remote storage could not return the records that have left the disk. A retry may succeed.
     #[error("partition {partition}, offset {offset}: reading from tiered storage failed: {reason}")]
     History {
         /// The partition.

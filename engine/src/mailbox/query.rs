@@ -80,7 +80,7 @@ pub struct PartitionInfo {
     pub config: PartitionConfig,
     /// First offset kept.
     pub log_start: Offset,
-    /// First offset kept on disk: a tiered partition has older records elsewhere.
+    /// First offset kept on disk: a tiered partition has older records in remote storage.
     pub local_start: Offset,
     /// Offset after the last record that survives a power cut.
     pub flushed: Offset,

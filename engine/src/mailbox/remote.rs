@@ -57,8 +57,8 @@ impl RemoteFetch {
         self.request.bytes_max
     }
 
-    /// Whether commits were under way on the log's device when it came: what is done for it should leave
-    /// them their cores.
+    /// Whether commits were active on the log's device when the fetch arrived. If so, work for the fetch
+    /// should yield the CPU to them.
     #[must_use]
     pub fn is_beside_commits(&self) -> bool {
         self.rate_min.is_some()
@@ -71,7 +71,7 @@ impl RemoteFetch {
         self.rate_min
     }
 
-    /// Whether anybody still waits for the answer.
+    /// Whether the reader still waits for the response.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
         self.request.is_wanted()
@@ -100,13 +100,13 @@ impl RemoteFetch {
         Some(self)
     }
 
-    /// Answers with whole batches in offset order; `next` is where to go on, behind the last of them.
+    /// Responds with whole batches in offset order; `next` is the offset at which to continue.
     pub fn answer(self, batches: Vec<BatchView>, next: Offset) {
         let found = Found { batches, next, log_start: self.start, end: self.end, ..Found::default() };
         self.request.slot.fill(Ok(found));
     }
 
-    /// Tells the reader why there is no answer.
+    /// Fails the fetch, and tells the reader why.
     pub fn fail(self, reason: impl ToString) {
         let (partition, offset, reason) = (self.partition(), self.offset(), reason.to_string());
         self.request.slot.fill(Err(FetchError::History { partition, offset, reason }));
@@ -123,7 +123,7 @@ impl RemoteFetch {
         if let RemoteFrom::Offset(offset) = self.from { offset } else { self.start }
     }
 
-    /// There is no record of that time here: the shard looks among those on disk.
+    /// Remote storage has no record of that time, so the shard searches those on disk.
     pub fn pass_on(mut self) {
         self.request.past_history = true;
         if let Err((request, error)) = self.mailbox.send(Request::Fetch(self.request)) {

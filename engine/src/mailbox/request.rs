@@ -143,7 +143,7 @@ pub enum ControlError {
     /// There is no such partition.
     #[error("there is no partition {0}")]
     NoSuchPartition(String),
-    /// A log can't begin so late: there would be no room behind it.
+    /// The start offset is too high to leave enough offsets for appends.
     #[error("partition {partition}: can't begin at {wanted}, the highest start offset is {limit}")]
     BeginsTooLate {
         /// The partition.
@@ -163,15 +163,14 @@ pub enum ControlError {
         /// Where the log ends.
         end: Offset,
     },
-    /// A trim of a partition that is `tiered` and compacted, before somebody has told what is kept elsewhere:
-    /// the disk may lack tombstones for it.
+    /// A trim of a partition that is `tiered` and compacted, before the program has set its remote range: the
+    /// disk may lack tombstones for remote records.
     #[error(
         "partition {0} can't be trimmed yet: deleted keys could come back from tiered storage. \
          Call Partition::set_remote_range first, or start the broker with its store.url"
     )]
     HistoryUnknown(PartitionId),
-    /// A partition that compacts would no longer be `tiered`: it would lose tombstones for what is kept
-    /// elsewhere.
+    /// A partition that compacts would no longer be `tiered`: it would lose tombstones for remote records.
     #[error(
         "partition {0} is compacted, so it stays `tiered`: deleted keys could come back from \
          tiered storage. Copy it to a new partition, or keep its tombstones forever \
@@ -184,7 +183,7 @@ pub enum ControlError {
     /// Every id of the shard has been given out: ids are never used twice.
     #[error("the shard has run out of partition ids, which are never reused; use a new data directory")]
     NoIdsLeft,
-    /// The thread that turns the shard can't sleep until the shard has answered.
+    /// The thread that turns the shard can't sleep until the shard has responded.
     #[error(
         "this thread drives the shard, so waiting would deadlock: pass start_create or \
          start_delete to OwnedShard::block_on"

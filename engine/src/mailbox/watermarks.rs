@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::ids::Offset;
 
-/// Where a partition's log starts and ends, kept up to date by its shard: each look costs one load. 64 B
-/// for each partition that anybody asked for. Stays as it was when the partition is deleted or the engine
-/// closed.
+/// Where a partition's log starts and ends, kept up to date by its shard: each read costs one load. 64 B for
+/// each partition whose watermarks were requested. Stays as it was when the partition is deleted or the
+/// engine closed.
 ///
-/// All of them only ever move forward, but that [`log_start`](Watermarks::log_start) goes back once when the
-/// engine is told after opening what is kept elsewhere. Look for the lower one first, and what you have is in
-/// order. A truncation moves [`flushed`](Watermarks::flushed) and [`log_end`](Watermarks::log_end) of a
+/// All of them only ever move forward, except that [`log_start`](Watermarks::log_start) goes back once when
+/// the remote range is set after opening. Read the lower one first to get a consistent pair. A truncation
+/// moves [`flushed`](Watermarks::flushed) and [`log_end`](Watermarks::log_end) of a
 /// [`Replica`](crate::Replica) back.
 #[derive(Clone, Debug)]
 pub struct Watermarks(Arc<Ends>);
@@ -41,7 +41,7 @@ impl Watermarks {
         self.local_start().min(Offset(self.0.first.load(Ordering::Acquire)))
     }
 
-    /// First offset kept on disk: a tiered partition has older records elsewhere.
+    /// First offset kept on disk: a tiered partition has older records in remote storage.
     #[must_use]
     pub fn local_start(&self) -> Offset {
         Offset(self.0.log_start.load(Ordering::Acquire))

@@ -27,7 +27,7 @@ use crate::wire::{Fields, Malformed, check_crc, push_prefixed};
 pub const EDIT_HEADER_BYTES: usize = 52;
 const EDIT_MAGIC: [u8; 8] = *b"TLWMAN\x00\x01";
 
-/// Who an edit belongs to and what it follows.
+/// Which manifest an edit belongs to, and what it follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EditFrame {
     /// Checksum of the whole edit.

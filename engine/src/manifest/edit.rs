@@ -84,7 +84,7 @@ pub enum Change {
     NextPartition(PartitionId),
     /// File numbers below this one were given out once.
     NextFile(FileNumber),
-    /// Joint appends up to this one that have a part here are decided.
+    /// Atomic appends up to this one that have a part here are decided.
     JointResolved(u64),
     /// Groups up to this one were durable when the log was last closed.
     Durable(GroupNumber),

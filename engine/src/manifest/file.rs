@@ -46,7 +46,7 @@ pub enum ManifestError {
     /// The edit does not fit the state.
     #[error("manifest: {0}")]
     Conflict(#[from] Conflict),
-    /// The disk failed while an edit was on its way: it may be in force or not.
+    /// The disk failed while an edit was in flight: it may be in force or not.
     #[error("manifest {path}: {source}; the last edit may or may not be stored; reopen to recover")]
     Uncertain {
         /// The file.
@@ -151,9 +151,9 @@ impl<B: Backend> ManifestFile<B> {
         self.scheduler = Some(scheduler);
     }
 
-    /// Goes on from a loaded manifest, in a fresh generation: a torn edit is left behind with the
-    /// old file, which is removed. On a full disk it goes on in the old one. Somebody else knows of revision
-    /// `proven`, which was durable.
+    /// Continues a loaded manifest in a new generation, and removes the old file with any torn edit. On a
+    /// full disk it continues in the old file. `proven` is a revision that the WAL shows to have been
+    /// durable.
     ///
     /// # Errors
     /// [`ManifestError::Io`].

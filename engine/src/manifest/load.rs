@@ -31,7 +31,7 @@ pub struct Loaded {
     pub last_edit: u64,
     /// Checksum of the last whole edit.
     pub last_crc: u32,
-    /// What was dropped behind the last whole edit, if anything: its position and why.
+    /// What was dropped after the last intact edit, if anything: its position and why.
     pub torn: Option<(u64, String)>,
 }
 

@@ -7,7 +7,7 @@ use crate::manifest::state::Manifest;
 /// An edit that must not be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// Somebody else changed the manifest first.
+    /// Another edit changed the manifest first.
     #[error("the edit leads to revision {found}, the next one is {expected}")]
     Revision {
         /// What the edit should have led to.

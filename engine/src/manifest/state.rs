@@ -38,7 +38,7 @@ pub struct Manifest {
     pub next_partition: PartitionId,
     /// The next file number to give out.
     pub next_file: FileNumber,
-    /// Joint appends up to this one that have a part here are decided.
+    /// Atomic appends up to this one that have a part here are decided.
     pub joint_resolved: u64,
     /// Groups up to this one were durable when the log was last closed.
     pub durable: GroupNumber,

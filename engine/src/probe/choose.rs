@@ -7,7 +7,7 @@ use thalweg_io::CommitStrategy;
 pub struct Way {
     /// How a write becomes durable.
     pub strategy: CommitStrategy,
-    /// Whether the thread looks for the completion before it sleeps.
+    /// Whether the thread polls for the completion before it sleeps.
     pub polls: bool,
 }
 
@@ -16,7 +16,7 @@ pub struct Way {
 pub struct Load {
     /// Bytes of a group.
     pub bytes: u32,
-    /// Groups on their way at once.
+    /// Commit groups in flight at once.
     pub in_flight: u8,
 }
 
@@ -85,7 +85,7 @@ fn deciding(figures: &[Figures]) -> impl Iterator<Item = &Figures> {
     figures.iter().filter(|each| each.load == DECIDING && each.commits > 0)
 }
 
-/// The cost of the device itself: a blocking call, or what comes nearest. `None` without figures.
+/// The cost of the device itself: a blocking call, or what comes nearest. `None` without measurements.
 #[must_use]
 pub fn floor(figures: &[Figures]) -> Option<&Figures> {
     let blocking = deciding(figures).find(|each| each.way.strategy == CommitStrategy::Blocking);
@@ -120,11 +120,11 @@ fn kept_rate(figures: &Figures) -> f64 {
     figures.commits_per_s * figures.p50_ns as f64 / 1e9
 }
 
-/// Chooses the way to commit. `None` without figures.
+/// Chooses the commit mode. `None` without measurements.
 ///
-/// The lowest median of the smallest group wins, among those whose tail is sound and which starve
-/// nobody. Where medians are equal, the rate with several groups in flight decides, and then which
-/// leaves the thread free.
+/// The lowest median of the smallest group wins, among those whose tail is sound and which starve no kernel
+/// thread. Where medians are equal, the rate with several groups in flight decides, and then which leaves the
+/// thread free.
 #[must_use]
 pub fn choose(figures: &[Figures]) -> Option<Choice> {
     let starved = starved(figures);

@@ -9,7 +9,7 @@ const SPREAD_MAX: f64 = 0.1;
 /// Times as long as more work that a commit alone may take.
 const CROWDED_TIMES: u64 = 2;
 
-/// Why the figures of a way are not believed.
+/// Why the measurements of a commit mode are unreliable.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Doubt {
     /// The rounds leave this part of the median open.

@@ -26,8 +26,8 @@ const _: () = assert!(PROFILE_BYTES == 48 + KERNEL_BYTES + CommitStrategy::ALL.l
 pub struct Profiled {
     /// The strategy, and whether the thread polled.
     pub way: Way,
-    /// Whether commits waited for scheduler ticks while the thread polled. The figures are then
-    /// those of a thread that sleeps, if these were taken.
+    /// Whether commits waited for scheduler ticks while the thread polled. The measurements are then those of
+    /// a thread that sleeps, if these were taken.
     pub starved: bool,
     /// Median, ns.
     pub p50_ns: u32,
@@ -100,7 +100,7 @@ impl DeviceProfile {
         own == device && self.backend == backend && (self.poll_us > 0) == (poll_us > 0)
     }
 
-    /// The figures of the way chosen.
+    /// The measurements of the chosen commit mode.
     #[must_use]
     pub fn chosen(&self) -> Option<&Profiled> {
         self.commits.iter().find(|each| each.way == self.way)
@@ -142,7 +142,7 @@ impl DeviceProfile {
     /// Decodes it.
     ///
     /// # Errors
-    /// [`Malformed`] if it is damaged, or of another version.
+    /// [`Malformed`] if it is corrupt, or of another version.
     pub fn decode(bytes: &[u8]) -> Result<DeviceProfile, Malformed> {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8, "device magic")?;

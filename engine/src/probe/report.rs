@@ -64,13 +64,13 @@ pub struct ProbeReport {
 }
 
 impl ProbeReport {
-    /// The figures that decided.
+    /// The measurements that decided the choice.
     #[must_use]
     pub fn deciding(&self) -> Option<&Figures> {
         self.figures.iter().find(|each| each.way == self.profile.way && each.load == DECIDING)
     }
 
-    /// Why the figures that decided may be something else than the device's.
+    /// Why the deciding measurements may not reflect the device.
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {
         doubt(&self.figures, self.profile.way, self.waits_for_turns)

@@ -27,7 +27,7 @@ impl Budget {
     /// files.
     pub const OPENING: Budget =
         Budget { total: Duration::from_millis(550), rounds: 12, total_max: Duration::ZERO };
-    /// When somebody asks to know, and a 99.9th percentile is to be one.
+    /// For an explicit probe, with enough commits for a 99.9th percentile.
     pub const THOROUGH: Budget =
         Budget { total: Duration::from_secs(4), rounds: 12, total_max: Duration::from_secs(20) };
 }

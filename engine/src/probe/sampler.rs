@@ -45,18 +45,18 @@ pub struct Sample {
     pub p50_ns: u64,
     /// 99 of 100 took no longer.
     pub p99_ns: u64,
-    /// The rate, with as many groups on their way as the setup has.
+    /// The rate, with as many groups in flight as the setup has.
     pub commits_per_s: f64,
 }
 
 /// One round of commits and reads: each alone, and both at once.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Mixed {
-    /// Commits while nobody reads.
+    /// Commits without concurrent reads.
     pub alone: Sample,
     /// Commits beside reads.
     pub beside: Sample,
-    /// Bytes read per second while nobody commits.
+    /// Bytes read per second without concurrent commits.
     pub read_alone_per_s: f64,
     /// Bytes read per second beside commits.
     pub read_beside_per_s: f64,

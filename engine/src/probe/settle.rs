@@ -18,7 +18,7 @@ use crate::probe::rounds::Budget;
 pub struct CommitChoice {
     /// How a group is made durable.
     pub strategy: CommitStrategy,
-    /// Whether shards may look for completions before they sleep, for `threads.poll_us`.
+    /// Whether shards may poll for completions before they sleep, for `threads.poll_us`.
     pub polls: bool,
     /// Why, in a sentence.
     pub why: String,

@@ -58,7 +58,7 @@ impl BatchKind {
 /// Source: `docs/format.md`, "Batch"; golden bytes in `tests/golden`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// Over everything behind the checksum.
+    /// Over everything after the checksum.
     pub crc: u32,
     /// Bytes of header and body.
     pub len: u32,
@@ -93,8 +93,8 @@ impl BatchHeader {
         (self.len as usize).next_multiple_of(8)
     }
 
-    /// Writes the header over the first 64 bytes of `batch`, whose body is already behind it, and
-    /// sets its checksum. `self.crc` is ignored. Returns the checksum.
+    /// Writes the header over the first 64 bytes of `batch`, whose body already follows it, and sets its
+    /// checksum. `self.crc` is ignored. Returns the checksum.
     ///
     /// # Panics
     /// If `batch` is not `self.len` bytes long.

@@ -10,8 +10,8 @@ use crate::wire::Malformed;
 
 /// A checked batch, in the tail cache or in a buffer read from disk. Cloning copies no bytes.
 ///
-/// A view into the tail cache keeps its chunk from being reused: hold it while you look at it, and
-/// copy what you want to keep.
+/// A view into the tail cache keeps its chunk from being reused: hold it while you read it, and copy what you
+/// want to keep.
 #[derive(Clone, Debug)]
 pub struct BatchView {
     header: BatchHeader,

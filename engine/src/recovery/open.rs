@@ -25,7 +25,7 @@ pub enum OpenError {
     /// A setting cannot work.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Somebody else has the data directory open, or it can't be locked.
+    /// Another process or engine has the data directory open, or it can't be locked.
     #[error(transparent)]
     Lock(#[from] LockError),
     /// The backend asked for can't be had here.

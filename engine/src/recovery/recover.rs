@@ -53,7 +53,7 @@ pub enum RecoverError {
     /// The manifest can't be read.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// Acknowledged records may be damaged or missing. Nothing was changed.
+    /// Acknowledged records may be corrupt or missing. Nothing was changed.
     #[error(
         "{path}, byte {position}: {reason}. Nothing was changed; run `thalweg verify` to list the \
          corruption, and `thalweg repair` to see what can be saved"

@@ -106,7 +106,7 @@ impl IndexBuilder {
     }
 }
 
-/// Who a segment belongs to.
+/// The owner of a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentIdentity {
     /// Its file.
@@ -119,7 +119,7 @@ pub struct SegmentIdentity {
     pub kind: SegmentKind,
     /// When it was made, or the newest segment that was merged into it, ms since the Unix epoch.
     pub created_ms: i64,
-    /// Behind the last WAL file whose batches are in it; 0 if it was not made of one.
+    /// The sequence after the last WAL file whose batches are in it; 0 if it was not made of one.
     pub sequence_end: u64,
 }
 

@@ -21,7 +21,7 @@ pub const RUN_BYTES: usize = 64;
 pub const TRAILER_BYTES: usize = 128;
 const TRAILER_MAGIC: [u8; 8] = *b"TLWSEG\x00\x01";
 
-/// A contiguous piece of a run: whole batches, one behind the other, each padded to 8 bytes.
+/// A contiguous piece of a run: whole batches, one after the other, each padded to 8 bytes.
 ///
 /// | bytes  | field           | meaning (little-endian)                        |
 /// |--------|-----------------|------------------------------------------------|
@@ -66,7 +66,7 @@ impl IndexEntry {
     /// Reads an entry.
     ///
     /// # Errors
-    /// [`Malformed`] if it is damaged.
+    /// [`Malformed`] if it is corrupt.
     pub fn read(bytes: &[u8]) -> Result<IndexEntry, Malformed> {
         let mut fields = Fields::new(bytes);
         let entry = IndexEntry {
@@ -269,7 +269,7 @@ impl Trailer {
     /// Reads the trailer from the last 128 bytes of a segment.
     ///
     /// # Errors
-    /// [`Malformed`] if it is damaged, or of another version.
+    /// [`Malformed`] if it is corrupt, or of another version.
     pub fn read(bytes: &[u8]) -> Result<Trailer, Malformed> {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8, "segment magic")?;
@@ -345,7 +345,7 @@ impl Footer {
 /// Reads entries and runs from the bytes at `trailer.footer_position`.
 ///
 /// # Errors
-/// [`Malformed`] if they are damaged, or say something impossible.
+/// [`Malformed`] if they are corrupt, or say something impossible.
 pub fn decode_footer(bytes: &[u8], trailer: &Trailer) -> Result<Footer, Malformed> {
     let len = trailer.footer_bytes();
     if len > bytes.len() as u64 {

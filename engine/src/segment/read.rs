@@ -148,7 +148,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
     /// Some entries of the index, each checked by itself.
     ///
     /// # Errors
-    /// [`ReadError`] if the disk refuses or an entry is damaged.
+    /// [`ReadError`] if the disk refuses or an entry is corrupt.
     pub async fn entries(
         &self,
         trailer: &Trailer,
@@ -179,7 +179,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
     /// The whole footer.
     ///
     /// # Errors
-    /// [`ReadError`] if the disk refuses or it is damaged.
+    /// [`ReadError`] if the disk refuses or it is corrupt.
     pub async fn footer(&self, trailer: &Trailer) -> Result<Footer, ReadError> {
         let len = usize::try_from(trailer.footer_bytes())
             .map_err(|error| ReadError::new(trailer.footer_position, error))?;

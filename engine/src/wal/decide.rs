@@ -1,27 +1,27 @@
 //! What recovery may cut, as a pure function of what it saw.
 //!
-//! A group that cannot be read whole, in its place, is either *torn* (power failed while it was
-//! being written; it was never acknowledged) or *damaged* (it was durable once). The two look the
-//! same. What tells them apart is a later group: each carries the number of the last group known
-//! durable when it was written. So:
+//! A group that cannot be read whole, in its place, is either *torn* (power failed while it was being
+//! written; it was never acknowledged) or *corrupt* (it was durable once). The two look the same. What tells
+//! them apart is a later group: each carries the number of the last group known durable when it was written.
+//! So:
 //!
 //! | the first missing group `f`             | decision                                     |
 //! |-----------------------------------------|----------------------------------------------|
-//! | nothing was ever written behind `f - 1` | the log ends before `f`                      |
+//! | nothing was ever written after `f - 1`  | the log ends before `f`                      |
 //! | a later header says `durable ≥ f`       | refuse: `f` was acknowledged                 |
 //! | an outside record says `durable ≥ f`    | refuse: `f` was acknowledged                 |
 //! | the disk cannot read the place, or the  | refuse: what is not there proves no tear     |
 //! | file is shorter than it was made        |                                              |
-//! | whole groups of this life behind it     | cut from `f` on, and go on in a fresh file   |
+//! | intact groups of this generation follow | cut from `f` on, and go on in a fresh file   |
 //! | otherwise                               | cut from `f` on, and write `f` anew in place |
 //!
-//! Several groups may be in flight, so groups behind `f` may be whole and still unacknowledged:
+//! Several groups may be in flight, so groups after `f` may be intact and still unacknowledged:
 //! acknowledgements are given in order, and `f` was not.
 
 use crate::ids::{FileNumber, GroupNumber};
 use crate::planted::{Planted, planted};
 
-/// What recovery found behind the last group of an unbroken run.
+/// What recovery found after the last group of an unbroken run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tail {
     /// The first group that is not there whole.
@@ -32,7 +32,7 @@ pub struct Tail {
     pub position: u64,
     /// Why it does not count: all zeros, or what is wrong with it.
     pub state: TailState,
-    /// The largest `durable` mark in any valid header behind that place, of any file.
+    /// The largest `durable` mark in any valid header after that place, of any file.
     pub later_durable: Option<Proof>,
     /// The largest number that something outside the WAL says was durable (the manifest).
     pub outside_durable: GroupNumber,
@@ -41,7 +41,7 @@ pub struct Tail {
 /// The state of the place where the first missing group should start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TailState {
-    /// Zeros, or bytes of an earlier life of the file: nothing was written here.
+    /// Zeros, or bytes of an earlier generation of the file: nothing was written here.
     Untouched,
     /// Something was written here, and it is not whole.
     Broken(String),
@@ -69,11 +69,11 @@ pub enum Decision {
     End,
     /// Something unacknowledged is in the way: drop it.
     Cut {
-        /// Whether whole groups are behind the cut. They could follow new ones by chance, so the
-        /// log goes on in a fresh file, whose header records the cut.
+        /// Whether intact groups follow the cut. They could follow new ones by chance, so the log goes on in
+        /// a fresh file, whose header records the cut.
         fresh_file: bool,
     },
-    /// Acknowledged records may be behind the damage. Refuse to open.
+    /// Acknowledged records may follow the corruption. Refuse to open.
     Refuse(String),
 }
 

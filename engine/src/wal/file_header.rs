@@ -1,4 +1,4 @@
-//! The first block of a WAL file: which life of the file this is.
+//! The first block of a WAL file: which generation of the file this is.
 
 use crate::ids::{GroupNumber, ShardId, WalSequence};
 use crate::wire::{Fields, Malformed, Writer, check_crc};
@@ -9,7 +9,7 @@ pub const FILE_HEADER_BYTES: usize = 80;
 /// The first bytes of a WAL file.
 pub const FILE_MAGIC: [u8; 8] = *b"TLWWAL\x00\x01";
 
-/// The header of a WAL file, written together with the first group of each life of the file.
+/// The header of a WAL file, written together with the first group of each generation of the file.
 ///
 /// | bytes  | field         | meaning (little-endian)                                            |
 /// |--------|---------------|--------------------------------------------------------------------|
@@ -17,12 +17,12 @@ pub const FILE_MAGIC: [u8; 8] = *b"TLWWAL\x00\x01";
 /// | 8..12  | `crc32c`      | over bytes `12..80`                                                |
 /// | 12..16 | `shard`       | the shard                                                          |
 /// | 16..24 | `sequence`    | place in the order of use, dense from 1                            |
-/// | 24..32 | `salt`        | random; seeds every group header's checksum in this life           |
+/// | 24..32 | `salt`        | random; seeds every group header's checksum in this generation     |
 /// | 32..40 | `first_group` | number of the first group; groups of earlier files end before it   |
 /// | 40..44 | `previous`    | `crc32c` of the header of the group before `first_group`, 0 if none |
 /// | 44..48 | reserved      | zero                                                               |
 /// | 48..64 | `directory`   | identity of the data directory                                     |
-/// | 64..72 | `started_ms`  | wall clock at the start of this life                               |
+/// | 64..72 | `started_ms`  | wall clock at the start of this generation                         |
 /// | 72..80 | `file_bytes`  | fixed length of a WAL file                                         |
 ///
 /// Source: `docs/format.md`, "WAL file"; golden bytes in `tests/golden`.
@@ -71,7 +71,7 @@ impl FileHeader {
     /// Reads the header at the front of `bytes`.
     ///
     /// # Errors
-    /// [`Malformed`] if it is damaged, or of another version.
+    /// [`Malformed`] if it is corrupt, or of another version.
     pub fn read(bytes: &[u8]) -> Result<FileHeader, Malformed> {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8, "WAL file magic")?;

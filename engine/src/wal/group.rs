@@ -33,9 +33,9 @@ pub(crate) struct Placed {
 /// |--------|-----------------|------------------------------------------------------------------|
 /// | 0..8   | magic           | `TLWGRP` 0 1 (the last byte is the version)                      |
 /// | 8..12  | `crc32c`        | over the file's salt (8 B), then bytes `12..96`                  |
-/// | 12..16 | `len`           | header and batches, without the padding behind them              |
+/// | 12..16 | `len`           | header and batches, without the padding after them               |
 /// | 16..24 | `number`        | the group's number, dense per shard                              |
-/// | 24..32 | `sequence`      | sequence of the WAL file's present life                          |
+/// | 24..32 | `sequence`      | sequence of the WAL file's present generation                    |
 /// | 32..40 | `position`      | byte in the file at which the group starts                       |
 /// | 40..48 | `durable`       | the last group known durable when this one was written           |
 /// | 48..52 | `shard`         | the shard                                                        |
@@ -56,7 +56,7 @@ pub struct GroupHeader {
     pub len: u32,
     /// The group's number.
     pub number: GroupNumber,
-    /// Which life of which file it was written for.
+    /// Which generation of which file it was written for.
     pub sequence: WalSequence,
     /// Byte in the file.
     pub position: u64,
@@ -72,7 +72,7 @@ pub struct GroupHeader {
     pub previous: u32,
     /// Wall clock, ms.
     pub written_ms: i64,
-    /// Salt of the file's present life.
+    /// Salt of the file's present generation.
     pub salt: u64,
     /// Lower half of the data directory's identity.
     pub directory: u64,
@@ -187,7 +187,7 @@ impl BatchDigest {
 /// to `visit` with its position in the group.
 ///
 /// # Errors
-/// [`Malformed`] if a batch is damaged, or they are not the batches the header was written for.
+/// [`Malformed`] if a batch is corrupt, or they are not the batches the header was written for.
 pub fn check_batches(
     header: &GroupHeader,
     group: &[u8],

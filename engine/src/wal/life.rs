@@ -1,4 +1,4 @@
-//! Which life a WAL file is in: spare, in use, or in use with its header lost.
+//! The state of a WAL file: spare, in use, or in use with its header lost.
 
 use std::io;
 use std::path::Path;
@@ -64,15 +64,15 @@ pub struct FoundFile {
     pub flaw: Option<String>,
 }
 
-/// The present life of a WAL file.
+/// The present generation of a WAL file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// Zeros, or a life that was sealed: free for use.
+    /// Zeros, or a generation that was sealed: free for use.
     Spare,
     /// In use.
     Live(FileHeader),
-    /// Its header is damaged or was never written, and a group says which life it is: header
-    /// rebuilt from there.
+    /// Its header is corrupt or was never written, and a group says which generation it is: header rebuilt
+    /// from there.
     Headless(FileHeader),
 }
 

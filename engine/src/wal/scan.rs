@@ -41,7 +41,7 @@ pub struct Scan {
     pub files: Vec<FoundFile>,
     /// Whole groups, in order, without a gap.
     pub groups: Vec<FoundGroup>,
-    /// What comes behind the last of them.
+    /// What follows the last of them.
     pub tail: Tail,
     /// Bytes read.
     pub bytes: u64,

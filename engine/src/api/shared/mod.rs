@@ -46,8 +46,11 @@ impl Log {
     /// Lets other processes read this log with a [`SharedReader`], until it is closed. A second call changes
     /// nothing.
     ///
-    /// Each shard copies its commits to a ring of `bytes` in `/dev/shm`, or of
-    /// [`Config::cache_bytes_min`] if that is more. Whoever may read the data directory's files may attach.
+    /// Each shard copies its commits to a ring of `bytes` in `/dev/shm`, or of [`Config::cache_bytes_min`] if
+    /// that is more. Any process that may read the data directory's files may attach.
+    ///
+    /// The ring has the owner, group and read permissions of a new file in the data directory, and no write
+    /// permission. The group and others lose theirs if a parent directory or an ACL restricts access.
     ///
     /// # Errors
     /// The host's, such as a full `/dev/shm`; `Unsupported` if the log is read-only or has no directory.

@@ -104,6 +104,9 @@ fn retry<T>(mut attempt: impl FnMut() -> Result<T, AttachError>) -> Result<T, At
 /// At the end of the partition it reads shared memory, without a system call per record. When it starts, or
 /// falls behind by more than that memory holds, it reads the files. It takes no lock and writes nothing, so
 /// the writer never waits for it. It does not read tiered storage.
+///
+/// Each fallback to the files reads the shard's WAL once, so a reader may never catch up with a small ring. A
+/// reader that is suspended while it reads the files keeps their disk space in use.
 pub struct SharedReader {
     attachment: Attachment,
     info: PartitionInfo,
@@ -336,7 +339,7 @@ impl SharedReader {
     }
 }
 
-/// The writer wakes nobody, so an idle reader sleeps for up to 1 ms at a time.
+/// The writer wakes no reader, so an idle one sleeps for up to 1 ms at a time.
 impl Iterator for SharedReader {
     type Item = Result<BatchView, AttachError>;
 
