@@ -61,7 +61,7 @@ pub enum Error {
     /// The request was refused, for example because there is no leader. It had no effect.
     #[error("the request was refused: {0}")]
     Refused(String),
-    /// No answer came in time. A proposal may still be applied.
+    /// No response came in time. A proposal may still be applied.
     #[error("the request timed out; it may still take effect")]
     Timeout,
     /// The node has stopped. A proposal may still be applied by the others.

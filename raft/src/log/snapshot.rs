@@ -32,8 +32,8 @@ enum Data {
     Disk(Arc<Chunks>),
 }
 
-/// A state machine's state at one index. Cheap to clone. It stays readable while anybody holds it, also after
-/// a newer one has replaced it.
+/// A state machine's state at one index. Cheap to clone. It stays readable while a clone exists, also after a
+/// newer one has replaced it.
 #[derive(Clone)]
 pub struct Snapshot {
     applied: Applied,

@@ -1,4 +1,4 @@
-//! Compiled copies of the Rust examples in `docs/raft.md`.
+//! The Rust examples that `docs/raft.md` shows or refers to.
 
 use std::path::Path;
 
