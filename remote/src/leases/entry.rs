@@ -99,7 +99,7 @@ impl Condition {
         Condition { key: key.into(), revision: Some(revision) }
     }
 
-    /// The key is as somebody found it.
+    /// The key is as the caller found it.
     pub fn unchanged(key: impl Into<String>, found: Option<&Entry>) -> Condition {
         Condition { key: key.into(), revision: found.map(|entry| entry.revision) }
     }

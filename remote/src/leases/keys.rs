@@ -8,9 +8,9 @@ use super::{Condition, Metadata, MetadataError, Put};
 
 /// Above everything that is Thalweg's.
 pub const ROOT: &str = "/thalweg/";
-/// Above what is known of stored history.
+/// The prefix of the keys about tiered storage.
 pub const STORAGE: &str = "/thalweg/storage/";
-/// Above how far subscriptions have come.
+/// The prefix of the cursors of subscriptions.
 pub const SUBSCRIPTIONS: &str = "/thalweg/subscriptions/";
 /// Above the leases of the embedded store, which has them as entries like any other.
 pub const LEASES: &str = "/thalweg/leases/";
@@ -28,12 +28,12 @@ pub const LAYOUT_VERSION: &str = "1";
 pub enum Resource {
     /// What a shard uploads.
     Shard {
-        /// The data directory's name: where it keeps its history, which the next one may take over.
+        /// The data directory's name: where it keeps its tiered data, which the next owner may take over.
         directory: String,
         /// The shard's number in it.
         shard: u16,
     },
-    /// A topic's history.
+    /// A topic's tiered data.
     Topic(String),
 }
 
@@ -52,7 +52,7 @@ pub fn owner(thing: &Resource) -> String {
     format!("{STORAGE}owners/{thing}")
 }
 
-/// How far the catalog of a history has come.
+/// The key that records the version of a remote manifest.
 #[must_use]
 pub fn manifest(history: &str) -> String {
     format!("{STORAGE}manifests/{history}")
@@ -87,7 +87,7 @@ pub fn escaped(name: &str) -> String {
     name.replace('%', "%25").replace('/', "%2F")
 }
 
-/// Makes sure that the metadata has this layout, and says so there if nobody has yet.
+/// Checks that the metadata has this layout, and records the layout if none is stored yet.
 ///
 /// # Errors
 /// [`MetadataError::Malformed`] if it has another one.

@@ -59,8 +59,8 @@ pub trait Metadata: Send + Sync + 'static {
     /// As [`put_if`](Self::put_if).
     fn delete_if<'a>(&'a self, key: &'a str, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision>;
 
-    /// Follows the keys that begin with `prefix`: every change behind the revision `after`, none left out;
-    /// without one it begins with a listing.
+    /// Follows the keys that begin with `prefix`: every change later than the revision `after`, none left
+    /// out; without one it begins with a listing.
     fn watch(&self, prefix: &str, after: Option<Revision>) -> Box<dyn Watch>;
 
     /// Grants a lease for at least `ttl`. Keys are bound to it when they are put, and go when it ends.

@@ -48,7 +48,7 @@ pub enum ClaimError {
     Held {
         /// What was claimed.
         thing: Resource,
-        /// Who has it.
+        /// The current owner.
         by: Owner,
     },
     /// The session's lease has ended: begin another one.
@@ -57,7 +57,7 @@ pub enum ClaimError {
         /// The session's name.
         writer: String,
     },
-    /// The store did not answer, or refused.
+    /// The store did not respond, or refused.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
@@ -70,10 +70,10 @@ pub enum OwnedError {
     Fenced {
         /// What it was the owner of.
         thing: Resource,
-        /// Who came after it; none if its lease has ended and nobody has come yet.
+        /// The next owner; none if the lease has ended and no other session has claimed the resource.
         by: Option<Owner>,
     },
-    /// Another condition does not hold, or the store did not answer.
+    /// Another condition does not hold, or the store did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
@@ -93,8 +93,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins a session, and keeps it alive by a task of the tokio runtime it is called in. `name` tells
-    /// people who it is; the lease makes it unique.
+    /// Begins a session, and keeps it alive by a task of the tokio runtime it is called in. `name` identifies
+    /// it to operators; the lease makes it unique.
     ///
     /// # Errors
     /// [`MetadataError`].
@@ -118,8 +118,8 @@ impl Session {
         &self.writer
     }
 
-    /// Becomes the owner of a thing that nobody else owns who is alive. What this session claimed before
-    /// it gets anew, in another epoch: so it goes on after a claim whose answer was lost.
+    /// Claims a resource that no other live session owns. Claiming it again gives this session a new epoch,
+    /// so a claim whose response was lost can be retried.
     ///
     /// # Errors
     /// [`ClaimError`].

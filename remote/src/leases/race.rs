@@ -18,7 +18,7 @@ const LEASE: Duration = Duration::from_secs(300);
 /// `rounds` times. Nothing stays there.
 ///
 /// # Errors
-/// [`MetadataError`]: the store did not answer, which says nothing about its promise.
+/// [`MetadataError`]: the store did not respond, which says nothing about its atomicity.
 pub async fn race(
     metadata: &Arc<dyn Metadata>,
     rounds: u32,

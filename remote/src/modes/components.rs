@@ -12,7 +12,7 @@ use crate::wal::{BufferStrategy, WalError, WalPartition, WriteThrough};
 
 /// Keeps committed records for the long term.
 pub trait SegmentBackend: Send + Sync + 'static {
-    /// Removes the records below `to`, for good. `to` must not be above the high watermark.
+    /// Permanently removes the records below `to`. `to` must not be above the high watermark.
     fn trim<'a>(&'a self, partition: &'a Partition, to: Offset) -> BoxFuture<'a, Result<(), WalError>>;
 }
 
@@ -122,7 +122,7 @@ impl SegmentBackend for WalPartition {
 }
 
 impl WalPartition {
-    /// Removes the records below `to`, for good.
+    /// Permanently removes the records below `to`.
     ///
     /// # Errors
     /// [`WalError`]. The records may still be there.

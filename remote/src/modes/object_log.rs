@@ -399,7 +399,7 @@ impl ObjectPartition {
         self.components.wal.partition().read(from)
     }
 
-    /// Removes the records below `to`, for good.
+    /// Permanently removes the records below `to`.
     pub fn trim(&self, to: Offset) -> Pending<()> {
         let Components { wal, segments, .. } = self.components.clone();
         self.run(async move { segments.trim(wal.partition(), to).await })

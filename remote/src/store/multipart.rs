@@ -16,9 +16,9 @@ pub const UPLOADS: &str = "upload/";
 /// A step of an upload in parts.
 #[derive(Clone, Debug)]
 pub enum Multipart<'a> {
-    /// Begins one. The answer is its id.
+    /// Begins one. The response is its id.
     Begin,
-    /// Sends a part: in any order, beside others, and again. The answer is its receipt.
+    /// Sends a part: in any order, beside others, and again. The response is its receipt.
     Part {
         /// The upload.
         id: &'a str,

@@ -9,8 +9,8 @@ use super::{Failure, Operation, StoreError};
 pub const NAME_BYTES_MAX: usize = 512;
 
 /// Longest object that is written by one request, from memory, bytes. The largest batch that a log can take
-/// fits, of 1 GiB, and every service takes four times as much. The whole catalog of a history is one object
-/// too, with 64 B for each run of a partition in each segment.
+/// fits, of 1 GiB, and every service takes four times as much. The whole remote manifest is one object too,
+/// with 64 B for each run of a partition in each segment.
 pub const OBJECT_BYTES_MAX: u64 = (1 << 30) + (1 << 20);
 
 /// Longest of the usual objects, in bytes: only a larger batch, or a large catalog, makes a larger one.

@@ -21,7 +21,7 @@ pub struct RaceReport {
     pub rounds: u32,
     /// Writers for each.
     pub writers: u32,
-    /// Rounds that nobody won.
+    /// Rounds that no writer won.
     pub without_winner: u32,
     /// Rounds that several were told they had won.
     pub several_winners: u32,
@@ -32,7 +32,7 @@ pub struct RaceReport {
 }
 
 impl RaceReport {
-    /// Whether every round had one winner, and his bytes were there for all to see.
+    /// Whether every round had exactly one winner, whose bytes could then be read.
     #[must_use]
     pub fn is_trustworthy(&self) -> bool {
         self.rounds > 0 && self.without_winner + self.several_winners + self.other_bytes + self.not_seen == 0
@@ -64,12 +64,12 @@ impl fmt::Display for RaceReport {
 
 /// Lets `writers` create one name at the same time, `rounds` times, below `race/`. Nothing stays there.
 ///
-/// Thirty rounds of sixteen find a store that looks before it writes; one that only does so in rare moments
-/// may need hundreds. A real store is used through a [`RetryingStore`](super::RetryingStore), because
-/// some stores close the connection of a writer that loses.
+/// Thirty rounds of sixteen find a store that checks for the object before it writes; one that only does so
+/// in rare moments may need hundreds. A real store is used through a [`RetryingStore`](super::RetryingStore),
+/// because some stores close the connection of a writer that loses.
 ///
 /// # Errors
-/// [`StoreError`]: the store did not answer, which says nothing about its promise.
+/// [`StoreError`]: the store did not respond, which says nothing about its atomicity.
 pub async fn race(store: Arc<dyn ObjectStore>, rounds: u32, writers: u32) -> Result<RaceReport, StoreError> {
     let folder = format!("race/{:016x}/", fastrand::u64(..));
     let mut report = RaceReport { writers, ..RaceReport::default() };

@@ -31,7 +31,7 @@ impl fmt::Debug for Keys {
     }
 }
 
-/// A URL that leads to no store. It is not repeated here: somebody may have put a key in it.
+/// A URL that leads to no store. It is not repeated here: it may contain credentials.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// It says nothing that we know.
@@ -142,8 +142,8 @@ fn open_folder(path: &str) -> Result<Arc<dyn ObjectStore>, OpenError> {
     }
 }
 
-/// The folder that a `file:` URL names. Opening makes it, so who only wants to look asks first whether it is
-/// there.
+/// The folder that a `file:` URL names. Opening creates it, so a read-only caller first checks that it
+/// exists.
 #[must_use]
 pub fn folder_of(url: &str) -> Option<PathBuf> {
     decode("file", url.strip_prefix("file://")?).ok().map(PathBuf::from)

@@ -62,7 +62,7 @@ pub struct WalStats {
 /// Who else writes to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ownership {
-    /// Nobody. The process takes all partitions over at its start, and stops when it is fenced.
+    /// One process takes all partitions over at its start, and stops when it is fenced.
     Exclusive,
     /// The nodes of a cluster. The one with the highest epoch owns a partition.
     Shared,

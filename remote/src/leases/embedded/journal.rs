@@ -43,7 +43,7 @@ pub enum OpenError {
     Thread(std::io::Error),
 }
 
-/// All metadata in an engine's log, without making any: for whoever only looks.
+/// Reads all metadata in an engine's log, without creating any.
 ///
 /// # Errors
 /// [`OpenError`].

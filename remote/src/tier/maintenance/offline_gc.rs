@@ -41,11 +41,12 @@ pub async fn find_unused(store: &dyn ObjectStore, catalog: &Catalog) -> Result<V
     Ok(unused)
 }
 
-/// Deletes objects that [`find_unused`] found, for the owner of the history. No [`Tier`](crate::tier::Tier)
-/// may be started for it. `progress` hears of objects done. Returns how many went.
+/// Deletes objects that [`find_unused`] found, for the owner of the tiered data. No
+/// [`Tier`](crate::tier::Tier) may be started for it. `progress` is called as objects are deleted. Returns
+/// how many were deleted.
 ///
 /// # Errors
-/// [`TierError::Fenced`] if the history is another directory's, and others.
+/// [`TierError::Fenced`] if the tiered data is another directory's, and others.
 pub async fn delete_unused(
     log: &Log,
     store: Arc<dyn ObjectStore>,

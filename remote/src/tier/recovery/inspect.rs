@@ -20,7 +20,7 @@ use crate::tier::read::ranges;
 /// Objects read at once.
 const READS_MAX: usize = 4;
 
-/// Loads the catalog of the history in a store. Its number is 0 if there is none.
+/// Loads the remote manifest from a store. Its number is 0 if there is none.
 ///
 /// # Errors
 /// [`TierError`].
