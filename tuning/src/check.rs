@@ -9,7 +9,7 @@ use crate::{
     virtual_machine,
 };
 
-/// One thing to look at.
+/// One check of the host.
 #[derive(Debug)]
 pub struct Check {
     /// The page of the guide that explains it.
@@ -22,13 +22,13 @@ pub struct Check {
 }
 
 impl Check {
-    /// Looks. Changes nothing.
+    /// Runs the check, which changes nothing.
     #[must_use]
     pub fn look(&self, host: &Host) -> Finding {
         (self.look)(host).unwrap_or_else(|unseen| Finding::unknown(unseen.what, unseen.how))
     }
 
-    /// Looks, and says what it looked at.
+    /// Runs the check, and returns its finding with its name.
     #[must_use]
     pub fn examine(&self, host: &Host) -> Examined {
         let Check { topic, id, title, .. } = *self;

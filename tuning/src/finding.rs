@@ -18,7 +18,7 @@ pub enum Verdict {
     Fail,
 }
 
-/// What a finding is worth, and who says so.
+/// The impact of a finding, and the evidence for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "source", rename_all = "snake_case")]
 pub enum Cost {
@@ -27,14 +27,14 @@ pub enum Cost {
         /// The effect, with its figure.
         effect: &'static str,
     },
-    /// Said by somebody else.
+    /// Cited from another source.
     Cited {
         /// The effect.
         effect: String,
         /// Where that is written: an address, or a file of this host.
         by: &'static str,
     },
-    /// Nobody has a figure that holds here.
+    /// No measurement applies to this host.
     Unmeasured {
         /// What is expected.
         effect: &'static str,
@@ -61,14 +61,14 @@ pub struct Line {
     pub text: String,
 }
 
-/// What mends a finding.
+/// The fix for a finding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Fix {
     /// Values that `doctor --fix` writes, and `doctor undo` takes back.
     pub now: Vec<Setting>,
     /// Lines that keep them.
     pub for_good: Vec<Line>,
-    /// A command for a person to run, who knows what else depends on it.
+    /// A command that the operator must run, because other programs may depend on the setting.
     pub by_hand: Option<String>,
     /// What there is to know or to do that is no command.
     pub advice: Option<String>,
@@ -85,7 +85,7 @@ pub struct Finding {
     pub reason: String,
     /// What it costs, unless the verdict is `pass`.
     pub cost: Option<Cost>,
-    /// What would mend it, if something does.
+    /// The fix, if there is one.
     pub fix: Option<Fix>,
 }
 

@@ -51,7 +51,7 @@ pub struct Traffic {
     pub written: u64,
 }
 
-/// What no file tells. `None` was not asked, or not answered.
+/// Facts that no file shows. `None` means that the query was not made, or failed.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     /// A ring that was made and used, or what stood in its way.
@@ -60,9 +60,9 @@ pub struct Answers {
     pub space: Option<Space>,
     /// The files of its write-ahead log taken together, if there are any.
     pub written: Option<Written>,
-    /// Whether somebody keeps the clock right.
+    /// Whether a time service synchronises the clock.
     pub synchronised: Option<bool>,
-    /// All that the log's disks did just now, whoever asked for it.
+    /// The recent traffic of all processes on the log's disks.
     pub traffic: Option<Traffic>,
 }
 
@@ -126,7 +126,7 @@ impl fmt::Display for Unseen {
     }
 }
 
-/// A machine to look at.
+/// A machine to check.
 #[derive(Clone, Debug)]
 pub struct Host {
     root: PathBuf,
@@ -155,7 +155,7 @@ impl Host {
         Host { root: root.into(), process: "self".to_owned(), log, answers }
     }
 
-    /// Looks at the limits of another process than this one: of a server that runs already.
+    /// Checks the limits of another process, such as a running broker.
     #[must_use]
     pub fn for_process(mut self, id: u32) -> Host {
         self.process = id.to_string();

@@ -1,10 +1,10 @@
 //! What a Linux host should be set to for a durable log, and whether it is.
 //!
-//! [`examine`] runs every [`Check`] on a [`Host`], which is this machine or a copy of another one's
-//! `/proc`, `/sys` and `/etc`. Looking changes nothing and needs no rights; what can't be seen is said.
-//! [`Plan`] gathers what would mend the findings, and [`undo`] applies that so that it can be taken back.
-//! [`KNOBS`] are the settings that can go back and forth while something is measured.
-//! [`noise`] measures what no setting tells: how long a core is taken away from a thread that wants it.
+//! [`examine`] runs every [`Check`] on a [`Host`], which is this machine or a copy of another one's `/proc`,
+//! `/sys` and `/etc`. Checks change nothing, need no privileges, and report what they cannot read. [`Plan`]
+//! gathers the fixes, and [`undo`] applies them reversibly. [`KNOBS`] are the settings that an experiment can
+//! alternate. [`noise`] measures what no setting tells: how long a core is taken away from a thread that
+//! wants it.
 //!
 //! The pages of the guide beside this crate explain each check by its id.
 

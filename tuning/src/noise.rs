@@ -129,8 +129,8 @@ impl Gaps {
     }
 }
 
-/// Spins on `core` for `time` and looks at the clock all the while. It never yields, so whatever else
-/// needs that core has to take it by force: do not measure beside a log that is in use.
+/// Spins on `core` for `time` and reads the clock continuously. It never yields, so whatever else needs that
+/// core has to preempt it: do not measure beside a log that is in use.
 ///
 /// # Errors
 /// `InvalidInput` when the process may not use the core.

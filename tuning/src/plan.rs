@@ -36,7 +36,7 @@ pub struct ByHand {
     pub advice: Option<String>,
 }
 
-/// Everything that would mend some findings.
+/// The fixes for a set of findings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Plan {
     /// Values to write, which hold until the next start.

@@ -5,10 +5,10 @@
 //!
 //! An experiment's settings are in the same record while it runs ([`Trial`]).
 //!
-//! Taking back compares first. A file that has what was written gets back what it had; one that has its old
-//! content was never changed; anything else was changed by somebody since, and is left alone. So is what
-//! follows such a file, and what belongs to another disk by now. What the kernel writes when a file is set is
-//! noted as well, so that there too it shows what somebody changed since.
+//! Undoing compares first. A file that has the written value gets its old one back. One that has its old
+//! value was never changed. Any other was changed by an operator or another program since, and is left alone,
+//! as are the files that depend on it and those that now belong to another disk. The kernel's side effects
+//! are recorded too, so that later changes to those files are also detected.
 
 mod following;
 
@@ -32,7 +32,7 @@ pub const UNDO_FILE: &str = "/var/lib/thalweg-doctor/undo.json";
 /// Why nothing could be applied or taken back.
 #[derive(Debug, thiserror::Error)]
 pub enum UndoError {
-    /// The host's answer.
+    /// The operating system's error.
     #[error("{}: {source}", path.display())]
     Io {
         /// The file.
@@ -72,7 +72,7 @@ pub enum Done {
     Restored,
     /// It had its old content already.
     Unchanged,
-    /// Somebody changed it since, so it was left alone.
+    /// An operator or another program changed it since, so it was left alone.
     ChangedSince,
     /// The disk that it was of is gone, so it was left alone.
     OtherDisk,
@@ -220,8 +220,8 @@ impl Record {
     }
 }
 
-/// A plan on its way: each step of the iterator changes one file. Dropped early, it can be taken back like
-/// a whole one.
+/// A plan that is being applied: each step of the iterator changes one file. Dropped early, it can be undone
+/// like a complete one.
 pub struct Applying<'a> {
     host: &'a Host,
     steps: std::vec::IntoIter<(Kind, PathBuf, String)>,
@@ -282,7 +282,7 @@ pub fn undo(host: &Host) -> Result<Vec<Outcome>, UndoError> {
     Ok(outcomes)
 }
 
-/// Takes back what an experiment has left that was killed: whoever looks next would judge its settings.
+/// Reverts the settings of an experiment that was killed, so that later checks do not report them.
 ///
 /// # Errors
 /// As of [`undo`].
@@ -295,8 +295,8 @@ fn has_record(host: &Host) -> bool {
     Path::new(UNDO_FILE).parent().is_some_and(|dir| host.exists(dir))
 }
 
-/// Settings that go back and forth while something is measured. Dropped, it takes them back; killed, it
-/// leaves that to [`end_killed_trial`], to [`undo`], or to whoever sets something next.
+/// Settings that alternate during an experiment. Dropping this reverts them. If the process is killed,
+/// [`end_killed_trial`], [`undo`] or the next change does.
 pub struct Trial<'a> {
     host: &'a Host,
     record: RefCell<Record>,
