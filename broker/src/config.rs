@@ -92,8 +92,8 @@ impl Default for BrokerConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StoreConfig {
-    /// `s3://bucket/prefix`, `gs://…`, `azblob://…` or `file:///path`. Nowhere if it is not set: topics stay
-    /// on disk. One broker for each place.
+    /// `s3://bucket/prefix`, `gs://…`, `azblob://…` or `file:///path`. If it is not set, topics stay on disk.
+    /// Each single broker or cluster needs its own location, which the nodes of a cluster share.
     pub url: Option<String>,
     /// How long it is waited for, and how hard it may be pressed.
     pub requests: RetryConfig,
@@ -172,7 +172,7 @@ pub struct LimitsConfig {
     pub unauthenticated_frame_bytes_max: u32,
     /// Bytes of requests that one connection may have in the broker at once. It is not read from beyond that.
     pub connection_bytes_max: u32,
-    /// Bytes of requests of all connections. Nobody is read from beyond that, except that each may have one
+    /// Bytes of requests of all connections. None is read from beyond that, except that each may have one
     /// request of 64 KiB on top.
     pub requests_bytes_max: u64,
     /// Produce requests of one connection in flight at once. By default only `connection_bytes_max` bounds
@@ -306,8 +306,8 @@ pub struct SecurityConfig {
     pub session_lifetime_ms: u64,
 }
 
-/// The user that a broker begins with, since somebody has to log in to make the others. He is made at the
-/// start if there is no user at all. After that only his stored password counts: change it as any other's,
+/// The user that a broker begins with, with which an operator creates the others. It is created at the
+/// start if there is no user at all. After that only its stored password counts: change it as any other's,
 /// and remove the file. If all passwords are lost, open a listener on loopback without `authentication`, with
 /// `User:ANONYMOUS` in `super_users`, and set new ones there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,9 @@
 //! A Kafka-compatible broker on the Thalweg log engine.
 //!
-//! Standard clients talk to it unchanged. A producer's record batch is stored as it came, as one batch of
-//! the engine, and goes out again as it was stored: only its base offset and leader epoch are set on the
-//! way. `acks=1` and `acks=all` both mean that the batch survives a power cut.
+//! Standard clients talk to it unchanged. A producer's record batch is validated, corrected or
+//! recompressed if necessary, and stored as one batch of the engine. Consumers get it as it was stored: only
+//! its base offset and leader epoch are set on the way.
+//! `acks=1` and `acks=all` both mean that the batch survives a power cut.
 //!
 //! `ARCHITECTURE.md` follows a produce request and a fetch request through the files.
 
