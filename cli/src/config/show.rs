@@ -24,7 +24,8 @@ pub(crate) fn run(global: &Global, args: &ConfigArgs) -> anyhow::Result<ExitCode
     let mut out = Out::new()?;
     if global.json {
         let mut sources = serde_json::Map::new();
-        let config = &renamed::with_both_names("", effective.tree());
+        // With both names of a setting, programs could no longer deserialize this.
+        let config = effective.tree();
         leaves(config, "", &mut |key, _| {
             sources.insert(key.to_owned(), effective.source(key).to_string().into());
         });

@@ -33,13 +33,10 @@ fn a_later_source_overrides_an_earlier_one_under_either_name() {
         for (one, other) in [(&*current, &*former), (&*former, &*current)] {
             let check = |variables: &[&str], set: &str, value: &str, source: &str| {
                 let shown = run(&home, variables, &format!("config show --json{set}")).json().remove(0);
-                for key in [one, other] {
-                    assert_eq!(
-                        shown["config"].pointer(&pointer(key)).unwrap().to_string().replace('"', ""),
-                        value
-                    );
-                    assert!(shown["sources"][key].as_str().unwrap().contains(source), "{key}");
-                }
+                let found = shown["config"].pointer(&pointer(&former)).unwrap();
+                assert_eq!(found.to_string().replace('"', ""), value);
+                assert!(shown["sources"][&former].as_str().unwrap().contains(source), "{former}");
+                assert!(shown["config"].pointer(&pointer(&current)).is_none(), "{current}");
             };
             home.write("config.toml", file(&[one]));
             check(&[], "", "2000", "config.toml");
