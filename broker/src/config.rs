@@ -382,7 +382,7 @@ impl BrokerConfig {
         })?;
         let tier = self.tier.validate();
         tier.map_err(|wrong| ConfigError::new(format!("tier.{}", wrong.key), wrong.value, wrong.rule))?;
-        fit_batch_limit(self.engine.clone()).validate().map_err(|error| ConfigError {
+        self.engine.validate().map_err(|error| ConfigError {
             key: format!("engine.{}", error.key),
             value: error.value,
             rule: error.rule,
@@ -464,7 +464,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, u16)> {
 }
 
 pub(crate) fn engine_config(config: &BrokerConfig) -> thalweg::Config {
-    thalweg::Config { opaque: Some(KafkaRecords::of_broker()), ..fit_batch_limit(config.engine.clone()) }
+    thalweg::Config { opaque: Some(KafkaRecords::of_broker()), ..config.engine.clone() }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use serde::Serialize;
 use thalweg::Engine;
-use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
+use thalweg_broker::config::BrokerConfig;
 use thalweg_broker::history::{self, Recovery, RecoveryError};
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{RecoverError, Recovered, TierError};
@@ -53,8 +53,6 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     let limits = &mut config.limits;
     limits.name_bytes_max = limits.name_bytes_max.max(broker.name_bytes_max);
     limits.batch_bytes_max = limits.batch_bytes_max.max(broker.batch_bytes_max);
-    config.cache.bytes = config.cache.bytes.max(config.cache_bytes_min());
-    let config = fit_batch_limit(config);
     let data_dir = config.data_dir.clone();
     require_new(&data_dir)?;
     let (runtime, store) = (runtime()?, args.from.open()?);

@@ -195,7 +195,8 @@ impl Default for CacheConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// Largest batch, and largest atomic append, as encoded. 1 MiB is Kafka's default too.
+    /// Largest batch, and largest atomic append, as encoded. 1 MiB is Kafka's default too. A high limit
+    /// reserves nothing: a large batch gets its memory and WAL space when it arrives.
     pub batch_bytes_max: u32,
     /// Requests a mailbox holds.
     pub queue_requests_max: u32,
@@ -328,7 +329,7 @@ impl Config {
         Config { data_dir: data_dir.into(), ..Config::default() }
     }
 
-    /// Bytes of one chunk of the tail cache: any group fits into one.
+    /// Bytes of one chunk of the tail cache: any group fits into one, except that of one larger batch.
     #[must_use]
     pub(crate) fn chunk_bytes(&self) -> u64 {
         // A larger chunk than a file would never be filled.
@@ -338,9 +339,9 @@ impl Config {
         self.group_bytes().max(usual)
     }
 
-    /// Bytes of the largest group, as it lies in the WAL and in the cache.
+    /// Bytes of a full group, as it lies in the WAL and in the cache.
     fn group_bytes(&self) -> u64 {
-        let group = u64::from(self.limits.batch_bytes_max.max(self.group.bytes_max)) + GROUP_OVERHEAD;
+        let group = u64::from(self.group.bytes_max) + GROUP_OVERHEAD;
         group.next_multiple_of(BLOCK as u64)
     }
 
@@ -420,10 +421,7 @@ impl Config {
             (least..=most).contains(&file),
             "wal.file_bytes",
             file,
-            format!(
-                "must be {least} to {most}: a file holds two blocks, the largest group \
-                 (limits.batch_bytes_max or group.bytes_max) and a reserve"
-            ),
+            format!("must be {least} to {most}: a file holds two blocks, group.bytes_max and a reserve"),
         )?;
         let (cache, least, most) = (self.cache.bytes, self.cache_bytes_min(), CACHE_BYTES_MAX);
         rule(
@@ -431,13 +429,15 @@ impl Config {
             "cache.bytes",
             cache,
             format!(
-                "must be {least} to {most}: the cache holds group.in_flight_max + {CACHE_CHUNKS_SPARE} of \
-                 the largest groups (limits.batch_bytes_max or group.bytes_max)"
+                "must be {least} to {most}: the cache holds group.in_flight_max + {CACHE_CHUNKS_SPARE} \
+                 groups of group.bytes_max"
             ),
         )?;
-        let (queue, batch) = (self.limits.queue_bytes_max, u64::from(self.limits.batch_bytes_max));
-        let words = format!("must be at least limits.batch_bytes_max, {batch}");
-        rule(queue >= batch, "limits.queue_bytes_max", queue, words)
+        // An append that is larger than the queue enters it alone.
+        let (queue, least) = (self.limits.queue_bytes_max, group.min(self.limits.batch_bytes_max.into()));
+        let words =
+            format!("must be at least {least}, the smaller of group.bytes_max and limits.batch_bytes_max");
+        rule(queue >= least, "limits.queue_bytes_max", queue, words)
     }
 }
 
@@ -473,10 +473,10 @@ mod tests {
 
     #[test]
     fn the_least_that_a_message_names_is_enough() {
-        for (in_flight_max, batch_bytes_max) in [(1, 1024), (2, 1 << 20), (30, 5 << 20), (64, 1024)] {
+        for (in_flight_max, bytes_max) in [(1, 4096), (2, 1 << 20), (30, 5 << 20), (64, 4096)] {
             let mut config = Config::new("x");
             config.group.in_flight_max = in_flight_max;
-            config.limits.batch_bytes_max = batch_bytes_max;
+            (config.group.bytes_max, config.limits.batch_bytes_max) = (bytes_max, 1 << 30);
             config.wal.file_bytes = config.file_bytes_min();
             config.cache.bytes = config.cache_bytes_min();
             config.validate().unwrap();

@@ -44,7 +44,7 @@ number!(
     WalSequence(u64)
 );
 number!(
-    /// A position in a shard's WAL: `sequence × wal.file_bytes + byte in the file`. Grows for ever.
+    /// A position in a shard's WAL: `sequence × the most bytes of a file + byte in the file`. Never stored.
     WalPosition(u64)
 );
 number!(

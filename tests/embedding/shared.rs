@@ -171,3 +171,23 @@ fn a_reader_whose_files_a_later_writer_has_recycled_skips_nothing() {
         }
     }
 }
+
+#[test]
+fn a_batch_that_is_larger_than_the_ring_comes_from_the_files() {
+    let directory = Directory::new();
+    let mut config = Config::small(directory.path());
+    config.limits.batch_bytes_max = 8 << 20;
+    let mut shard = OwnedShard::open(config).unwrap();
+    shard.log().share_tail(0).unwrap();
+    let p = shard.block_on(shard.log().start_create("p", Default::default())).unwrap();
+    let mut reader = SharedReader::attach(directory.path(), "p", ReadFrom::Earliest).unwrap();
+    for len in [10, 4 << 20, 10] {
+        let ticket = p.append(Record::new(vec![7; len]));
+        while !ticket.is_ready() {
+            assert!(reader.try_next().unwrap().is_none());
+            shard.turn();
+        }
+        let batch = reader.try_next().unwrap().unwrap();
+        assert!(batch.records().next().unwrap().unwrap().value() == Some(&vec![7; len][..]));
+    }
+}

@@ -5,6 +5,7 @@ mod copies;
 mod crash;
 mod damage;
 mod flips;
+mod oversized;
 mod points;
 mod real;
 mod regrouping;

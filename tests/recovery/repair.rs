@@ -386,3 +386,25 @@ fn a_second_repair_counts_only_new_losses() {
     assert_eq!(shard.block_on(appended).unwrap().base_offset, next);
     keeps_working(shard, &image.disk, &image.config);
 }
+
+#[test]
+fn the_offsets_of_a_corrupt_batch_in_an_extended_file_are_not_reused() {
+    let mut config = super::oversized::with_high_limit();
+    config.segment.check_interval_ms = 60_000;
+    let disk = SimDisk::with_options(7, SimOptions::kind());
+    let (mut model, mut next_id) = (Model::new(), 1);
+    let mut life = Life::open(&disk, &config, &mut model, &mut next_id).unwrap();
+    life.create("a", PartitionConfig::default());
+    assert!(life.pump());
+    // More records than a file of the usual length could hold.
+    life.append("a", 50_000, 8);
+    assert!(life.pump());
+    disk.kill();
+    drop(life);
+    let image = Image { disk, model, config };
+    let (path, at) = groups(&image);
+    for byte in [20, 500_000] {
+        let (report, _) = check(&image, |disk| disk.flip_bit(&path, (at[at.len() - 1] + byte) * 8));
+        assert!(names(&report, "a", 49_999), "{report:?}");
+    }
+}

@@ -8,6 +8,7 @@ THALWEG_SIM_TRUNCATING   10      100     +1000   simulated worlds of replicas
 THALWEG_RAFT_SEEDS       5       60      +1000   simulated Raft clusters
 THALWEG_ISR_SEEDS        5       60      +1000   simulated clusters that replicate partitions
 THALWEG_BROKER_SECONDS   10      180     1200    seconds of seeds for whole simulated brokers
+THALWEG_LARGE_MIB        3       3       64      MiB of the large records in simulated brokers
 THALWEG_SIM_SAME         5       40      +200    worlds that are run twice and compared
 THALWEG_MODEL_SEEDS      0..50   0..200  +2000   runs against the model
 THALWEG_RECOVERY_SEEDS   10      50      150     random runs with power cuts and kills

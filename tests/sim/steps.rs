@@ -75,6 +75,10 @@ impl World<'_> {
 
     /// Records that can't be mistaken for any others.
     pub(crate) fn records(&mut self, most: u64) -> Vec<Record> {
+        if self.swarm.has_oversized() && self.random.chance(0.05) {
+            let len = self.random.below(300 << 10) as usize;
+            return vec![self.record(len)];
+        }
         let count = 1 + self.random.below(most);
         let bytes = if self.swarm.has(Kind::Large) { 6000 / count } else { 900 };
         let len = [8, 100, bytes][self.random.below(3) as usize] as usize;
@@ -150,7 +154,8 @@ impl World<'_> {
         for _ in 0..1 + self.random.below(3) {
             let Some(name) = self.pick_partition() else { return };
             let mut records = self.records(2);
-            records.retain(|record| record.value.as_ref().is_none_or(|value| value.len() < 1000));
+            let len_max = if self.swarm.has_oversized() { usize::MAX } else { 1000 };
+            records.retain(|record| record.value.as_ref().is_none_or(|value| value.len() < len_max));
             if !records.is_empty() {
                 parts.push((name, records));
             }

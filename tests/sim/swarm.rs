@@ -196,6 +196,11 @@ impl Swarm {
         }
     }
 
+    /// Whether some batches are larger than a chunk of the cache, or than a WAL file.
+    pub(crate) fn has_oversized(&self) -> bool {
+        self.has(Kind::Large) && self.seed % 8 == 7
+    }
+
     /// The engine's settings. What has no kind of its own is drawn all the same.
     pub(crate) fn config(&self) -> Config {
         let mut random = SimRandom::new(self.seed, "settings");
@@ -204,7 +209,7 @@ impl Swarm {
         let shards = if self.level(Kind::Shards) < 0.5 { 2 } else { 3 };
         config.shards = Some(if self.has(Kind::Shards) { shards } else { 1 });
         config.group.bytes_max = pick(&[4, 8, 16]) as u32 * 1024;
-        config.limits.batch_bytes_max = 8 << 10;
+        config.limits.batch_bytes_max = if self.has_oversized() { 2 << 20 } else { 8 << 10 };
         config.group.in_flight_max = pick(&[1, 2, 3]) as u32;
         config.group.linger_us = if self.has(Kind::Linger) { 200 } else { 0 };
         config.limits.queue_bytes_max = pick(&[16, 64, 1024]) << 10;

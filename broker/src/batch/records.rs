@@ -9,9 +9,9 @@ use kafka_protocol::ResponseError;
 use crate::batch::compression::{Compression, DecompressError};
 use crate::batch::header::{BatchError, BatchHeader, HEADER_BYTES};
 
-/// Most bytes that the records of one compressed batch may have when decompressed: 64 times the default
-/// `max.message.bytes`. It bounds the memory and time that one batch can cost.
-pub const RECORDS_BYTES_MAX: usize = 64 << 20;
+/// Most bytes that the records of one compressed batch may have when decompressed: a value of 64 MiB with its
+/// key and headers. It bounds the memory and time that one batch can cost.
+pub const RECORDS_BYTES_MAX: usize = 65 << 20;
 
 /// A record has seven fields, none of them below a byte.
 pub(super) const RECORD_BYTES_MIN: usize = 7;

@@ -39,7 +39,7 @@ impl Catalog {
         found: &mut Found,
         partitions_max: u32,
     ) -> Result<Catalog, TopicError> {
-        let policy = TopicPolicy::new(partitions_max, log.limits().batch_bytes_max);
+        let policy = TopicPolicy::new(partitions_max);
         let catalog = Catalog::load(journal, found, policy, block_on(ProducerStates::open(log)))?;
         block_on(catalog.lead_all(log, None, None, None))?;
         Ok(catalog)

@@ -13,7 +13,6 @@ pub(crate) const NO_STORE: &str = "needs an object store, and the broker has non
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TopicPolicy {
     pub partitions_max: u32,
-    pub batch_bytes_max: u32,
     /// The topic defaults of the configuration.
     pub defaults: Settings,
     /// The default, unless there are fewer nodes.
@@ -25,10 +24,9 @@ pub(crate) struct TopicPolicy {
 }
 
 impl TopicPolicy {
-    pub(super) fn new(partitions_max: u32, batch_bytes_max: u32) -> TopicPolicy {
+    pub(super) fn new(partitions_max: u32) -> TopicPolicy {
         TopicPolicy {
             partitions_max,
-            batch_bytes_max,
             defaults: Settings::default(),
             replication_factor: 1,
             names_by_id: false,
@@ -39,7 +37,7 @@ impl TopicPolicy {
 
     /// That of a single broker with a disk.
     pub(crate) fn of(config: &BrokerConfig, defaults: Settings) -> TopicPolicy {
-        let limits = TopicPolicy::new(config.topics.partitions_max, config.engine.limits.batch_bytes_max);
+        let limits = TopicPolicy::new(config.topics.partitions_max);
         TopicPolicy { defaults, has_store: config.store.url.is_some(), ..limits }
     }
 
@@ -64,27 +62,12 @@ impl TopicPolicy {
                 rule: "must be false: the broker has no object store; set store.url to add one".into(),
             });
         }
-        self.check_message_size(settings)
+        Ok(())
     }
 
     /// The settings that a new topic gets, if it can have them.
     pub(crate) fn settings_of_new_topic(&self, given: Settings) -> Result<Settings, SettingsError> {
         let settings = given.for_new_topic();
         self.check_settings(&settings).and(settings.check_together()).map(|()| settings)
-    }
-
-    /// Whether the engine takes batches of the `max.message.bytes` that `settings` ask for.
-    pub(crate) fn check_message_size(&self, settings: &Settings) -> Result<(), SettingsError> {
-        // The engine has a header of its own in front of each batch.
-        let most = self.batch_bytes_max.saturating_sub(128);
-        let wanted = settings.batch_bytes_max();
-        if wanted <= most || !settings.is_given("max.message.bytes") {
-            return Ok(());
-        }
-        let rule = format!(
-            "must be at most {most} on this broker: a batch must fit engine.limits.batch_bytes_max, a WAL \
-             file (engine.wal.file_bytes) and a sixth of engine.cache.bytes"
-        );
-        Err(SettingsError::new("max.message.bytes", &wanted.to_string(), rule))
     }
 }

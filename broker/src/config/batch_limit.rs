@@ -1,38 +1,41 @@
-//! The largest batch that the engine takes. Unless it is set, it shrinks to what the WAL files and the tail
-//! cache can hold, so that a directory with small WAL files can be served.
+//! The largest batch that the engine of a broker takes, now and in release e0d8571.
 
 use thalweg::Config;
 use thalweg::config::WalConfig;
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
+use thalweg_io::BLOCK;
 
-/// Room for a `max.message.bytes` of 10 MiB. The default tail cache is cut into chunks of this size, and
-/// three of them hold a default WAL file with little waste.
-pub(super) const BATCH_BYTES_DEFAULT: u32 = 12_000_000;
+/// A value of 64 MiB, and 1 MiB for its key, headers and framing.
+pub(super) const BATCH_BYTES_DEFAULT: u32 = 65 << 20;
+/// The default of release e0d8571.
+const EARLIER_BYTES_DEFAULT: u64 = 12_000_000;
+/// What that release needed beside a batch, in a WAL file and in a chunk of the tail cache.
+const FILE_OVERHEAD: u64 = 80 << 10;
+const CHUNK_OVERHEAD: u64 = 8 << 10;
 /// The least that the engine accepts.
-const BATCH_BYTES_MIN: u32 = 1024;
+const BATCH_BYTES_MIN: u64 = 1024;
 
-/// Lowers `limits.batch_bytes_max`, if it has the broker's default, to the largest value that the other
-/// settings and the WAL files of an existing data directory allow.
+/// Lowers `limits.batch_bytes_max`, if it has the broker's default, to the limit of release e0d8571 with
+/// the same settings and data directory. There a batch must fit a WAL file, a chunk of the tail cache and the
+/// append queue. Only a cluster that may have such nodes needs this.
 #[must_use]
 pub fn fit_batch_limit(mut engine: Config) -> Config {
     if engine.limits.batch_bytes_max != BATCH_BYTES_DEFAULT {
         return engine;
     }
-    let mut trial = engine.clone();
-    if trial.wal.file_bytes == WalConfig::default().file_bytes {
+    let mut file_bytes = engine.wal.file_bytes;
+    if file_bytes == WalConfig::default().file_bytes {
         // Opening the directory reports a superblock that cannot be read.
         let bytes = thalweg_io::small_file::read(&engine.data_dir, SUPERBLOCK_NAME).unwrap_or_default();
         if let Ok(superblock) = Superblock::decode(&bytes) {
-            trial.wal.file_bytes = superblock.wal_file_bytes;
+            file_bytes = superblock.wal_file_bytes;
         }
     }
-    // If not even the least fits, validation names the setting that is at fault.
-    let (mut fits, mut too_large) = (BATCH_BYTES_MIN, BATCH_BYTES_DEFAULT + 1);
-    while too_large - fits > 1 {
-        trial.limits.batch_bytes_max = fits.midpoint(too_large);
-        *(if trial.validate().is_ok() { &mut fits } else { &mut too_large }) = trial.limits.batch_bytes_max;
-    }
-    engine.limits.batch_bytes_max = fits;
+    let chunk_bytes =
+        engine.cache.bytes / (u64::from(engine.group.in_flight_max) + 4) / BLOCK as u64 * BLOCK as u64;
+    let fits = file_bytes.saturating_sub(FILE_OVERHEAD).min(chunk_bytes.saturating_sub(CHUNK_OVERHEAD));
+    engine.limits.batch_bytes_max =
+        fits.min(engine.limits.queue_bytes_max).clamp(BATCH_BYTES_MIN, EARLIER_BYTES_DEFAULT) as u32;
     engine
 }
 
@@ -50,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_default_shrinks_to_what_fits_and_a_given_limit_stays() {
-        assert_eq!(limit(|_| {}), BATCH_BYTES_DEFAULT);
+        assert_eq!(limit(|_| {}), 12_000_000);
         assert!((3 << 20..4 << 20).contains(&limit(|engine| engine.wal.file_bytes = 4 << 20)));
         assert!((4 << 20..6 << 20).contains(&limit(|engine| engine.cache.bytes = 32 << 20)));
         assert_eq!(limit(|engine| engine.limits.queue_bytes_max = 5_000_000), 5_000_000);

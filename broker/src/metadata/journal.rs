@@ -243,7 +243,12 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
     if !leadership.has_enough_replicas() || node.is_isolated() {
         return Err(AppendError::Closed.into());
     }
-    let end = match leadership.append(records(changes)).await {
+    let batch = thalweg::Batch::from(records(changes));
+    let (size, limit) = (batch.encoded_len_max(), node.batch_bytes_max());
+    if size > u64::from(limit) {
+        return Err(AppendError::BatchTooLarge { partition: leadership.partition().id(), size, limit }.into());
+    }
+    let end = match leadership.append(batch).await {
         Ok(offsets) => offsets[0].end,
         Err(thalweg::ReplicaError::Append(error)) => return Err(error.into()),
         Err(_) => return Err(AppendError::Closed.into()),

@@ -9,7 +9,7 @@ use thalweg_cluster::node::{Node, NodeError, RunningNode, Startup};
 use crate::admin::Reporter;
 use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::metadata::{Found, Journal};
 use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
@@ -50,16 +50,17 @@ impl Running {
     /// # Errors
     /// [`ClusterError`].
     pub async fn start_in_cluster(
-        mut config: BrokerConfig,
+        config: BrokerConfig,
         defaults: Settings,
-        cluster: ClusterConfig,
+        mut cluster: ClusterConfig,
     ) -> Result<Running, ClusterError> {
         cluster.validate()?;
         if let Some(member) = config.store.etcd.first() {
             let rule = "is for a single broker: the nodes of a cluster share the store without a lease";
             return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
         }
-        let ports = Ports::bind(&mut config, &defaults).await?;
+        cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
+        let ports = Ports::bind(&config, &defaults).await?;
         let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
         engine.reserve_space(priority_on_node);
         check_start(&config, None).await.map_err(BrokerError::from)?;

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admin::Admin;
-use crate::catalog::{NO_STORE, TopicError, TopicPolicy};
-use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
+use crate::catalog::{NO_STORE, TopicError};
+use crate::config::{BrokerConfig, ConfigError};
 use crate::groups::ConsumerGroupsConfig;
 use crate::node::replicas::OpenReplicas;
 use crate::node::{BrokerError, health, stateless};
@@ -44,12 +44,8 @@ pub(super) struct Ports {
 impl Ports {
     /// Checks the settings and binds the ports. That comes first: opening the log may take a while, and a
     /// port that is taken is the commoner mistake.
-    pub(super) async fn bind(config: &mut BrokerConfig, defaults: &Settings) -> Result<Ports, BrokerError> {
+    pub(super) async fn bind(config: &BrokerConfig, defaults: &Settings) -> Result<Ports, BrokerError> {
         config.validate()?;
-        config.engine = fit_batch_limit(config.engine.clone());
-        TopicPolicy::of(config, Settings::default())
-            .check_message_size(defaults)
-            .map_err(TopicError::from)?;
         defaults.check_together().map_err(TopicError::from)?;
         if defaults.commits_to_store() && config.store.url.is_none() {
             return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), NO_STORE).into());

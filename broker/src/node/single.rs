@@ -50,7 +50,7 @@ impl Running {
     }
 
     async fn start_single(
-        mut config: BrokerConfig,
+        config: BrokerConfig,
         defaults: Settings,
         store: Option<Arc<dyn ObjectStore>>,
     ) -> Result<Running, BrokerError> {
@@ -58,7 +58,7 @@ impl Running {
             let rule = "belongs to a cluster, and cannot be served by a single broker";
             return Err(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule).into());
         }
-        let ports = Ports::bind(&mut config, &defaults).await?;
+        let ports = Ports::bind(&config, &defaults).await?;
         let opening = blocking(move || {
             let engine = open_engine(&config)?;
             engine.reserve_space(priority_on_single_broker);

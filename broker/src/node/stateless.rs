@@ -40,7 +40,7 @@ impl Running {
     /// # Errors
     /// [`BrokerError`].
     pub async fn start_stateless(
-        mut config: BrokerConfig,
+        config: BrokerConfig,
         mut defaults: Settings,
     ) -> Result<Running, BrokerError> {
         let store = open_raw_store(&config)?;
@@ -50,7 +50,7 @@ impl Running {
             return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), rule).into());
         }
         defaults.set(MODE, StorageMode::Diskless.name()).map_err(TopicError::from)?;
-        let ports = Ports::bind(&mut config, &defaults).await?;
+        let ports = Ports::bind(&config, &defaults).await?;
         check_store(&config, store.clone()).await?;
         let like = engine_config(&config);
         let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;

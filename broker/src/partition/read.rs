@@ -1,6 +1,8 @@
 //! Fetch: what a consumer may read, and the batches there.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -117,6 +119,24 @@ impl ReadReplica {
             }
         };
         end > offset.0 as i64
+    }
+
+    fn read_batch_bytes(&self) -> Option<&AtomicU64> {
+        match self {
+            ReadReplica::Leader(leader) => Some(&leader.state.as_ref()?.read_batch_bytes),
+            ReadReplica::Follower(follower) => Some(&follower.state.read_batch_bytes),
+        }
+    }
+
+    /// What a read will probably return however little it asks for: a batch like the one before.
+    pub(crate) fn expected_bytes(&self) -> u64 {
+        self.read_batch_bytes().map_or(0, |bytes| bytes.load(Relaxed))
+    }
+
+    pub(crate) fn note_read(&self, fetched: &Fetched) {
+        if let Some((bytes, first)) = self.read_batch_bytes().zip(fetched.batches.first()) {
+            bytes.store(first.bytes().len() as u64, Relaxed);
+        }
     }
 
     /// Whether a read from `offset` may take long, so that others should not wait for it.

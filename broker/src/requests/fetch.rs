@@ -16,7 +16,7 @@ use self::lookup::Lookup;
 use self::place::{Budget, Place};
 use crate::fetch_sessions::{FetchKey, FetchSession, Wanted};
 use crate::metrics::Load;
-use crate::partition::Isolation;
+use crate::partition::{Isolation, ReadReplica};
 use crate::protocol::{FetchAnswer, FetchExtra, FetchExtras, FetchedPartition, FetchedTopic};
 use crate::requests::Call;
 use crate::transport::outgoing::Held;
@@ -29,6 +29,8 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 const AT_ONCE: usize = 16;
 /// The same for partitions that wait for an object store. Those that share an object share its requests.
 const COLD_AT_ONCE: usize = 64;
+/// Fewer are read if their batches are large. Each read returns a whole one, but the response takes only one.
+const BYTES_AT_ONCE: u64 = 64 << 20;
 
 /// How long an object store is waited for if there is something without it; and if there is nothing, longer
 /// than one that answers takes, and shorter than clients wait.
@@ -209,9 +211,14 @@ async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &
     let (mut bytes, mut begun) = (0, None);
     'all: while !ready.is_empty() && bytes < most && budget.left() > 0 {
         let cold = ready[0].is_cold();
-        let alike = ready.iter().take_while(|place| place.is_cold() == cold).count();
-        let now: Vec<_> =
-            ready.drain(..alike.min(if cold { COLD_AT_ONCE } else { AT_ONCE }).min(most - bytes)).collect();
+        let mut expected = 0;
+        let alike = ready.iter().take_while(|place| {
+            let has_room = expected < BYTES_AT_ONCE;
+            expected += place.partition.as_ref().map_or(0, ReadReplica::expected_bytes);
+            has_room && place.is_cold() == cold
+        });
+        let alike = alike.take(if cold { COLD_AT_ONCE } else { AT_ONCE }).count();
+        let now: Vec<_> = ready.drain(..alike.min(most - bytes)).collect();
         let share = ((most - bytes) / now.len()).max(1);
         let reads = now.into_iter().map(|place| place.read(share, false));
         if !cold {

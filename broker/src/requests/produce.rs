@@ -21,7 +21,7 @@ use crate::producers::{ProducerEpoch, Stamp};
 use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
 use crate::refusal::Refusal;
 use crate::requests::Call;
-use crate::requests::refused_batches::Sequences;
+use crate::requests::refused_batches::{Sequences, refusal_of};
 use crate::requests::spreading::InFlight;
 use crate::security::{Operation, Resource};
 use crate::transactions::{self, Participant, Participants};
@@ -29,9 +29,7 @@ use crate::transactions::{self, Participant, Participants};
 /// The first version in which a producer may use zstd (KIP-110).
 const ZSTD_SINCE: i16 = 7;
 
-/// The first versions whose producers know TRANSACTION_ABORTABLE, and leave it to the broker to add a
-/// partition to their transaction (KIP-890).
-const ABORTABLE_SINCE: i16 = 11;
+/// The first version whose producers leave it to the broker to add a partition to a transaction (KIP-890).
 const ADDS_PARTITIONS_SINCE: i16 = 12;
 
 /// Bytes that one request may decompress on the thread that serves other clients too: a few milliseconds.
@@ -56,6 +54,8 @@ pub(crate) struct Producing {
     invalid: RecordErrors,
     pending: Vec<Pending>,
     ack: Ack,
+    /// The engine's limit, which may be below a topic's.
+    batch_bytes_max: u32,
     began_at: Instant,
     deadline: Instant,
     acks: i16,
@@ -121,6 +121,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         invalid: RecordErrors::new(),
         pending: Vec::with_capacity(1),
         ack: if request.acks == 0 { Ack::Accepted } else { Ack::Flushed },
+        batch_bytes_max: call.broker.log.limits().batch_bytes_max,
         began_at: now,
         deadline: now + timeout.max(TIMEOUT_MIN),
         acks: request.acks,
@@ -248,6 +249,9 @@ impl Producing {
 
     fn submit(&mut self, place: (usize, usize), partition: &Arc<Leader>, batch: Validated, policy: &Policy) {
         let Validated { header, bytes } = &batch;
+        if let Err(refusal) = partition.check_size(bytes.len(), self.batch_bytes_max) {
+            return self.refuse(place, refusal);
+        }
         let load = Load {
             records: header.count.unsigned_abs().into(),
             bytes: bytes.len() as u64,
@@ -473,22 +477,6 @@ fn producer_of(header: &BatchHeader) -> ProducerEpoch {
 fn partition_at(answer: &ProduceAnswer, place: (usize, usize)) -> (&str, i32) {
     let topic = &answer.topics[place.0];
     (&topic.name, topic.partitions[place.1].index)
-}
-
-/// What a client of this version understands of an append's error.
-fn refusal_of(error: ResponseError, version: i16) -> Refusal {
-    let outside = "the batch does not belong to its producer's open transaction";
-    match error {
-        // The only error that every client retries without losing its place.
-        ResponseError::ConcurrentTransactions => {
-            Refusal::new(ResponseError::NotEnoughReplicas, "the transaction could not be verified yet")
-        }
-        ResponseError::InvalidTxnState if version >= ABORTABLE_SINCE => {
-            Refusal::new(ResponseError::TransactionAbortable, outside)
-        }
-        ResponseError::InvalidTxnState => Refusal::new(error, outside),
-        error => Refusal::of(error),
-    }
 }
 
 /// For a client that wants no answer: what went wrong, if anything did.

@@ -121,6 +121,25 @@ impl RefusedBatches {
     }
 }
 
+/// The first version whose producers know TRANSACTION_ABORTABLE (KIP-890).
+const ABORTABLE_SINCE: i16 = 11;
+
+/// What a client of this version understands of an append's error.
+pub(super) fn refusal_of(error: ResponseError, version: i16) -> Refusal {
+    let outside = "the batch does not belong to its producer's open transaction";
+    match error {
+        // The only error that every client retries without losing its place.
+        ResponseError::ConcurrentTransactions => {
+            Refusal::new(ResponseError::NotEnoughReplicas, "the transaction could not be verified yet")
+        }
+        ResponseError::InvalidTxnState if version >= ABORTABLE_SINCE => {
+            Refusal::new(ResponseError::TransactionAbortable, outside)
+        }
+        ResponseError::InvalidTxnState => Refusal::new(error, outside),
+        error => Refusal::of(error),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use kafka_protocol::records::Record;

@@ -141,18 +141,22 @@ async fn a_list_is_appended_to_and_subtracted_from() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_of_10_mib_is_stored_with_the_default_configuration() {
+async fn a_message_of_64_mib_is_stored_with_the_default_configuration() {
     let defaults = |config: &mut thalweg_broker::config::BrokerConfig, _: &_| {
         (config.engine.wal, config.engine.cache) = Default::default();
     };
     let world = World::start_with(defaults, Settings::default()).await;
     let mut client = world.client().await;
-    set(&mut client, THE_TOPIC, &[("max.message.bytes", "10485760"), ("min.insync.replicas", "2")]).await;
-    assert_eq!(alter(&mut client, THE_TOPIC, &[(0, "max.message.bytes", "2000000000")]).await, 40);
-    assert_eq!(append(&mut client, &produce(&vec![7; 10_485_000]), PRODUCE).await, (0, 0));
-    assert_eq!(append(&mut client, &produce(&vec![7; 20_000_000]), PRODUCE).await, (10, -1));
+    set(&mut client, CLUSTER, &[("message.max.bytes", "2147483647")]).await;
+    set(&mut client, THE_TOPIC, &[("min.insync.replicas", "2")]).await;
+    assert_eq!(alter(&mut client, THE_TOPIC, &[(0, "max.message.bytes", "2147483648")]).await, 40);
+    assert_eq!(append(&mut client, &produce(&vec![7; 64 << 20]), PRODUCE).await, (0, 0));
+    let response = client.call(&produce(&vec![7; 65 << 20]), PRODUCE).await;
+    let refused = &response.responses[0].partition_responses[0];
+    assert_eq!(refused.error_code, 10);
+    assert!(refused.error_message.as_deref().unwrap().contains("raise engine.limits.batch_bytes_max"));
     let world = world.restart().await;
-    assert!(found(&mut world.client().await, &fetch(0, 1 << 20)).await.len() > 10_485_000);
+    assert!(found(&mut world.client().await, &fetch(0, 1 << 20)).await.len() > 64 << 20);
     world.end().await;
 }
 

@@ -7,7 +7,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use thalweg::Engine;
-use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
+use thalweg_broker::config::BrokerConfig;
 use thalweg_broker::history::{Places, bring_metadata_home};
 use thalweg_broker::topics::Settings;
 
@@ -22,7 +22,7 @@ async fn recover(world: World, data_dir: &str) -> World {
     let mut config = world.config.clone();
     let dir = world.end().await;
     config.engine.data_dir = dir.path().join(data_dir);
-    let engine = Engine::open(fit_batch_limit(config.engine.clone())).unwrap();
+    let engine = Engine::open(config.engine.clone()).unwrap();
     let Places { store, copy } = Places::open(&config).unwrap().unwrap();
     thalweg_remote::tier::recover(engine.log(), store.clone(), copy.clone(), |_, _| {}).await.unwrap();
     bring_metadata_home(engine.log(), store, copy).await.unwrap();

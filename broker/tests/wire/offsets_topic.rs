@@ -171,7 +171,7 @@ async fn a_stored_topic_of_the_same_name_stays_until_it_is_deleted() {
     let world = World::start().await;
     let (config, dir) = (world.config.clone(), world.end().await);
     {
-        let engine = Engine::open(thalweg_broker::config::fit_batch_limit(config.engine.clone())).unwrap();
+        let engine = Engine::open(config.engine.clone()).unwrap();
         let record = serde_json::json!({"id": uuid::Uuid::new_v4(), "partitions": 3, "settings": {}});
         let change = Change::put(format!("topic/{OFFSETS}"), &record);
         Journal::open(&engine).unwrap().0.write(vec![change]).await.unwrap();

@@ -6,7 +6,7 @@
 use anyhow::anyhow;
 use thalweg::Config;
 use thalweg_broker::batch::KafkaRecords;
-use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
+use thalweg_broker::config::BrokerConfig;
 
 use crate::Global;
 use crate::config::file::File;
@@ -62,7 +62,7 @@ fn load(global: &Global) -> anyhow::Result<(Config, Layers)> {
     if let Some(data_dir) = &global.data_dir {
         config.data_dir.clone_from(data_dir);
     }
-    Ok((fit_batch_limit(config), layers))
+    Ok((config, layers))
 }
 
 fn validated(config: Config, layers: &Layers) -> anyhow::Result<Config> {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
-use thalweg_broker::config::{BrokerConfig, fit_batch_limit};
+use thalweg_broker::config::BrokerConfig;
 use thalweg_broker::topics::Settings;
 
 use crate::Global;
@@ -104,7 +104,6 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let transactions = transactions::take(&mut layers)?;
     let authentication = authentication::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
-    config.engine = fit_batch_limit(config.engine);
     advertise_host_names(&mut config, &mut layers);
     stored::adopt(&mut config.engine, &mut layers, "engine.");
     config.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;

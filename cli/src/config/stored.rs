@@ -8,7 +8,7 @@ use thalweg_io::BLOCK;
 
 use crate::config::layers::{Layers, Source};
 
-/// Takes the directory's values where the user set none, and lowers the default limits that its WAL files
+/// Takes the directory's values where the user set none, and lowers a default group size that its WAL files
 /// cannot hold. `prefix` is what precedes the engine's keys in `layers`.
 ///
 /// A value that the user set stays, and a directory that cannot be read is ignored: opening reports both.
@@ -22,29 +22,17 @@ pub(super) fn adopt(config: &mut Config, layers: &mut Layers, prefix: &str) {
     if config.wal.file_bytes == Config::default().wal.file_bytes {
         config.wal.file_bytes = stored.wal_file_bytes;
     }
-    let (batch_is_default, group_is_default) =
-        (is_default("limits.batch_bytes_max"), is_default("group.bytes_max"));
-    let capped = |blocks: u32| {
-        let (mut capped, cap) = (config.clone(), blocks.saturating_mul(BLOCK as u32));
-        if batch_is_default {
-            capped.limits.batch_bytes_max = capped.limits.batch_bytes_max.min(cap);
-        }
-        if group_is_default {
-            capped.group.bytes_max = capped.group.bytes_max.min(cap);
-        }
-        capped
-    };
-    // The engine knows what a WAL file holds beside a batch, so ask it: the largest cap that it accepts.
-    let batch = if batch_is_default { config.limits.batch_bytes_max } else { 0 };
-    let most = batch.max(Config::default().group.bytes_max).div_ceil(BLOCK as u32);
-    let fits = |config: &Config| !config.validate().is_err_and(|error| error.key == "wal.file_bytes");
-    if let Some(fitting) = (1..=most).rev().map(capped).find(fits) {
-        *config = fitting;
+    // The engine knows what a WAL file holds beside a group, so ask it.
+    while is_default("group.bytes_max")
+        && config.group.bytes_max > BLOCK as u32
+        && config.wal.file_bytes == stored.wal_file_bytes
+        && config.validate().is_err_and(|error| error.key == "wal.file_bytes")
+    {
+        config.group.bytes_max -= BLOCK as u32;
     }
     for (key, changed) in [
         ("shards", config.shards != before.shards),
         ("wal.file_bytes", config.wal.file_bytes != before.wal.file_bytes),
-        ("limits.batch_bytes_max", config.limits.batch_bytes_max != before.limits.batch_bytes_max),
         ("group.bytes_max", config.group.bytes_max != before.group.bytes_max),
     ] {
         if changed {

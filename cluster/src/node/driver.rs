@@ -258,7 +258,7 @@ impl Driver {
             && *self.node.0.applied.borrow() >= *barrier
         {
             tracing::info!(epoch = leadership.epoch().0, "this node is now the controller");
-            let (metadata, limit) = (self.node.metadata().clone(), self.node.0.log.limits().batch_bytes_max);
+            let (metadata, limit) = (self.node.metadata().clone(), self.node.level_1_batch_bytes_max());
             self.controls_since = Instant::now();
             self.role = Role::Controller(Box::new(Deciding::new(leadership.clone(), metadata, limit)));
         }

@@ -21,6 +21,19 @@ impl Node {
         self.0.feature_level.load(Ordering::Relaxed)
     }
 
+    /// The largest batch that a leader may append, because every member can store it.
+    #[must_use]
+    pub fn batch_bytes_max(&self) -> u32 {
+        match self.feature_level() >= FEATURE_LEVEL_2 {
+            true => self.0.log.limits().batch_bytes_max,
+            false => self.level_1_batch_bytes_max(),
+        }
+    }
+
+    pub(super) fn level_1_batch_bytes_max(&self) -> u32 {
+        self.0.config.level_1_batch_bytes_max.unwrap_or(u32::MAX).min(self.0.log.limits().batch_bytes_max)
+    }
+
     pub(super) fn learn_feature_level(&self, level: u32) -> Result<(), NodeError> {
         let supported = self.0.config.supported_feature_level();
         if level > supported {

@@ -227,7 +227,8 @@ impl Follower {
         if planted(Planted::AckBeforeFlush) {
             (copy.flushed, self.owes_ack) = (end, true);
         }
-        let (generation, bytes) = (self.generation, write.encoded_len_max());
+        // A batch may exceed its leader's window. It must not take the room of the other leaders too.
+        let (generation, bytes) = (self.generation, write.encoded_len_max().min(context.config.window_bytes));
         context.unflushed_bytes += bytes;
         let ticket = write.submit();
         context.spawn(self.key, self.epoch, async move {

@@ -3,6 +3,7 @@
 use thalweg_io::{BLOCK, Backend};
 
 use crate::append::committer::{Committer, WalFile};
+use crate::append::oversized::is_oversized;
 use crate::append::pipeline::Pipeline;
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::WalPosition;
@@ -14,6 +15,8 @@ pub(crate) enum Capacity {
     Reserved,
     /// A file is being prepared or sealed, or readers will soon release a cache chunk.
     Pending,
+    /// The first request is too large for the disk or memory that is left.
+    Refused(AppendError),
     /// No WAL file is free, and none will be for a while.
     Exhausted(AppendError),
 }
@@ -22,6 +25,10 @@ pub(crate) enum Capacity {
 /// `reserve` bytes after it.
 pub(super) fn fits_wal(state: &State, first: u64, reserve: u64) -> bool {
     state.wal.fits(first + GROUP_OVERHEAD + BLOCK as u64 + reserve)
+}
+
+fn fits_chunk(state: &State, first: u64) -> bool {
+    first + GROUP_OVERHEAD <= state.cache.chunk_bytes() as u64
 }
 
 impl Pipeline {
@@ -35,13 +42,14 @@ impl Pipeline {
     }
 
     /// Reserves the tail cache for a group whose first request takes `first` bytes. `waiting` is the size
-    /// of all queued requests. False if readers hold every chunk.
+    /// of all queued requests. False if readers hold every chunk, or a larger group gets no memory.
     pub(super) fn reserve_cache(&self, state: &mut State, first: u64, waiting: u64) -> bool {
         let Some(active) = &state.wal.active else { return false };
-        let position = WalPosition::new(active.sequence, active.position, state.wal.file_bytes);
+        let position = WalPosition::new(active.sequence, active.position, state.wal.stride());
         let bytes = waiting.min(u64::from(self.config.group.bytes_max)).max(first);
         let len = (bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
-        let len = usize::try_from(len).unwrap_or(usize::MAX).min(state.cache.chunk_bytes());
+        let len = usize::try_from(len).unwrap_or(usize::MAX);
+        let len = if fits_chunk(state, first) { len.min(state.cache.chunk_bytes()) } else { len };
         state.cache.reserve(position, len)
     }
 }
@@ -51,28 +59,47 @@ impl<B: Backend> Committer<B> {
     /// `waiting`, has a place in a WAL file and in the tail cache.
     pub(crate) fn reserve_capacity(&mut self, first: u64, waiting: u64, reserve: u64) -> Capacity {
         let now_ms = self.core.reactor.wall_ms();
-        let mut state = self.core.state_mut();
-        if !fits_wal(&state, first, reserve) {
+        let core = self.core.clone();
+        let mut state = core.state_mut();
+        let is_oversized = is_oversized(&state, first);
+        if is_oversized
+            && state.arrivals.front().is_some_and(|it| self.pipeline.takes_headroom(&state, &it.arrival))
+        {
+            return Capacity::Refused(AppendError::OutOfSpace { shard: state.shard });
+        }
+        if !fits_wal(&state, if is_oversized { 0 } else { first }, reserve) {
             if !self.in_flight.is_empty() {
                 // The first group of a file travels alone; let those before it land.
                 return Capacity::Pending;
             }
             let salt = self.core.reactor.random();
             let rolled = state.wal.roll(salt, now_ms);
-            self.core.scheduler.backpressure.set_lacks_spare(!rolled);
-            // Notify once: a group that waits for a file comes here every turn.
-            if rolled || self.wal_file == WalFile::Available {
-                self.core.maintain.notify(usize::MAX);
-            }
-            self.wal_file = if rolled { WalFile::Available } else { WalFile::Requested };
+            self.note_spare(rolled);
             if !rolled {
                 return state.capacity_error().map_or(Capacity::Pending, Capacity::Exhausted);
             }
         }
+        if is_oversized && let Some(lacking) = self.extend_file(&mut state, first) {
+            return lacking;
+        }
         match self.pipeline.reserve_cache(&mut state, first, waiting) {
             true => Capacity::Reserved,
-            false => Capacity::Pending,
+            false if fits_chunk(&state, first) => Capacity::Pending,
+            false => {
+                let reason = format!("the host has no memory for a batch of {first} B").into();
+                Capacity::Refused(AppendError::WalFull { shard: state.shard, reason })
+            }
         }
+    }
+
+    /// Tells maintenance that a spare file was taken, or that a group waits for one.
+    pub(super) fn note_spare(&mut self, was_taken: bool) {
+        self.core.scheduler.backpressure.set_lacks_spare(!was_taken);
+        // Notify once: a group that waits for a file comes here every turn.
+        if was_taken || self.wal_file == WalFile::Available {
+            self.core.maintain.notify(usize::MAX);
+        }
+        self.wal_file = if was_taken { WalFile::Available } else { WalFile::Requested };
     }
 
     /// Leaves the active WAL file, so that what is in it can be sealed.

@@ -9,6 +9,7 @@ use thalweg_io::{Backend, Nanos, SharedFile};
 use crate::append::caller::Loan;
 use crate::append::formed::{Formed, InFlight};
 use crate::append::handover::Handover;
+use crate::append::oversized::Awaited;
 use crate::append::pipeline::Pipeline;
 use crate::append::precheck::Precheck;
 use crate::append::watchdog::Watchdog;
@@ -68,6 +69,10 @@ pub(crate) struct Committer<B: Backend> {
     pub(crate) admission: Admission,
     pub(crate) watchdog: Watchdog,
     pub(super) precheck: Option<Precheck>,
+    /// The active file's new length, while it is extended for the first queued request.
+    pub(super) extending: Awaited<std::io::Result<u64>>,
+    /// The manifest's edit that the next group to publish waits for.
+    pub(super) proving: Awaited<()>,
     /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
     pub(super) voted: Option<Arc<Joint>>,
     /// Whether this shard has made format version 2 durable since it was opened.
@@ -98,6 +103,8 @@ impl<B: Backend> Committer<B> {
             admission: Admission::Accepting,
             watchdog: Watchdog::new(core.config.commit.stuck_ms),
             precheck: None,
+            extending: None,
+            proving: None,
             voted: None,
             is_upgraded: false,
             pipeline: Pipeline::new(core.config.clone(), core.mailbox.clone(), core.shards),

@@ -23,6 +23,8 @@ pub(crate) struct Formed {
     pub number: GroupNumber,
     /// Whether it carries the file's header, so that nothing may overtake it.
     pub opens_file: bool,
+    /// Whether it ends beyond the usual length of a WAL file.
+    pub ends_in_extension: bool,
     pub placed: Vec<Placed>,
     pub controls: Vec<(Control, Option<ControlReply>)>,
     pub acks: Vec<(AppendSlot, Appended)>,

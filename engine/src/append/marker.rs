@@ -47,7 +47,7 @@ impl<B: Backend> Committer<B> {
             let place = wal.active.as_ref().and_then(|active| {
                 let len = if active.position == 0 { 2 * BLOCK } else { BLOCK };
                 let fits = active.position + len as u64 <= wal.file_bytes;
-                let position = WalPosition::new(active.sequence, active.position, wal.file_bytes);
+                let position = WalPosition::new(active.sequence, active.position, wal.stride());
                 fits.then_some((position, len))
             });
             if !place.is_some_and(|(position, len)| state.cache.reserve(position, len)) {

@@ -23,6 +23,7 @@ mod marker;
 #[cfg(test)]
 #[path = "handover/tests.rs"]
 mod model;
+mod oversized;
 mod persist;
 mod pipeline;
 mod planted;

@@ -93,7 +93,7 @@ impl Pipeline {
             sequence: active.sequence,
             salt: active.salt,
             byte,
-            position: WalPosition::new(active.sequence, byte, wal.file_bytes),
+            position: WalPosition::new(active.sequence, byte, wal.stride()),
             durable: proven(wal.durable, wal.next_group),
             shard: wal.shard,
             previous: wal.previous,
@@ -109,6 +109,8 @@ impl Pipeline {
         wal.next_group = wal.next_group.next();
         let Some(active) = &mut wal.active else { unreachable!("looked at above") };
         active.position += formed.bytes;
+        formed.ends_in_extension = active.position > wal.file_bytes;
+        active.seal_within(formed.ends_in_extension.then_some(0), now_ms);
         let spanning = formed.atomics.iter().filter(|(part, _)| part.joint.spans_shards());
         active.joint = spanning.map(|(part, _)| part.joint.transaction).fold(active.joint, u64::max);
         state.record_placed(&formed.placed, now_ms);

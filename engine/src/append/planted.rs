@@ -68,7 +68,7 @@ impl<B: Backend> Committer<B> {
         let mut state = self.core.state_mut();
         let state = &mut *state;
         let Some(active) = &state.wal.active else { return };
-        let position = WalPosition::new(active.sequence, active.position, state.wal.file_bytes);
+        let position = WalPosition::new(active.sequence, active.position, state.wal.stride());
         let len = (bytes + GROUP_OVERHEAD) as usize + BLOCK;
         state.cache.reserve(position, len.min(state.cache.chunk_bytes()));
     }

@@ -99,7 +99,7 @@ impl<B: Backend> Committer<B> {
                 return true;
             }
             let decided = formed.atomics.iter().all(|(part, _)| part.joint.is_decided());
-            if !decided && !planted(Planted::JointPublishedUndecided) {
+            if (!decided && !planted(Planted::JointPublishedUndecided)) || !self.prove_extension() {
                 break;
             }
             let Some(formed) = self.durable.pop_front() else { break };

@@ -49,6 +49,17 @@ impl<B: Backend> Committer<B> {
         self.core.mailbox.set_full(error);
     }
 
+    /// Rejects the first queued request, for which there is no room. Smaller ones may still find some.
+    pub(super) fn reject_first(&mut self, error: &AppendError) -> bool {
+        let first = self.core.state_mut().arrivals.pop_front_if(|queued| !queued.arrival.is_atomic());
+        let Some(Queued { arrival, .. }) = first else { return self.reject_queued(error) };
+        self.core.state_mut().arrival_bytes -= arrival.bytes_max();
+        let mailbox = &self.core.mailbox;
+        mailbox.progress.step();
+        mailbox.release(arrival.reject(error.clone(), mailbox.losses()));
+        true
+    }
+
     /// There is no room in the WAL, and none in sight: answer what waits, so that nobody hangs.
     pub(super) fn reject_queued(&mut self, error: &AppendError) -> bool {
         if self.admission == Admission::Accepting {

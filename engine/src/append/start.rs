@@ -25,6 +25,9 @@ impl<B: Backend> Committer<B> {
         if halted {
             return false;
         }
+        if let Some(has_ended) = self.await_extension() {
+            return has_ended;
+        }
         if core.state().roll_wanted && self.in_flight.is_empty() && self.durable.is_empty() {
             self.roll_by_age();
         }
@@ -92,6 +95,7 @@ impl<B: Backend> Committer<B> {
                 self.form_and_write(now)
             }
             Capacity::Pending => false,
+            Capacity::Refused(error) => self.reject_first(&error),
             Capacity::Exhausted(error) => self.reject_queued(&error),
         }
     }

@@ -1,6 +1,6 @@
 //! What is left of a WAL: its groups in order, whole or in part, and the holes between them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use thalweg_io::{BLOCK, Backend, Reactor};
@@ -195,8 +195,8 @@ struct Walk<'a> {
     /// The group that comes next, and the place behind the last one.
     expected: GroupNumber,
     at: (WalSequence, u64),
-    /// Lives of files that are there, and how many are missing beside a hole.
-    there: BTreeSet<WalSequence>,
+    /// Lives of files that are there with their lengths, and how many are missing beside a hole.
+    there: BTreeMap<WalSequence, u64>,
     absent: usize,
 }
 
@@ -207,7 +207,7 @@ impl<'a> Walk<'a> {
             remains: Remains::default(),
             expected: identity.floor_group,
             at: (identity.floor, BLOCK as u64),
-            there: scan.live().map(|(_, _, header)| header.sequence).collect(),
+            there: scan.live().map(|(_, file, header)| (header.sequence, file.len)).collect(),
             absent: 0,
         }
     }
@@ -254,7 +254,9 @@ impl<'a> Walk<'a> {
     /// Bytes of WAL between the last group and a place.
     fn bytes_to(&self, sequence: WalSequence, position: u64) -> u64 {
         let files = sequence.0.saturating_sub(self.at.0.0);
-        let end = files.saturating_mul(self.identity.file_bytes).saturating_add(position);
+        let between = self.there.range(self.at.0..sequence.max(self.at.0));
+        let extensions: u64 = between.map(|(_, len)| len.saturating_sub(self.identity.file_bytes)).sum();
+        let end = files.saturating_mul(self.identity.file_bytes).saturating_add(extensions + position);
         end.saturating_sub(self.at.1).saturating_sub(files.saturating_mul(BLOCK as u64))
     }
 
@@ -291,7 +293,7 @@ impl<'a> Walk<'a> {
     /// Everything from byte `from` of the last file, or behind the last group, counts as lost.
     fn rest_of_file(&mut self, scan: &Scan, from: u64, why: &str) {
         let Some((_, file, header)) = scan.live().last() else { return };
-        let bytes = self.bytes_to(header.sequence, self.identity.file_bytes);
+        let bytes = self.bytes_to(header.sequence, self.identity.file_bytes.max(file.len));
         let known = self.remains.pieces.last().is_some_and(|piece| matches!(piece, Piece::Hole(_)));
         let behind = self.at.0 == header.sequence && from > 0 && from < self.at.1;
         if bytes == 0 || known || behind {

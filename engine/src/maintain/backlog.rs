@@ -19,8 +19,8 @@ const TOLERATED_ONE_IN: u64 = 16;
 pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, wal: &WalRing) {
     let step_files = files_max(&core.config, wal.file_bytes, core.wal_files_max) as u64;
     let tolerated = (core.wal_files_max as u64).min(4 * step_files + 4) * wal.file_bytes / 2;
-    let backlog =
-        wal.full.len() as u64 * wal.file_bytes + wal.active.as_ref().map_or(0, |file| file.position);
+    let backlog = wal.full.len() as u64 * wal.file_bytes
+        + wal.active.as_ref().map_or(0, |file| file.position.min(wal.file_bytes));
     core.scheduler.backpressure.set_wal_backlog(backlog, tolerated);
 }
 

@@ -36,14 +36,14 @@ pub(super) struct JobFile {
     pub sequence: WalSequence,
     pub end: u64,
     joint: u64,
-    /// An earlier attempt to promote it cut its end off: it can't take another life.
-    shortened: bool,
+    /// It was extended, or an attempt to promote it cut its end off: it can't take another life.
+    is_resized: bool,
 }
 
 impl JobFile {
     fn of(file: &WalFile) -> JobFile {
-        let WalFile { number, id, sequence, position: end, joint, shortened, .. } = *file;
-        JobFile { number, id, sequence, end, joint, shortened }
+        let WalFile { number, id, sequence, position: end, joint, is_resized, .. } = *file;
+        JobFile { number, id, sequence, end, joint, is_resized }
     }
 }
 
@@ -110,7 +110,7 @@ pub(super) async fn seal_due<B: Backend>(
         build_segments(core, &job, memory).await?
     };
     let (sequence, group) = job.floor;
-    let leaves = |file: &&JobFile| promoted || file.shortened;
+    let leaves = |file: &&JobFile| promoted || file.is_resized;
     let mut changes: Vec<_> = Vec::new();
     changes.extend(job.files.iter().filter(leaves).map(|file| Change::WalFileRemoved(file.number)));
     changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
@@ -207,7 +207,7 @@ async fn plan_files<B: Backend>(core: &Core<B>, count: usize) -> Option<Job> {
         let next = state.wal.full.get(count_behind).or(state.wal.active.as_ref())?;
         let (first, last) = (files.first()?.sequence, files.last()?.sequence);
         let sequence_end = WalSequence(last.0 + 1);
-        let [start, end] = [first, sequence_end].map(|at| WalPosition::new(at, 0, state.wal.file_bytes));
+        let [start, end] = [first, sequence_end].map(|at| WalPosition::new(at, 0, state.wal.stride()));
         let job = Job {
             files: files.iter().map(|file| JobFile::of(file)).collect(),
             sequence_end,
@@ -292,13 +292,13 @@ async fn promote_file<B: Backend>(
     let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
     let mut index = IndexBuilder::default();
     let mut source = Source::new(core, &job.files);
-    let file_bytes = core.state().wal.file_bytes;
+    let stride = core.state().wal.stride();
     for (partition, entries) in &job.partitions {
         index.begin_run(*partition, entries[0].base_offset);
         let mut end = entries[0].base_offset;
         for (at, entry) in entries.iter().enumerate() {
             let (header, _) = source.batch(*partition, entry).await?;
-            index.add(&header, entry.position.split(file_bytes).1);
+            index.add(&header, entry.position.split(stride).1);
             end = header.end_offset();
             if at % 1024 == 1023 {
                 core.reactor.yield_now().await;
@@ -309,7 +309,7 @@ async fn promote_file<B: Backend>(
     source.end(memory).await;
     if let Some(front) = core.state_mut().wal.full.front_mut() {
         debug_assert_eq!(front.number, file.number);
-        front.shortened = true;
+        front.is_resized = true;
     }
     let identity = segment_identity(core, file.number, SegmentKind::Promoted, job);
     Ok(promote(&core.scheduler, file.id, file.end, identity, index).await?)
@@ -380,7 +380,7 @@ async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built]
     adopt(&core.reactor, &core.state, built, &BTreeSet::new()).await;
     let (touched, floor) = {
         let mut state = core.state_mut();
-        let floor = WalPosition::new(job.floor.0, 0, state.wal.file_bytes);
+        let floor = WalPosition::new(job.floor.0, 0, state.wal.stride());
         let sealed = state.wal.full.iter_mut().take(job.files.len());
         (sealed.flat_map(|file| std::mem::take(&mut file.touched)).collect(), floor)
     };
@@ -389,7 +389,7 @@ async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built]
     for sealed in &job.files {
         let Some(file) = state.wal.full.pop_front() else { return };
         debug_assert_eq!(file.number, sealed.number);
-        if promoted || sealed.shortened {
+        if promoted || sealed.is_resized {
             close_later(core, file.id);
         } else {
             state.wal.spares.push_back(SpareFile::filled(file.number, file.id));

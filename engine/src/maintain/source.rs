@@ -42,8 +42,8 @@ impl<'a, B: Backend> Source<'a, B> {
             let header = BatchHeader::read(&view).map_err(|error| ReadError::new(entry.position.0, error))?;
             return Ok((header, View::Cache(view)));
         }
-        let file_bytes = self.core.state().wal.file_bytes;
-        let (sequence, byte) = entry.position.split(file_bytes);
+        let stride = self.core.state().wal.stride();
+        let (sequence, byte) = entry.position.split(stride);
         let bytes = self.whole(sequence).await?.slice(byte as usize, entry.len as usize);
         let bytes = bytes.ok_or_else(|| ReadError::new(byte, "a batch extends past the end of the file"))?;
         let header = check_batch(&bytes).map_err(|error| ReadError::new(byte, error))?;

@@ -78,7 +78,7 @@ fn watched_at<B: Backend>(core: &Core<B>, index: usize) -> Option<Watched> {
     let state = core.state();
     let wal = &state.wal;
     // A file that is being promoted is a segment, which retention may remove.
-    let full = wal.full.iter().filter(|file| !file.shortened).map(|file| (file.number, file.id, 0));
+    let full = wal.full.iter().filter(|file| !file.is_resized).map(|file| (file.number, file.id, 0));
     let spares = wal.spares.iter().map(|spare| (spare.number, spare.id, 0));
     let active = wal.active.iter().map(|active| (active.number, active.id, wal.file_bytes));
     match index {

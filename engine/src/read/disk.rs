@@ -40,9 +40,10 @@ pub(super) async fn read_wal<B: Backend>(
     let Some(first) = entries.first() else {
         return Err((FileNumber(0), Flaw { position: 0, reason: "nothing to read".to_owned() }));
     };
-    let found = core.state().wal.locate(first.position).map(|(file, byte)| (file.number, file.id, byte));
-    let Some((file, id, byte)) = found else {
-        let (_, position) = first.position.split(core.state().wal.file_bytes);
+    let found =
+        core.state().wal.locate(first.position).map(|(file, byte)| (file.number, file.id, file.len, byte));
+    let Some((file, id, len, byte)) = found else {
+        let (_, position) = first.position.split(core.state().wal.stride());
         return Err((FileNumber(0), Flaw { position, reason: "the WAL file is gone".to_owned() }));
     };
     let place = |entry: &TailEntry| Place {
@@ -53,7 +54,7 @@ pub(super) async fn read_wal<B: Backend>(
         next: entry.end_offset(),
     };
     let _lease = core.leases.take(id);
-    let reader = SegmentReader::new(&core.scheduler, request.class(), id, core.state().wal.file_bytes);
+    let reader = SegmentReader::new(&core.scheduler, request.class(), id, len);
     let nothing = Read { pieces: Vec::new(), next: bounds.from, file };
     read_places(core, request, entries.iter().map(place), &[(file, reader)], bounds, nothing).await
 }

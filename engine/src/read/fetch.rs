@@ -126,7 +126,7 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
                 return Lookup::Wait;
             }
             let entries = entries.take_while(|entry| entry.end_offset() <= flushed);
-            Lookup::Disk(plan_wal(entries, request.bytes_max, state.wal.file_bytes), bounds)
+            Lookup::Disk(plan_wal(entries, request.bytes_max, state.wal.stride()), bounds)
         }
     }
 }
@@ -272,8 +272,8 @@ fn lend<'a>(
 }
 
 /// The entries from the first on that lie in its WAL file, as many as a fetch could take.
-fn plan_wal<'a>(entries: impl Iterator<Item = &'a TailEntry>, bytes_max: u32, file_bytes: u64) -> Plan {
-    let file = |entry: &TailEntry| entry.position.split(file_bytes).0;
+fn plan_wal<'a>(entries: impl Iterator<Item = &'a TailEntry>, bytes_max: u32, stride: u64) -> Plan {
+    let file = |entry: &TailEntry| entry.position.split(stride).0;
     let (mut taken, mut bytes) = (Vec::<TailEntry>::new(), 0);
     for entry in entries.take(LENT_MAX) {
         bytes += u64::from(entry.len);

@@ -11,6 +11,7 @@ use crate::maintain::prepare::zero_fill;
 use crate::manifest::is_full;
 use crate::recovery::recover::Recovering;
 use crate::scheduler::Scheduler;
+use crate::wal::life::Life;
 use crate::wal::ring::WalRing;
 
 impl<B: Backend> Recovering<B> {
@@ -19,6 +20,8 @@ impl<B: Backend> Recovering<B> {
         let scheduler = Scheduler::offline(self.reactor.clone());
         for spare in &wal.spares {
             let found = self.scan.files.iter().find(|found| found.number == spare.number);
+            // Until a cut is on record, the groups behind it must stay whole, also in an extended file.
+            let found = found.filter(|found| !matches!(found.life, Life::Live(_)));
             if let Some(found) = found.filter(|found| found.len != wal.file_bytes) {
                 let from = found.len.min(wal.file_bytes) / BLOCK as u64 * BLOCK as u64;
                 zero_fill(&scheduler, spare.id, from, wal.file_bytes).await?;
@@ -27,7 +30,7 @@ impl<B: Backend> Recovering<B> {
             }
         }
         // Never among acknowledged records: a write that fails may leave anything in its place.
-        let used = wal.active.iter().chain(&wal.full).filter(|file| !file.shortened);
+        let used = wal.active.iter().chain(&wal.full).filter(|file| !file.is_resized);
         let used = used.map(|file| (file.id, file.position));
         let (shard, mut bytes) = (self.place.shard.0, 0);
         for (file, from) in used.chain(wal.spares.iter().map(|spare| (spare.id, 0))) {

@@ -230,7 +230,7 @@ impl Found<'_> {
             if !self.loaded.manifest.wal_files.contains(&found.number) {
                 continue; // a torn write to a file that has left the ring since
             }
-            let whole = found.len == state.wal.file_bytes;
+            let whole = found.len >= state.wal.file_bytes;
             let header = match &found.life {
                 // All of it lies behind a cut, now or in an earlier opening: the file is free. It
                 // begins behind the group at which the file after it does.
@@ -253,6 +253,7 @@ impl Found<'_> {
                 salt: header.salt,
                 first_group: header.first_group,
                 position,
+                len: found.len,
                 touched: Vec::new(),
                 joint: 0,
                 since_ms,
@@ -261,14 +262,14 @@ impl Found<'_> {
                 batches: 0,
                 large_writes_ns: 0,
                 was_busy: false,
-                shortened: found.len < state.wal.file_bytes,
+                is_resized: found.len != state.wal.file_bytes,
                 has_truncated: false,
             };
             if let Some(before) = state.wal.active.replace(file) {
                 state.wal.full.push_back(before);
             }
         }
-        // A file of another length can't take a life; it was cut off by somebody.
+        // A file of another length can't take a life; it was extended or cut off.
         if state.wal.active.as_ref().is_some_and(|active| {
             self.scan
                 .files

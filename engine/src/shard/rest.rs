@@ -109,6 +109,6 @@ impl<B: Backend> Shard<B> {
     /// Whether other shards have settled the joint appends that the next group waits for.
     fn can_publish(&self) -> bool {
         let settled = |formed: &Formed| formed.atomics.iter().all(|(part, _)| part.joint.is_settled());
-        self.committer.durable.front().is_some_and(settled)
+        self.committer.durable.front().is_some_and(settled) && !self.committer.is_proving()
     }
 }

@@ -4,6 +4,8 @@
 //! and readers look at it there. When chunks run out the oldest is let go. A view keeps its chunk
 //! from being reused, so views are granted on at most half of the chunks: the writer always finds
 //! one, however slow readers are.
+//!
+//! A group that no chunk can hold gets a buffer of its own, which is evicted in order like a chunk.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,6 +30,8 @@ struct RemoteRange {
 struct Current {
     start: WalPosition,
     writer: ChunkWriter,
+    /// False for the buffer of a large group.
+    is_chunk: bool,
 }
 
 /// The tail cache of one shard.
@@ -47,7 +51,8 @@ impl TailCache {
     }
 
     /// Makes sure that `len` bytes can be written at `position`, in one piece. Lets the oldest
-    /// chunks go for it. Returns false if every chunk is held by somebody else just now.
+    /// chunks go for it. Returns false if every chunk is held by somebody else just now, or if the host
+    /// has no memory for more than a chunk.
     pub(crate) fn reserve(&mut self, position: WalPosition, len: usize) -> bool {
         if let Some(current) = &self.current {
             let next = current.start.0 + current.writer.published() as u64;
@@ -56,10 +61,12 @@ impl TailCache {
             }
         }
         self.retire();
-        debug_assert!(len <= self.region.chunk_bytes());
+        if len > self.region.chunk_bytes() {
+            return self.reserve_buffer(position, len);
+        }
         loop {
             if let Some(writer) = self.region.take() {
-                self.current = Some(Current { start: position, writer });
+                self.current = Some(Current { start: position, writer, is_chunk: true });
                 return true;
             }
             let Some(oldest) = self.kept.pop_front() else { return false };
@@ -67,10 +74,30 @@ impl TailCache {
         }
     }
 
+    /// Such buffers together take at most as much as the chunks do, unless there is only one.
+    #[cold]
+    fn reserve_buffer(&mut self, start: WalPosition, len: usize) -> bool {
+        let bytes_max = (self.region.chunks() * self.region.chunk_bytes()).saturating_sub(len);
+        while self.bytes_in_buffers() > bytes_max {
+            self.kept.pop_front();
+        }
+        let writer = Region::new(len, 1).ok().and_then(|buffer| buffer.take());
+        self.current = writer.map(|writer| Current { start, writer, is_chunk: false });
+        self.current.is_some()
+    }
+
+    fn bytes_in_buffers(&self) -> usize {
+        self.kept.iter().filter(|kept| !self.is_in_chunk(&kept.bytes)).map(|kept| kept.bytes.len()).sum()
+    }
+
+    fn is_in_chunk(&self, view: &ChunkView) -> bool {
+        Arc::ptr_eq(view.chunk().region(), &self.region)
+    }
+
     /// The next page that a growing cache should fault in, if the writer is getting close to it. A huge page
     /// takes the kernel 0.1 ms, and 3 ms where it has to ask a hypervisor.
     pub(crate) fn next_to_fault_in(&mut self) -> Option<Range<usize>> {
-        let written = self.current.as_ref()?.writer.region_position();
+        let written = self.current.as_ref().filter(|current| current.is_chunk)?.writer.region_position();
         let start = self.resident_to.max(written.next_multiple_of(HUGE_PAGE_BYTES));
         let end = (start + HUGE_PAGE_BYTES).min(self.region.chunks() * self.region.chunk_bytes());
         let is_due = start < end && start < written + written.min(AHEAD_BYTES_MAX);
@@ -82,13 +109,13 @@ impl TailCache {
         &self.region
     }
 
-    /// The most bytes one group can take.
+    /// The most bytes one group can take without a buffer of its own.
     pub(crate) fn chunk_bytes(&self) -> usize {
         self.region.chunk_bytes()
     }
 
     fn retire(&mut self) {
-        if let Some(Current { start, writer }) = self.current.take()
+        if let Some(Current { start, writer, .. }) = self.current.take()
             && writer.published() > 0
         {
             self.kept.push_back(RemoteRange { start, bytes: writer.view() });
@@ -142,7 +169,7 @@ impl TailCache {
         let mut held: Option<ChunkView> = None;
         places.into_iter().map_while(move |(position, len)| {
             let view = self.find(position, len)?;
-            if held.as_ref().is_none_or(|held| !held.shares_chunk_with(&view)) {
+            if held.as_ref().is_none_or(|held| !held.shares_chunk_with(&view)) && self.is_in_chunk(&view) {
                 // `view` itself counts where the chunk was held by the cache alone until now.
                 if self.pinned() > self.pinned_max && !planted(Planted::ViewsUnbounded) {
                     return Some(View::of(AlignedBuf::padded(&view), len));
@@ -155,8 +182,12 @@ impl TailCache {
 
     fn pinned(&self) -> usize {
         let free = self.region.free_chunks();
-        let kept_alone = self.kept.iter().filter(|kept| kept.bytes.holders() == 1).count();
-        let current = usize::from(self.current.is_some());
+        let kept_alone = self
+            .kept
+            .iter()
+            .filter(|kept| kept.bytes.holders() == 1 && self.is_in_chunk(&kept.bytes))
+            .count();
+        let current = usize::from(self.current.as_ref().is_some_and(|current| current.is_chunk));
         self.region.chunks() - free - kept_alone - current
     }
 }
@@ -230,6 +261,21 @@ mod tests {
         };
         let faulted = [MIB, MIB / 2, 2 * MIB, 4 * MIB, 4 * MIB, 4 * MIB].map(&mut write);
         assert_eq!(faulted, [vec![], vec![2], vec![4, 6], vec![8, 10], vec![], vec![]]);
+    }
+
+    #[test]
+    fn large_groups_get_buffers_that_are_bounded_and_evicted_in_order() {
+        let mut cache = cache(4);
+        write(&mut cache, 0, 1);
+        for (at, blocks, first) in [(1, 2, 0), (3, 2, 0), (5, 2, 3), (7, 9, 7)] {
+            let (position, len) = (at * BLOCK as u64, blocks * BLOCK);
+            assert!(cache.reserve(WalPosition(position), len));
+            cache.publish(len);
+            assert!(matches!(lend(&cache, position, len), Some(View::Cache(_))));
+            assert_eq!((cache.start(), cache.pinned()), (Some(WalPosition(first * BLOCK as u64)), 0));
+        }
+        (16..21).for_each(|block| write(&mut cache, block * BLOCK as u64, 2));
+        assert_eq!(cache.bytes_in_buffers(), 0);
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl State {
         }
         let kept = partition.tail.partition_point(|entry| entry.end_offset() <= end);
         if let Some(first) = partition.tail.get(kept) {
-            let (sequence, _) = first.position.split(self.wal.file_bytes);
+            let (sequence, _) = first.position.split(self.wal.stride());
             let files = self.wal.full.iter_mut().chain(&mut self.wal.active);
             files.filter(|file| file.sequence >= sequence).for_each(|file| file.has_truncated = true);
         }

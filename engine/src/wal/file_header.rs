@@ -23,7 +23,7 @@ pub const FILE_MAGIC: [u8; 8] = *b"TLWWAL\x00\x01";
 /// | 44..48 | reserved      | zero                                                               |
 /// | 48..64 | `directory`   | identity of the data directory                                     |
 /// | 64..72 | `started_ms`  | wall clock at the start of this generation                         |
-/// | 72..80 | `file_bytes`  | fixed length of a WAL file                                         |
+/// | 72..80 | `file_bytes`  | usual length of a WAL file                                         |
 ///
 /// Source: `docs/format.md`, "WAL file"; golden bytes in `tests/golden`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

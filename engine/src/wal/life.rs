@@ -12,6 +12,7 @@ use crate::planted::{Planted, planted};
 use crate::segment::{TRAILER_BYTES, Trailer};
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::GroupHeader;
+use crate::wal::ring::stride;
 use crate::wal::sweep::{FileBytes, Piece, Sweep};
 
 /// Which WAL to read.
@@ -32,8 +33,8 @@ pub struct WalIdentity {
 impl WalIdentity {
     /// Whether files with this sequence still count, and positions in them are numbers.
     fn takes(&self, sequence: WalSequence) -> bool {
-        let beyond = sequence.0.checked_add(1 << 32).and_then(|end| end.checked_mul(self.file_bytes));
-        sequence >= self.floor && beyond.is_some()
+        // Half of the positions are left for later files.
+        sequence >= self.floor && sequence.0 < u64::MAX / 2 / stride(self.file_bytes)
     }
 }
 

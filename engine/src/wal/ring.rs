@@ -10,6 +10,12 @@ use crate::wal::file_header::FileHeader;
 /// A device that writes large groups for one part in this many of the time has no room to copy them too.
 const BUSY_ONE_IN: u64 = 3;
 
+/// The distance between the positions of consecutive files. It leaves room to extend a file by the largest
+/// batch that can be configured.
+pub(crate) fn stride(file_bytes: u64) -> u64 {
+    file_bytes.saturating_add(2 << 30)
+}
+
 /// A pre-written file, ready for a new life.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpareFile {
@@ -46,6 +52,8 @@ pub(crate) struct WalFile {
     pub first_group: GroupNumber,
     /// The next byte to write, a multiple of 4,096.
     pub position: u64,
+    /// The space that it has for groups: more than usual if it was extended for one.
+    pub len: u64,
     /// Partitions with batches in it, each once.
     pub touched: Vec<PartitionId>,
     /// Largest joint append with a part in it.
@@ -61,8 +69,8 @@ pub(crate) struct WalFile {
     pub large_writes_ns: u64,
     /// Whether large groups kept the device busy while it was the active file.
     pub was_busy: bool,
-    /// Whether its end was cut off to promote it.
-    pub shortened: bool,
+    /// Whether it was extended, or its end was cut off to promote it.
+    pub is_resized: bool,
     /// Whether it holds batches that a truncation removed.
     pub has_truncated: bool,
 }
@@ -100,6 +108,10 @@ pub(crate) struct WalRing {
 }
 
 impl WalRing {
+    pub(crate) fn stride(&self) -> u64 {
+        stride(self.file_bytes)
+    }
+
     /// Whether a group of up to `len` bytes fits behind the last one. Space for a marker is kept.
     pub(crate) fn fits(&self, len: u64) -> bool {
         let room = |active: &WalFile| active.position + len + BLOCK as u64 <= self.file_bytes;
@@ -147,6 +159,7 @@ impl WalRing {
             salt,
             first_group: self.next_group,
             position: 0,
+            len: self.file_bytes,
             touched: Vec::new(),
             joint: 0,
             since_ms: now_ms,
@@ -155,7 +168,7 @@ impl WalRing {
             batches: 0,
             large_writes_ns: 0,
             was_busy: false,
-            shortened: false,
+            is_resized: false,
             has_truncated: false,
         });
         self.next_sequence = WalSequence(self.next_sequence.0 + 1);
@@ -178,7 +191,7 @@ impl WalRing {
 
     /// The file and byte at a position, if the WAL still has it.
     pub(crate) fn locate(&self, position: WalPosition) -> Option<(&WalFile, u64)> {
-        let (sequence, byte) = position.split(self.file_bytes);
+        let (sequence, byte) = position.split(self.stride());
         let files = self.full.iter().chain(&self.active);
         files.into_iter().find(|file| file.sequence == sequence).map(|file| (file, byte))
     }

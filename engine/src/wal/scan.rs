@@ -16,6 +16,7 @@ use crate::wal::file_header::FileHeader;
 use crate::wal::group::{GroupHeader, Placed, check_batches};
 use crate::wal::life::{FoundFile, Life, Reach, WalIdentity, read_footer_position, read_life};
 use crate::wal::replica::{AnyControl, ReplicaControl};
+use crate::wal::ring::stride;
 use crate::wal::sweep::FileBytes;
 
 /// A whole group.
@@ -240,7 +241,7 @@ impl Walk<'_> {
         header: &FileHeader,
         limit: Option<GroupNumber>,
     ) {
-        let len = file.len.min(self.identity.file_bytes);
+        let len = file.len.min(stride(self.identity.file_bytes));
         let mut bytes = FileBytes::new(reactor, file.id, len);
         self.groups_of(index, file, header, limit, &mut bytes).await;
         self.bytes += bytes.requested();
@@ -340,7 +341,7 @@ impl Walk<'_> {
         let mut placed = Vec::new();
         let (mut controls, mut replica_controls) = (Vec::new(), Vec::new());
         let mut flaw = None;
-        let start = WalPosition::new(file.sequence, at as u64, self.identity.file_bytes);
+        let start = WalPosition::new(file.sequence, at as u64, stride(self.identity.file_bytes));
         let checked = check_batches(&header, rest, |position, batch| {
             if batch.kind == BatchKind::Control {
                 match AnyControl::decode(batch, &rest[position..position + batch.len as usize]) {

@@ -41,18 +41,19 @@ impl RingWriter {
         &self.map
     }
 
-    /// Appends `bytes`, and returns the position after them.
+    /// Appends `bytes`, and returns the position after them. More than the ring holds laps every reader.
     ///
     /// # Panics
-    /// Unless their length is a multiple of 8 and fits the ring.
+    /// Unless their length is a multiple of 8.
     pub fn write(&mut self, bytes: &[u8]) -> u64 {
         let (mut words, rest) = bytes.as_chunks::<WORD>();
-        assert!(rest.is_empty() && bytes.len() as u64 <= self.map().capacity());
+        assert!(rest.is_empty());
+        let copied = if bytes.len() as u64 <= self.map().capacity() { bytes.len() } else { 0 };
         let end = self.written + bytes.len() as u64;
         self.map().field(Field::Reserved).store(end, Ordering::Relaxed);
         // A reader that sees any of the new bytes also sees the reservation.
         fence(Ordering::Release);
-        for part in self.map().span(self.written, bytes.len()) {
+        for part in self.map().span(self.written, copied) {
             for (to, from) in part.iter().zip(words) {
                 to.store(u64::from_ne_bytes(*from), Ordering::Relaxed);
             }

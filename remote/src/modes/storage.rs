@@ -148,8 +148,9 @@ impl Storage {
         (config.group.in_flight_max, config.segment.seal_files_max) = (1, 1);
         (config.segment.run_bytes_min, config.segment.live_percent_min) = (0, 0);
         config.cache.bytes = config.cache_bytes_min().max(16 << 20);
+        // Memory is freed a file at a time, so files stay short. A larger batch extends its file.
         config.wal.file_bytes =
-            (u64::from(like.limits.batch_bytes_max) + (4 << 20)).next_multiple_of(1 << 20);
+            (u64::from(like.limits.batch_bytes_max).min(12 << 20) + (4 << 20)).next_multiple_of(1 << 20);
         Engine::open_in_memory(config)
     }
 

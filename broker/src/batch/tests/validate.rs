@@ -160,3 +160,9 @@ fn decompression_is_bounded() {
     let invalid = check(&bomb, &POLICY).unwrap_err();
     assert_eq!(invalid.code, ResponseError::MessageTooLarge, "{}", invalid.message);
 }
+
+#[test]
+fn a_compressed_value_of_64_mib_is_accepted() {
+    let sent = compressed(&batch(&[record(0, Some("key"), Some(&"x".repeat(64 << 20)))]), Compression::Zstd);
+    assert_eq!(check(&sent, &POLICY).unwrap().bytes, sent);
+}

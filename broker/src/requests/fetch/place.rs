@@ -129,6 +129,7 @@ impl Place {
             }
             None => return 0,
         };
+        partition.note_read(&fetched);
         let next = fetched.next;
         let is_first = self.answer.batches.is_empty() && self.bytes_max > 0;
         // A replica stores a range that its leader has compacted away as an empty batch.

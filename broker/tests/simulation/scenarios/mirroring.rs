@@ -29,7 +29,7 @@ const COMMON: &[(&str, [&str; 2])] = &[
     ("local.retention.bytes", ["-2", LONG_MAX]),
     ("local.retention.ms", ["-2", LONG_MAX]),
     ("max.compaction.lag.ms", ["1", LONG_MAX]),
-    ("max.message.bytes", ["0", "1000000"]),
+    ("max.message.bytes", ["0", INT_MAX]),
     ("message.timestamp.after.max.ms", ["0", LONG_MAX]),
     ("message.timestamp.before.max.ms", ["0", LONG_MAX]),
     ("message.timestamp.type", ["LogAppendTime", "CreateTime"]),

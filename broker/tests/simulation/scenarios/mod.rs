@@ -7,6 +7,7 @@ mod follower_reads;
 mod full_disks;
 mod half_dead;
 mod kafka_tools;
+mod large_records;
 mod life_cycle;
 mod metadata;
 mod mirroring;

@@ -45,7 +45,7 @@ impl Setup {
         engine.data_dir = "simulated".into();
         (engine.wal.file_bytes, engine.group.bytes_max) = (2 << 20, 256 << 10);
         (engine.limits.batch_bytes_max, engine.limits.queue_requests_max) = (1100 << 10, 1024);
-        engine.cache.bytes = engine.cache_bytes_min();
+        engine.cache.bytes = 6 << 20;
         let (topic_defaults, cluster, groups) = Default::default();
         Setup {
             kind: Kind::Single,

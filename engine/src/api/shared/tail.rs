@@ -59,6 +59,10 @@ impl Tail {
     fn copy_next(&mut self, ring: &RingReader) -> Result<Option<BatchView>, NeedsFiles> {
         let written = ring.written();
         while self.position < written {
+            // A group that is larger than the ring can be read only from the files, once it is durable.
+            if written - self.position > ring.capacity() && self.position >= ring.committed() {
+                break;
+            }
             // The checksum, the length, the partition and the leader epoch.
             let mut start = [[0; 4]; 4];
             ring.read(self.position, start.as_flattened_mut()).map_err(|_| NeedsFiles)?;

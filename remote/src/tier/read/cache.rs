@@ -48,7 +48,9 @@ enum Cached {
 }
 
 #[derive(Clone)]
-struct ByBytes;
+struct ByBytes {
+    weight_max: u64,
+}
 
 impl Weighter<Key, Cached> for ByBytes {
     fn weight(&self, _: &Key, cached: &Cached) -> u64 {
@@ -56,7 +58,7 @@ impl Weighter<Key, Cached> for ByBytes {
             Cached::Index(index) => index.iter().map(|entries| entries.capacity() * ENTRY_BYTES).sum(),
             Cached::Bytes(bytes) => bytes.len(),
         };
-        bytes as u64 + 128
+        (bytes as u64 + 128).min(self.weight_max)
     }
 }
 
@@ -81,8 +83,15 @@ impl ObjectCache {
         // Undivided: two threads use it, and an entry may have some MiB.
         options.shards(1).hot_allocation(HOT_PART).estimated_items_capacity(items).weight_capacity(bytes);
         let options = options.build().expect("both capacities are given");
-        let entries =
-            Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
+        // The cache drops a heavy entry at once. A large batch must stay, because its download may outlast
+        // every fetch that asks for it.
+        let weight_max = (bytes / 4).max(1 << 20);
+        let entries = Cache::with_options(
+            options,
+            ByBytes { weight_max },
+            DefaultHashBuilder::default(),
+            DefaultLifecycle::default(),
+        );
         ObjectCache { store, limit, entries }
     }
 

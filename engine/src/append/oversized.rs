@@ -1,0 +1,117 @@
+//! Requests that no WAL file has room for. The active file is extended for one, and ends with it.
+//!
+//! The ring keeps its usual size: an extended file is sealed soon, and is not reused at that length.
+
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use thalweg_io::{BLOCK, Backend, FileId, Op, Reply};
+
+use crate::append::capacity::Capacity;
+use crate::append::committer::Committer;
+use crate::config::{CONTROL_RESERVE, GROUP_OVERHEAD};
+use crate::mailbox::append::AppendError;
+use crate::mailbox::slot::Slot;
+use crate::maintain::prepare::zero_fill;
+use crate::manifest::is_full;
+use crate::state::{Core, State};
+
+/// The backoff after a failed extension, µs. A part of an atomic append is retried.
+const BACKOFF_US: u64 = 10_000;
+
+/// The result of a task that the commit pipeline waits for.
+pub(super) type Awaited<T> = Option<Arc<Slot<T>>>;
+
+/// Takes the task's result, if there is a task.
+fn poll<T>(awaited: &mut Awaited<T>) -> Option<Poll<T>> {
+    let polled = awaited.as_ref()?.poll(&mut Context::from_waker(Waker::noop()));
+    awaited.take_if(|_| polled.is_ready());
+    Some(polled)
+}
+
+/// Whether even an empty WAL file is too short for a request of this size.
+pub(super) fn is_oversized(state: &State, bytes: u64) -> bool {
+    bytes + GROUP_OVERHEAD + 2 * BLOCK as u64 + CONTROL_RESERVE > state.wal.file_bytes
+}
+
+/// Reserves the space first, because a commit that finds the disk full stops the shard.
+async fn extend<B: Backend>(core: &Core<B>, file: FileId, from: u64, to: u64) -> io::Result<()> {
+    let reply = core.reactor.start(Op::Allocate { file, len: to }).await.result?;
+    if matches!(reply, Reply::Unreserved) {
+        zero_fill(&core.scheduler, file, from, to).await?;
+    }
+    core.reactor.run(Op::Sync { file }).await
+}
+
+impl<B: Backend> Committer<B> {
+    /// Makes the active file long enough for a request of `bytes`. Returns none once it is.
+    pub(super) fn extend_file(&mut self, state: &mut State, bytes: u64) -> Option<Capacity> {
+        // The request takes the file's reserve, so the deletions that free a full disk need another file.
+        if state.wal.spares.is_empty() {
+            self.note_spare(false);
+            return Some(state.capacity_error().map_or(Capacity::Pending, Capacity::Refused));
+        }
+        self.core.scheduler.backpressure.set_lacks_spare(false);
+        let Some(active) = &mut state.wal.active else { unreachable!("the caller has started a file") };
+        let (file, from) = (active.id, active.len);
+        let to = (active.position + bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
+        if to <= from {
+            return None;
+        }
+        if self.in_flight.is_empty() {
+            active.is_resized = true;
+            let (core, reply) = (self.core.clone(), self.extending.insert(Arc::new(Slot::new())).clone());
+            self.core.reactor.spawn(async move {
+                let extended = extend(&core, file, from, to).await;
+                if extended.is_err() {
+                    // A partial allocation would keep the last of the disk from smaller appends.
+                    let _ = core.reactor.run(Op::Truncate { file, len: from }).await;
+                    core.reactor.sleep_us(BACKOFF_US).await;
+                }
+                reply.fill(extended.map(|()| to));
+            });
+        }
+        Some(Capacity::Pending)
+    }
+
+    /// Returns none unless the file is being extended, and otherwise whether that has ended. Meanwhile the
+    /// file must stay the active one, and the request the first.
+    pub(super) fn await_extension(&mut self) -> Option<bool> {
+        let Poll::Ready(extended) = poll(&mut self.extending)? else { return Some(false) };
+        let shard = self.core.shard;
+        match extended {
+            Ok(len) => self.core.state_mut().wal.active.iter_mut().for_each(|active| active.len = len),
+            Err(error) if is_full(&error) => _ = self.reject_first(&AppendError::OutOfSpace { shard }),
+            Err(error) => {
+                let reason = format!("extending its file for a large batch failed: {error}").into();
+                self.reject_first(&AppendError::WalFull { shard, reason });
+            }
+        }
+        Some(true)
+    }
+
+    /// Has the manifest say that the next group to publish is durable, if that ends in an extension. Returns
+    /// whether it may be published. Releases up to e0d8571 read only the usual length of a file: without this
+    /// proof, they would drop the group as a torn write.
+    pub(super) fn prove_extension(&mut self) -> bool {
+        let Some(formed) = self.durable.front().filter(|formed| formed.ends_in_extension) else {
+            return true;
+        };
+        if let Some(polled) = poll(&mut self.proving) {
+            return polled.is_ready();
+        }
+        let (core, group) = (self.core.clone(), formed.number);
+        let reply = self.proving.insert(Arc::new(Slot::new())).clone();
+        self.core.reactor.spawn(async move {
+            core.record_durable(group).await;
+            reply.fill(());
+        });
+        false
+    }
+
+    /// Whether the next group to publish waits for the manifest.
+    pub(crate) fn is_proving(&self) -> bool {
+        self.proving.is_some()
+    }
+}
