@@ -113,6 +113,12 @@ impl Parser {
                 if topics { "topics" } else { "partitions" }
             ));
         }
+        if line.topic.is_some() && !line.is_from_kcat() && line.value.is_none() {
+            warn(format_args!(
+                "records without a value are imported as tombstones, but rpk also omits empty values; \
+                 `kcat -J` keeps the two apart"
+            ));
+        }
         let has_replacement = || ["\u{fffd}", "\\ufffd"].into_iter().any(|it| fields.json().contains(it));
         if line.topic.is_some() && fields.is_utf8() && has_replacement() {
             warn(format_args!(
