@@ -1,8 +1,8 @@
 //! Batches that are larger than a WAL file and than the whole tail cache.
 
-use thalweg::{AppendError, Config, OpenError, PartitionConfig, Record};
-use thalweg_io::sim::{SimDisk, SimOptions};
-use thalweg_tests::simulated;
+use thalweg::{AppendError, Config, Engine, OpenError, PartitionConfig, Record};
+use thalweg_io::sim::{OpKind, SimDisk, SimOptions};
+use thalweg_tests::{Directory, simulated};
 
 use crate::recovery::world::{Life, Model, SURVIVALS, check, config, read_all, value};
 
@@ -97,9 +97,55 @@ fn a_nearly_full_disk_refuses_only_the_batch_that_does_not_fit() {
     let partition = shard.block_on(shard.log().start_create("a", PartitionConfig::default())).unwrap();
     let append = |len| partition.append(Record::new(value(1, len)));
     disk.set_capacity(4 << 20);
-    let [large, small] = [4 << 20, 100].map(append).map(|ticket| shard.block_on(ticket));
+    // The batch itself would fit, but not the copy that sealing may make.
+    let [large, small] = [2 << 20, 100].map(append).map(|ticket| shard.block_on(ticket));
     assert!(matches!(large, Err(AppendError::OutOfSpace { .. })), "{large:?}");
     assert_eq!(small.unwrap().base_offset.0, 0);
     disk.set_capacity(1 << 30);
     assert_eq!(shard.block_on(append(4 << 20)).unwrap().base_offset.0, 1);
+}
+
+#[test]
+fn a_batch_is_not_acknowledged_if_the_manifest_cannot_record_it() {
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let (mut model, mut next_id) = (Model::new(), 1);
+    let mut life = Life::open(&disk, &with_high_limit(), &mut model, &mut next_id).unwrap();
+    life.create("a", PartitionConfig::default());
+    assert!(life.pump() && life.settle(100_000));
+    disk.fail_next(OpKind::Write, "MANIFEST", 5);
+    let ticket = life.shard.log().partition("a").unwrap().append(Record::new(value(1, LARGE)));
+    let error = life.shard.block_on(ticket).unwrap_err();
+    assert!(error.to_string().contains("could not record an extended WAL file"), "{error}");
+}
+
+#[test]
+fn an_extended_file_is_sealed_right_after_recovery() {
+    let disk = killed_after_an_atomic_append();
+    let is_extended = |(path, len): &(std::path::PathBuf, u64)| {
+        *len > 2 * LARGE as u64 && disk.contents(path).unwrap().starts_with(b"TLWWAL")
+    };
+    assert!(disk.files().iter().any(is_extended));
+    // With short runs, a file otherwise waits to be sealed together with later ones.
+    let mut config = config();
+    config.segment.own_bytes_min = 1 << 20;
+    let (mut model, mut next_id) = (Model::new(), 3);
+    let mut life = Life::open(&disk, &config, &mut model, &mut next_id).unwrap();
+    assert!(life.settle(1_000_000));
+    assert!(!disk.files().iter().any(is_extended));
+}
+
+#[test]
+fn an_atomic_append_across_shards_must_fit_their_files() {
+    let directory = Directory::new();
+    let config = Config { data_dir: directory.path(), shards: Some(2), ..with_high_limit() };
+    let engine = Engine::open(config).unwrap();
+    let log = engine.log();
+    let [a, b] = ["a", "b"].map(|name| log.open_or_create(name, PartitionConfig::default()).unwrap());
+    assert_ne!(a.shard(), b.shard());
+    let append = |len| {
+        let parts = [&a, &b].map(|it| (it.clone(), thalweg::Batch::One(Record::new(value(1, len)))));
+        log.append_atomic(Vec::from(parts)).wait()
+    };
+    let Err(AppendError::BatchTooLarge { size, limit, .. }) = append(LARGE) else { panic!("not refused") };
+    assert_eq!(append(LARGE + limit as usize - size as usize).unwrap()[0].base_offset.0, 0);
 }

@@ -9,12 +9,13 @@ use crate::api::log::{AtomicAppendResult, Log};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::append::admit::check_batch_shape;
+use crate::append::oversized::request_bytes_max;
 use crate::ids::{Offset, PartitionId, ShardId};
 use crate::mailbox::Request;
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::atomic::{AtomicPart, Joint};
 use crate::mailbox::loss::{Refusal, RefusedBy};
-use crate::mailbox::request::{AppendReply, AppendRequest, Part};
+use crate::mailbox::request::{ATOMIC_OVERHEAD, AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
 use crate::record::Batch;
 
@@ -32,7 +33,7 @@ impl Log {
     ///
     /// Across shards, this costs each shard a commit group, and delays its later appends until the slowest
     /// shard has it on disk. If one of them has stopped or is out of space, the append is refused at once and
-    /// takes no offset; the other shards continue.
+    /// takes no offset; the other shards continue. Each shard's batches must then fit into one WAL file.
     pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<AtomicAppendResult> {
         self.append_atomic_if(batches.into_iter().map(|(partition, batch)| (partition, None, batch)))
     }
@@ -105,7 +106,21 @@ impl Log {
                 }),
             }
         }
+        if by_shard.len() > 1 {
+            by_shard.iter().try_for_each(|each| self.check_fits_file(&each.parts))?;
+        }
         Ok(by_shard)
+    }
+
+    /// Extending a WAL file can fail, but a shard can't refuse its part once another may have stored one.
+    fn check_fits_file(&self, parts: &[Part]) -> Result<(), AppendError> {
+        let limit = request_bytes_max(self.inner.wal_file_bytes).saturating_sub(ATOMIC_OVERHEAD);
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let size: u64 = parts.iter().map(|part| part.bytes_max).sum();
+        if size > u64::from(limit) {
+            return Err(AppendError::BatchTooLarge { partition: parts[0].partition, size, limit });
+        }
+        Ok(())
     }
 
     /// A partition of a joint append that was deleted. Over several shards nobody can refuse any

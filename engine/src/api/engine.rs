@@ -345,8 +345,9 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64)
             config.read.fetch_bytes_max.max(config.limits.batch_bytes_max),
         ),
     });
-    let identity = opened.first().map_or(0, |opened| opened.directory);
-    let log = Log::new(links.collect(), identity, limits.clone(), next_joint, config.opaque.clone());
+    let (identity, file_bytes) = opened.first().map_or((0, 0), |it| (it.directory, it.wal_file_bytes));
+    let log =
+        Log::new(links.collect(), identity, file_bytes, limits.clone(), next_joint, config.opaque.clone());
     for (name, id) in opened.iter().flat_map(|opened| &opened.partitions) {
         if !log.add_found(name.clone(), *id) {
             return Err(OpenError::TwoOfAName { name: name.to_string() });

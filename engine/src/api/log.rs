@@ -42,6 +42,7 @@ pub(super) struct Inner {
     pub links: Vec<ShardLink>,
     /// Identity of the data directory.
     identity: u128,
+    pub wal_file_bytes: u64,
     pub directory: Arc<Directory>,
     pub limits: Arc<LimitsConfig>,
     format: Option<OpaqueFormat>,
@@ -63,6 +64,7 @@ impl Log {
     pub(crate) fn new(
         links: Vec<ShardLink>,
         identity: u128,
+        wal_file_bytes: u64,
         limits: Arc<LimitsConfig>,
         next_joint: u64,
         format: Option<OpaqueFormat>,
@@ -72,6 +74,7 @@ impl Log {
             links,
             identity,
             directory,
+            wal_file_bytes,
             limits,
             format,
             joint: Mutex::new(()),

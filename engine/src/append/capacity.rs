@@ -3,7 +3,7 @@
 use thalweg_io::{BLOCK, Backend};
 
 use crate::append::committer::{Committer, WalFile};
-use crate::append::oversized::is_oversized;
+use crate::append::oversized::request_bytes_max;
 use crate::append::pipeline::Pipeline;
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::WalPosition;
@@ -61,12 +61,7 @@ impl<B: Backend> Committer<B> {
         let now_ms = self.core.reactor.wall_ms();
         let core = self.core.clone();
         let mut state = core.state_mut();
-        let is_oversized = is_oversized(&state, first);
-        if is_oversized
-            && state.arrivals.front().is_some_and(|it| self.pipeline.takes_headroom(&state, &it.arrival))
-        {
-            return Capacity::Refused(AppendError::OutOfSpace { shard: state.shard });
-        }
+        let is_oversized = first > request_bytes_max(state.wal.file_bytes);
         if !fits_wal(&state, if is_oversized { 0 } else { first }, reserve) {
             if !self.in_flight.is_empty() {
                 // The first group of a file travels alone; let those before it land.

@@ -16,6 +16,7 @@ use crate::append::watchdog::Watchdog;
 use crate::ids::WalSequence;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::atomic::Joint;
+use crate::manifest::ManifestError;
 use crate::state::Core;
 
 /// Whether recovery could prove that the last commit group was durable.
@@ -72,7 +73,7 @@ pub(crate) struct Committer<B: Backend> {
     /// The active file's new length, while it is extended for the first queued request.
     pub(super) extending: Awaited<std::io::Result<u64>>,
     /// The manifest's edit that the next group to publish waits for.
-    pub(super) proving: Awaited<()>,
+    pub(super) proving: Awaited<Result<(), ManifestError>>,
     /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
     pub(super) voted: Option<Arc<Joint>>,
     /// Whether this shard has made format version 2 durable since it was opened.

@@ -23,7 +23,7 @@ mod marker;
 #[cfg(test)]
 #[path = "handover/tests.rs"]
 mod model;
-mod oversized;
+pub(crate) mod oversized;
 mod persist;
 mod pipeline;
 mod planted;

@@ -12,13 +12,12 @@ use crate::append::capacity::Capacity;
 use crate::append::committer::Committer;
 use crate::config::{CONTROL_RESERVE, GROUP_OVERHEAD};
 use crate::mailbox::append::AppendError;
+use crate::mailbox::priority::Priority;
 use crate::mailbox::slot::Slot;
+use crate::maintain::headroom::headroom;
 use crate::maintain::prepare::zero_fill;
-use crate::manifest::is_full;
+use crate::manifest::{Change, ManifestError, is_full};
 use crate::state::{Core, State};
-
-/// The backoff after a failed extension, µs. A part of an atomic append is retried.
-const BACKOFF_US: u64 = 10_000;
 
 /// The result of a task that the commit pipeline waits for.
 pub(super) type Awaited<T> = Option<Arc<Slot<T>>>;
@@ -30,9 +29,9 @@ fn poll<T>(awaited: &mut Awaited<T>) -> Option<Poll<T>> {
     Some(polled)
 }
 
-/// Whether even an empty WAL file is too short for a request of this size.
-pub(super) fn is_oversized(state: &State, bytes: u64) -> bool {
-    bytes + GROUP_OVERHEAD + 2 * BLOCK as u64 + CONTROL_RESERVE > state.wal.file_bytes
+/// The largest request that an empty WAL file holds without an extension.
+pub(crate) fn request_bytes_max(file_bytes: u64) -> u64 {
+    file_bytes.saturating_sub(GROUP_OVERHEAD + 2 * BLOCK as u64 + CONTROL_RESERVE)
 }
 
 /// Reserves the space first, because a commit that finds the disk full stops the shard.
@@ -53,26 +52,37 @@ impl<B: Backend> Committer<B> {
             return Some(state.capacity_error().map_or(Capacity::Pending, Capacity::Refused));
         }
         self.core.scheduler.backpressure.set_lacks_spare(false);
-        let Some(active) = &mut state.wal.active else { unreachable!("the caller has started a file") };
+        let Some(active) = &state.wal.active else { unreachable!("the caller has started a file") };
         let (file, from) = (active.id, active.len);
         let to = (active.position + bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
         if to <= from {
             return None;
         }
         if self.in_flight.is_empty() {
-            active.is_resized = true;
+            if !self.has_space(state, from, to) {
+                return Some(Capacity::Refused(AppendError::OutOfSpace { shard: state.shard }));
+            }
+            state.wal.active.iter_mut().for_each(|active| active.is_resized = true);
             let (core, reply) = (self.core.clone(), self.extending.insert(Arc::new(Slot::new())).clone());
             self.core.reactor.spawn(async move {
                 let extended = extend(&core, file, from, to).await;
                 if extended.is_err() {
                     // A partial allocation would keep the last of the disk from smaller appends.
                     let _ = core.reactor.run(Op::Truncate { file, len: from }).await;
-                    core.reactor.sleep_us(BACKOFF_US).await;
                 }
                 reply.fill(extended.map(|()| to));
             });
         }
         Some(Capacity::Pending)
+    }
+
+    /// Whether an extension leaves the headroom, and the space that sealing needs to copy the longest file.
+    fn has_space(&self, state: &State, from: u64, to: u64) -> bool {
+        let priority = state.arrivals.front().map(|first| self.pipeline.priority(state, &first.arrival));
+        let headroom = if priority == Some(Priority::Bulk) { headroom(&self.core, state) } else { 0 };
+        let copy = state.wal.full.iter().map(|file| file.position).fold(to, u64::max);
+        let free = self.core.reactor.with_backend(|backend| backend.free_bytes());
+        free.is_none_or(|free| free >= to - from + copy + headroom)
     }
 
     /// Returns none unless the file is being extended, and otherwise whether that has ended. Meanwhile the
@@ -91,23 +101,22 @@ impl<B: Backend> Committer<B> {
         Some(true)
     }
 
-    /// Has the manifest say that the next group to publish is durable, if that ends in an extension. Returns
-    /// whether it may be published. Releases up to e0d8571 read only the usual length of a file: without this
+    /// Has the manifest say that the next group to publish is durable, if that ends in an extension.
+    /// Releases up to e0d8571 read only the usual length of a file: without this
     /// proof, they would drop the group as a torn write.
-    pub(super) fn prove_extension(&mut self) -> bool {
+    pub(super) fn prove_extension(&mut self) -> Poll<Result<(), ManifestError>> {
         let Some(formed) = self.durable.front().filter(|formed| formed.ends_in_extension) else {
-            return true;
+            return Poll::Ready(Ok(()));
         };
         if let Some(polled) = poll(&mut self.proving) {
-            return polled.is_ready();
+            return polled;
         }
         let (core, group) = (self.core.clone(), formed.number);
         let reply = self.proving.insert(Arc::new(Slot::new())).clone();
         self.core.reactor.spawn(async move {
-            core.record_durable(group).await;
-            reply.fill(());
+            reply.fill(core.commit_manifest(vec![Change::Durable(group)]).await);
         });
-        false
+        Poll::Pending
     }
 
     /// Whether the next group to publish waits for the manifest.

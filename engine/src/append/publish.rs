@@ -1,7 +1,7 @@
 //! Step 6: let readers see it, and tell the callers.
 
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use thalweg_io::{Backend, Nanos};
 
@@ -99,11 +99,15 @@ impl<B: Backend> Committer<B> {
                 return true;
             }
             let decided = formed.atomics.iter().all(|(part, _)| part.joint.is_decided());
-            if (!decided && !planted(Planted::JointPublishedUndecided)) || !self.prove_extension() {
+            if !decided && !planted(Planted::JointPublishedUndecided) {
                 break;
             }
+            let Poll::Ready(proven) = self.prove_extension() else { break };
             let Some(formed) = self.durable.pop_front() else { break };
-            self.publish(formed);
+            match proven {
+                Ok(()) => self.publish(formed),
+                Err(error) => self.stop(formed, &format!("could not record an extended WAL file: {error}")),
+            }
             busy = true;
         }
         busy

@@ -41,7 +41,7 @@ pub enum AppendError {
     /// The batch is larger than `limits.batch_bytes_max`.
     #[error(
         "partition {partition}: a batch of up to {size} B is over the limit of {limit} B \
-         (limits.batch_bytes_max)"
+         (limits.batch_bytes_max, or wal.file_bytes for an atomic append across shards)"
     )]
     BatchTooLarge {
         /// The partition.

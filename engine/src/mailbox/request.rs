@@ -206,6 +206,8 @@ pub(crate) enum Arrival {
 
 /// What such a reader counts for against the bound on waiting arrivals, bytes.
 const LATEST_BYTES: u64 = 128;
+/// What a shard may write for an atomic append besides its batches, bytes.
+pub(crate) const ATOMIC_OVERHEAD: u64 = 4096;
 
 /// An arrival and when it was taken from the mailbox.
 pub(crate) struct Queued {
@@ -219,7 +221,8 @@ impl Arrival {
         match self {
             Arrival::Append(request) => {
                 let joint = matches!(request.reply, AppendReply::Joint(_));
-                request.parts.iter().map(|part| part.bytes_max).sum::<u64>() + u64::from(joint) * 4096
+                request.parts.iter().map(|part| part.bytes_max).sum::<u64>()
+                    + u64::from(joint) * ATOMIC_OVERHEAD
             }
             Arrival::Control(request) => request.control.encoded_len_max() as u64,
             Arrival::Write(request) => request.budget,

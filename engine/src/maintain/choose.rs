@@ -33,7 +33,7 @@ pub(super) struct Scope<'a> {
 impl<'a> Scope<'a> {
     pub(super) fn new<B: Backend>(core: &Core<B>, setbacks: &'a Setbacks) -> Scope<'a> {
         // The log goes first: it may need a file while this is written, and another soon after.
-        let reserve = 2 * core.state().wal.file_bytes + headroom(core);
+        let reserve = 2 * core.state().wal.file_bytes + headroom(core, &core.state());
         let free_bytes = core.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
         Scope { setbacks, now: core.reactor.now(), free_bytes, reserve }
     }

@@ -8,7 +8,7 @@ mod choose;
 mod compact;
 mod copy;
 mod due;
-mod headroom;
+pub(crate) mod headroom;
 mod merge;
 mod pieces;
 pub(crate) mod prepare;

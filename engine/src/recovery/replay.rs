@@ -257,7 +257,7 @@ impl Found<'_> {
                 touched: Vec::new(),
                 joint: 0,
                 since_ms,
-                seal_at_ms: i64::MAX,
+                seal_at_ms: if found.len > state.wal.file_bytes { i64::MIN } else { i64::MAX },
                 batch_bytes: 0,
                 batches: 0,
                 large_writes_ns: 0,

@@ -28,6 +28,8 @@ pub(crate) struct Opened {
     pub report: RecoveryReport,
     /// Identity of the data directory.
     pub directory: u128,
+    /// That of the directory, whatever the configuration says.
+    pub wal_file_bytes: u64,
     pub partitions: Vec<(Arc<str>, PartitionId)>,
 }
 
@@ -159,8 +161,8 @@ pub(crate) async fn finish_open<B: Backend>(
         let state = shard.core.state();
         state.partitions.iter().map(|(id, partition)| (partition.name.clone(), id)).collect()
     };
-    let directory = shard.core.directory;
-    Ok((shard, Opened { mailbox, report, directory, partitions }))
+    let (directory, wal_file_bytes) = (shard.core.directory, shard.core.state().wal.file_bytes);
+    Ok((shard, Opened { mailbox, report, directory, wal_file_bytes, partitions }))
 }
 
 /// Turns until the engine is closed.

@@ -54,6 +54,11 @@ pub(crate) fn allowed(world: &World<'_>, error: &AppendError) {
     let explained = match error {
         AppendError::NoSuchPartition(_) => swarm.has(Kind::Catalog),
         AppendError::UnexpectedOffset { .. } => true,
+        AppendError::BatchTooLarge { limit, .. } => {
+            swarm.has_oversized()
+                && swarm.has(Kind::Shards)
+                && u64::from(*limit) < swarm.config().wal.file_bytes
+        }
         AppendError::WalFull { .. } if error.to_string().ends_with("power is off") => true,
         AppendError::OutOfSpace { .. } | AppendError::WalFull { .. } => failing,
         _ => false,
