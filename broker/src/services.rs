@@ -45,6 +45,8 @@ pub struct Broker {
     pub(crate) request_memory: Arc<Semaphore>,
     /// Memory for records on their way to clients.
     pub(crate) outgoing: Outgoing,
+    /// Memory for large fetched batches. It is separate, so that waiting for it slows no other fetch.
+    pub(crate) large_batches: Outgoing,
     /// Memory for all other answers. These wait for it, and must not wait for consumers that take their time.
     pub(crate) answers: Outgoing,
     /// Permits to validate a batch on a blocking thread, which may take `RECORDS_BYTES_MAX` of memory.

@@ -67,6 +67,7 @@ impl Parts {
             monitor: topology.node().map(|node| node.monitor().clone()).unwrap_or_default(),
             request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
             outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),
+            large_batches: Outgoing::new(config.limits.answers_bytes_max.max(1)),
             // However little it is, one response goes at a time.
             answers: Outgoing::new(answers_bytes.max(1)),
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),

@@ -21,7 +21,6 @@ use crate::security::{Login, Peer, Step};
 use crate::services::Broker;
 use crate::session::{Principal, Session};
 use crate::transport::frame::Frame;
-use crate::transport::outgoing::Held;
 use crate::transport::queue::{Answer, Answering, Begun, Kind, Submitting, ready};
 
 /// The client of one connection.
@@ -257,7 +256,7 @@ async fn fetch_within_quota(
         paused_until = allowance.pause_first();
     }
     let (mut answer, extras, held) = match paused_until {
-        Some(_) => (fetch::throttled(&call, &request, bytes), Default::default(), Held::default()),
+        Some(_) => (fetch::throttled(&call, &request, bytes), Default::default(), fetch::Memory::default()),
         None => fetch::answer(&call, request, bytes).await,
     };
     if let Some(allowance) = allowance {
@@ -268,7 +267,10 @@ async fn fetch_within_quota(
     timed.end_with(answer.errors());
     match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras) {
         Ok(mut pieces) => {
-            held.until_sent(&mut pieces);
+            held.batches.until_sent(&mut pieces);
+            if let Some(large) = held.large {
+                large.until_sent(&mut pieces);
+            }
             Answer { pieces, paused_until, ..Answer::default() }
         }
         Err(error) => room::broken(&error),

@@ -16,7 +16,7 @@ use self::lookup::Lookup;
 use self::place::{Budget, Place};
 use crate::fetch_sessions::{FetchKey, FetchSession, Wanted};
 use crate::metrics::Load;
-use crate::partition::{Isolation, ReadReplica};
+use crate::partition::Isolation;
 use crate::protocol::{FetchAnswer, FetchExtra, FetchExtras, FetchedPartition, FetchedTopic};
 use crate::requests::Call;
 use crate::transport::outgoing::Held;
@@ -40,18 +40,30 @@ const ANY: Duration = Duration::from_secs(10);
 /// How long a fetch searches for markers. The next one continues the search.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A batch above this size is read only when there is memory for it.
+const LARGE_BYTES: u64 = 2 << 20;
+/// How long a fetch waits for that memory before it responds without those partitions.
+const LARGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a response holds until it is sent.
+#[derive(Default)]
+pub(crate) struct Memory {
+    pub batches: Held,
+    pub large: Option<Held>,
+}
+
 /// The response to a request of so many bytes, and the memory that it holds until it is sent.
 pub(crate) async fn answer(
     call: &Call,
     request: FetchRequest,
     request_bytes: usize,
-) -> (FetchAnswer, FetchExtras, Held) {
+) -> (FetchAnswer, FetchExtras, Memory) {
     if request_bytes > REQUEST_BYTES_MAX {
-        return (refuse(&request), FetchExtras::new(), Held::default());
+        return (refuse(&request), FetchExtras::new(), Memory::default());
     }
     let mut session = match call.broker.fetch_sessions.begin(&call.session, call.version, &request, true) {
         Ok(session) => session,
-        Err(error) => return (failed(error), FetchExtras::new(), Held::default()),
+        Err(error) => return (failed(error), FetchExtras::new(), Memory::default()),
     };
     // Whoever waits longer is idle.
     let wait = u64::try_from(request.max_wait_ms).unwrap_or(0).min(call.broker.config.limits.idle_ms);
@@ -73,7 +85,7 @@ pub(crate) async fn answer(
     // Decoded it is several times as large as it came, and what follows may take long.
     drop(request);
     let mut places = look_up(call, &rack, wanted, isolation).await;
-    let mut held = Held::default();
+    let mut held = Memory::default();
     let mut budget = Budget { bytes_max: most, taken: 0, is_full: false, is_cut: false };
     collect(&mut places, &mut budget, call, &mut held).await;
     while budget.taken < least
@@ -86,7 +98,9 @@ pub(crate) async fn answer(
             Some(changed) = async { Some(session.as_mut()?.changed().await) } => {
                 places.extend(look_up(call, &rack, changed, isolation).await);
             }
-            grown = grow(&mut places, &mut budget, deadline) => held.add(call.broker.outgoing.take(grown)),
+            grown = grow(&mut places, &mut budget, deadline) => {
+                held.batches.add(call.broker.outgoing.take(grown));
+            }
         }
         collect(&mut places, &mut budget, call, &mut held).await;
     }
@@ -197,10 +211,14 @@ fn refuse(request: &FetchRequest) -> FetchAnswer {
 }
 
 /// Reads what is there, as far as the budget and the memory for responses allow.
-async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &mut Held) {
+async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &mut Memory) {
     let mut ready: Vec<_> = places.iter_mut().filter(|place| place.has_more()).collect();
     if ready.is_empty() || budget.left() == 0 {
         return;
+    }
+    if !reserve_large(&ready, budget.taken, call, held).await {
+        ready.retain(|place| place.expected_bytes() <= LARGE_BYTES);
+        budget.is_cut = true;
     }
     let wanted = ready.iter().map(|place| place.bytes_max as usize).sum::<usize>().min(budget.left());
     let mut memory = call.broker.outgoing.take(wanted);
@@ -214,7 +232,7 @@ async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &
         let mut expected = 0;
         let alike = ready.iter().take_while(|place| {
             let has_room = expected < BYTES_AT_ONCE;
-            expected += place.partition.as_ref().map_or(0, ReadReplica::expected_bytes);
+            expected += place.expected_bytes();
             has_room && place.is_cold() == cold
         });
         let alike = alike.take(if cold { COLD_AT_ONCE } else { AT_ONCE }).count();
@@ -241,7 +259,22 @@ async fn collect(places: &mut [Place], budget: &mut Budget, call: &Call, held: &
         }
     }
     memory.shrink(bytes);
-    held.add(memory);
+    held.batches.add(memory);
+    held.large.iter_mut().for_each(|large| large.shrink(budget.taken));
+}
+
+/// Reserves memory for the large batches that are expected. Returns whether they may be read.
+async fn reserve_large(ready: &[&mut Place], taken: usize, call: &Call, held: &mut Memory) -> bool {
+    let sizes = || ready.iter().map(|place| place.expected_bytes()).filter(|bytes| *bytes > LARGE_BYTES);
+    let Some(largest) = sizes().max() else { return true };
+    // A response with records is sent instead, so that no fetch waits while it holds memory.
+    if taken > 0 {
+        return false;
+    }
+    let bytes = sizes().sum::<u64>().min(BYTES_AT_ONCE + largest) as usize;
+    held.large =
+        Box::pin(tokio::time::timeout(LARGE_TIMEOUT, call.broker.large_batches.wait(bytes))).await.ok();
+    held.large.is_some()
 }
 
 /// Waits until there is something more in one of the partitions; returns how many bytes of it were taken.

@@ -1,7 +1,7 @@
 //! What the leaders and followers of one replicator share.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -11,7 +11,7 @@ use thalweg::{FetchError, Fetched, LeaderEpoch, Log, Offset, ReplicaError, Write
 
 use crate::controller::Request;
 use crate::image::{Assignment, FEATURE_LEVEL_2, Image, NodeId, PartitionKey};
-use crate::replication::frame::{Address, Outbox};
+use crate::replication::frame::{Address, Frame, Outbox};
 use crate::replication::node_state::NodeState;
 use crate::replication::setup::Prepared;
 use crate::replication::{Replicas, ReplicationConfig};
@@ -60,6 +60,27 @@ pub(super) struct Window {
     pub reads: usize,
     /// The partitions that have more to send, oldest first.
     pub waiting: VecDeque<PartitionKey>,
+    /// A read returns a whole batch, so it can exceed its limit. The next ones will probably do so too.
+    pub last_read_bytes: u64,
+    /// Large frames that have not left this node, oldest first. They count even if their streams have closed.
+    queued: Vec<QueuedFrame>,
+}
+
+struct QueuedFrame {
+    since: Duration,
+    bytes: u64,
+    token: Weak<()>,
+}
+
+impl Window {
+    fn used_bytes(&self) -> u64 {
+        self.bytes.max(self.queued.iter().map(|frame| frame.bytes).sum())
+    }
+
+    /// Whether a message from this time may still be in a large frame, or behind one.
+    pub(super) fn delays(&self, sent_at: Duration) -> bool {
+        self.queued.first().is_some_and(|frame| frame.since <= sent_at)
+    }
 }
 
 /// A request for one version of an assignment. Its outcome is unknown until there is another version.
@@ -185,12 +206,37 @@ impl Context {
         self.image.partitions.get(&key).is_some_and(|it| it.adding.contains(&node) && !it.isr.contains(&node))
     }
 
-    /// Whether more may be sent to a peer.
-    pub(super) fn has_room(&self, node: NodeId) -> bool {
+    fn window_bytes_max(&self) -> u64 {
         let shards = self.shard.map_or(1, |_| self.log.shards() as u64);
-        let bytes_max = self.config.window_bytes / shards.div_ceil(WINDOWS_PER_PEER_MAX);
-        let reads_bytes = |window: &Window| window.reads as u64 * u64::from(self.config.read_bytes);
-        self.windows.get(&node).is_none_or(|window| window.bytes + reads_bytes(window) < bytes_max)
+        self.config.window_bytes / shards.div_ceil(WINDOWS_PER_PEER_MAX)
+    }
+
+    /// Whether more may be sent to a peer, besides what is being read for it.
+    pub(super) fn has_room(&self, node: NodeId) -> bool {
+        self.windows.get(&node).is_none_or(|window| {
+            let read_bytes = window.last_read_bytes.max(self.config.read_bytes.into());
+            window.used_bytes() + window.reads as u64 * read_bytes < self.window_bytes_max()
+        })
+    }
+
+    /// Whether large batches have taken even the room that was kept for reads.
+    pub(super) fn is_full(&self, node: NodeId) -> bool {
+        self.windows.get(&node).is_some_and(|window| window.used_bytes() >= self.window_bytes_max())
+    }
+
+    /// Counts a large frame as queued until it is dropped.
+    pub(super) fn track(&mut self, frame: &mut Frame) {
+        let bytes: u64 = frame.messages.iter().map(|message| message.body.batch_bytes()).sum();
+        if bytes > u64::from(self.config.read_bytes) {
+            let (since, token) = (self.now, Arc::downgrade(frame.token.insert(Arc::new(()))));
+            self.window(frame.to()).queued.push(QueuedFrame { since, bytes, token });
+        }
+    }
+
+    pub(super) fn forget_sent_frames(&mut self) {
+        for window in self.windows.values_mut() {
+            window.queued.retain(|frame| frame.token.strong_count() > 0);
+        }
     }
 
     /// Whether something that was sent at `since` should have had a response by now.

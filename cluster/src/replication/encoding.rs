@@ -35,7 +35,7 @@ impl Frame {
             (message, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
             messages.push(message);
         }
-        Ok(Frame { from, to, messages })
+        Ok(Frame::new(from, to, messages))
     }
 }
 
@@ -115,8 +115,7 @@ mod tests {
         ];
         let (from, to) = (Address { node: 1, incarnation: 7 }, Address { node: 2, incarnation: 8 });
         for (body, bytes) in bodies {
-            let frame =
-                Frame { from, to, messages: vec![Message { key: PartitionKey::new(9, 6), epoch, body }] };
+            let frame = Frame::new(from, to, vec![Message { key: PartitionKey::new(9, 6), epoch, body }]);
             assert_eq!(frame.encode(&[]), [[&[2, 7, 4, 8, 9, 6, 3], bytes].concat()]);
         }
     }
@@ -128,7 +127,7 @@ mod tests {
             let (key, body) = (PartitionKey::new(7, index), Body::Commit(Offset(9)));
             Message { key, epoch: LeaderEpoch(1), body }
         };
-        let frame = Frame { from: address, to: address, messages: (0..20_000).map(message).collect() };
+        let frame = Frame::new(address, address, (0..20_000).map(message).collect());
         let parts = frame.encode(&[]);
         let counts: Vec<_> = parts.iter().map(|part| Frame::decode(part).unwrap().messages.len()).collect();
         assert_eq!(counts, [MESSAGES_MAX, 20_000 - MESSAGES_MAX]);

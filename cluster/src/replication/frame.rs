@@ -1,6 +1,7 @@
 //! The messages between leaders and followers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thalweg::{BatchView, LeaderEpoch, Offset};
@@ -9,15 +10,22 @@ use crate::image::{NodeId, PartitionKey};
 use crate::replication::position::{Position, Shape};
 
 /// All that one node has to tell another at one moment, about any number of partitions. Frames may be lost,
-/// late or repeated; the protocol is fastest if they arrive in order.
+/// late or repeated; the protocol is fastest if they arrive in order. Drop a frame once it is sent:
+/// until then, a large one counts against its peer's window.
 #[derive(Clone, Debug)]
 pub struct Frame {
     pub(super) from: Address,
     pub(super) to: Address,
     pub(super) messages: Vec<Message>,
+    /// Shows the sender of a large frame that it is still queued.
+    pub(super) token: Option<Arc<()>>,
 }
 
 impl Frame {
+    pub(super) fn new(from: Address, to: Address, messages: Vec<Message>) -> Frame {
+        Frame { from, to, messages, token: None }
+    }
+
     /// The node that it is for.
     #[must_use]
     pub fn to(&self) -> NodeId {
@@ -32,9 +40,9 @@ impl Frame {
 
     /// Divides the messages by the owners of their partitions, keeping their order.
     pub(crate) fn split<T: Ord>(self, owner: impl Fn(PartitionKey) -> T) -> BTreeMap<T, Frame> {
-        let (Frame { from, to, messages }, mut parts) = (self, BTreeMap::new());
+        let (Frame { from, to, messages, .. }, mut parts) = (self, BTreeMap::new());
         for message in messages {
-            let empty = Frame { from, to, messages: Vec::new() };
+            let empty = Frame::new(from, to, Vec::new());
             parts.entry(owner(message.key)).or_insert(empty).messages.push(message);
         }
         parts
@@ -86,6 +94,13 @@ pub(super) enum Body {
     Verified(bool),
 }
 
+impl Body {
+    /// What it takes of a peer's window.
+    pub(super) fn batch_bytes(&self) -> u64 {
+        if let Body::Batch(batch) = self { batch.bytes().len() as u64 } else { 0 }
+    }
+}
+
 /// The shape of a leader's log, from which a follower finds where its own diverges.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Handshake {
@@ -133,6 +148,6 @@ impl Outbox {
         let due: Vec<_> =
             self.commits.extract_if(.., |to, _| with_all_commits || frames.contains_key(to)).collect();
         due.into_iter().for_each(|(to, commits)| frames.entry(to).or_default().extend(commits.into_values()));
-        frames.into_iter().map(move |(to, messages)| Frame { from, to, messages })
+        frames.into_iter().map(move |(to, messages)| Frame::new(from, to, messages))
     }
 }

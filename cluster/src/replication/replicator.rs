@@ -288,7 +288,7 @@ impl Replicator {
     /// Gives up the message that waits for a partition's metadata, for the replicator of another shard.
     pub(crate) fn take_early(&mut self, key: PartitionKey) -> Option<Frame> {
         let (from, message) = self.early.remove(&key)?;
-        Some(Frame { from, to: self.context.own, messages: vec![message] })
+        Some(Frame::new(from, self.context.own, vec![message]))
     }
 
     fn take_message(&mut self, from: Address, message: Message) {
@@ -320,6 +320,7 @@ impl Replicator {
     /// engine has more. `now` is the time on a monotonic clock.
     pub fn poll(&mut self, waker: &mut task::Context<'_>, now: Duration) -> Output {
         self.context.now = now;
+        self.context.forget_sent_frames();
         self.context.node.checkpoints().poll(waker);
         if self.standing == Standing::Registering {
             self.context.node.clone().registrar().register(&mut self.context);
@@ -365,9 +366,13 @@ impl Replicator {
         while let Poll::Ready(Some((key, epoch, completion))) = self.context.pending.poll_next_unpin(waker) {
             match completion {
                 Completion::Read { follower, ref result, .. } => {
-                    self.context.window(follower).reads -= 1;
                     let batches = result.iter().flat_map(|fetched| &fetched.batches);
-                    self.count_move(key, follower, batches.map(|batch| batch.bytes().len()).sum());
+                    let bytes: usize = batches.map(|batch| batch.bytes().len()).sum();
+                    let window = self.context.window(follower);
+                    (window.reads, window.last_read_bytes) = (window.reads - 1, bytes as u64);
+                    if !self.context.is_full(follower) {
+                        self.count_move(key, follower, bytes);
+                    }
                 }
                 Completion::Written { bytes, .. } => self.context.unflushed_bytes -= bytes,
                 _ => {}
@@ -439,8 +444,9 @@ impl Replicator {
         let checkpoint_at = if self.stores_checkpoints() { self.checkpoint(waker) } else { None };
         let (now, outbox) = (self.context.now, &mut self.context.outbox);
         let commits_at = self.commits_at.unwrap_or(now + self.context.config.commit_delay);
-        let frames = outbox.take(self.context.own, now >= commits_at).collect();
+        let mut frames: Vec<_> = outbox.take(self.context.own, now >= commits_at).collect();
         self.commits_at = outbox.has_commits().then_some(commits_at);
+        frames.iter_mut().for_each(|frame| self.context.track(frame));
         let check_at =
             Some(self.check_at).filter(|_| !self.timed.is_empty() || self.standing == Standing::Registering);
         let throttle = (!self.throttled.is_empty()).then(|| *self.context.node.throttled_until());

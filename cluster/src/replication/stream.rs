@@ -47,6 +47,8 @@ pub(super) struct Stream {
     in_flight: VecDeque<(Offset, u64)>,
     /// When the follower last made progress, or was first expected to.
     expected_since: Duration,
+    /// When its oldest unacknowledged message was last seen waiting for the link. A retry would wait too.
+    delayed_at: Duration,
     /// An earlier end of the log that the follower has not reached, and when it was the end.
     behind: Option<(Offset, Duration)>,
     /// The high watermark that the follower was told.
@@ -63,6 +65,7 @@ impl Stream {
             next: Offset(0),
             in_flight: VecDeque::new(),
             expected_since: now,
+            delayed_at: now,
             behind: Some((source.log_end, now)),
             committed: Offset(0),
         }
@@ -96,7 +99,7 @@ impl Stream {
 
     /// Sends a message that takes the follower's log to `end`.
     fn send_data(&mut self, context: &mut Context, source: &Source, body: Body, end: Offset) {
-        let bytes = if let Body::Batch(batch) = &body { batch.bytes().len() as u64 } else { 0 };
+        let bytes = body.batch_bytes();
         if self.in_flight.is_empty() {
             self.expected_since = context.now;
         }
@@ -137,7 +140,9 @@ impl Stream {
             self.behind = (self.flushed < Some(source.log_end)).then_some((source.log_end, context.now));
         }
         let is_expecting = self.phase == Phase::Opening || !self.in_flight.is_empty();
-        if is_expecting && context.is_overdue(self.expected_since) {
+        if is_expecting && context.window(self.follower.node).delays(self.expected_since) {
+            self.delayed_at = context.now;
+        } else if is_expecting && context.is_overdue(self.expected_since.max(self.delayed_at)) {
             self.close(context);
         }
         match self.phase {
@@ -196,6 +201,8 @@ impl Stream {
         self.phase = Phase::Open;
         let fetched = match result {
             _ if from != self.next => return,
+            // It is read again in its next turn, so that the link queues one large batch at a time.
+            Ok(_) if context.is_full(self.follower.node) => return,
             Ok(fetched) => fetched,
             Err(error) => {
                 tracing::warn!(partition = %source.key, %error, "a leader cannot read for a follower");

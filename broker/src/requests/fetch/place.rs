@@ -93,6 +93,10 @@ impl Place {
         self.is_served() && self.bytes_max > 0 && self.partition.as_ref().is_some_and(more)
     }
 
+    pub(super) fn expected_bytes(&self) -> u64 {
+        self.partition.as_ref().map_or(0, ReadReplica::expected_bytes)
+    }
+
     pub(super) fn is_cold(&self) -> bool {
         self.partition.as_ref().is_some_and(|partition| partition.is_cold(self.next))
     }

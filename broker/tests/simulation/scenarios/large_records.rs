@@ -8,7 +8,7 @@ use thalweg_remote::store::Operation;
 
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, retry};
-use crate::world::{Setup, Sim, number_from_env, pass, simulate, store, until};
+use crate::world::{Setup, Sim, network, number_from_env, pass, simulate, store, until};
 
 const UNLIMITED: (&str, &str) = ("max.message.bytes", "2147283647");
 
@@ -98,6 +98,47 @@ fn a_follower_catches_up_and_a_change_of_mode_copies_them() {
             sim.await_mode("t", mode).await;
             assert_holds(&sim, &records).await;
         }
+    });
+}
+
+#[test]
+fn a_slow_link_carries_each_of_them_once() {
+    simulate(with_default_limit(Setup::cluster(3)), async |sim| {
+        sim.create_topic("t", 10, &[UNLIMITED]).await;
+        sim.healthy().await;
+        sim.kill(3);
+        for partition in 0..10 {
+            sim.produce("t", partition, &[large("large", "x")]).await;
+        }
+        // Frames for the killed process are dropped meanwhile, or they would be counted too.
+        pass(10_000).await;
+        // Each takes longer than a leader waits for an acknowledgement.
+        network::set_bandwidth(value_bytes() as u64 / 3);
+        let before = network::bytes_sent();
+        sim.start(3).await;
+        pass(40_000).await;
+        sim.healthy().await;
+        assert_eq!((network::bytes_sent() - before) / value_bytes(), 10);
+    });
+}
+
+#[test]
+fn only_their_consumers_wait_for_memory() {
+    let setup = Setup::single().with(|it| it.broker.limits.answers_bytes_max = value_bytes() as u64 * 3 / 2);
+    simulate(with_default_limit(setup), async |sim| {
+        for (topic, record) in [("t", large("large", "x")), ("small", "a=1".to_owned())] {
+            sim.create_topic(topic, 1, &[UNLIMITED]).await;
+            sim.produce(topic, 0, &[record]).await;
+        }
+        let fetch = async |topic: &str, after_ms| {
+            pass(after_ms).await;
+            sim.fetch(1, (topic, 0), 0, Committed, 100).await.unwrap().records.len()
+        };
+        assert_eq!(fetch("t", 0).await, 1);
+        network::set_bandwidth(value_bytes() as u64 / 6);
+        // The second gives up while the first is being sent, and the third then gets the memory.
+        let counts = tokio::join!(fetch("t", 0), fetch("t", 100), fetch("t", 5500), fetch("small", 200));
+        assert_eq!(counts, (1, 0, 1, 1));
     });
 }
 

@@ -45,6 +45,11 @@ struct Network {
     moves: BTreeMap<(u8, i32), u8>,
     jitter_us: u64,
     digest: u32,
+    /// See [`set_bandwidth`].
+    bytes_per_s: Option<u64>,
+    /// When each socket takes its next write.
+    busy_until: BTreeMap<u64, Nanos>,
+    bytes_sent: usize,
 }
 
 #[derive(Default)]
@@ -183,6 +188,15 @@ pub(crate) fn set_jitter_ms(ms: u64) {
     NETWORK.with_borrow_mut(|it| it.jitter_us = ms * 1000);
 }
 
+/// Limits each direction of each connection.
+pub(crate) fn set_bandwidth(bytes_per_s: u64) {
+    NETWORK.with_borrow_mut(|it| it.bytes_per_s = Some(bytes_per_s));
+}
+
+pub(crate) fn bytes_sent() -> usize {
+    NETWORK.with_borrow(|it| it.bytes_sent)
+}
+
 /// A checksum of all bytes that were sent, and of their times.
 pub(crate) fn digest() -> u32 {
     NETWORK.with_borrow(|it| it.digest)
@@ -283,8 +297,23 @@ impl AsyncRead for Socket {
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        mut bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let busy_until = NETWORK.with_borrow(|it| it.busy_until.get(&self.0).copied());
+        if let Some(at) = busy_until.filter(|at| *at > system::now()) {
+            let waiter = Waiter::new(context);
+            schedule(at, move || waiter.wake());
+            return Poll::Pending;
+        }
         Poll::Ready(NETWORK.with_borrow_mut(|it| {
+            if let Some(rate) = it.bytes_per_s {
+                bytes = &bytes[..bytes.len().min(rate as usize / 10)];
+                it.busy_until.insert(self.0, system::now().plus_us(bytes.len() as u64 * 1_000_000 / rate));
+            }
+            it.bytes_sent += bytes.len();
             if it.inboxes[&self.0].is_closed {
                 return Err(ErrorKind::BrokenPipe.into());
             } else if !bytes.is_empty() {
