@@ -13,6 +13,8 @@ use crate::node::{Node, NodeError};
 const REMIND_EVERY: Duration = Duration::from_secs(10);
 /// An ordinary start waits for less than this, and logs no warning.
 const WARN_AFTER: Duration = Duration::from_secs(5);
+/// A healthy first start passes through the same states as a broken one, whose remedies destroy data.
+const ADVISE_AFTER: Duration = Duration::from_secs(30);
 const START_OVER: &str = "if a disk was lost before the cluster had ever served clients, stop all nodes and \
     empty their directories";
 
@@ -36,6 +38,14 @@ impl Waiting {
             self.log(&reason);
         }
         self.reason.send_replace(reason);
+    }
+
+    /// Takes a reason of the form "cause; remedies", and leaves out the remedies until the wait is long.
+    pub(super) fn set_joining(&self, mut reason: String, waited: Duration) {
+        if let Some(end) = reason.find("; ").filter(|_| waited < ADVISE_AFTER) {
+            reason.truncate(end);
+        }
+        self.set(reason);
     }
 
     /// Logs a warning, unless it has just done so.
@@ -133,5 +143,19 @@ impl Node {
             None => START_OVER.to_owned(),
         };
         format!("node {id} is waiting to join the cluster: {reason}; {advice}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedies_are_given_only_after_a_long_wait() {
+        let (waiting, reason) = (Waiting::default(), format!("the cluster is new; {START_OVER}"));
+        waiting.set_joining(reason.clone(), WARN_AFTER);
+        assert_eq!(*waiting.reason.borrow(), "the cluster is new");
+        waiting.set_joining(reason.clone(), ADVISE_AFTER);
+        assert_eq!(*waiting.reason.borrow(), reason);
     }
 }

@@ -212,12 +212,12 @@ impl RunningNode {
             let _ = node.0.is_registered.subscribe().wait_for(|is_registered| *is_registered).await;
             node.formed().await;
         };
-        let mut joined = std::pin::pin!(joined);
+        let (mut joined, began) = (std::pin::pin!(joined), tokio::time::Instant::now());
         loop {
             tokio::select! {
                 () = &mut joined => break,
                 error = node.failed() => return Err(error),
-                () = sleep(5 * TICK) => self.waiting.set(node.why_not_joined()),
+                () = sleep(5 * TICK) => self.waiting.set_joining(node.why_not_joined(), began.elapsed()),
             }
         }
         self.spawn(warn_of_lost_majority(node.clone()));
