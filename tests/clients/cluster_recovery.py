@@ -267,7 +267,7 @@ def a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory(cluster):
 
 SUITES = [
     *(Suite([released_data_becomes_a_cluster_and_its_copy_a_single_broker_again],
-            partial(with_released_data, it), it.name.removesuffix(".tar.xz"), full=it != ARCHIVES[0])
+            partial(with_released_data, it), it.name.removesuffix(".tar.xz"), full="7fdd883" not in it.name)
       for it in ARCHIVES),
     Suite(set_up=with_store, tests=[
         a_new_leader_goes_on_uploading,

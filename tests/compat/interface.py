@@ -30,8 +30,17 @@ SETTINGS = """
 client_threads = 1
 engine.shards = 1
 store = { url = "file:///bucket", etcd = ["http://127.0.0.1:2379"] }
-security = { super_users = ["User:admin"], first_user = { name = "admin", password_file = "password" } }
-cluster = { rack = "a", tls = { ca = "ca.pem", certificate = "node.pem", key = "node.key" } }
+[security]
+super_users = ["User:admin"]
+first_user = { name = "admin", password_file = "password" }
+principal_mapping_rules = "DEFAULT"
+oauth = { jwks_url = "file:///jwks.json", jwks_ca = "ca.pem", issuer = "issuer", audience = ["kafka"] }
+[cluster]
+rack = "a"
+seeds = ["127.0.0.1:9192", "127.0.0.2:9192"]
+advertised_host = "localhost"
+feature_level_max = 2
+tls = { ca = "ca.pem", certificate = "node.pem", key = "node.key" }
 [[listeners]]
 address = "127.0.0.1:9092"
 advertised = "localhost:9092"
@@ -50,6 +59,16 @@ def assignments(value: Any, key: str = "") -> Iterator[str]:
         yield f"{key}={json.dumps(value)}"
 
 
+def toml_assignments(shown: str) -> Iterator[str]:
+    """The same for the text that `config show` prints."""
+    table = ""
+    for line in shown.splitlines():
+        if line.startswith("["):
+            table = line.strip("[]").replace("listeners", "listeners.0") + "."
+        elif setting := re.fullmatch(r"(\w+) = (.*?) +# .*", line):
+            yield f"{table}{setting[1]}={setting[2]}"
+
+
 def settings(sandbox: Sandbox, listed: set[Fact]) -> Iterator[Fact]:
     """The settings that the binary shows, and the listed ones that it still accepts."""
     (sandbox.folder / "settings.toml").write_text(SETTINGS)
@@ -59,7 +78,9 @@ def settings(sandbox: Sandbox, listed: set[Fact]) -> Iterator[Fact]:
     yield from (("output of thalweg config show", fact) for fact in scenario.fields(sample))
     released = {fact for subject, fact in listed if subject == "settings"}
     keys = {fact.partition("=")[0] for fact in released}
-    added = {fact for fact in assignments(shown["config"]) if fact.partition("=")[0] not in keys}
+    # The JSON has the former names of settings, and the TOML their present ones.
+    offered = {*assignments(shown["config"]), *toml_assignments(sandbox.attempt(*show.split()).stdout)}
+    added = {fact for fact in offered if fact.partition("=")[0] not in keys}
     for fact in released | added:
         if sandbox.attempt(*show.split(), "--set", fact).returncode == 0:
             yield "settings", fact

@@ -36,3 +36,12 @@ def report(what: str, listed: set[Fact], breaks: list[str]) -> int:
     if breaks:
         print("Programs written for a release must keep working: restore these, or add a deprecated alias.")
     return 1 if breaks else 0
+
+
+def check(what: str, path: Path, found: set[Fact], is_release: bool) -> int:
+    """Reports the listed facts that were not found. At a release, a passing check extends the list."""
+    listed = read(path)
+    code = report(what, listed, [f"{subject}: {fact}" for subject, fact in sorted(listed - found)])
+    if code == 0 and is_release:
+        write(path, found)
+    return code

@@ -49,6 +49,6 @@ AREAS = {
     "failover": Area(),
     "modes": Area(),
     "deploy": Area(),
-    "compat": Area(),
+    "compat": Area("thalweg-python"),
 }
 WHOLE = Area(targets="--tests", uses=" ".join(area.uses for area in AREAS.values()))

@@ -15,6 +15,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or "target").resolve()
 THALWEG = TARGET / "debug/thalweg"
 #: The one that has the Kafka clients.
 PYTHON = f"{TARGET}/clients/venv/bin/python3"
+WITH_MODULE = ("bindings/python/tests/with-module", f"{TARGET}/debug")
 BROKER_SEEDS = "test(=campaign::seeds::clients_lose_nothing_under_faults)"
 #: Name, area, and script with its arguments. Each of these runs several deployments or clients at once.
 HEAVY_CLIENT_SUITES = [
@@ -70,7 +71,8 @@ class Steps:
         yield from self.benchmarks()
         yield self.contract_on_xfs()
         yield from self.compatibility()
-        yield Step("the Python module", ["bindings/python/tests/run", TARGET / "debug"], ["bindings"])
+        module_tests = [*WITH_MODULE, "bindings/python/tests/run", f"{TARGET}/debug"]
+        yield Step("the Python module", module_tests, ["bindings"])
         yield from self.documentation()
         # It runs for a fixed time, and gets through more seeds once the client suites have ended.
         seeds = self.nextest("seeds of whole brokers", "seeds", BROKER_SEEDS)
@@ -142,6 +144,9 @@ class Steps:
             release = archive.name.removesuffix(".tar.xz")
             yield step(f"released data [{release}]", "tests/golden/released/check", THALWEG, archive)
         yield step("released C API", "tests/compat/c_api.py", TARGET / "debug/deps/libthalweg_c.so")
+        yield step("released Python API", *WITH_MODULE, "tests/compat/python_api.py")
+        yield step("released frames", "tests/compat/frames.py")
+        yield step("released logs", *WITH_MODULE, "tests/golden/released/logs.py", THALWEG)
         clusters = step("released clusters", PYTHON, "-B", "tests/golden/released/cluster.py", THALWEG)
         yield replace(clusters, needs=[*clusters.needs, "clients"])
         for folder in "tests/compat", "tests/runner":

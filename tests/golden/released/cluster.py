@@ -20,6 +20,8 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from deployment import TIMEOUT_S, Deployment, settings, use_own_network, wait_until
 
 HERE = Path(__file__).resolve().parent
+COMPACTED_SOON = ["cleanup.policy=compact", "segment.ms=1000", "max.compaction.lag.ms=1000"]
+#: An archive has those that its release could create.
 TOPICS = {
     "cluster": {
         "local": [],
@@ -27,8 +29,15 @@ TOPICS = {
         "diskless": ["storage.mode=diskless"],
         "tiered": ["remote.storage.enable=true"],
         "compacted": ["cleanup.policy=compact"],
+        "compacted-hybrid": ["storage.mode=hybrid", *COMPACTED_SOON],
+        "to-diskless": ["storage.mode=local"],
+        "to-hybrid": ["storage.mode=diskless"],
+        "to-local": ["storage.mode=hybrid"],
     },
-    "stateless": {"diskless": ["storage.mode=diskless"]},
+    "stateless": {
+        "diskless": ["storage.mode=diskless"],
+        "compacted-diskless": ["storage.mode=diskless", *COMPACTED_SOON],
+    },
 }
 PARTITIONS, RECORDS = 3, 60
 #: The groups, which are named after their protocols.
@@ -45,7 +54,7 @@ def begin(brokers, producer, turn):
     """Opens a transaction on every partition and a group. Returns the acknowledged records."""
     sent, group = [], Consumer({**brokers.client, "group.id": "readers"})
     producer.begin_transaction()
-    for topic in TOPICS[brokers.kind]:
+    for topic in brokers.topics:
         for n in range(RECORDS):
             # Some keys are of this turn alone, so that compaction leaves records of every turn.
             key, value = f"{turn if n < 6 else 'any'}-{n}", f"{turn} {n} " + "x" * 300
@@ -62,7 +71,7 @@ def begin(brokers, producer, turn):
 
 def row(record):
     """A record's identity, which in a compacted topic is its key, and its contents."""
-    place = record.key() if record.topic() == "compacted" else record.offset()
+    place = record.key() if record.topic().startswith("compacted") else record.offset()
     contents = record.offset(), record.timestamp()[1], record.key(), record.value()
     return (record.topic(), record.partition(), place), contents
 
@@ -79,7 +88,7 @@ def write(brokers, turn):
 
 def read(brokers):
     """All committed records. A new leader's high watermark may lag, so a record of its own marks the end."""
-    left = {(topic, n) for topic in TOPICS[brokers.kind] for n in range(PARTITIONS)}
+    left = {(topic, n) for topic in brokers.topics for n in range(PARTITIONS)}
     producer, end, records = Producer(brokers.client), os.urandom(8), []
     for topic, partition in left:
         producer.produce(topic, end, "end", partition)
@@ -113,7 +122,7 @@ def metadata(brokers):
         "producer": brokers.ask("txn", "describe", "writer")[0]["producer_id"],
         "settings": {
             topic: {it["key"]: it["value"] for it in described["settings"] if it["key"] in str(given)}
-            for topic, given in TOPICS[brokers.kind].items()
+            for topic, given in brokers.topics.items()
             for described in brokers.ask("topic", "describe", topic)
         },
         **{kind: brokers.ask(kind, "list") for kind in ("user", "acl", "quota")},
@@ -138,15 +147,37 @@ def compare(expected, found, path):
         assert expected == found, f"{path}: expected {expected}, found {found}"
 
 
+def change_mode(brokers, topic, mode):
+    def has_moved():
+        [described] = brokers.ask("topic", "describe", topic)
+        return described["storage_mode"] == mode and "partitions_to_move" not in described
+
+    brokers.ask("topic", "alter", topic, "--set", f"storage.mode={mode}")
+    wait_until(f"{topic} has moved", has_moved)
+
+
+def is_compacted_in_bucket(brokers):
+    bucket = Path("bucket", "stateless" if brokers.kind == "stateless" else "").resolve()
+    [status] = brokers.ask("tier", "status", "--from", bucket.as_uri())
+    sizes = [it["bytes"] for it in status["partitions"] if "compacted-" in it["partition"]]
+    # Four transactions have been uploaded, and the values of little more than one remain.
+    return len(sizes) == PARTITIONS and sum(sizes) < 2 * RECORDS * 300
+
+
 def make(brokers, archive):
+    brokers.topics = TOPICS[brokers.kind]
     brokers.found()
-    for name, given in TOPICS[brokers.kind].items():
+    for name, given in brokers.topics.items():
         flags = settings([*given, "retention.ms=-1"])
         brokers.ask("topic", "create", name, "--partitions", str(PARTITIONS), *flags)
     brokers.ask("user", "create", "alice")
     brokers.ask("acl", "add", "alice", "--allow", "read", "--topic", "diskless")
     brokers.ask("quota", "set", "--for-user", "alice", "--producer-byte-rate", "1MiB")
-    records = write(brokers, 1) | write(brokers, 2)
+    records = write(brokers, 1)
+    for topic in brokers.topics:
+        if topic.startswith("to-"):
+            change_mode(brokers, topic, topic.removeprefix("to-"))
+    records |= write(brokers, 2)
     for offset, group in enumerate(GROUPS, 7):
         member = Consumer({**brokers.client, "group.id": group, "group.protocol": group})
         member.subscribe(["diskless"])
@@ -156,6 +187,7 @@ def make(brokers, archive):
     # The records so far end up in segments, and the rest stay in WAL objects.
     wait_until("all is merged", lambda: brokers.metric("thalweg_storage_unmerged_objects") == 0)
     wait_until("all is uploaded", lambda: brokers.metric("thalweg_history_backlog_bytes") == 0)
+    wait_until("the bucket is compacted", lambda: is_compacted_in_bucket(brokers))
     records |= write(brokers, 3)
     assert read(brokers) == records
     Path("expected.json").write_text(json.dumps({"records": digests(records), "metadata": metadata(brokers)}))
@@ -169,6 +201,7 @@ def make(brokers, archive):
 def check(brokers, archive):
     subprocess.run(["tar", "-xJf", archive], check=True)
     expected = json.loads(Path("expected.json").read_text())
+    brokers.topics = {name: TOPICS[brokers.kind][name] for name in expected["records"]}
     brokers.start()
     # This aborts the transaction that the release left open, unless it has timed out.
     new_producer(brokers, "unfinished")

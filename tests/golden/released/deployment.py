@@ -61,6 +61,8 @@ def get(node, route):
 class Deployment:
     def __init__(self, binary, kind):
         self.binary, self.kind, self.running = binary, kind, {}
+        #: The settings of each topic that the test writes to.
+        self.topics = {}
         self.nodes = (1, 2, 3) if kind == "cluster" else (1,)
         self.client = {"bootstrap.servers": address(1, KAFKA), "log_level": 0}
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("THALWEG_")}
