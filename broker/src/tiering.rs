@@ -186,6 +186,8 @@ impl History {
                 History::new(Tier::open(log, store.clone(), copy, settings, ownership).await?, store)
             }
         };
+        // Nothing expires until the topics are loaded.
+        history.tier.set_retention_source(|_| None);
         keep_metadata(log).await?;
         history.tier.set_metadata(log.partition(PARTITION)?.id());
         Ok(Some(Arc::new(history)))

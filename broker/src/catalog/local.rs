@@ -60,12 +60,13 @@ impl LocalPartitions {
             journal: catalog.journal.clone(),
             registry: catalog.registry.clone(),
             producers: catalog.producers.clone(),
-            history: history.map(OnceLock::from).unwrap_or_default(),
+            history: OnceLock::new(),
             modes,
             groups,
             begun_anew: HashSet::new(),
             pending: Mutex::default(),
         };
+        history.into_iter().for_each(|history| local.use_history(history));
         local.remove_leftovers().await?;
         local.serve_modes();
         for topic in catalog.topics() {
@@ -92,7 +93,8 @@ impl LocalPartitions {
     }
 
     pub(super) fn use_history(&self, history: Arc<History>) {
-        self.history.get_or_init(|| history);
+        let (tier, registry) = (self.history.get_or_init(|| history).tier(), Arc::downgrade(&self.registry));
+        tier.set_retention_source(move |replica| registry.upgrade()?.retention_of(replica));
         self.registry.topics().iter().for_each(|topic| self.set_retention(topic, &self.local_keys(topic)));
     }
 
@@ -240,9 +242,7 @@ impl LocalPartitions {
             let (settings, partition) =
                 (self.registry.settings_of(topic, key.index), topic.partition(key.index.cast_signed()));
             if let Some(partition) = partition.filter(|it| it.is_led()) {
-                if settings.is_tiered() {
-                    history.retain(partition.log().id(), settings.retention());
-                }
+                history.retain(partition.log().id(), settings.retention());
                 history.tier().set_compaction(partition.log().id(), settings.key_compaction());
             }
         }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use thalweg::Retention;
 use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::StorageMode;
 use uuid::Uuid;
@@ -271,6 +272,11 @@ impl Registry {
         let (topic, index, _) = of_replica(replica)?;
         let key = PartitionKey::new(self.topic(topic)?.id.as_u128(), index);
         self.locate(key).filter(|(_, name)| name == replica).map(|_| key)
+    }
+
+    /// The total retention of the partition that has this name in the engine, whether or not it is open.
+    pub(crate) fn retention_of(&self, replica: &str) -> Option<Retention> {
+        Some(self.locate(self.key_of(replica)?)?.0.settings.retention())
     }
 }
 

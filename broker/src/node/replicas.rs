@@ -104,9 +104,8 @@ impl OpenReplicas {
             return;
         };
         if let Some(history) = &broker.history {
-            if config.tiered {
-                history.retain(open.partition.id(), retention);
-            }
+            // The store keeps its records after tiering is turned off.
+            history.retain(open.partition.id(), retention);
             history.tier().set_compaction(open.partition.id(), compaction);
         }
         if std::mem::replace(&mut open.trigger, trigger) != trigger {

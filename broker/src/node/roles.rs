@@ -79,10 +79,7 @@ impl Roles for Led {
     fn retentions(&self, partitions: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>> {
         Box::pin(async move {
             let Some(broker) = self.synced().await else { return BTreeMap::new() };
-            let retention = |name: String| {
-                let (topic, _) = broker.topics.registry.locate(broker.topics.registry.key_of(&name)?)?;
-                Some((name, topic.settings.retention()))
-            };
+            let retention = |name: String| broker.topics.registry.retention_of(&name).map(|it| (name, it));
             partitions.into_iter().filter_map(retention).collect()
         })
     }

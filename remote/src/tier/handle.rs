@@ -376,6 +376,13 @@ impl Tier {
         self.shared.retain(partition, retention);
     }
 
+    /// Has each maintenance pass ask `source` for the retention of a partition, by its name. The retention
+    /// in the remote manifest, which may be outdated, then deletes nothing.
+    #[doc(hidden)]
+    pub fn set_retention_source(&self, source: impl Fn(&str) -> Option<Retention> + Send + Sync + 'static) {
+        self.shared.set_retention_source(Box::new(source));
+    }
+
     /// Has a partition compacted by key in the store, or no longer. It is not saved: set it after each start.
     /// Unless the partition is also compacted on disk, the compacted records are then read from the store.
     pub fn set_compaction(&self, partition: PartitionId, compaction: Option<KeyCompaction>) {

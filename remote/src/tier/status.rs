@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::config::{KeyCompaction, TierConfig};
 use super::error::TierError;
+use super::manifest::edit::TieredPartition;
 use super::manifest::log::SharedCatalog;
 use super::roles::Roles;
 use super::upload::object::Uploaded;
@@ -97,6 +98,8 @@ impl Counters {
     }
 }
 
+type RetentionSource = Box<dyn Fn(&str) -> Option<Retention> + Send + Sync>;
+
 /// State that the worker shares with the handle.
 pub(crate) struct Shared {
     counters: Mutex<Counters>,
@@ -106,6 +109,8 @@ pub(crate) struct Shared {
     pub refreshes: AtomicU64,
     /// See [`Tier::set_metadata`](super::Tier::set_metadata).
     pub metadata: OnceLock<PartitionId>,
+    /// See [`Tier::set_retention_source`](super::Tier::set_retention_source).
+    retention_source: Mutex<Option<RetentionSource>>,
     /// Set when a log that has started during an outage turns out to be older than its store.
     pub outdated: SetOnce<TierError>,
     publishing: Mutex<()>,
@@ -119,6 +124,7 @@ impl Shared {
             refreshes: AtomicU64::new(0),
             outdated: SetOnce::new(),
             metadata: OnceLock::new(),
+            retention_source: Mutex::default(),
             publishing: Mutex::default(),
         }
     }
@@ -219,6 +225,19 @@ impl Shared {
 
     pub(crate) fn retention(&self, partition: PartitionId) -> Option<Retention> {
         self.lock().retentions.get(&partition).copied()
+    }
+
+    pub(crate) fn set_retention_source(&self, source: RetentionSource) {
+        *self.retention_source.lock().unwrap_or_else(PoisonError::into_inner) = Some(source);
+    }
+
+    /// The retention that a partition has now. None if that is unknown, so that nothing may be deleted.
+    pub(crate) fn present_retention(&self, meta: &TieredPartition) -> Option<Retention> {
+        let given = self.retention(meta.id);
+        match &*self.retention_source.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(source) => source(&meta.name).or(given),
+            None => given.or(Some(meta.retention)),
+        }
     }
 
     pub(crate) fn set_compaction(&self, partition: PartitionId, compaction: Option<KeyCompaction>) {

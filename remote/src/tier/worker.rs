@@ -268,7 +268,7 @@ impl Worker {
             let found = self.log.partition(&meta.name).ok().filter(|found| found.id() == meta.id);
             let Some(partition) = found else { continue };
             let Some(info) = partition.describe().await else { continue };
-            let retention = self.shared.retention(meta.id).unwrap_or(meta.retention);
+            let retention = self.shared.present_retention(&meta).unwrap_or(meta.retention);
             if (info.config, retention) != (meta.config, meta.retention) {
                 changes.push(Change::Partition(TieredPartition { config: info.config, retention, ..meta }));
             }

@@ -17,5 +17,6 @@ mod racks;
 mod recovery;
 mod replicas;
 mod restarts;
+mod retention;
 mod shards;
 mod spreading;

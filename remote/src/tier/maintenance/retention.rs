@@ -28,14 +28,23 @@ impl Worker {
         catalog.partitions.values().filter_map(advanced).collect()
     }
 
+    /// The same by the present settings. The manifest only has those of an earlier time.
+    async fn expired_now(&self) -> Vec<TieredPartition> {
+        let Some(roles) = &self.shared.roles else {
+            return self.expired(|meta| self.shared.present_retention(meta));
+        };
+        // Leaders keep the manifest's retention up to date, but a leader may be behind or deposed.
+        let candidates = self.expired(|meta| Some(meta.retention));
+        if candidates.is_empty() {
+            return candidates;
+        }
+        let present = roles.retentions(candidates.into_iter().map(|meta| meta.name).collect()).await;
+        self.expired(|meta| present.get(&meta.name).copied())
+    }
+
     /// Advances the start of each partition that exceeds its retention, in the store and on disk.
     pub(crate) async fn enforce_retention(&mut self) -> Result<(), TierError> {
-        let mut changes = self.expired(|meta| Some(meta.retention));
-        if let Some(roles) = self.shared.roles.clone().filter(|_| !changes.is_empty()) {
-            // The manifest has what a leader last wrote, and that leader may be behind or deposed.
-            let current = roles.retentions(changes.into_iter().map(|meta| meta.name).collect()).await;
-            changes = self.expired(|meta| current.get(&meta.name).copied());
-        }
+        let changes = self.expired_now().await;
         if changes.is_empty() {
             return Ok(());
         }
