@@ -63,6 +63,10 @@ impl Leader {
             return Appending::Done(Err(error));
         }
         match producers.begin(header, now_ms) {
+            // After this error a client aborts and gets a new epoch. An out-of-order error would be fatal.
+            verdict if producers.reuses_sequence(header, &verdict) => {
+                Appending::Done(Err(ResponseError::UnknownProducerId))
+            }
             Verdict::Append(place) => {
                 if header.is_transactional() {
                     producers.open_transaction(header, &place, self.high_watermark() as u64);

@@ -9,6 +9,11 @@ pub(crate) fn after(sequence: i32, steps: i32) -> i32 {
     sequence.wrapping_add(steps) & i32::MAX
 }
 
+/// Sequence numbers wrap, so half of them count as earlier than `other`.
+pub(super) fn precedes(sequence: i32, other: i32) -> bool {
+    sequence.wrapping_sub(other) & i32::MAX > i32::MAX / 2
+}
+
 /// How far a batch has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -88,9 +93,7 @@ impl Batches {
         if self.sent.iter().any(|sent| sent.state == State::Failed) {
             return Err(Verdict::InFlight);
         }
-        // Half of all numbers are ahead, the others behind.
-        let ahead = first.wrapping_sub(self.next) & i32::MAX <= i32::MAX / 2;
-        if first != self.next && !(self.may_skip && ahead) {
+        if first != self.next && (!self.may_skip || precedes(first, self.next)) {
             return Err(Verdict::OutOfOrder { expected: self.next });
         }
         self.may_skip = false;

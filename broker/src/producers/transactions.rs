@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use kafka_protocol::ResponseError;
 
 use crate::batch::BatchHeader;
-use crate::producers::{Fences, Marker, ProducerEpoch, Producers, Stamp, Ticket};
+use crate::producers::batches::precedes;
+use crate::producers::{Fences, Marker, ProducerEpoch, Producers, Stamp, Ticket, Verdict};
 
 /// Aborted transactions, and searches, that a partition remembers.
 const REMEMBERED_MAX: usize = 256;
@@ -149,6 +150,21 @@ impl Producers {
                 let stamp = verified.ok_or(ResponseError::ConcurrentTransactions)?;
                 self.transactions().fences.pass(id, epoch, stamp)
             }
+        }
+    }
+
+    /// Whether a transactional batch has used sequence numbers, and is no retry within its transaction.
+    ///
+    /// When librdkafka aborts, it drops the batches that await a retry, and gives their numbers to new
+    /// records. If the dropped batch was stored, the new one looks like its duplicate.
+    pub(crate) fn reuses_sequence(&self, header: &BatchHeader, verdict: &Verdict) -> bool {
+        match *verdict {
+            _ if !header.is_transactional() => false,
+            Verdict::Duplicate { base_offset, .. } => {
+                self.open(header.producer_id).is_none_or(|open| base_offset < open.first)
+            }
+            Verdict::OutOfOrder { expected } => precedes(header.base_sequence, expected),
+            _ => false,
         }
     }
 

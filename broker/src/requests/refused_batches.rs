@@ -136,6 +136,9 @@ pub(super) fn refusal_of(error: ResponseError, version: i16) -> Refusal {
             Refusal::new(ResponseError::TransactionAbortable, outside)
         }
         ResponseError::InvalidTxnState => Refusal::new(error, outside),
+        ResponseError::UnknownProducerId => {
+            Refusal::new(error, "the batch reuses the sequence numbers of another; abort the transaction")
+        }
         error => Refusal::of(error),
     }
 }

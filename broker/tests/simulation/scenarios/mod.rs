@@ -20,3 +20,4 @@ mod restarts;
 mod retention;
 mod shards;
 mod spreading;
+mod transactions;
