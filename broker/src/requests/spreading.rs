@@ -6,6 +6,9 @@
 //! as leaders. To the producer this is an ordinary change of leader. Other clients keep the real leaders.
 //!
 //! A producer gets few aliases, because librdkafka can busy-poll in the thread of each connection.
+//!
+//! A transactional producer gets none. When a response lacks an alias, librdkafka closes that connection with
+//! its batches in flight, and an abort at that moment makes it reuse their sequence numbers.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -97,7 +100,8 @@ impl Spreading {
 
     /// Refuses a batch if the connection is at its limit, with partitions that belong on different ones.
     pub(super) fn admit(&self, call: &Call, topic: &Topic, index: i32, batch: &[u8]) -> Result<(), Refusal> {
-        let Some(header) = BatchHeader::read(batch).ok().filter(BatchHeader::is_idempotent) else {
+        let may_spread = |it: &BatchHeader| it.is_idempotent() && !it.is_transactional();
+        let Some(header) = BatchHeader::read(batch).ok().filter(may_spread) else {
             return Ok(());
         };
         let State { producer, recent, redirected_at, is_granted } = &mut *lock(&self.state);

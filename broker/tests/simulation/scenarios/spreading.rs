@@ -73,6 +73,11 @@ fn only_an_idempotent_librdkafka_at_its_limit_is_spread() {
             assert_eq!(leaders(client, ("t", 5)).await.0, 1, "{client:?}");
         }
         assert_eq!(leaders_after(&sim, LIBRDKAFKA, Producer::plain(&sim), ("t", 5)).await.0, 1);
+        let transactional = Producer::transactional(&sim, "teller").await;
+        for partition in 0..5 {
+            transactional.add_partition("t", partition).await.unwrap();
+        }
+        assert_eq!(leaders_after(&sim, LIBRDKAFKA, transactional, ("t", 5)).await.0, 1);
     });
 }
 
