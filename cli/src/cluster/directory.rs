@@ -9,7 +9,7 @@ use thalweg_cluster::node::Member;
 use crate::Global;
 use crate::ask::Consent;
 use crate::config::{ConfigArgs, Effective, load};
-use crate::output::{Out, remark};
+use crate::output::{Out, remark, warn};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
@@ -57,9 +57,17 @@ pub(super) fn recover_quorum(global: &Global, args: &ConfigArgs, consent: &Conse
     let config = load(global, args)?.config;
     let dir = config.engine.data_dir.display();
     ensure!(thalweg_cluster::node::is_node(&config.engine.data_dir), "{dir} is not a node of a cluster");
+    if config.store.url.is_some() {
+        warn(format_args!(
+            "the rebuilt quorum takes over store.url, and deletes the topics there that {dir} does not know. \
+             To test a backup, give it a copy of the store"
+        ));
+    }
     let question = format!("Make {dir} the only voter? Metadata that it lacks is lost on all nodes.");
     consent.require(&question, "the quorum was not rebuilt")?;
     let members = Vec::from_iter(thalweg_broker::cluster::recover_quorum(&config)?.into_keys());
-    remark(format_args!("the quorum is rebuilt: start this node, and then the others of {members:?}"));
+    remark(format_args!(
+        "the quorum is rebuilt: start this node, and once it serves, the others of {members:?}"
+    ));
     Ok(())
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::config::{ClusterConfig, is_host_and_port};
 use crate::image::NodeId;
 use crate::node::health::Health;
-use crate::node::{Member, Node, NodeError};
+use crate::node::{Member, Node, NodeError, rebuild};
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Rejection, Transport};
 use crate::peer::wire::within;
@@ -87,6 +87,10 @@ impl Node {
         let response = Discovered::Member { node: self.id(), moved: quorum.addresses.unrecorded() };
         if caller.incarnation == self.0.registration.incarnation {
             return Ok((response, None));
+        }
+        if caller.cluster.as_ref().is_some_and(|it| it.is_rebuild_of(&self.0.dialer.cluster)) {
+            // A restored copy must not take over the address of its original.
+            return rebuild::check_replaceable(self).map(|()| (response, None));
         }
         self.check_announcement(&caller).map_err(Rejection::Other)?;
         let Announcement { from, directory, addresses, cluster, .. } = caller;

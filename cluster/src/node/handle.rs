@@ -19,6 +19,7 @@ use crate::node::commands::Sessions;
 use crate::node::driver::Event;
 use crate::node::health::{Health, Lease, Peers};
 use crate::node::messages::{Call, Heartbeat, Outcome, Proposal, Reply};
+use crate::node::rebuild::Rebuilds;
 use crate::node::records::{BARRIER_KEY, Metadata, Record};
 use crate::node::vitals::Checkup;
 use crate::node::{ChangeError, METADATA, Member, NodeError};
@@ -80,6 +81,7 @@ pub(super) struct Shared {
     pub quorum: Quorum,
     pub peers: Peers,
     pub checkup: Checkup,
+    pub rebuilds: Rebuilds,
     pub events: mpsc::Sender<Event>,
     pub metadata: RwLock<Metadata>,
     /// The metadata up to here has reached the host.

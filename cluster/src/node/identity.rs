@@ -22,6 +22,12 @@ pub(crate) struct ClusterId {
     pub generation: u32,
 }
 
+impl ClusterId {
+    pub(super) fn is_rebuild_of(&self, other: &ClusterId) -> bool {
+        (&self.id, self.founder) == (&other.id, other.founder) && self.generation > other.generation
+    }
+}
+
 /// The addresses at which others reach a node, each `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `identity` | The file that says which cluster a data directory belongs to. |
 //! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
+//! | `rebuild` | Whether a rebuilt quorum may replace the previous one. |
 //! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
 //! | `announcing` | New nodes and new addresses reach the member list. |
 //! | `readiness` | Whether it is safe to stop another node. |
@@ -36,6 +37,7 @@ mod identity;
 pub(crate) mod messages;
 mod monitor;
 mod readiness;
+mod rebuild;
 mod records;
 mod runner;
 mod running;

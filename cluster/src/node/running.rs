@@ -27,7 +27,7 @@ use crate::node::handle::Shared;
 use crate::node::health::{Health, Lease, Peers, TICK};
 use crate::node::identity::{Identity, Stage, unusable};
 use crate::node::readiness::{Waiting, warn_of_lost_majority};
-use crate::node::{ChangeError, Host, Member, Node, NodeError, Proposal, duties, server};
+use crate::node::{ChangeError, Host, Member, Node, NodeError, Proposal, duties, rebuild, server};
 use crate::peer::discovery::Announcement;
 use crate::peer::tls::Tls;
 use crate::peer::transport::{Dialer, Process, Transport};
@@ -129,6 +129,9 @@ impl RunningNode {
         let own = announcement(&config, &transport, incarnation, &listeners);
         let bootstrap = Bootstrap::new(&config, &transport, &wal, own.as_ref(), &waiting);
         let identity = prepare(log, data_dir, bootstrap, found).await?;
+        rebuild::check_start(&identity, &transport, &config)
+            .await
+            .map_err(|reason| unusable(data_dir, reason))?;
         let announcement = own.map(|own| Announcement { cluster: Some(identity.cluster.clone()), ..own });
         let process = Process { incarnation, feature_level_max: config.supported_feature_level() };
         let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
@@ -155,6 +158,7 @@ impl RunningNode {
             is_registered: watch::Sender::new(false),
             is_isolated: watch::Sender::new(false),
             checkup: Default::default(),
+            rebuilds: Default::default(),
             lease: Lease::new(),
             is_metadata_proven: watch::Sender::new(false),
             is_stopping: false.into(),
@@ -166,6 +170,7 @@ impl RunningNode {
         }));
         let (events, tasks) = (Some(queued), JoinSet::new());
         let mut running = RunningNode { node: node.clone(), events, tasks, control, waiting, announcement };
+        running.spawn(rebuild::follow(node.clone()));
         running.spawn(server::listen(node.clone(), wal, false));
         running.spawn_control(server::listen(node, raft, true));
         Ok(running)
@@ -211,6 +216,7 @@ impl RunningNode {
         let joined = async {
             let _ = node.0.is_registered.subscribe().wait_for(|is_registered| *is_registered).await;
             node.formed().await;
+            node.0.rebuilds.set_joined().await;
         };
         let (mut joined, began) = (std::pin::pin!(joined), tokio::time::Instant::now());
         loop {

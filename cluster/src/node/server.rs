@@ -18,9 +18,8 @@ use crate::net::{TcpListener, TcpStream};
 use crate::node::driver::Event;
 use crate::node::feature_level::unsupported;
 use crate::node::handle::SETTLE_TIMEOUT;
-use crate::node::identity::{Identity, Stage};
 use crate::node::messages::{Call, Lane, REQUEST_BYTES_MAX, Reply, Report};
-use crate::node::{Node, NodeError};
+use crate::node::{Node, NodeError, rebuild};
 use crate::peer::transport::{Greeting, Purpose, Rejection};
 use crate::peer::wire::{self, malformed, within};
 use crate::replication::Frame;
@@ -104,12 +103,9 @@ fn judge(node: &Node, greeting: &Greeting, is_for_raft: bool) -> Result<(), Reje
     if (&own.id, own.founder) != (&other.id, other.founder) {
         reject(format!("node {id} belongs to cluster {}, and its peer to another one, {}", own.id, other.id))
     } else if other.generation < own.generation {
-        reject(format!("the quorum has been rebuilt, and node {} has not rejoined it", greeting.from))
+        reject(rebuild::outdated(greeting.from))
     } else if other.generation > own.generation {
-        let identity = Identity { node: id, cluster: other.clone(), stage: Stage::Superseded };
-        let reason = "the quorum has been rebuilt on another node; start this node again to rejoin";
-        node.fail(identity.save(&node.0.data_dir).err().unwrap_or(NodeError::Excluded(reason.into())));
-        reject(format!("node {id} has to restart to join the rebuilt quorum"))
+        rebuild::respond(node, greeting)
     } else if node.0.quorum.state().retired.contains(&greeting.directory) {
         Err(Rejection::Removed)
     } else if greeting.feature_level_max() < node.feature_level() {

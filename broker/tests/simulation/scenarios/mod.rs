@@ -14,6 +14,7 @@ mod mirroring;
 mod mode_changes;
 mod producers;
 mod racks;
+mod rebuilt_quorum;
 mod recovery;
 mod replicas;
 mod restarts;

@@ -1,0 +1,103 @@
+//! `cluster recover-quorum` on a backup, or by mistake, while the cluster is intact.
+
+use thalweg_broker::cluster::recover_quorum;
+
+use crate::client::Isolation::Committed;
+use crate::world::{Setup, Sim, State, network, pass, simulate};
+
+fn seeded() -> Setup {
+    Setup::cluster(3).with(|it| it.seeds = 3)
+}
+
+async fn rebuild(sim: &Sim) {
+    sim.offline(3, async |it| recover_quorum(&it.broker)).await.unwrap();
+}
+
+/// Another machine with a backup of node 3, on which the quorum is rebuilt.
+async fn restore_elsewhere(sim: &Sim) -> Sim {
+    let drill = Sim::new(sim.setup.borrow().clone());
+    drill.restore(3, &sim.disk(3));
+    rebuild(&drill).await;
+    drill
+}
+
+async fn write(sim: &Sim, mode: &str) {
+    sim.create_topic("t", 1, &[("storage.mode", mode)]).await;
+    sim.produce("t", 0, &["kept"]).await;
+}
+
+async fn check(sim: &Sim) {
+    sim.healthy().await;
+    sim.produce("t", 0, &["more"]).await;
+    assert_eq!(sim.read("t", 0, Committed).await, ["kept", "more"]);
+}
+
+#[test]
+fn a_restored_backup_does_not_start_beside_its_cluster() {
+    simulate(seeded().with_store(), async |sim| {
+        let drill = restore_elsewhere(&sim).await;
+        write(&sim, "diskless").await;
+        let error = drill.try_start(3).await.unwrap_err();
+        assert!(error.contains("the cluster still runs"), "{error}");
+        sim.restart(1).await;
+        check(&sim).await;
+    });
+}
+
+#[test]
+fn a_running_backup_takes_over_no_node_even_without_a_majority() {
+    for setup in [seeded(), Setup::cluster(3)] {
+        simulate(setup, async |sim| {
+            let drill = restore_elsewhere(&sim).await;
+            write(&sim, "local").await;
+            sim.nodes().for_each(|node| sim.kill(node));
+            drill.start(3).await;
+            for node in sim.nodes() {
+                sim.launch(node);
+                pass(5000).await;
+            }
+            check(&sim).await;
+        });
+    }
+}
+
+#[test]
+fn a_majority_refuses_a_member_that_was_rebuilt_by_mistake_also_during_restarts() {
+    simulate(seeded(), async |sim| {
+        sim.stop(3).await;
+        write(&sim, "local").await;
+        rebuild(&sim).await;
+        sim.isolate(&[3]);
+        sim.start(3).await;
+        network::heal();
+        for node in [1, 2] {
+            pass(6000).await;
+            sim.kill(node);
+            pass(3000).await;
+            sim.start(node).await;
+        }
+        sim.kill(3);
+        sim.wipe(3);
+        sim.launch(3);
+        check(&sim).await;
+    });
+}
+
+#[test]
+fn stopped_nodes_join_a_rebuilt_seed_that_has_moved_although_they_are_a_majority() {
+    simulate(seeded(), async |sim| {
+        write(&sim, "local").await;
+        sim.nodes().for_each(|node| sim.kill(node));
+        sim.relocate(3);
+        rebuild(&sim).await;
+        sim.start(3).await;
+        sim.launch(1);
+        sim.launch(2);
+        for node in [1, 2] {
+            assert!(sim.exited(node).await.unwrap_err().contains("start this node again"));
+            sim.launch(node);
+        }
+        check(&sim).await;
+        assert_eq!(sim.state(3), State::Serving);
+    });
+}

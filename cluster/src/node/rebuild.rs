@@ -1,0 +1,160 @@
+//! Decides between a quorum that `cluster recover-quorum` has rebuilt and the one that it is to replace.
+//!
+//! A node that joins the rebuilt quorum deletes its metadata, and a restored backup greets the members just as
+//! a real survivor does. So a greeting alone proves nothing:
+//!
+//! 1. A node that serves with a majority refuses, and keeps refusing until it is restarted. Otherwise the
+//!    restart of another node, which takes the majority away for a moment, would make it give in.
+//! 2. A rebuilt quorum does not start while any member refuses. It would share that cluster's object store.
+//! 3. A node joins only if no member refuses, and if it finds the rebuilt quorum at an address that it knows
+//!    already. A copy on another machine therefore cannot take over even a cluster that is starting.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::join_all;
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
+
+use crate::config::ClusterConfig;
+use crate::image::NodeId;
+use crate::node::announcing::{ANNOUNCE_EVERY, announce_to};
+use crate::node::identity::{Identity, Stage};
+use crate::node::readiness::Waiting;
+use crate::node::{ClusterId, Member, Node, NodeError};
+use crate::peer::discovery::Announcement;
+use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
+use crate::peer::wire::within;
+
+/// Nodes recognize this text and that of [`outdated`], so both are part of the peer protocol.
+const STILL_RUNNING: &str = "the cluster still runs with its previous quorum, and refuses the rebuilt one";
+
+/// The response of a rebuilt quorum to a node of an earlier one.
+pub(super) fn outdated(caller: NodeId) -> String {
+    format!("the quorum has been rebuilt, and node {caller} has not rejoined it")
+}
+
+fn is_rejected_with<T>(response: &io::Result<T>, reason: &str) -> bool {
+    matches!(response.as_ref().map_err(Rejection::of), Err(Some(Rejection::Other(it))) if it == reason)
+}
+
+/// What a node knows of rebuilt quorums.
+#[derive(Default)]
+pub(super) struct Rebuilds {
+    has_joined: AtomicBool,
+    has_refused: AtomicBool,
+    /// The latest greeting that was not refused at once.
+    greeting: watch::Sender<Option<Greeting>>,
+    /// Held while a greeting is verified, so that the node does not begin to serve meanwhile.
+    verifying: Mutex<()>,
+}
+
+impl Rebuilds {
+    /// Records that the node is about to serve clients. It never resolves if the node is superseded.
+    pub(super) async fn set_joined(&self) {
+        let _verified = self.verifying.lock().await;
+        self.has_joined.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Fails if this node refuses a rebuilt quorum.
+pub(super) fn check_replaceable(node: &Node) -> Result<(), Rejection> {
+    let Rebuilds { has_joined, has_refused, .. } = &node.0.rebuilds;
+    let is_serving = has_joined.load(Ordering::Relaxed) && node.lost_majority().is_none();
+    if is_serving && !has_refused.swap(true, Ordering::Relaxed) {
+        tracing::warn!("refused a quorum that `cluster recover-quorum` has rebuilt: this one has a majority");
+    }
+    if has_refused.load(Ordering::Relaxed) { Err(Rejection::Other(STILL_RUNNING.into())) } else { Ok(()) }
+}
+
+/// Responds to the greeting of a rebuilt quorum, and has it [verified](follow).
+pub(super) fn respond(node: &Node, greeting: &Greeting) -> Result<(), Rejection> {
+    check_replaceable(node)?;
+    node.0.rebuilds.greeting.send_replace(Some(greeting.clone()));
+    Err(Rejection::Other(format!("node {} has not joined the rebuilt quorum; see its log", node.id())))
+}
+
+/// Fails if this start would found a rebuilt quorum beside the previous one.
+pub(super) async fn check_start(
+    identity: &Identity,
+    transport: &Transport,
+    config: &ClusterConfig,
+) -> Result<(), String> {
+    let (Stage::Founder(seed), 1..) = (&identity.stage, identity.cluster.generation) else { return Ok(()) };
+    let running = refusing_members(&identity.cluster, seed.members.clone(), transport, config).await;
+    if running.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "its quorum was rebuilt, but the cluster still runs at {}. To test a backup, use a machine that \
+         reaches neither those nodes nor their object store. To rejoin them, empty this directory. To replace \
+         their metadata with this copy, stop them all first",
+        running.join(", ")
+    ))
+}
+
+/// The addresses of the other members that refuse a quorum. It asks with an announcement, because a greeting
+/// would make an empty node join.
+async fn refusing_members(
+    rebuilt: &ClusterId,
+    mut members: BTreeMap<NodeId, Member>,
+    transport: &Transport,
+    config: &ClusterConfig,
+) -> Vec<String> {
+    let Transport { node: from, directory, .. } = *transport;
+    members.remove(&from);
+    // No node records these addresses, because they are invalid.
+    let (cluster, addresses) = (Some(rebuilt.clone()), Member::new("", "", ""));
+    let question = Announcement { from, directory, incarnation: 0, cluster, addresses };
+    let others = members.into_values().map(|member| member.wal).collect();
+    let responses = announce_to(others, &question, transport, config).await.into_iter();
+    responses.filter(|(_, response)| is_rejected_with(response, STILL_RUNNING)).map(|it| it.0).collect()
+}
+
+/// Ends the node once it has verified a rebuilt quorum, which its next start then joins.
+pub(super) async fn follow(node: Node) -> Result<(), NodeError> {
+    let (mut greetings, warnings) = (node.0.rebuilds.greeting.subscribe(), Waiting::default());
+    while greetings.changed().await.is_ok() {
+        let Some(Greeting { from, cluster, .. }) = greetings.borrow_and_update().clone() else { continue };
+        let verifying = node.0.rebuilds.verifying.lock().await;
+        let Err(reason) = verify(&node, from, &cluster).await else {
+            let identity = Identity { node: node.id(), cluster, stage: Stage::Superseded };
+            let reason = "the quorum has been rebuilt on another node; start this node again to rejoin";
+            node.fail(identity.save(&node.0.data_dir).err().unwrap_or(NodeError::Excluded(reason.into())));
+            return std::future::pending().await;
+        };
+        drop(verifying);
+        warnings.log(&format!("not joining the rebuilt quorum of node {from}: {reason}"));
+        sleep(ANNOUNCE_EVERY).await;
+    }
+    Ok(())
+}
+
+async fn verify(node: &Node, caller: NodeId, rebuilt: &ClusterId) -> Result<(), String> {
+    // A node that no Raft leader has reached knows no member, and has no metadata to lose.
+    if node.0.quorum.voters().is_empty() && node.0.quorum.last_entry().1 == 0 {
+        return Ok(());
+    }
+    if !is_rebuilt_at_known_address(node, caller).await {
+        return Err("it is not at its recorded address, so it may be a restored copy; if it has moved, add \
+            its address to cluster.seeds"
+            .into());
+    }
+    let (Dialer { transport, .. }, config) = (&node.0.dialer, &node.0.config);
+    match refusing_members(rebuilt, node.members(), transport, config).await.first() {
+        Some(address) => Err(format!("the node at {address} still runs with the previous quorum")),
+        None => check_replaceable(node).map_err(|refusal| refusal.to_string()),
+    }
+}
+
+async fn is_rebuilt_at_known_address(node: &Node, peer: NodeId) -> bool {
+    let (config, dialer) = (&node.0.config, &node.0.dialer);
+    let mut addresses = config.seed_addresses();
+    addresses.extend(node.members().remove(&peer).map(|member| member.wal));
+    let greet = |address: String| async move {
+        let response = within(config.failure_timeout(), dialer.dial(peer, &address, Purpose::Requests)).await;
+        is_rejected_with(&response, &outdated(node.id()))
+    };
+    join_all(addresses.into_iter().map(greet)).await.contains(&true)
+}
