@@ -182,6 +182,11 @@ impl ObjectStore for Faulty {
         })
     }
 
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        let fate = self.fate(Operation::Create, "trial/");
+        Box::pin(self.meet(fate, Operation::Create, "trial/", self.truth.enforces_conditional_create()))
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move {
             let fate = self.fate(Operation::Get, name);

@@ -108,30 +108,29 @@ async fn write_and_read(store: &dyn ObjectStore) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Whether the store keeps the one promise that the history is built on. Asked with patience, as the history
-/// asks: MinIO hangs up on some of those who come second.
+/// Runs the broker's own trial, and then a longer race. A store that has not passed both fails the check.
 async fn compete(store: Arc<RetryingStore>) -> Finding {
+    let broken = |reason: String| {
+        let advice = "do not use this store: fencing would fail, and two logs could own it. Use a store \
+                      that supports `If-None-Match: *`, or a newer version of this one";
+        finding(Verdict::Fail, "broken".into(), reason, Some(advice))
+    };
+    let unfinished =
+        |reason: String, advice| finding(Verdict::Fail, "not finished".into(), reason, Some(advice));
+    match store.enforces_conditional_create().await {
+        Ok(true) => {}
+        Ok(false) => return broken("the store let two writers create the same object".into()),
+        Err(error) => return unfinished(error.to_string(), advice(error.failure)),
+    }
     match timeout(RACE_MAX, race(store, ROUNDS, WRITERS)).await {
         Ok(Ok(report)) if report.is_trustworthy() => {
             finding(Verdict::Pass, "one winner per race".into(), report.to_string(), None)
         }
-        Ok(Ok(report)) => {
-            let advice = "do not use this store: fencing would fail, and two logs could own it. Use a store \
-                          that supports `If-None-Match: *`, or a newer version of this one";
-            finding(Verdict::Fail, "broken".into(), report.to_string(), Some(advice))
-        }
-        Ok(Err(error)) => {
-            let advice = advice(error.failure);
-            finding(Verdict::Unknown, "not finished".into(), error.to_string(), Some(advice))
-        }
+        Ok(Ok(report)) => broken(report.to_string()),
+        Ok(Err(error)) => unfinished(error.to_string(), advice(error.failure)),
         Err(_) => {
             let reason = format!("{ROUNDS} races took more than {} s", RACE_MAX.as_secs());
-            finding(
-                Verdict::Unknown,
-                "not finished".into(),
-                reason,
-                Some("try again when the store is less busy"),
-            )
+            unfinished(reason, "try again when the store is less busy")
         }
     }
 }

@@ -86,38 +86,6 @@ pub(super) async fn find_writer(
     })
 }
 
-/// Whether the store creates an object that exists already.
-pub(super) async fn creates_twice<S: ObjectStore + ?Sized>(store: &S) -> Result<bool, StoreError> {
-    let name = format!("trial/{}", uuid::Uuid::new_v4().simple());
-    let trial = async {
-        store.create(&name, Bytes::from_static(b"first")).await?;
-        store.create(&name, Bytes::from_static(b"second")).await
-    };
-    let second = trial.await?;
-    // The credentials may not allow it, and five bytes do no harm.
-    let _ = store.delete(&name).await;
-    Ok(second == Created::Yes)
-}
-
-/// The error for a store that does not enforce conditional create.
-pub(crate) fn not_conditional(store: &dyn ObjectStore) -> StoreError {
-    StoreError {
-        store: store.url().to_owned(),
-        operation: Operation::Create,
-        name: "trial/".to_owned(),
-        failure: Failure::Refused,
-        reason: "the store ignores conditional create (If-None-Match: *), and has overwritten an existing \
-                 object. Two writers would overwrite each other's acknowledged records. Use a store that \
-                 supports conditional writes"
-            .to_owned(),
-    }
-}
-
-/// Call it before the first create that fences another writer, or that another writer may fence.
-pub(crate) async fn require_conditional_create(store: &dyn ObjectStore) -> Result<(), StoreError> {
-    if store.enforces_conditional_create().await? { Ok(()) } else { Err(not_conditional(store)) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::Memory;

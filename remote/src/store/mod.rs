@@ -18,6 +18,7 @@ mod race;
 mod remote;
 mod retrying;
 mod simulated;
+mod trial;
 mod url;
 
 use std::future::Future;
@@ -27,7 +28,6 @@ use std::pin::Pin;
 use bytes::Bytes;
 
 pub use self::conditional::{PutOutcome, put_if_absent};
-pub(crate) use self::conditional::{not_conditional, require_conditional_create};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
 pub use self::listing::Page;
@@ -49,6 +49,7 @@ pub(crate) use self::retrying::StatsRecorder;
 pub use self::retrying::{OperationStats, RetryConfig, RetryConfigError, RetryingStore, StoreStats};
 #[doc(hidden)]
 pub use self::simulated::SimulatedStores;
+pub(crate) use self::trial::{not_conditional, require_conditional_create};
 pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open, open_with_environment};
 use crate::stretches::checksum;
 
@@ -93,14 +94,14 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// [`StoreError`]. The object may still have been created, or appear later.
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created>;
 
-    /// Whether [`create`](Self::create) refuses a name that exists. Fencing relies on it, and some
-    /// S3-compatible stores overwrite the object instead. The default implementation tries it with an object
-    /// below `trial/`. Only [`race`](race()) shows whether the refusal is atomic.
+    /// Whether [`create`](Self::create) succeeds only once for a name. Fencing relies on it, and some
+    /// S3-compatible stores overwrite the object instead. The default implementation races a few writers
+    /// below `trial/`. [`race`](race()) is the longer test.
     ///
     /// # Errors
     /// [`StoreError`].
     fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
-        Box::pin(async { conditional::creates_twice(self).await.map(|twice| !twice) })
+        Box::pin(trial::creates_once(self))
     }
 
     /// Fails within seconds if the store is down. Only a store with longer timeouts implements it.

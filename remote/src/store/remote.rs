@@ -34,9 +34,9 @@ pub(super) use self::environment::Environment;
 use self::parts::{Dialect, S3Uploads, compose};
 pub(super) use self::services::open;
 use self::transport::{CHECKSUM, NoResponse, Transport};
-use super::conditional::creates_twice;
 use super::listing::list_of_pages;
 use super::multipart::staged;
+use super::trial::creates_once;
 use super::{
     Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Page, StoreError, StoreFuture, name,
 };
@@ -51,8 +51,8 @@ pub(super) struct Remote {
     operator: Operator,
     dialect: Dialect,
     checksums: Checksums,
-    /// Set once the service has shown that it enforces conditional create.
-    is_conditional: OnceCell<()>,
+    /// The result of the trial. A failure stays too, because a later race might pass by chance.
+    is_conditional: OnceCell<bool>,
 }
 
 impl Remote {
@@ -188,15 +188,7 @@ impl ObjectStore for Remote {
     }
 
     fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
-        Box::pin(async {
-            // A store that fails is tried again, because its operator may change its settings.
-            let trial = async || if creates_twice(self).await.map_err(Some)? { Err(None) } else { Ok(()) };
-            self.is_conditional
-                .get_or_try_init(trial)
-                .await
-                .err()
-                .map_or(Ok(true), |it| it.map_or(Ok(false), Err))
-        })
+        Box::pin(async { self.is_conditional.get_or_try_init(|| creates_once(self)).await.copied() })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {

@@ -233,7 +233,9 @@ impl ObjectStore for RetryingStore {
     }
 
     fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
-        let request = Request { operation: Operation::Create, name: "trial/", bytes: Some(0) };
+        // The trial makes many requests, so it gets the timeout of a long transfer.
+        let bytes = Some(self.config.bytes_per_second_min.saturating_mul(super::trial::EXTRA_SECONDS));
+        let request = Request { operation: Operation::Create, name: "trial/", bytes };
         Box::pin(self.retry(request, |_| self.store.enforces_conditional_create()))
     }
 

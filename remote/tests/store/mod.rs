@@ -16,6 +16,8 @@ mod remote;
 #[cfg(feature = "remote")]
 pub(crate) mod server;
 mod suite;
+#[cfg(feature = "remote")]
+mod trial;
 mod waiting;
 
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! A store that is out of reach at times.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use thalweg_remote::store::{
 
 pub(crate) struct Away {
     url: &'static str,
-    store: Memory,
+    store: Arc<dyn ObjectStore>,
     away: AtomicBool,
 }
 
@@ -22,7 +23,11 @@ impl Default for Away {
 
 impl Away {
     pub(crate) fn at(url: &'static str) -> Away {
-        Away { url, store: Memory::default(), away: AtomicBool::new(false) }
+        Away::over(url, Arc::new(Memory::default()))
+    }
+
+    pub(crate) fn over(url: &'static str, store: Arc<dyn ObjectStore>) -> Away {
+        Away { url, store, away: AtomicBool::new(false) }
     }
 
     pub(crate) fn go(&self, away: bool) {
@@ -51,6 +56,10 @@ impl ObjectStore for Away {
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         self.if_there(name, self.store.create(name, bytes))
+    }
+
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        self.if_there("trial/", Box::pin(async { Ok(true) }))
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {

@@ -73,7 +73,8 @@ fn a_history_on_minio_is_whole() {
 #[test]
 fn a_history_on_moto_is_whole() {
     let Some((_moto, store)) = elsewhere::moto() else { return };
-    put_through_everything(0, store.clone(), &store, || {});
+    // The wrapper skips the trial of conditional create, which moto can fail.
+    put_through_everything(0, Arc::new(super::away::Away::over("moto:", store.clone())), &store, || {});
 }
 
 #[test]
