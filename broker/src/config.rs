@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use thalweg_remote::redact;
 use thalweg_remote::store::RetryConfig;
 use thalweg_remote::tier::TierConfig;
 
@@ -32,9 +33,10 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// Names a setting, its value and the rule it breaks.
+    /// Names a setting, its value and the rule it breaks. Secrets in the value are hidden.
     pub fn new(key: impl Into<String>, value: impl ToString, rule: impl Into<String>) -> ConfigError {
-        ConfigError { key: key.into(), value: value.to_string(), rule: rule.into() }
+        let key = key.into();
+        ConfigError { value: redact::setting(&key, &value.to_string()), key, rule: rule.into() }
     }
 }
 

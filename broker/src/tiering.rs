@@ -300,9 +300,7 @@ impl History {
 async fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
     /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
     const TTL: Duration = Duration::from_secs(10);
-    // Without a password that was put into a URL by mistake.
-    let shown: Vec<_> = members.iter().filter_map(|member| member.rsplit('@').next()).collect();
-    let refused = |rule: String| ConfigError::new("store.etcd", shown.join(", "), rule);
+    let refused = |rule: String| ConfigError::new("store.etcd", members.join(","), rule);
     tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
     let etcd = Etcd::connect_with(members, &EtcdOptions::from_env()).await;
     let etcd = etcd.map_err(|error| refused(error.to_string()))?;

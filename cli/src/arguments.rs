@@ -5,14 +5,27 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command, Parser};
+use thalweg_remote::redact;
 
+use crate::output::remark;
 use crate::values::path;
 
 /// Parses the command line, or prints what is wrong with it and exits.
 pub(crate) fn parse<T: Parser>() -> T {
     let mut command = with_shared_rules(T::command());
-    let mut matches = command.get_matches_mut();
-    T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command).exit())
+    let mut matches = command.try_get_matches_from_mut(std::env::args_os()).unwrap_or_else(|it| exit(it));
+    T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| exit(error.format(&mut command)))
+}
+
+/// A usage error repeats the argument, which may be a URL with a key.
+fn exit(error: clap::Error) -> ! {
+    let (message, code) = (error.to_string(), error.exit_code());
+    let redacted = redact::text(&message);
+    if code == 0 || redacted == message {
+        error.exit();
+    }
+    redacted.lines().for_each(|line| remark(format_args!("{line}")));
+    std::process::exit(code)
 }
 
 /// Applied to the whole tree, so that a new flag cannot miss them.

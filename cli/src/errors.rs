@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io::Write;
 
+use thalweg_remote::redact;
+
 use crate::escape::escaped;
 
 /// What to do about an error. Attached as context, and shown on a line of its own.
@@ -52,7 +54,7 @@ pub(crate) fn parts(error: &anyhow::Error) -> (String, Option<String>) {
             layers.push(layer);
         }
     }
-    (layers.join(": "), hint)
+    (redact::text(&layers.join(": ")), hint.as_deref().map(redact::text))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, IsTerminal};
 
+use thalweg_remote::redact;
 use tracing::field::Field;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::LevelFilter;
@@ -72,13 +73,13 @@ where
         .log_internal_errors(false)
 }
 
-/// Formats the message and the fields with their control characters escaped.
+/// Formats the message and the fields without secrets, and with their control characters escaped.
 fn fields() -> impl for<'a> FormatFields<'a> + 'static {
     let field = |out: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug| {
         if field.name() != "message" {
             write!(out, "{}=", field.name().trim_start_matches("r#"))?;
         }
-        out.write_str(&escaped(&format!("{value:?}")))
+        out.write_str(&escaped(&redact::text(&format!("{value:?}"))))
     };
     debug_fn(field).delimited(" ")
 }

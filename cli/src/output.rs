@@ -52,7 +52,7 @@ pub(crate) fn is_reader_gone(error: &anyhow::Error) -> bool {
 
 /// Writes one line to standard error. A failure to write it is ignored.
 pub(crate) fn remark(text: fmt::Arguments<'_>) {
-    let _ = line(&mut io::stderr(), text);
+    let _ = line(&mut io::stderr(), thalweg_remote::redact::text(&text.to_string()));
 }
 
 /// Writes a warning to standard error, once: a command may parse the same value several times.

@@ -6,6 +6,10 @@ mod backoff;
 pub mod leases;
 mod memory;
 pub mod modes;
+#[doc(hidden)]
+pub mod pem;
+#[doc(hidden)]
+pub mod redact;
 mod reservation;
 pub mod store;
 mod stretches;

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
+use thalweg_remote::pem;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -45,13 +44,8 @@ impl Tls {
         match roots {
             Some(file) => {
                 let wrong = |reason: String| TlsError::Roots { file: file.to_owned(), reason };
-                let found = CertificateDer::pem_file_iter(file).map_err(|error| wrong(error.to_string()))?;
-                for certificate in found {
-                    let certificate = certificate.map_err(|error| wrong(error.to_string()))?;
+                for certificate in pem::certificates(file).map_err(wrong)? {
                     store.add(certificate).map_err(|error| wrong(error.to_string()))?;
-                }
-                if store.is_empty() {
-                    return Err(wrong("contains no certificate in PEM format".to_owned()));
                 }
             }
             None => {

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls_pki_types::pem::{self, PemObject};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::CertificateDer;
 use thalweg_cluster::peer::Reloading;
+use thalweg_remote::{pem, redact};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -68,8 +68,7 @@ impl Tls {
 
 fn acceptor(config: &TlsConfig) -> Result<TlsAcceptor, TlsError> {
     let certificates = certificates("certificate", &config.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(&config.key)
-        .map_err(|error| unreadable("key", &config.key, "private key", &error))?;
+    let key = pem::private_key(&config.key).map_err(|reason| unreadable("key", &config.key, reason))?;
     let provider = provider();
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let pair =
@@ -93,7 +92,7 @@ fn verifier(
     file: &Path,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, TlsError> {
-    let refused = |reason: String| TlsError::File { key: "client_ca", file: file.to_owned(), reason };
+    let refused = |reason| unreadable("client_ca", file, reason);
     let mut roots = RootCertStore::empty();
     for root in certificates("client_ca", file)? {
         roots.add(root).map_err(|error| refused(error.to_string()))?;
@@ -103,19 +102,16 @@ fn verifier(
 }
 
 fn certificates(key: &'static str, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let refused = |error| unreadable(key, file, "certificate", &error);
-    let found = CertificateDer::pem_file_iter(file).map_err(refused)?;
-    let found = found.collect::<Result<Vec<_>, _>>().map_err(refused)?;
-    if found.is_empty() { Err(refused(pem::Error::NoItemsFound)) } else { Ok(found) }
+    pem::certificates(file).map_err(|reason| unreadable(key, file, reason))
 }
 
-fn unreadable(key: &'static str, file: &Path, what: &str, error: &pem::Error) -> TlsError {
-    let reason = match error {
-        pem::Error::Io(error) => error.to_string(),
-        pem::Error::NoItemsFound => format!("contains no {what} in PEM format (-----BEGIN ...)"),
-        error => format!("invalid PEM: {error}"),
-    };
-    TlsError::File { key, file: file.to_owned(), reason }
+/// Kafka takes the key itself as a setting, so `file` may be one.
+fn unreadable(key: &'static str, file: &Path, reason: String) -> TlsError {
+    TlsError::File {
+        key,
+        file: file.to_str().map_or(file.to_owned(), |name| redact::text(name).into()),
+        reason,
+    }
 }
 
 /// The principal of a client's certificate without mapping rules: its subject as in RFC 4514, such as

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use serde_json::Value;
+use thalweg_remote::redact;
 use toml::de::{DeTable, DeValue};
 
 use crate::config::kafka;
@@ -60,7 +61,8 @@ impl File {
         let source = self.source(error.span().unwrap_or_default());
         let Source::File { line, .. } = source else { unreachable!("a span is in the file") };
         let line = self.text.lines().nth(line - 1).unwrap_or_default().trim();
-        let error = anyhow!("{source}: invalid TOML in `{line}`: {}", error.message().trim_end());
+        // The line is not repeated: it may have a password, or be part of a key.
+        let error = anyhow!("{source}: invalid TOML: {}", error.message().trim_end());
         match syntax_hint(line) {
             Some(hint) => error.context(Hint(hint)),
             None => error,
@@ -137,5 +139,8 @@ fn syntax_hint(line: &str) -> Option<String> {
     }
     let is_bare = !value.is_empty() && !value.starts_with(['"', '\'', '[', '{']);
     let is_invalid = toml::from_str::<Value>(&format!("value = {value}")).is_err();
-    (is_bare && is_invalid).then(|| format!("put the value in quotes: {key} = {value:?}"))
+    (is_bare && is_invalid).then(|| match Keys::broker().has_value_named(key) {
+        true => format!("put the value in quotes: {key} = {:?}", redact::setting(key, value)),
+        false => "put the value in quotes".to_owned(),
+    })
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use serde_json::Value;
+use thalweg_remote::redact;
 
 use crate::Global;
 use crate::config::{ConfigArgs, Effective, load, renamed};
@@ -21,20 +22,28 @@ struct JsonSettings<'a> {
 /// Prints the settings that `thalweg serve` would run with.
 pub(crate) fn run(global: &Global, args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     let effective = load(global, args)?;
-    let mut out = Out::new()?;
+    let (mut out, config) = (Out::new()?, &without_secrets("", effective.tree()));
     if global.json {
         let mut sources = serde_json::Map::new();
         // With both names of a setting, programs could no longer deserialize this.
-        let config = effective.tree();
         leaves(config, "", &mut |key, _| {
             sources.insert(key.to_owned(), effective.source(key).to_string().into());
         });
         out.json(&JsonSettings { config, sources })?;
     } else {
-        out.write_all(toml(&effective).as_bytes())?;
+        out.write_all(toml(&effective, config).as_bytes())?;
     }
     out.flush()?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn without_secrets(key: &str, value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => fields.iter().map(|(key, it)| (key, without_secrets(key, it))).collect(),
+        Value::Array(items) => items.iter().map(|it| without_secrets(key, it)).collect(),
+        Value::String(text) => redact::setting(key, text).into(),
+        other => other.clone(),
+    }
 }
 
 /// Goes through all values; what has values below it is none.
@@ -52,10 +61,10 @@ fn leaves(tree: &Value, path: &str, found: &mut impl FnMut(&str, &Value)) {
     }
 }
 
-/// The settings as TOML, which read again gives the same.
-fn toml(effective: &Effective) -> String {
+/// The settings as TOML, which read again gives the same, except for hidden secrets.
+fn toml(effective: &Effective, config: &Value) -> String {
     let mut text = String::new();
-    section(effective, effective.tree(), "", "", &mut text);
+    section(effective, config, "", "", &mut text);
     text
 }
 

@@ -26,6 +26,7 @@ mod read_only;
 mod records;
 mod recover;
 mod renamed;
+mod secrets;
 mod served;
 mod settings;
 mod soak;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use thalweg_remote::redact;
 
 use crate::image::NodeId;
 
@@ -41,7 +42,7 @@ pub enum NodeError {
 
 impl NodeError {
     pub(crate) fn setting(key: &'static str, value: impl ToString, rule: impl Into<String>) -> NodeError {
-        NodeError::Setting { key, value: value.to_string(), rule: rule.into() }
+        NodeError::Setting { key, value: redact::text(&value.to_string()), rule: rule.into() }
     }
 
     pub(crate) fn replaced(id: NodeId) -> NodeError {

@@ -53,7 +53,10 @@ impl Authority {
     /// # Errors
     /// [`CertificateError`] if it is not a private key in PEM format.
     pub fn from_key(pem: &str) -> Result<Authority, CertificateError> {
-        KeyPair::from_pem(pem).map(Authority).map_err(CertificateError)
+        // The parser's error may quote the key.
+        KeyPair::from_pem(pem)
+            .map(Authority)
+            .map_err(|_| CertificateError(rcgen::Error::CouldNotParseKeyPair))
     }
 
     /// Its private key, in PEM format.

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use thalweg_remote::pem;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{
     Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -56,11 +56,7 @@ fn invalid(key: &'static str, file: &Path, reason: impl ToString) -> NodeError {
 }
 
 fn certificates(key: &'static str, file: &Path) -> Result<Vec<CertificateDer<'static>>, NodeError> {
-    let found = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match found.map_err(|error| invalid(key, file, error))? {
-        found if found.is_empty() => Err(invalid(key, file, "contains no certificate in PEM format")),
-        found => Ok(found),
-    }
+    pem::certificates(file).map_err(|reason| invalid(key, file, reason))
 }
 
 impl Tls {
@@ -90,8 +86,7 @@ impl Loaded {
             let reason = format!("is not that of node {node}: it lacks the DNS name {}", dns_name(node));
             return Err(invalid("tls.certificate", &config.certificate, reason));
         }
-        let key = PrivateKeyDer::from_pem_file(&config.key);
-        let key = key.map_err(|error| invalid("tls.key", &config.key, error))?;
+        let key = pem::private_key(&config.key).map_err(|reason| invalid("tls.key", &config.key, reason))?;
         let (roots, provider) = (Arc::new(roots), provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let verifier = verifier.map_err(|error| invalid("tls.ca", &config.ca, error))?;

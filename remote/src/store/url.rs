@@ -123,7 +123,11 @@ pub fn open_with_environment(
         "s3" => open_remote("s3", rest, options, variables),
         "gs" => open_remote("gs", rest, options, variables),
         "azblob" => open_remote("azblob", rest, options, variables),
-        other => Err(OpenError::Scheme(format!(", not with {other}://"))),
+        other if other.chars().all(char::is_alphanumeric) => {
+            Err(OpenError::Scheme(format!(", not with {other}://")))
+        }
+        // Such as a connection string, whose key comes before its endpoint.
+        _ => Err(OpenError::Scheme(String::new())),
     }
 }
 

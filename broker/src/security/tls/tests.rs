@@ -48,7 +48,7 @@ async fn connect(
         None => client.with_no_client_auth(),
         Some((dir, name)) => {
             let chain = certificates("", &dir.join(format!("{name}.pem"))).unwrap();
-            let key = PrivateKeyDer::from_pem_file(dir.join(format!("{name}.key"))).unwrap();
+            let key = pem::private_key(&dir.join(format!("{name}.key"))).unwrap();
             client.with_client_auth_cert(chain, key).unwrap()
         }
     };

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use etcd_client::{Certificate, Identity, TlsOptions};
 
+use crate::pem;
+
 /// TLS and login for [`Etcd::connect_with`](super::Etcd::connect_with). TLS is used for `https://` endpoints.
 #[derive(Clone, Default)]
 #[non_exhaustive]
@@ -54,28 +56,29 @@ impl EtcdOptions {
             return Ok(None);
         }
         let tls = match &self.ca_file {
-            Some(path) => TlsOptions::new().ca_certificate(Certificate::from_pem(read(path, "CERTIFICATE")?)),
+            Some(path) => {
+                TlsOptions::new().ca_certificate(Certificate::from_pem(read(path, pem::certificates)?))
+            }
             None => TlsOptions::new().with_native_roots(),
         };
         match (&self.cert_file, &self.key_file) {
             (None, None) => Ok(Some(tls)),
-            (Some(cert), Some(key)) => Ok(Some(
-                tls.identity(Identity::from_pem(read(cert, "CERTIFICATE")?, read(key, "PRIVATE KEY")?)),
-            )),
+            (Some(cert), Some(key)) => {
+                Ok(Some(tls.identity(Identity::from_pem(
+                    read(cert, pem::certificates)?,
+                    read(key, pem::private_key)?,
+                ))))
+            }
             _ => Err("a client certificate needs its key: set both ETCDCTL_CERT and ETCDCTL_KEY".to_owned()),
         }
     }
 }
 
-/// Reads a PEM file that must contain a section with this label.
-fn read(path: &Path, label: &str) -> Result<String, String> {
-    let text =
-        std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    if text.contains(&format!("{label}-----")) {
-        Ok(text)
-    } else {
-        Err(format!("{} contains no {label} in PEM format", path.display()))
-    }
+/// The text of a PEM file that `parse` accepts.
+fn read<T>(path: &Path, parse: fn(&Path) -> Result<T, String>) -> Result<String, String> {
+    parse(path)
+        .and_then(|_| pem::read(path))
+        .map_err(|reason| format!("cannot read {}: {reason}", path.display()))
 }
 
 impl fmt::Debug for EtcdOptions {

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use reqwest::{Client, ClientBuilder, NoProxy, Proxy, redirect, retry};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::environment::Environment;
+use crate::pem;
 
 /// Longest wait for a connection. The caller has its own timeout for the whole request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,11 +66,9 @@ fn roots(env: &Environment, bundle: Option<(&str, &str)>, needs_tls: bool) -> Re
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if let Some((setting, path)) = bundle {
         let file = env.path(path).unwrap_or_else(|| path.into());
-        let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let problem = match read.map(|certificates| roots.add_parsable_certificates(certificates)) {
-            Ok((0, _)) => Some("it contains no PEM certificate".to_owned()),
-            Ok(_) => None,
-            Err(error) => Some(error.to_string()),
+        let problem = match pem::certificates(&file).map(|found| roots.add_parsable_certificates(found)) {
+            Ok((0, _)) => Some("it contains no valid certificate".to_owned()),
+            read => read.err(),
         };
         if let Some(problem) = problem.filter(|_| needs_tls) {
             return Err(format!("cannot load CA certificates from {setting}={path}: {problem}"));

@@ -61,6 +61,9 @@ fn source(env: &Environment) -> Result<Source<Credential>, String> {
     };
     let files = ["GOOGLE_APPLICATION_CREDENTIALS", "CLOUDSDK_AUTH_CREDENTIAL_FILE_OVERRIDE"];
     if let Some((name, path)) = env.first(&files) {
+        if path.trim_start_matches([' ', '\n', '\'', '"']).starts_with('{') {
+            return Err(format!("{name} must be the path of a key file, not its contents"));
+        }
         return file(format!("{name}={path}"), path);
     }
     if let Some((name, token)) = env.first(&["CLOUDSDK_AUTH_ACCESS_TOKEN"]) {

@@ -53,7 +53,7 @@ async fn tls_verifies_the_server_and_presents_a_client_certificate() {
     options.key_file = None;
     assert!(refusal(Etcd::connect_with(&endpoints, &options).await).contains("ETCDCTL_KEY"));
     options.ca_file = Some(key);
-    assert!(refusal(Etcd::connect_with(&endpoints, &options).await).contains("contains no CERTIFICATE"));
+    assert!(refusal(Etcd::connect_with(&endpoints, &options).await).contains("contains no certificate"));
 }
 
 async fn log_in(servers: &Servers, password: &str) -> Etcd {

@@ -1,0 +1,83 @@
+//! Reads the PEM files of TLS. The parser's own errors quote the file, so none of them leaves this module.
+
+use std::path::Path;
+
+use rustls_pki_types::pem::{Error, PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+/// The certificates in a file, which are at least one.
+///
+/// # Errors
+/// What is wrong with the file, without its name or any of its contents.
+pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(file)?.as_bytes()).collect();
+    let found = found.and_then(|all| if all.is_empty() { Err(Error::NoItemsFound) } else { Ok(all) });
+    found.map_err(|error| describe(&error, "certificate"))
+}
+
+/// The first private key in a file.
+///
+/// # Errors
+/// As [`certificates`].
+pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let text = read(file)?;
+    let is_encrypted = text.contains("ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match is_encrypted {
+        true => "the key is encrypted; remove its password with `openssl pkey -in OLD -out NEW`".to_owned(),
+        false => describe(&error, "private key"),
+    })
+}
+
+/// A byte order mark would hide the section that follows it, and a concatenated file can have several.
+pub(crate) fn read(file: &Path) -> Result<String, String> {
+    let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+}
+
+fn describe(error: &Error, what: &str) -> String {
+    match error {
+        Error::NoItemsFound => format!("contains no {what} in PEM format (-----BEGIN ...)"),
+        Error::MissingSectionEnd { .. } | Error::IllegalSectionStart { .. } => {
+            "invalid PEM: a section lacks its BEGIN or END line; the file may be truncated, or have lost its \
+             line breaks"
+                .to_owned()
+        }
+        Error::Base64Decode(_) => "invalid PEM: a section is not valid base64".to_owned(),
+        _ => "invalid PEM".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_key(text: &str) -> Result<PrivateKeyDer<'static>, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        private_key(file.path())
+    }
+
+    #[test]
+    fn an_error_names_the_cause_and_is_the_same_for_every_key() {
+        let keys = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap().serialize_pem());
+        for (old, new, cause) in [
+            ("\n", " ", "line breaks"),
+            ("\n", "", "line breaks"),
+            ("\n", "\\n", "line breaks"),
+            ("-----END PRIVATE KEY-----", "", "truncated"),
+            ("\nM", "\n*", "base64"),
+            ("PRIVATE", "ENCRYPTED PRIVATE", "is encrypted"),
+            ("PRIVATE", "PUBLIC", "no private key"),
+        ] {
+            let [one, other] = keys.each_ref().map(|key| read_key(&key.replace(old, new)).unwrap_err());
+            assert!(one == other && one.contains(cause), "{one}");
+        }
+    }
+
+    #[test]
+    fn a_file_from_a_windows_editor_is_read() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let saved = format!("\u{feff}{}", key.serialize_pem().replace('\n', "\r\n"));
+        assert_eq!(read_key(&saved).unwrap().secret_der(), key.serialize_der());
+    }
+}
