@@ -124,9 +124,19 @@ def rules_give_a_certificate_its_user(rig):
     assert not send(rig.mutual[1], "orders", [0], rig.certificate("/OU=Apps/CN=Alice/emailAddress=a@b"))
     bob = {**rig.certificate("/OU=Apps/CN=Bob"), **NOT_IDEMPOTENT}
     assert send(rig.mutual[1], "orders", [0], bob) == DENIED
-    producer = Producer({**CLIENT, "bootstrap.servers": rig.mutual[1], **rig.certificate("/CN=alice")})
-    producer.produce("orders", b"unmapped")
-    rig.await_log("no rule for the subject")
+    assert_disconnected(rig, "/CN=alice", "no rule for the subject")
+
+
+def a_certificate_without_a_subject_is_not_anonymous(rig):
+    for rules, reason in [("DEFAULT", "an empty or unprintable result"), ("", "empty or unreadable subject")]:
+        rig.restart_with(f"security.principal_mapping_rules={rules}")
+        assert_disconnected(rig, "/", reason)
+
+
+def assert_disconnected(rig, subject, reason):
+    producer = Producer({**CLIENT, "bootstrap.servers": rig.mutual[1], **rig.certificate(subject)})
+    producer.produce("orders", b"refused")
+    rig.await_log(reason)
     assert producer.flush(0) == 1
     producer.purge()
     producer.flush(TIMEOUT_SECONDS)
@@ -234,6 +244,7 @@ SUITES = [
            a_cluster_authorizes_tokens_and_certificates_on_every_node], Rig.set_up),
     Suite([librdkafka_reauthenticates_on_the_same_connection,
            after_its_token_expires_a_client_may_only_reauthenticate,
+           a_certificate_without_a_subject_is_not_anonymous,
            keys_rotate_and_outlast_an_outage], Rig.set_up),
 ]
 

@@ -134,16 +134,16 @@ impl Security {
         self.authentication.get()?.tokens.as_ref()
     }
 
-    /// The principal of a client's certificate, if it has one. An error says why the rules give it none.
+    /// The principal of a client's certificate, if it has shown one. An error says why that has no principal.
+    /// Such a client must not count as anonymous, which may have more rights.
     pub(crate) fn identify(&self, connection: &ServerConnection) -> Result<Option<Principal>, String> {
-        let Some(rules) = self.authentication.get().and_then(|it| it.rules.as_ref()) else {
-            return Ok(certificate_principal(connection));
+        let Some([certificate, ..]) = connection.peer_certificates() else { return Ok(None) };
+        let principal = match self.authentication.get().and_then(|it| it.rules.as_ref()) {
+            Some(rules) => rules.principal(certificate)?,
+            None => certificate_principal(connection)
+                .ok_or("the client's certificate has an empty or unreadable subject, so it names no user")?,
         };
-        connection
-            .peer_certificates()
-            .and_then(|chain| chain.first())
-            .map(|it| rules.principal(it))
-            .transpose()
+        Ok(Some(principal))
     }
 
     /// What a client may do from this host.
