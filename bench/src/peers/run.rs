@@ -59,6 +59,17 @@ pub(super) fn workload_on_all(
     workload: Workload,
     load: &Load,
 ) -> Result<Vec<Row>> {
+    trials_of(bench, workload.what(), subjects, workload, load)
+}
+
+/// The same, with `what` as the name of the load in the progress.
+pub(super) fn trials_of(
+    bench: &Bench<'_>,
+    what: &str,
+    subjects: &mut [Box<dyn Subject + '_>],
+    workload: Workload,
+    load: &Load,
+) -> Result<Vec<Row>> {
     let mut takers: Vec<_> = subjects.iter_mut().filter(|subject| subject.takes(workload)).collect();
     let warm_up = Load::new(load.time.mul_f64(WARM_UP));
     let mut rows = Vec::new();
@@ -70,7 +81,7 @@ pub(super) fn workload_on_all(
     // What was zero-filled ahead of time is not to be written back during a measurement.
     rustix::fs::syncfs(File::open(&bench.dir)?)?;
     let count = takers.len();
-    for round in bench.rounds(workload.what()) {
+    for round in bench.rounds(what) {
         // Each round begins elsewhere, so that no subject always follows the same one.
         for at in 0..count {
             let at = (at + round * count / bench.effort.rounds) % count;

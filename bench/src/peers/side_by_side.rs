@@ -1,5 +1,6 @@
 //! Thalweg, okaywal and raft-engine under sustained load. Each has one log, which stays open for all loads,
-//! discards records once it holds [`KEPT_BYTES`], and reuses its files.
+//! discards records once it holds [`KEPT_BYTES`], and reuses its files. The loads with many partitions or
+//! Raft groups open logs of their own.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,16 +10,16 @@ use std::time::{Duration, Instant};
 
 use ::thalweg::{Partition, Record};
 
-use super::load::{Load, RECORD_BYTES, WRITERS};
-use super::thalweg::Wait;
-use super::waiting::SETTLE;
-use super::{Peer, Result};
+use super::load::{Load, RECORD_BYTES, WRITERS, Workload};
+use super::run::{Row, trials_of};
+use super::thalweg::{Spread, Wait};
+use super::waiting::{SETTLE, best_peer, rate};
+use super::{About, Peer, Result, Subject, raft};
 use crate::append::{KEPT_BYTES, kept};
 use crate::bench::Bench;
 use crate::load::{Loaded, histogram, note};
-use crate::machine::stolen_s;
-use crate::meter::{Device, space_limit, used_bytes};
-use crate::result::{Loop, Unit};
+use crate::meter::{space_limit, used_bytes};
+use crate::result::{Loop, Unit, over};
 use crate::sustained::{IN_FLIGHT, flat_out};
 
 const NAME: &str = "side-by-side";
@@ -27,16 +28,29 @@ const BATCH_RECORDS: usize = 512;
 /// Enough for every engine to have filled its files once, so that the loads measure the steady state.
 const WARM_UP_BYTES: u64 = 6 * KEPT_BYTES;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
+/// The Raft logs are not compacted, so this bounds their size.
+const RAFT_TRIAL_MAX: Duration = Duration::from_secs(10);
+const RAFT_GROUPS: usize = 100;
 /// The id, the label, the threads and the records per append of each load that waits for its appends.
-const LOADS: [(&str, &str, usize, usize); 4] = [
+const LOADS: [(&str, &str, usize, usize); 5] = [
     ("one", "1 waiting thread", 1, 1),
+    ("two", "2 waiting threads", 2, 1),
     ("many", "64 waiting threads", WRITERS, 1),
     ("batch", "1 thread, batches of 512", 1, BATCH_RECORDS),
     ("batches", "4 threads, batches of 512", 4, BATCH_RECORDS),
 ];
 
-/// Runs each load once on each engine, for `duration`.
+/// Runs each load in trials of `duration`, in which the engines take turns.
 pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
+    appends(bench, duration)?;
+    bench.clear(NAME)?;
+    let load = Load::new(duration.min(RAFT_TRIAL_MAX));
+    let rows = raft::saves(bench, RAFT_GROUPS, Workload::One, &load)?;
+    report(bench, "raft", &format!("1 thread, Raft saves to {RAFT_GROUPS} groups"), rows);
+    Ok(())
+}
+
+fn appends(bench: &Bench<'_>, duration: Duration) -> Result<()> {
     (bench.progress)("opening and filling the engines to compare");
     let dir = bench.dir.join(NAME);
     std::fs::create_dir(&dir)?;
@@ -49,37 +63,84 @@ pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
         #[cfg(feature = "peers")]
         Box::new(super::raft_engine::RaftEngine::retaining(&dir, KEPT_BYTES)?),
     ];
-    let trials = Trials { duration, dir: &dir, limit: space_limit(&dir)?, stop: AtomicBool::new(false) };
+    let trials = &Trials { dir: &dir, limit: space_limit(&dir)?, stop: AtomicBool::new(false) };
     let load = Load::new(duration);
-    let batch: Vec<_> = (0..BATCH_RECORDS).map(|nth| load.record(nth)).collect();
+    let batch = &Vec::from_iter((0..BATCH_RECORDS).map(|nth| load.record(nth)));
     if !bench.effort.quick {
         let batches = WARM_UP_BYTES / (BATCH_RECORDS * RECORD_BYTES) as u64;
         for engine in engines.iter().map(Box::as_ref) {
-            trials.maintained(engine, || (0..batches).try_for_each(|_| trials.append(engine, 0, &batch)))?;
+            trials.maintained(engine, || (0..batches).try_for_each(|_| trials.append(engine, 0, batch)))?;
         }
         rustix::fs::syncfs(File::open(&dir)?)?;
         thread::sleep(SETTLE);
     }
-    for (id, what, threads, records) in LOADS {
-        for engine in engines.iter().map(Box::as_ref) {
-            let append = |writer: usize, nth: usize| {
+    let waiting = |threads, records| {
+        Vec::from_iter(engines.iter().map(Box::as_ref).map(|engine| {
+            let append = move |writer: usize, nth: usize| {
                 let first = (writer + nth) * records % BATCH_RECORDS;
                 trials.append(engine, writer, &batch[first..first + records])
             };
-            trials.measure(bench, engine, id, what, || load.on_threads(threads, records as u64, append))?;
-        }
+            trials.subject(engine, move |load| load.on_threads(threads, records as u64, append))
+        }))
+    };
+    let compare = |id, what: &str, mut subjects: Vec<Box<dyn Subject + '_>>| {
+        trials_of(bench, what, &mut subjects, Workload::Batch, &load)
+            .map(|rows| report(bench, id, what, rows))
+    };
+    for (id, what, threads, records) in LOADS {
+        compare(id, what, waiting(threads, records))?;
     }
     // The peers have no call that returns before the sync and reports it later.
-    let what = format!("1 thread, {IN_FLIGHT} pipelined appends");
-    let pipelined = || trials.pipelined(partition, &batch);
-    trials.measure(bench, engines[0].as_ref(), "pipelined", &what, pipelined)?;
-    drop(engines);
-    bench.clear(NAME)
+    let pipelined =
+        trials.subject(engines[0].as_ref(), |load| trials.pipelined(&partition, batch, load.time));
+    compare("pipelined", &format!("1 thread, {IN_FLIGHT} pipelined appends"), vec![pipelined])?;
+    // The peers write the same records as one batch to one log.
+    let mut bursts = waiting(1, Workload::Batch.records_an_append());
+    bursts[0] = Box::new(Spread::open(bench, &format!("{NAME}/spread"), Some(KEPT_BYTES))?);
+    compare("burst", "1 thread, 64 records over 1,000 partitions", bursts)
+}
+
+/// Adds the results of one load. Thalweg's row is the first.
+fn report(bench: &Bench<'_>, id: &str, load: &str, rows: Vec<Row>) {
+    if let Some(best) = best_peer(&rows) {
+        let (id, what) =
+            (format!("{NAME}.{id}.of_peer"), format!("{load}: throughput / {}", best.about.name));
+        let ratios = over(&rows[0].each(rate), &best.each(rate));
+        bench.report.borrow_mut().figure(&id, &what, Unit::RateRatio, &ratios);
+    }
+    for row in rows {
+        let (id, name) = (format!("{NAME}.{id}.{}", row.about.name.replace(' ', "_")), row.about.versioned());
+        for (key, what, unit, trials) in [
+            ("rate", "throughput", Unit::RecordsPerS, row.each(rate)),
+            ("p50", "p50", Unit::Us, row.each(|trial| trial.p50_us)),
+            ("p99", "p99", Unit::Us, row.each(|trial| trial.p99_us)),
+            ("steal", "steal time", Unit::CorePercent, row.each(|trial| trial.stolen_percent)),
+        ] {
+            let what = format!("{load}, {name}: {what}");
+            bench.report.borrow_mut().figure(&format!("{id}.{key}"), &what, unit, &trials);
+        }
+        bench.curve(&id, &name, &format!("{load}, synced 1 KiB records"), Loop::Closed, row.latency);
+    }
+}
+
+/// An engine with one fixed load, whichever workload it is asked for.
+struct Fixed<F>(About, F);
+
+impl<F: Fn(&Load) -> Result<Loaded>> Subject for Fixed<F> {
+    fn about(&self) -> About {
+        self.0
+    }
+
+    fn takes(&self, _: Workload) -> bool {
+        true
+    }
+
+    fn run(&mut self, _: Workload, load: &Load) -> Result<Loaded> {
+        self.1(load)
+    }
 }
 
 struct Trials<'a> {
-    /// Of each load.
-    duration: Duration,
     /// Holds the logs of all engines.
     dir: &'a Path,
     /// The most bytes that they may take together.
@@ -97,41 +158,22 @@ impl Trials<'_> {
         }
     }
 
-    fn pipelined(&self, partition: Partition, values: &[&[u8]]) -> Result<Loaded> {
+    fn pipelined(&self, partition: &Partition, values: &[&[u8]], duration: Duration) -> Result<Loaded> {
         let records: Vec<_> = values.iter().map(|value| Record::new(value.to_vec())).collect();
         let (mut latency, start) = (histogram(), Instant::now());
-        let go_on = |_, now| now < start + self.duration && !self.stop.load(Ordering::Relaxed);
-        let records = flat_out(&[partition], &records, go_on, |sent, now| note(&mut latency, now - sent))?;
+        let go_on = |_, now| now < start + duration && !self.stop.load(Ordering::Relaxed);
+        let records = flat_out(std::slice::from_ref(partition), &records, go_on, |sent, now| {
+            note(&mut latency, now - sent)
+        })?;
         Ok(Loaded { records, time: start.elapsed(), latency })
     }
 
-    fn measure(
-        &self,
-        bench: &Bench<'_>,
-        engine: &dyn Peer,
-        id: &str,
-        load: &str,
-        run: impl FnOnce() -> Result<Loaded>,
-    ) -> Result<()> {
-        let (about, name) = (engine.about(), engine.about().versioned());
-        (bench.progress)(&format!("{load}: {name}"));
-        if let Some(device) = Device::start(self.dir) {
-            device.wait_until_quiet();
-        }
-        let stolen_before = stolen_s();
-        let loaded = self.maintained(engine, run)?;
-        let stolen = 100.0 * (stolen_s() - stolen_before) / loaded.time.as_secs_f64();
-        let id = format!("{NAME}.{id}.{}", about.name.replace(' ', "_"));
-        for (key, what, unit, value) in [
-            ("rate", "throughput", Unit::RecordsPerS, loaded.per_s()),
-            ("steal", "steal time", Unit::CorePercent, stolen),
-        ] {
-            let what = format!("{load}, {name}: {what}");
-            bench.report.borrow_mut().figure(&format!("{id}.{key}"), &what, unit, &[value]);
-        }
-        let group = format!("{load}, synced 1 KiB records for {} s", self.duration.as_secs_f64());
-        bench.curve(&id, &name, &group, Loop::Closed, loaded.latency);
-        Ok(())
+    fn subject<'a>(
+        &'a self,
+        engine: &'a dyn Peer,
+        run: impl Fn(&Load) -> Result<Loaded> + 'a,
+    ) -> Box<dyn Subject + 'a> {
+        Box::new(Fixed(engine.about(), move |load: &Load| self.maintained(engine, || run(load))))
     }
 
     /// Runs `load` while another thread maintains `engine` and checks the disk use.

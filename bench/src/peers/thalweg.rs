@@ -29,9 +29,7 @@ const SPREAD_PARTITIONS: usize = 1000;
 /// Opens the styles that block, each with its own engine below the directory `parent`.
 pub(super) fn open_waiting(bench: &Bench<'_>, parent: &str) -> Result<Vec<Box<dyn Subject>>> {
     let wait = Wait::open(bench, &format!("{parent}/one"), PartitionConfig::default())?;
-    let engine = bench.engine(&format!("{parent}/spread"), |_| {})?;
-    let partitions = crate::partitions::create(&engine, SPREAD_PARTITIONS, PartitionConfig::default())?;
-    Ok(vec![Box::new(Driven(wait)), Box::new(Spread { partitions, engine })])
+    Ok(vec![Box::new(Driven(wait)), Box::new(Spread::open(bench, &format!("{parent}/spread"), None)?)])
 }
 
 /// Opens all styles. Those of the engine share one, and one partition.
@@ -71,9 +69,18 @@ impl Peer for Wait {
     }
 }
 
-struct Spread {
+pub(super) struct Spread {
     partitions: Vec<Partition>,
     engine: Engine,
+}
+
+impl Spread {
+    /// `kept_bytes` is the retention of all partitions together.
+    pub(super) fn open(bench: &Bench<'_>, name: &str, kept_bytes: Option<u64>) -> Result<Spread> {
+        let (engine, mut config) = (bench.engine(name, |_| {})?, PartitionConfig::default());
+        config.retention.bytes_max = kept_bytes.map(|bytes| bytes / SPREAD_PARTITIONS as u64);
+        Ok(Spread { partitions: crate::partitions::create(&engine, SPREAD_PARTITIONS, config)?, engine })
+    }
 }
 
 impl Subject for Spread {

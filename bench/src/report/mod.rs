@@ -13,6 +13,7 @@ mod hgrm;
 mod html;
 mod json;
 mod plot;
+mod ratios;
 mod save;
 mod table;
 mod text;

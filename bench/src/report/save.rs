@@ -1,4 +1,4 @@
-//! A report in a folder: `report.json`, `report.html`, an SVG of each latency chart and
+//! A report in a folder: `report.json`, `report.html`, an SVG of each chart and
 //! a `.hgrm` for each histogram.
 
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use hdrhistogram::Histogram;
 use super::hgrm::{curve, write_hgrm};
 use super::html::{html, latency_images};
 use super::json::to_json;
+use super::ratios::ratios_image;
 use crate::Result;
 use crate::result::{Curve, Loop, Report};
 
@@ -52,6 +53,7 @@ pub fn save(report: &Report, recorded: &[Recorded], dir: &Path) -> Result<Vec<Pa
     for (image, number) in latency_images(&report.curves).into_iter().zip(1..) {
         files.push((format!("latency-{number}.svg"), image.into_bytes()));
     }
+    files.extend(ratios_image(&report.figures).map(|image| ("peers.svg".to_owned(), image.into_bytes())));
     let mut names = BTreeSet::new();
     if let Some((name, _)) = files.iter().find(|(name, _)| !names.insert(name.as_str())) {
         return Err(format!("{name}: two histograms have this file name").into());

@@ -63,7 +63,7 @@ pub(crate) struct BenchArgs {
     /// as 2min [default: 10; 60 with --all; 1 with --quick]
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     duration: Option<f64>,
-    /// Write report.html, report.json, the latency charts and the percentile files to this directory
+    /// Write report.html, report.json, the charts and the percentile files to this directory
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }
@@ -180,10 +180,11 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
         );
     }
     if args.what == [Task::SideBySide] {
-        if args.rounds.is_some() || args.seconds.is_some() {
-            bail!("`side-by-side` runs each load once: give --duration instead of --rounds or --seconds");
+        if args.seconds.is_some() {
+            bail!("`side-by-side` takes the length of a trial from --duration, not from --seconds");
         }
-        (effort.rounds, effort.seconds) = (1, load_duration(args)?.as_secs_f64());
+        effort.rounds = args.rounds.unwrap_or(if args.quick { 1 } else { 5 });
+        effort.seconds = load_duration(args)?.as_secs_f64();
     }
     Ok(effort)
 }

@@ -26,12 +26,16 @@ fn a_run_leaves_its_reports_and_nothing_else_and_can_be_compared() {
 #[test]
 fn side_by_side_reports_and_draws_every_load() {
     let home = Home::new();
-    let report = home.run("bench side-by-side --quick --duration 0.1 --report out --json").json().remove(0);
-    for (load, number) in ["one", "many", "batch", "batches", "pipelined"].into_iter().zip(1..) {
-        let id = format!("side-by-side.{load}.thalweg.rate");
-        assert!(report["figures"].as_array().unwrap().iter().any(|figure| figure["id"] == id), "{id}");
+    let command = "bench side-by-side --quick --rounds 2 --duration 0.1 --report out --json";
+    let report = home.run(command).json().remove(0);
+    let loads = ["one", "two", "many", "batch", "batches", "pipelined", "burst", "raft"];
+    for (load, number) in loads.into_iter().zip(1..) {
+        let engine = if load == "burst" { "thalweg_1000_partitions" } else { "thalweg" };
+        let id = format!("side-by-side.{load}.{engine}.rate");
+        let figure = report["figures"].as_array().unwrap().iter().find(|figure| figure["id"] == id);
+        assert_eq!(figure.expect(&id)["rounds"].as_array().unwrap().len(), 2);
         let image = std::fs::read_to_string(home.path(&format!("out/latency-{number}.svg"))).unwrap();
-        assert!(image.starts_with("<svg xmlns=") && image.contains(">thalweg</text>"), "{image}");
+        assert!(image.starts_with("<svg xmlns=") && image.contains(">thalweg"), "{image}");
     }
 }
 
@@ -42,7 +46,7 @@ fn what_can_not_be_measured_is_refused() {
     home.run("bench append --rounds 0").fails(2, &["--rounds=0", "--rounds must be at least 1"]);
     home.run("bench sustained --duration 0").fails(2, &["--duration=0", "0.1 to 3600"]);
     home.run("bench tail --duration 5").fails(2, &["--duration applies only", "--seconds"]);
-    home.run("bench side-by-side --rounds 3").fails(2, &["each load once", "--duration"]);
+    home.run("bench side-by-side --seconds 3").fails(2, &["length of a trial", "--duration"]);
     home.run("bench").fails(2, &["Usage"]);
     home.run("bench everything").fails(2, &["everything", "possible values: append, read, tail"]);
     home.run("bench tail --store memory:").fails(2, &["--store", "only to the `tier`"]);

@@ -12,3 +12,4 @@ mod writers;
 
 pub use reopen::reopen_raft;
 pub(crate) use run::run;
+pub(super) use run::saves;

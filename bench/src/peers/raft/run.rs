@@ -1,6 +1,7 @@
 //! The trials for each number of groups, and their results.
 
 use std::fs::File;
+use std::time::Duration;
 
 use super::compacted;
 use super::reopen::{self, Reopened};
@@ -12,7 +13,7 @@ use crate::peers::figures::device_total;
 use crate::peers::load::{Load, RECORD_BYTES, Workload};
 use crate::peers::run::{Row, workload_on_all};
 use crate::peers::thalweg::WAIT;
-use crate::peers::waiting::{best_peer, rate};
+use crate::peers::waiting::{SETTLE, best_peer, rate};
 use crate::result::{Report, Target, Unit, median, over};
 
 pub(super) const MIB: f64 = (1 << 20) as f64;
@@ -39,6 +40,26 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
         bench.clear(NAME)?;
     }
     compacted::run(bench)
+}
+
+/// The trials of one load on new logs. Thalweg's row is the first.
+pub(in crate::peers) fn saves(
+    bench: &Bench<'_>,
+    groups: usize,
+    workload: Workload,
+    load: &Load,
+) -> Result<Vec<Row>> {
+    std::fs::create_dir(bench.dir.join(NAME))?;
+    let open = |kind: &Kind| {
+        let setup = Setup::new(bench, *kind, groups);
+        setup.create(bench.if_quick(ENTRIES_QUICK, ENTRIES) / groups as u64).and_then(|()| setup.writers())
+    };
+    let mut subjects = Kind::ALL.iter().map(open).collect::<Result<Vec<_>>>()?;
+    rustix::fs::syncfs(File::open(&bench.dir)?)?;
+    std::thread::sleep(bench.if_quick(Duration::ZERO, SETTLE));
+    let rows = workload_on_all(bench, &mut subjects, workload, load)?;
+    drop(subjects);
+    bench.clear(NAME).map(|()| rows)
 }
 
 /// The start of the ids and of the labels of an engine's results.
