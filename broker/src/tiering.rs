@@ -300,7 +300,8 @@ impl History {
 async fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
     /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
     const TTL: Duration = Duration::from_secs(10);
-    let refused = |rule: String| ConfigError::new("store.etcd", members.join(","), rule);
+    let shown = Vec::from_iter(members.iter().map(|it| thalweg_remote::redact::setting("store.etcd", it)));
+    let refused = |rule| ConfigError { key: "store.etcd".into(), value: shown.join(", "), rule };
     tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
     let etcd = Etcd::connect_with(members, &EtcdOptions::from_env()).await;
     let etcd = etcd.map_err(|error| refused(error.to_string()))?;

@@ -52,7 +52,7 @@ impl Tls {
                 let found = rustls_native_certs::load_native_certs();
                 store.add_parsable_certificates(found.certs);
                 if store.is_empty() {
-                    let reasons: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
+                    let reasons: Vec<_> = found.errors.iter().map(|error| error.context).collect();
                     return Err(TlsError::Host(reasons.join("; ")));
                 }
             }

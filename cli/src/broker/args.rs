@@ -85,6 +85,7 @@ pub(crate) struct BrokerArgs {
         visible_alias = "bootstrap-servers",
         alias = "bootstrap-server",
         env = "THALWEG_BROKER",
+        hide_env_values = true,
         default_value = "127.0.0.1:9092",
         value_parser = |text: &str| address::brokers(text).map(Brokers)
     )]

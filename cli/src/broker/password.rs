@@ -24,7 +24,8 @@ impl Asked<'_> {
         let (password, from) = match (self.file, std::env::var(self.variable)) {
             (Some(file), _) => {
                 let name = file.display().to_string();
-                let read = text_file::read(file).with_context(|| format!("cannot read {name}"))?;
+                // A name that cannot be opened may be the password itself.
+                let read = text_file::read(file).context("cannot read the password file")?;
                 ensure!(!read.is_lossy, "{name} is not valid UTF-8 or UTF-16");
                 (read.text.trim_end_matches('\n').to_owned(), name)
             }

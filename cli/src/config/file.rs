@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use serde_json::Value;
-use thalweg_remote::redact;
 use toml::de::{DeTable, DeValue};
 
 use crate::config::kafka;
@@ -139,8 +138,8 @@ fn syntax_hint(line: &str) -> Option<String> {
     }
     let is_bare = !value.is_empty() && !value.starts_with(['"', '\'', '[', '{']);
     let is_invalid = toml::from_str::<Value>(&format!("value = {value}")).is_err();
-    (is_bare && is_invalid).then(|| match Keys::broker().has_value_named(key) {
-        true => format!("put the value in quotes: {key} = {:?}", redact::setting(key, value)),
-        false => "put the value in quotes".to_owned(),
-    })
+    // Any value but a duration or a size may be a secret.
+    let is_quantity = key.contains("_bytes") || key.ends_with("_ms") || key.ends_with("_us");
+    let example = if is_quantity { format!(": {key} = {value:?}") } else { String::new() };
+    (is_bare && is_invalid).then(|| format!("put the value in quotes{example}"))
 }

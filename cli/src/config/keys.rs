@@ -84,12 +84,6 @@ impl Keys {
         nearest(keys, wrong, 2 * WRONG_LETTERS)
     }
 
-    /// Whether the key of a single value ends with these parts.
-    pub(super) fn has_value_named(&self, ending: &str) -> bool {
-        let is_value = |key: &str| self.example(key).is_some_and(|example| !example.is_object());
-        self.names().iter().any(|key| format!(".{key}").ends_with(&format!(".{ending}")) && is_value(key))
-    }
-
     fn names(&self) -> Vec<String> {
         let mut all = Vec::new();
         names(&self.0, "", &mut all);

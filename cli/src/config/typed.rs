@@ -81,7 +81,7 @@ impl Typed {
         match &self.value {
             Value::String(text) => Ok(text.clone()),
             Value::Number(_) | Value::Bool(_) => Ok(self.value.to_string()),
-            other => Err(Error::custom(format!("expected {expected}, not {other}"))),
+            _ => Err(Error::custom(format!("expected {expected}, not a list or a table"))),
         }
     }
 }
@@ -157,8 +157,7 @@ impl<'de> Deserializer<'de> for Typed {
         if !self.value.is_object() {
             let mut fields: Vec<_> = fields.iter().map(|name| renamed::names(&self.key, name).0).collect();
             fields.dedup();
-            let (value, fields) = (&self.value, fields.join(", "));
-            return Err(Error::custom(format!("expected a table of settings ({fields}), not {value}")));
+            return Err(Error::custom(format!("expected a table of settings ({})", fields.join(", "))));
         }
         self.deserialize_any(visitor)
     }

@@ -17,6 +17,9 @@ pub(crate) struct HostPort {
 impl HostPort {
     /// Parses an address without resolving it. A port alone is a port on loopback.
     pub(crate) fn parse(text: &str, default_port: u16) -> Result<HostPort, String> {
+        if text.contains('@') {
+            return Err("expected HOST:PORT, without a user or a password".to_owned());
+        }
         let text = without_scheme(text.trim())?;
         let bare = |host: &str| host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let (host, port) = match text.rsplit_once(':') {

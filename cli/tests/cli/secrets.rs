@@ -47,6 +47,7 @@ fn keys_in_urls_are_hidden() {
         assert!(check_settings(&home, &[&format!("{key}={url}")]).contains("http://***@127.0.0.1:1"));
     }
     assert!(check(&home, &["tier", "status", &url]).contains("unexpected argument"));
+    assert!(check(&home, &["topic", "list", "--broker", &url]).contains("without a user"));
 }
 
 #[test]
@@ -72,7 +73,15 @@ fn a_private_key_is_hidden_in_a_malformed_file_and_in_place_of_a_path() {
 #[test]
 fn an_invalid_line_of_a_configuration_file_is_not_repeated() {
     let home = home();
-    for line in ["{}", "{}==", "ssl.key.password={}", "store.url = s3://id:{}@bucket", "password = \"{}"] {
+    for line in [
+        "{}",
+        "{}==",
+        "ssl.key.password={}",
+        "key = {}",
+        "security.first_user = 'admin:{}'",
+        "store.url = s3://id:{}@bucket",
+        "password = \"{}",
+    ] {
         home.write("config.toml", line.replace("{}", SECRET));
         assert!(check(&home, &["config", "show"]).contains("config.toml:1:"));
     }

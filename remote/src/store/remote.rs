@@ -140,6 +140,7 @@ impl Remote {
 
 /// Text from a server or a program, made safe for a log line or a terminal.
 fn one_line(text: &str) -> String {
+    let text = crate::redact::text(text);
     let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join(" ").chars().take(REASON_CHARS_MAX).collect()
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_client::{Certificate, Identity, TlsOptions};
 
-use crate::pem;
+use crate::{pem, redact};
 
 /// TLS and login for [`Etcd::connect_with`](super::Etcd::connect_with). TLS is used for `https://` endpoints.
 #[derive(Clone, Default)]
@@ -78,7 +78,7 @@ impl EtcdOptions {
 fn read<T>(path: &Path, parse: fn(&Path) -> Result<T, String>) -> Result<String, String> {
     parse(path)
         .and_then(|_| pem::read(path))
-        .map_err(|reason| format!("cannot read {}: {reason}", path.display()))
+        .map_err(|reason| redact::text(&format!("cannot read {}: {reason}", path.display())))
 }
 
 impl fmt::Debug for EtcdOptions {

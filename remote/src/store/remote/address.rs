@@ -44,7 +44,7 @@ pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, Open
     let place = |reason: String| OpenError::Place { scheme, reason };
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    if bucket.contains(['@', ':']) {
+    if bucket.contains(['@', ':', '&', ';', '=']) {
         return Err(place(format!("only a bucket name may follow the scheme. {KEYS}")));
     }
     if bucket.is_empty() {
@@ -60,6 +60,8 @@ pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, Open
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if !known.contains(&name) {
+            let is_word = name.chars().all(|c| c.is_ascii_lowercase() || "_-".contains(c));
+            let name = if is_word { name } else { "***" };
             return Err(OpenError::Parameter { scheme, name: name.to_owned(), known: known.join(", ") });
         }
         let value = decode(scheme, value)?;
@@ -76,7 +78,7 @@ pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, Open
 
 fn is_endpoint(value: &str) -> bool {
     let host = value.strip_prefix("http://").or_else(|| value.strip_prefix("https://"));
-    host.is_some_and(|host| !host.is_empty() && !host.contains(['@', '?', '#']))
+    host.is_some_and(|host| !host.is_empty() && !host.contains(['@', '?', '#', ';']))
 }
 
 #[cfg(test)]
@@ -111,6 +113,8 @@ mod tests {
     fn a_key_is_refused_and_not_repeated() {
         for rest in [
             "id:SECRET@bucket/prefix",
+            "bucket?SECRET==",
+            "bucket&key=SECRET",
             "bucket?secret_access_key=SECRET",
             "bucket?endpoint=http://id:SECRET@host",
         ] {

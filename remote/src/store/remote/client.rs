@@ -114,8 +114,14 @@ fn exempt_host(entry: &str) -> &str {
 
 /// An error with all its causes: the outermost one often says only that a request failed.
 pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
+    // The JSON parser's own message may quote a file of credentials.
+    let describe = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<serde_json::Error>()
+    {
+        Some(json) => format!("unexpected JSON at line {}, column {}", json.line(), json.column()),
+        None => cause.to_string(),
+    };
     let mut words = error.to_string();
-    for cause in std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string) {
+    for cause in std::iter::successors(error.source(), |cause| cause.source()).map(describe) {
         if !words.contains(&cause) {
             words = format!("{words}: {cause}");
         }

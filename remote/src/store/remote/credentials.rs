@@ -95,6 +95,8 @@ pub(super) fn is_retryable(error: &Error) -> bool {
 /// The message of an error with its causes and its details, such as the HTTP status.
 pub(super) fn reason(error: &Error) -> String {
     match error.context() {
+        // The rest of that message quotes the key.
+        _ if error.to_string().contains("Failed to parse PEM") => "the file is not valid PEM".to_owned(),
         [] => with_causes(error),
         details => format!("{} ({})", with_causes(error), details.join(", ")),
     }

@@ -85,7 +85,7 @@ impl Selector<'_> {
             let provider = aws::SSOCredentialProvider::new().with_profile(profile.name);
             return Ok(Some(Source::new(format!("the SSO login of {name}"), provider)));
         }
-        match profile.get("credential_process").filter(|_| !profile.is_in_credentials_file(names[0])) {
+        match profile.lines("credential_process").filter(|_| !profile.is_in_credentials_file(names[0])) {
             Some(command) => {
                 Ok(Some(Source::new(format!("credential_process of {name}"), Process(command.to_owned()))))
             }

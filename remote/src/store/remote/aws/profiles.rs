@@ -77,7 +77,12 @@ impl<'a> Profile<'a> {
         self.files.profile(name)
     }
 
+    /// The first line of a value. The next may be a secret key that was indented by mistake.
     pub(super) fn get(self, key: &str) -> Option<&'a str> {
+        self.lines(key)?.trim_start().lines().next()
+    }
+
+    pub(super) fn lines(self, key: &str) -> Option<&'a str> {
         self.sections().find_map(|section| section.get(key)).filter(|value| !value.is_empty())
     }
 
@@ -88,7 +93,7 @@ impl<'a> Profile<'a> {
 
     /// A key in the indented block below `s3 =`.
     pub(super) fn s3(self, key: &str) -> Option<&'a str> {
-        nested(self.get("s3")?, key)
+        nested(self.lines("s3")?, key)
     }
 
     /// The endpoint of a service in the `services` section that the profile refers to.
