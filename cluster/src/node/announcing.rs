@@ -33,6 +33,11 @@ pub(super) fn announcement(
     Some(Announcement { from, directory, incarnation, cluster: None, addresses })
 }
 
+/// A rebuilt node recognizes this text, so it is part of the peer protocol.
+pub(super) fn invalid_addresses(id: NodeId) -> String {
+    format!("an address of node {id} is not a host:port that others can connect to")
+}
+
 /// Each address with its response.
 pub(super) async fn announce_to(
     addresses: BTreeSet<String>,
@@ -131,7 +136,7 @@ impl Node {
         } else if id < 0 || (state.members.len() >= NODES_MAX && !state.members.contains_key(&id)) {
             Err(format!("a cluster has at most {NODES_MAX} nodes, with ids of 0 or more"))
         } else if ![kafka, wal, raft].into_iter().all(|address| is_host_and_port(address)) {
-            Err(format!("an address of node {id} is not a host:port that others can connect to"))
+            Err(invalid_addresses(id))
         } else if has_rival && self.0.peers.link(id).is_none_or(|link| link.address() != wal) {
             Err(format!("node {id} is still running at another address: is node_id unique?"))
         } else {

@@ -15,7 +15,7 @@ use crate::node::driver::Event;
 use crate::node::health::{Health, TICK, repeat_heartbeat};
 use crate::node::messages::{Heartbeat, Proposal};
 use crate::node::records::{self, Record};
-use crate::node::{Node, NodeError};
+use crate::node::{Node, NodeError, rebuild};
 use crate::peer::link::{Link, LinkEvent};
 use crate::peer::transport::Rejection;
 use crate::quorum::state::Command;
@@ -189,7 +189,10 @@ fn report(node: &Node, peer: NodeId, event: &LinkEvent<'_>) {
         LinkEvent::Reconnected => drop(node.0.events.try_send(Event::Reconnected(peer))),
         LinkEvent::Failed(error) => match Rejection::of(error) {
             Some(Rejection::Removed) => node.fail(NodeError::Excluded(error.to_string())),
-            _ => node.0.peers.failed(peer, error.to_string()),
+            _ => {
+                rebuild::stop_if_refused(node, peer, error);
+                node.0.peers.failed(peer, error.to_string());
+            }
         },
     }
 }

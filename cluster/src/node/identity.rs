@@ -59,7 +59,7 @@ pub(super) enum Stage {
     Member,
     /// The quorum was rebuilt elsewhere. The next start deletes the Raft log and the metadata log.
     Superseded,
-    /// A repair may have removed records that this node has acknowledged.
+    /// A repair may have removed records that this node has acknowledged, or its rebuilt quorum was refused.
     Repaired,
 }
 

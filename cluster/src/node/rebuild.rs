@@ -5,12 +5,14 @@
 //!
 //! 1. A node that serves with a majority refuses, and keeps refusing until it is restarted. Otherwise the
 //!    restart of another node, which takes the majority away for a moment, would make it give in.
-//! 2. A rebuilt quorum does not start while any member refuses. It would share that cluster's object store.
+//! 2. A rebuilt node that is refused stops, because it would share that cluster's object store. It stays
+//!    stopped until the operator rebuilds it again, or its supervisor would retry until the cluster is down.
 //! 3. A node joins only if no member refuses, and if it finds the rebuilt quorum at an address that it knows
 //!    already. A copy on another machine therefore cannot take over even a cluster that is starting.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
@@ -19,11 +21,11 @@ use tokio::time::sleep;
 
 use crate::config::ClusterConfig;
 use crate::image::NodeId;
-use crate::node::announcing::{ANNOUNCE_EVERY, announce_to};
-use crate::node::identity::{Identity, Stage};
+use crate::node::announcing::{ANNOUNCE_EVERY, announce_to, invalid_addresses};
+use crate::node::identity::{Identity, Stage, unusable};
 use crate::node::readiness::Waiting;
-use crate::node::{ClusterId, Member, Node, NodeError};
-use crate::peer::discovery::Announcement;
+use crate::node::{ClusterId, Member, Node, NodeError, mark_repaired};
+use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
 use crate::peer::wire::within;
 
@@ -35,8 +37,8 @@ pub(super) fn outdated(caller: NodeId) -> String {
     format!("the quorum has been rebuilt, and node {caller} has not rejoined it")
 }
 
-fn is_rejected_with<T>(response: &io::Result<T>, reason: &str) -> bool {
-    matches!(response.as_ref().map_err(Rejection::of), Err(Some(Rejection::Other(it))) if it == reason)
+fn is_rejection(error: &io::Error, reason: &str) -> bool {
+    Rejection::of(error).is_some_and(|rejection| rejection.to_string() == reason)
 }
 
 /// What a node knows of rebuilt quorums.
@@ -50,12 +52,17 @@ pub(super) struct Rebuilds {
     verifying: Mutex<()>,
 }
 
-impl Rebuilds {
-    /// Records that the node is about to serve clients. It never resolves if the node is superseded.
-    pub(super) async fn set_joined(&self) {
-        let _verified = self.verifying.lock().await;
-        self.has_joined.store(true, Ordering::Relaxed);
+/// Resolves when the node may begin to serve clients, which is never if it is superseded.
+pub(super) async fn confirm_join(node: &Node) {
+    let (own, rebuilds) = (&node.0.dialer.cluster, &node.0.rebuilds);
+    let next = ClusterId { generation: own.generation.saturating_add(1), ..own.clone() };
+    // That member's greeting may arrive only after the other survivors have formed a majority.
+    let is_rebuilt = |id| node.0.peers.trouble(id) == Some(outdated(node.id()));
+    while node.members().into_keys().any(is_rebuilt) && refusing_member(node, &next).await.is_none() {
+        sleep(ANNOUNCE_EVERY).await;
     }
+    let _verified = rebuilds.verifying.lock().await;
+    rebuilds.has_joined.store(true, Ordering::Relaxed);
 }
 
 /// Fails if this node refuses a rebuilt quorum.
@@ -75,41 +82,64 @@ pub(super) fn respond(node: &Node, greeting: &Greeting) -> Result<(), Rejection>
     Err(Rejection::Other(format!("node {} has not joined the rebuilt quorum; see its log", node.id())))
 }
 
-/// Fails if this start would found a rebuilt quorum beside the previous one.
+/// Fails if this start would found a rebuilt quorum beside another one.
 pub(super) async fn check_start(
     identity: &Identity,
+    data_dir: &Path,
     transport: &Transport,
     config: &ClusterConfig,
-) -> Result<(), String> {
+) -> Result<(), NodeError> {
     let (Stage::Founder(seed), 1..) = (&identity.stage, identity.cluster.generation) else { return Ok(()) };
-    let running = refusing_members(&identity.cluster, seed.members.clone(), transport, config).await;
-    if running.is_empty() {
-        return Ok(());
-    }
-    Err(format!(
-        "its quorum was rebuilt, but the cluster still runs at {}. To test a backup, use a machine that \
-         reaches neither those nodes nor their object store. To rejoin them, empty this directory. To replace \
-         their metadata with this copy, stop them all first",
-        running.join(", ")
-    ))
+    // The last two come from nodes of release 0.1.1, and from a quorum that was rebuilt after this backup.
+    let reasons = [STILL_RUNNING.into(), invalid_addresses(identity.node), Rejection::Removed.to_string()];
+    let running = ask_members(&identity.cluster, seed.members.clone(), transport, config, &reasons).await;
+    running.map_or(Ok(()), |address| Err(withdraw(data_dir, &address)))
 }
 
-/// The addresses of the other members that refuse a quorum. It asks with an announcement, because a greeting
-/// would make an empty node join.
-async fn refusing_members(
+/// Stops a rebuilt node that a peer refuses, unless others have joined it.
+pub(super) fn stop_if_refused(node: &Node, peer: NodeId, error: &io::Error) {
+    if is_rejection(error, STILL_RUNNING) && node.0.quorum.voters() == [node.id()].into() {
+        // Under the lock, because several links may be refused at once.
+        node.0.failure.send_modify(|failure| {
+            failure.get_or_insert_with(|| withdraw(&node.0.data_dir, &format!("node {peer}")));
+        });
+    }
+}
+
+/// Keeps the directory from starting again, and says why.
+fn withdraw(data_dir: &Path, peer: &str) -> NodeError {
+    let reason = format!(
+        "its quorum was rebuilt, but the cluster still runs at {peer}. To rejoin that cluster, empty this \
+         directory. To replace its metadata with this copy, stop all its nodes and repeat `thalweg cluster \
+         recover-quorum`. To test a backup, use a machine that reaches neither the nodes nor their store"
+    );
+    mark_repaired(data_dir).err().unwrap_or_else(|| unusable(data_dir, reason))
+}
+
+/// The address of another member that rejects a quorum for one of these reasons. It asks with an
+/// announcement, because a greeting would make an empty node join.
+async fn ask_members(
     rebuilt: &ClusterId,
     mut members: BTreeMap<NodeId, Member>,
     transport: &Transport,
     config: &ClusterConfig,
-) -> Vec<String> {
+    reasons: &[String],
+) -> Option<String> {
     let Transport { node: from, directory, .. } = *transport;
     members.remove(&from);
     // No node records these addresses, because they are invalid.
     let (cluster, addresses) = (Some(rebuilt.clone()), Member::new("", "", ""));
     let question = Announcement { from, directory, incarnation: 0, cluster, addresses };
     let others = members.into_values().map(|member| member.wal).collect();
-    let responses = announce_to(others, &question, transport, config).await.into_iter();
-    responses.filter(|(_, response)| is_rejected_with(response, STILL_RUNNING)).map(|it| it.0).collect()
+    let rejects = |(_, response): &(String, io::Result<Discovered>)| {
+        response.as_ref().is_err_and(|error| reasons.iter().any(|reason| is_rejection(error, reason)))
+    };
+    announce_to(others, &question, transport, config).await.into_iter().find(rejects).map(|it| it.0)
+}
+
+async fn refusing_member(node: &Node, rebuilt: &ClusterId) -> Option<String> {
+    let (Dialer { transport, .. }, config) = (&node.0.dialer, &node.0.config);
+    ask_members(rebuilt, node.members(), transport, config, &[STILL_RUNNING.into()]).await
 }
 
 /// Ends the node once it has verified a rebuilt quorum, which its next start then joins.
@@ -141,8 +171,7 @@ async fn verify(node: &Node, caller: NodeId, rebuilt: &ClusterId) -> Result<(), 
             its address to cluster.seeds"
             .into());
     }
-    let (Dialer { transport, .. }, config) = (&node.0.dialer, &node.0.config);
-    match refusing_members(rebuilt, node.members(), transport, config).await.first() {
+    match refusing_member(node, rebuilt).await {
         Some(address) => Err(format!("the node at {address} still runs with the previous quorum")),
         None => check_replaceable(node).map_err(|refusal| refusal.to_string()),
     }
@@ -154,7 +183,7 @@ async fn is_rebuilt_at_known_address(node: &Node, peer: NodeId) -> bool {
     addresses.extend(node.members().remove(&peer).map(|member| member.wal));
     let greet = |address: String| async move {
         let response = within(config.failure_timeout(), dialer.dial(peer, &address, Purpose::Requests)).await;
-        is_rejected_with(&response, &outdated(node.id()))
+        response.is_err_and(|error| is_rejection(&error, &outdated(node.id())))
     };
     join_all(addresses.into_iter().map(greet)).await.contains(&true)
 }

@@ -129,9 +129,7 @@ impl RunningNode {
         let own = announcement(&config, &transport, incarnation, &listeners);
         let bootstrap = Bootstrap::new(&config, &transport, &wal, own.as_ref(), &waiting);
         let identity = prepare(log, data_dir, bootstrap, found).await?;
-        rebuild::check_start(&identity, &transport, &config)
-            .await
-            .map_err(|reason| unusable(data_dir, reason))?;
+        rebuild::check_start(&identity, data_dir, &transport, &config).await?;
         let announcement = own.map(|own| Announcement { cluster: Some(identity.cluster.clone()), ..own });
         let process = Process { incarnation, feature_level_max: config.supported_feature_level() };
         let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
@@ -216,7 +214,7 @@ impl RunningNode {
         let joined = async {
             let _ = node.0.is_registered.subscribe().wait_for(|is_registered| *is_registered).await;
             node.formed().await;
-            node.0.rebuilds.set_joined().await;
+            rebuild::confirm_join(&node).await;
         };
         let (mut joined, began) = (std::pin::pin!(joined), tokio::time::Instant::now());
         loop {
@@ -345,8 +343,9 @@ async fn prepare(
             refuse(&format!("it belongs to node {}, but node_id is {}", identity.node, transport.node))
         }
         Stage::Repaired => refuse(
-            "it was repaired and may lack acknowledged records, so it cannot rejoin its cluster; empty it to \
-             copy everything from the other nodes, or run `thalweg cluster recover-quorum` if it is the last",
+            "it was repaired, or the cluster has refused its rebuilt quorum. It may lack acknowledged \
+             records, so it cannot rejoin its cluster; empty it to copy everything from the other nodes, or \
+             run `thalweg cluster recover-quorum` if it is the last",
         ),
         Stage::Founder(_) => forget_quorum(log, false).await.map(|()| identity),
         Stage::Superseded => forget_quorum(log, true).await.map(|()| identity),

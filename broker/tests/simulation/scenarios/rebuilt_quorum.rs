@@ -39,7 +39,11 @@ fn a_restored_backup_does_not_start_beside_its_cluster() {
         write(&sim, "diskless").await;
         let error = drill.try_start(3).await.unwrap_err();
         assert!(error.contains("the cluster still runs"), "{error}");
-        sim.restart(1).await;
+
+        // Its supervisor tries again while the cluster is down.
+        sim.nodes().for_each(|node| sim.kill(node));
+        assert!(drill.try_start(3).await.unwrap_err().contains("has refused its rebuilt quorum"));
+        sim.nodes().for_each(|node| sim.launch(node));
         check(&sim).await;
     });
 }
@@ -57,18 +61,24 @@ fn a_running_backup_takes_over_no_node_even_without_a_majority() {
                 pass(5000).await;
             }
             check(&sim).await;
+            assert!(drill.exited(3).await.unwrap_err().contains("the cluster still runs"));
         });
     }
 }
 
 #[test]
-fn a_majority_refuses_a_member_that_was_rebuilt_by_mistake_also_during_restarts() {
-    simulate(seeded(), async |sim| {
-        sim.stop(3).await;
+fn a_majority_refuses_members_that_were_rebuilt_by_mistake_also_during_restarts() {
+    simulate(Setup::cluster(5), async |sim| {
+        for node in [3, 4] {
+            sim.stop(node).await;
+        }
         write(&sim, "local").await;
         rebuild(&sim).await;
-        sim.isolate(&[3]);
+        sim.isolate(&[3, 4]);
         sim.start(3).await;
+        sim.try_start(4).await.unwrap_err();
+        sim.start(4).await;
+        pass(3000).await;
         network::heal();
         for node in [1, 2] {
             pass(6000).await;
@@ -76,9 +86,13 @@ fn a_majority_refuses_a_member_that_was_rebuilt_by_mistake_also_during_restarts(
             pass(3000).await;
             sim.start(node).await;
         }
-        sim.kill(3);
-        sim.wipe(3);
+        for node in [3, 4] {
+            assert_eq!(sim.state(node), State::Serving);
+            sim.kill(node);
+            sim.wipe(node);
+        }
         sim.launch(3);
+        sim.launch(4);
         check(&sim).await;
     });
 }
@@ -86,6 +100,7 @@ fn a_majority_refuses_a_member_that_was_rebuilt_by_mistake_also_during_restarts(
 #[test]
 fn stopped_nodes_join_a_rebuilt_seed_that_has_moved_although_they_are_a_majority() {
     simulate(seeded(), async |sim| {
+        let drill = restore_elsewhere(&sim).await;
         write(&sim, "local").await;
         sim.nodes().for_each(|node| sim.kill(node));
         sim.relocate(3);
@@ -98,6 +113,7 @@ fn stopped_nodes_join_a_rebuilt_seed_that_has_moved_although_they_are_a_majority
             sim.launch(node);
         }
         check(&sim).await;
-        assert_eq!(sim.state(3), State::Serving);
+        // This backup now has the same generation as the cluster.
+        assert!(drill.try_start(3).await.unwrap_err().contains("the cluster still runs"));
     });
 }
