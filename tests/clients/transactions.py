@@ -20,6 +20,7 @@ from txn_rig import Deployment
 PROTOCOL = [
     txn_protocol.a_write_outside_a_transaction_is_refused,
     txn_protocol.a_late_write_does_not_join_the_next_transaction,
+    txn_protocol.librdkafka_repeats_a_transaction_that_reuses_sequence_numbers,
     txn_protocol.a_fenced_producer_stays_fenced_after_a_failover,
     txn_protocol.pending_offsets_survive_a_failover_of_the_group_coordinator,
     txn_admin.the_admin_client_lists_describes_and_aborts_transactions,

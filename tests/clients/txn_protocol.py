@@ -7,6 +7,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from nodes import TIMEOUT_SECONDS
 from offsets import committed
 from operated import READER
+from txn_rig import Writer
 from txn_wire import (
     GROUP,
     INVALID_PRODUCER_EPOCH,
@@ -43,6 +44,27 @@ def assert_refused(rig, producer, topics, wanted):
         end = list_offset(rig, topic)
         assert (error := producer.produce(topic, "late")) == wanted, f"{topic}: error {error}, not {wanted}"
         assert list_offset(rig, topic, stable=True) == list_offset(rig, topic) == end, topic
+
+
+def librdkafka_repeats_a_transaction_that_reuses_sequence_numbers(rig):
+    """A raw producer stands in for a stored batch that librdkafka has dropped at its abort."""
+    rig.create("reused")
+    writer, dropped = Writer(rig, "reused", ["reused"]).send("aborted"), RawProducer(rig, "reused")
+    known = rig.ask("txn", "describe", "reused")
+    dropped.id, dropped.epoch = known["producer_id"], known["producer_epoch"]
+    dropped.sequences["reused"] = 1
+    assert dropped.produce("reused", "dropped") == 0
+    writer.abort()
+    writer.send().producer.produce("reused", "refused", partition=0)
+    try:
+        writer.commit()
+        raise AssertionError("the transaction has committed without its record")
+    except KafkaException as failure:
+        assert failure.args[0].txn_requires_abort(), failure
+    writer.abort()
+    writer.send("repeated").commit()
+    rig.await_stable("reused")
+    rig.expect("reused", ["repeated"])
 
 
 def a_write_outside_a_transaction_is_refused(rig):
