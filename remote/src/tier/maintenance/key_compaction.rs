@@ -205,6 +205,7 @@ impl Worker {
 
     async fn scan_due(&mut self) -> Result<(), TierError> {
         let (mut partitions, mut scans, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut expiring = Vec::new();
         while scans.len() < self.config.uploads_max as usize
             && bytes < DIRTY_BYTES_AT_ONCE
             && let Some(id) = self.compactions.due.pop_front()
@@ -224,18 +225,20 @@ impl Worker {
                 stretches.push(stretch);
             }
             let from = self.compactions.progress.get(&id).map_or(Offset(0), |it| it.compacted_to);
-            partitions.push((id, settings, end));
+            partitions.push((id, kept.meta.name.clone(), settings, end));
+            expiring.extend(kept.meta.retention.age_max_ms.map(|_| kept.meta.clone()));
             scans.push(scan(self.store.clone(), stretches, from.max(kept.meta.start), self.log.key_scan()));
         }
         let scanned = self.while_uploading(join_all(scans)).await?;
-        for ((id, settings, end), keys) in partitions.into_iter().zip(scanned) {
+        let retentions = self.present_retentions(expiring).await;
+        for ((id, name, settings, end), keys) in partitions.into_iter().zip(scanned) {
             let Ok(keys) = keys.inspect_err(|error| self.shared.failed(error)) else { continue };
             let seen_to =
                 self.compactions.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
             let before = |age_ms| wall_ms().saturating_sub_unsigned(age_ms);
             let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
             // Retention drops whole runs, and a compaction joins old records to new ones.
-            if let Some(age_ms) = self.shared.retention(id).and_then(|it| it.age_max_ms) {
+            if let Some(age_ms) = retentions.get(&name).and_then(|it| it.age_max_ms) {
                 filter.expire_before(before(age_ms));
             }
             self.compactions.running.push(Running {

@@ -1,6 +1,7 @@
 //! Remote retention: drops the oldest runs of partitions that exceed their size or age limit.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use thalweg::Retention;
 use thalweg_io::wall_ms;
@@ -28,23 +29,28 @@ impl Worker {
         catalog.partitions.values().filter_map(advanced).collect()
     }
 
-    /// The same by the present settings. The manifest only has those of an earlier time.
-    async fn expired_now(&self) -> Vec<TieredPartition> {
-        let Some(roles) = &self.shared.roles else {
-            return self.expired(|meta| self.shared.present_retention(meta));
-        };
-        // Leaders keep the manifest's retention up to date, but a leader may be behind or deposed.
-        let candidates = self.expired(|meta| Some(meta.retention));
-        if candidates.is_empty() {
-            return candidates;
+    /// The retention that these partitions have now, by name. One that is left out must lose no records.
+    pub(super) async fn present_retentions(
+        &self,
+        partitions: Vec<TieredPartition>,
+    ) -> BTreeMap<String, Retention> {
+        match &self.shared.roles {
+            // This node, and the leader that has written the manifest, may be behind or deposed.
+            Some(roles) if !partitions.is_empty() => {
+                roles.retentions(partitions.into_iter().map(|meta| meta.name).collect()).await
+            }
+            _ => {
+                let named = |meta| self.shared.present_retention(&meta).map(|it| (meta.name, it));
+                partitions.into_iter().filter_map(named).collect()
+            }
         }
-        let present = roles.retentions(candidates.into_iter().map(|meta| meta.name).collect()).await;
-        self.expired(|meta| present.get(&meta.name).copied())
     }
 
     /// Advances the start of each partition that exceeds its retention, in the store and on disk.
     pub(crate) async fn enforce_retention(&mut self) -> Result<(), TierError> {
-        let changes = self.expired_now().await;
+        // `sync_partitions` keeps the manifest's retention up to date, so it serves to find the candidates.
+        let present = self.present_retentions(self.expired(|meta| Some(meta.retention))).await;
+        let changes = self.expired(|meta| present.get(&meta.name).copied());
         if changes.is_empty() {
             return Ok(());
         }
