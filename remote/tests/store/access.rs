@@ -246,8 +246,10 @@ async fn a_source_that_fails_gives_its_reason_and_no_other_identity_is_used() {
          [profile junk]\ncredential_process = echo SECRET\n",
     );
     let (junk, gone) =
-        (machine.write("junk", "junk"), machine.home.path().join("gone").display().to_string());
+        (machine.write("junk", "\"SECRET\""), machine.home.path().join("gone").display().to_string());
     let gcloud = machine.write("gcloud/application_default_credentials.json", "junk");
+    let pem =
+        machine.write("key.pem", "-----BEGIN PRIVATE KEY-----\nSECRET\n\nAAAA\n-----END PRIVATE KEY-----");
     let entra = format!("AZURE_TENANT_ID=t AZURE_CLIENT_ID=c AZURE_AUTHORITY_HOST={denying}");
     for (url, variables, want) in [
         (&s3, "AWS_PROFILE=fails".to_owned(), "\"fails\": exit status 3: vault is sealed"),
@@ -258,6 +260,7 @@ async fn a_source_that_fails_gives_its_reason_and_no_other_identity_is_used() {
         (&gs, format!("GOOGLE_APPLICATION_CREDENTIALS={junk}"), "GOOGLE_APPLICATION_CREDENTIALS"),
         (&gs, format!("XDG_CONFIG_HOME={}", machine.home.path().display()), gcloud.as_str()),
         (&azure, format!("{entra} AZURE_CLIENT_SECRET=SECRET"), "403"),
+        (&azure, format!("{entra} AZURE_CLIENT_CERTIFICATE_PATH={pem}"), "not valid PEM"),
         (&azure, format!("{entra} AZURE_FEDERATED_TOKEN_FILE={gone}"), "AZURE_FEDERATED_TOKEN_FILE"),
     ] {
         let error = machine.delete(url, &format!("REQUESTS_CA_BUNDLE={ca} {variables}")).await.unwrap_err();
