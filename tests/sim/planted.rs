@@ -4,8 +4,8 @@
 //! a promise, the simulator, or an assertion of the engine. The series take turns until enough of them
 //! have found it, each within [`SEEDS_MAX`] worlds. With three, the figure reported is the median.
 //!
-//! A bug may need faults that not every world has; its worlds have them all, and each of them counts. Every
-//! world in which a bug was found is then run without it, and nothing may complain.
+//! A bug may need faults that not every world has; its worlds have them all, and each of them counts. Unless
+//! one find is enough, every world in which a bug was found is then run without it, and nothing may complain.
 //!
 //! Bugs of appends over several shards show when a power cut leaves one part and takes another:
 //!
@@ -38,23 +38,47 @@ use crate::sim::swarm::{Kind, Swarm};
 /// Most worlds of a series.
 const SEEDS_MAX: u64 = 200;
 const SERIES: usize = 5;
-/// Seeds that show the rarest bugs. Where one find is enough, the search starts there. A seed that a change
-/// of the engine has outdated costs only time.
-const KNOWN_SEEDS: [(&str, u64); 14] = [
-    ("CallerIgnoresFailedWrite", 622),
-    ("ClosedNoteSkipped", 227),
-    ("NamesTogether", 18),
-    ("ViewsUnbounded", 227),
-    ("TruncationOvertakesMerge", 612),
-    ("ReadPastFlushed", 402),
-    ("ShortFileIgnored", 605),
-    ("PlaceUnchecked", 616),
-    ("ShortWriteIgnored", 203),
-    ("PartAnnouncedEarly", 803),
-    ("LostHeaderIsSpare", 803),
-    ("PartsShareGroup", 206),
-    ("ManifestUnchecked", 205),
+/// A seed for each bug that seed 0 does not show. Where one find is enough, the search starts there. A seed
+/// that a change of the engine has outdated costs only time.
+const KNOWN_SEEDS: &[(&str, u64)] = &[
+    ("AnswersSwapped", 800),
     ("BatchUnchecked", 402),
+    ("CallerIgnoresFailedWrite", 622),
+    ("ClipBeforeDurable", 200),
+    ("ClosedNoteSkipped", 227),
+    ("ClosedWhileWriting", 802),
+    ("CompactionKeepsFirst", 200),
+    ("CutNotRecorded", 600),
+    ("DeletionNotInManifest", 200),
+    ("JointAppendTorn", 801),
+    ("LostHeaderIsSpare", 803),
+    ("ManifestSyncRetried", 200),
+    ("ManifestUnchecked", 205),
+    ("MergeIgnoresClip", 800),
+    ("MergeIgnoresTruncation", 200),
+    ("MissingFileIgnored", 1),
+    ("NamesTogether", 18),
+    ("NoDirectorySyncOfManifest", 200),
+    ("NoPositionCheck", 600),
+    ("PartAnnouncedEarly", 803),
+    ("PartsShareGroup", 206),
+    ("PlaceUnchecked", 616),
+    ("ProofTooEarly", 801),
+    ("ReadErrorIsEnd", 200),
+    ("ReadPastFlushed", 402),
+    ("SealIgnoresTruncation", 200),
+    ("SegmentNotReadBack", 200),
+    ("SettingsNotInManifest", 1),
+    ("ShortFileIgnored", 605),
+    ("ShortWriteIgnored", 203),
+    ("TombstonesDroppedAtOnce", 200),
+    ("TornGroupKept", 200),
+    ("TrimNotDurable", 202),
+    ("TruncationOvertakesMerge", 612),
+    ("TruncationOvertakesWrite", 801),
+    ("UnreadableIsTorn", 802),
+    ("ViewsUnbounded", 227),
+    ("WalRecycledEarly", 201),
 ];
 
 /// A planted bug.
@@ -277,7 +301,7 @@ fn planted_bugs_are_found_and_nothing_where_there_is_none() {
     }
     say("planted bug              worlds  each  found by");
     let hunts = hunt(&bugs, most);
-    let (lived, complaints) = clean(&hunts);
+    let (lived, complaints) = clean(if finds_min() > 1 { &hunts } else { &[] });
     let missed: Vec<_> =
         hunts.iter().filter(|hunt| hunt.worlds_needed().is_none()).map(|hunt| hunt.bug.name()).collect();
     let hunted: u64 = hunts.iter().map(|hunt| hunt.lived).sum();

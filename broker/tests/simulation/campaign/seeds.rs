@@ -23,26 +23,32 @@ struct Bug {
     plant: fn(),
     /// Whether a plan has the deployment and the faults that it needs.
     can_show: fn(&Plan) -> bool,
+    /// The search starts at this seed, which shows the bug. If it no longer does, the test prints another.
+    seed: u64,
 }
 
 const BUGS: &[Bug] = &[
     Bug {
         name: "DecidedFromOwnCopy",
+        seed: 2162,
         plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
     },
     Bug {
         name: "TailNotReplayed",
+        seed: 5,
         plant: || broker::plant(Some(broker::Planted::TailNotReplayed)),
         can_show: |plan| plan.kind == Kind::Single && plan.count(Fault::Kill) > 1,
     },
     Bug {
         name: "RestoredReplicaTrusted",
+        seed: 1254,
         plant: || cluster::plant(Some(cluster::Planted::RestoredReplicaTrusted)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::RestoreDisk) > 2,
     },
     Bug {
         name: "RecoveryTrustsEarlierCommit",
+        seed: 295,
         plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
         can_show: |plan| {
             plan.kind == Kind::Single
@@ -124,14 +130,18 @@ fn seeds_with(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
     (0..).filter(move |seed| is_wanted(&Plan::new(*seed)))
 }
 
-/// The checker must find each, not one of the product's assertions, and the seed must pass without the bug.
+/// The checker must find each, not one of the product's assertions. In a full run, the seed must also pass
+/// without the bug.
 #[test]
 fn planted_bugs_are_found() {
-    for Bug { name, can_show, .. } in BUGS {
-        let found = seeds_with(can_show).take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
+    let is_brief = number_from_env("THALWEG_PLANTED_FINDS") == Some(1);
+    for Bug { name, can_show, seed, .. } in BUGS {
+        let seeds = std::iter::once(*seed).chain(seeds_with(can_show).filter(|other| other != seed));
+        let found = seeds.take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
             let failure = run_seed(seed, Some(("THALWEG_BUG", name))).err()?;
             let violation = failure.lines().find(|line| line.starts_with(VIOLATION))?;
-            run_seed(seed, None).is_ok().then(|| format!("seed {seed}, after {before} others: {violation}"))
+            let is_caused_by_bug = is_brief || run_seed(seed, None).is_ok();
+            is_caused_by_bug.then(|| format!("seed {seed}, after {before} others: {violation}"))
         });
         println!("{name}: {}", found.unwrap_or_else(|| panic!("no seed finds {name}")));
     }

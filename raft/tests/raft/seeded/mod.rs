@@ -151,12 +151,13 @@ fn the_same_seed_is_the_same_run() {
 #[test]
 fn planted_bugs_are_caught() {
     use thalweg_raft::planted::{Planted, plant};
+    // Each search starts at a seed that is known to work.
     let bugs = [
-        (Planted::SendBeforePersist, "lost entries"),
-        (Planted::VoteLost, "lost its vote"),
-        (Planted::ApplyPastCommit, "not linearizable"),
+        (Planted::SendBeforePersist, "lost entries", 2),
+        (Planted::VoteLost, "lost its vote", 0),
+        (Planted::ApplyPastCommit, "not linearizable", 23),
     ];
-    for (bug, complaint) in bugs {
+    for (bug, complaint, first) in bugs {
         plant(Some(bug));
         let is_caught = |seed: &u64| {
             let panic = std::panic::catch_unwind(|| run(*seed).answered()).err();
@@ -164,7 +165,7 @@ fn planted_bugs_are_caught() {
                 .and_then(|panic| panic.downcast::<String>().ok())
                 .is_some_and(|said| said.contains(complaint))
         };
-        let seed = (0..100).find(is_caught).unwrap_or_else(|| panic!("{bug:?} was not caught"));
+        let seed = (first..first + 100).find(is_caught).unwrap_or_else(|| panic!("{bug:?} was not caught"));
         println!("{bug:?} is caught by seed {seed}");
     }
 }

@@ -119,16 +119,17 @@ fn acknowledged_records_survive_faults_and_takeovers() {
 #[test]
 fn planted_bugs_lose_records() {
     use Planted::*;
-    for bug in [
-        WriterIgnoresFence,
-        SuccessorDoesNotFence,
-        LaterClaimIgnored,
-        CommitOutOfOrder,
-        DeletesUnmerged,
-        DivergenceKept,
+    // Each search starts at a seed that is known to work.
+    for (bug, first) in [
+        (WriterIgnoresFence, 0),
+        (SuccessorDoesNotFence, 0),
+        (LaterClaimIgnored, 1),
+        (CommitOutOfOrder, 0),
+        (DeletesUnmerged, 1),
+        (DivergenceKept, 1),
     ] {
         let is_loss = |why: &String| why.contains("has lost") || why.contains("are missing");
-        let found = (0..100).find_map(|seed| Some((seed, run(seed, Some(bug)).err().filter(is_loss)?)));
+        let found = (first..100).find_map(|seed| Some((seed, run(seed, Some(bug)).err().filter(is_loss)?)));
         println!("{bug:?}: {:?}", found.unwrap_or_else(|| panic!("{bug:?} was not found")));
     }
 }
