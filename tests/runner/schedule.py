@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import counts
+
 FAILURE_LINES = 60
 HEAVY_MAX = max(1, len(os.sched_getaffinity(0)) // 2)
 
@@ -67,10 +69,14 @@ class Schedule:
             step.report.unlink(missing_ok=True)
         # `timeout` passes our signal on to the step's whole process group.
         command = ["timeout", "--verbose", "--kill-after=30", str(self.seconds_max), *step.command]
+        # Only the Rust tests read the counts, and every `thalweg` command would check each for a typo.
+        unused = {} if step.report else counts.variables("full", 0)
+        env = {name: value for name, value in os.environ.items() if name not in unused}
         with log.open("wb") as output:
             # Linux shares the CPU between sessions, so a step with many threads does not starve the others.
             process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=env,
+                start_new_session=True,
             )
         self.running[process.pid] = process, step, self.count, time.monotonic()
 

@@ -46,12 +46,18 @@ impl Home {
     pub(crate) fn command<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
         command.args(args).current_dir(self.dir.path());
+        // The binary compares each of these with all settings, which takes longer than most commands.
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("THALWEG_"))
+        {
+            command.env_remove(name);
+        }
         command.env("THALWEG_DATA_DIR", self.path("data")).env("THALWEG_CONFIG", self.path("config.toml"));
         // Every process would pin the same core.
         command.env("THALWEG_ENGINE__THREADS__PIN", "false");
         // A commit that takes a tenth of this time logs a warning, which `quiet` rejects.
         command.env("THALWEG_ENGINE__COMMIT__IO_TIMEOUT_MS", "1200000");
-        command.env_remove("THALWEG_LOG").stdin(Stdio::null());
+        command.stdin(Stdio::null());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
