@@ -115,8 +115,17 @@ impl RetryingStore {
         request: Request<'_>,
         send: impl Fn(bool) -> StoreFuture<'a, T>,
     ) -> Result<T, StoreError> {
+        self.retry_within(self.config.total_timeout(request.bytes(0)), request, send).await
+    }
+
+    async fn retry_within<'a, T>(
+        &'a self,
+        total: Duration,
+        request: Request<'_>,
+        send: impl Fn(bool) -> StoreFuture<'a, T>,
+    ) -> Result<T, StoreError> {
         let began = Instant::now();
-        let end = began + self.config.total_timeout(request.bytes(0));
+        let end = began + total;
         let mut failures = 0;
         loop {
             let error = match self.attempt(&request, failures, end, send(failures == 0)).await {
@@ -236,7 +245,8 @@ impl ObjectStore for RetryingStore {
         // The trial makes many requests, so it gets the timeout of a long transfer.
         let bytes = Some(self.config.bytes_per_second_min.saturating_mul(super::trial::EXTRA_SECONDS));
         let request = Request { operation: Operation::Create, name: "trial/", bytes };
-        Box::pin(self.retry(request, |_| self.store.enforces_conditional_create()))
+        let total = self.config.total_timeout(0).max(self.config.attempt_timeout(request.bytes(0)));
+        Box::pin(self.retry_within(total, request, |_| self.store.enforces_conditional_create()))
     }
 
     fn probe(&self) -> StoreFuture<'_, ()> {

@@ -6,28 +6,24 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use futures_util::future::{join_all, select_ok};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Created, Failure, ObjectStore, Operation, StoreError};
 use crate::backoff::Backoff;
 
-const WRITERS: u8 = 6;
+const WRITERS: u8 = 3;
 const OBJECT_BYTES: usize = 4 << 10;
-/// Requests overlap less often in a fast store, so it gets more rounds, for as long as [`RACE_TIME`].
-const ROUNDS_MAX: usize = 16;
-/// The first round also opens the connections, which can keep its requests apart.
-const ROUNDS_MIN: usize = 2;
-const RACE_TIME: Duration = Duration::from_millis(300);
+/// On a fast store, only some of the races overlap. So there are many, and those of a round run together.
+const ROUNDS: usize = 4;
+const NAMES_PER_ROUND: usize = 8;
 /// Some stores allow one write to a name per second. These retries outlast that.
 const RETRIES_MAX: u32 = 6;
 const BACKOFF: Backoff = Backoff { first_ms: 150, max_ms: 1100 };
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the trial may take beyond the timeout of one request.
-pub(super) const EXTRA_SECONDS: u64 = 6;
+pub(super) const EXTRA_SECONDS: u64 = 10;
 
 /// Whether the store creates each name only once, for concurrent writers and for a later one.
 pub(super) async fn creates_once<S: ObjectStore + ?Sized>(store: &S) -> Result<bool, StoreError> {
@@ -41,39 +37,38 @@ pub(super) async fn creates_once<S: ObjectStore + ?Sized>(store: &S) -> Result<b
 
 /// Adds each name that it uses to `names`.
 async fn try_names<S: ObjectStore + ?Sized>(store: &S, names: &mut Vec<String>) -> Result<bool, StoreError> {
-    let began = Instant::now();
-    while names.len() < ROUNDS_MIN || (names.len() < ROUNDS_MAX && began.elapsed() < RACE_TIME) {
-        let name = format!("trial/{}", uuid::Uuid::new_v4().simple());
-        let responses = race(store, &name).await;
-        names.push(name);
-        if responses.iter().filter(|it| matches!(it, Ok(Created::Yes))).count() > 1 {
-            return Ok(false);
+    let mut created = Vec::new();
+    for _ in 0..ROUNDS {
+        let round = [(); NAMES_PER_ROUND].map(|()| format!("trial/{}", uuid::Uuid::new_v4().simple()));
+        let outcomes = join_all(round.each_ref().map(|name| count_winners(store, name))).await;
+        names.extend_from_slice(&round);
+        let mut failures = Vec::new();
+        for (name, winners) in round.into_iter().zip(outcomes) {
+            match winners {
+                Ok(2..) => return Ok(false),
+                Ok(_) => created.push(name),
+                Err(error) => failures.push(error),
+            }
         }
-        // A store may fail the losers with 409 or 429, or close their connections.
-        if responses.iter().all(Result::is_err) {
-            responses.into_iter().try_for_each(|response| response.map(drop))?;
+        if 2 * failures.len() > NAMES_PER_ROUND {
+            return Err(failures.swap_remove(0));
         }
     }
-    let later = retry_throttled(|| store.create(&names[0], Bytes::from_static(b"later"))).await?;
+    let later = retry_throttled(|| store.create(&created[0], Bytes::from_static(b"later"))).await?;
     Ok(later == Created::Exists)
 }
 
-/// The responses to concurrent creates of one name, without those that hang.
-async fn race<S: ObjectStore + ?Sized>(store: &S, name: &str) -> Vec<Result<Created, StoreError>> {
+/// Creates a name from several writers at once. It fails only if all of them do, because a store may respond
+/// to the losers with 409 or 429, or close their connections.
+async fn count_winners<S: ObjectStore + ?Sized>(store: &S, name: &str) -> Result<usize, StoreError> {
     let create = |writer| store.create(name, vec![writer; OBJECT_BYTES].into());
-    let (mut writers, began) = (FuturesUnordered::from_iter((0..WRITERS).map(create)), Instant::now());
-    let mut responses = Vec::new();
-    while !responses.iter().any(|it| matches!(it, Ok(Created::Yes)))
-        && let Some(response) = writers.next().await
-    {
-        responses.push(response);
-    }
-    // A second winner takes about as long as the first.
-    let deadline = Instant::now() + began.elapsed() + STRAGGLER_TIMEOUT;
-    while let Ok(Some(response)) = timeout_at(deadline, writers.next()).await {
-        responses.push(response);
-    }
-    responses
+    let began = Instant::now();
+    let (first, others) = select_ok(Vec::from_iter((0..WRITERS).map(create))).await?;
+    // A second winner takes about as long as the first, and a request that hangs must not fail the trial.
+    let patience = began.elapsed() + STRAGGLER_TIMEOUT;
+    let others = Vec::from_iter(others.into_iter().map(|writer| timeout(patience, writer)));
+    let responses = join_all(others).await.into_iter().flatten().flatten().chain([first]);
+    Ok(responses.filter(|response| *response == Created::Yes).count())
 }
 
 /// The caller's own retry would start over with new names, and meet the same limit again.
