@@ -65,6 +65,11 @@ impl ObjectStore for Deadly {
         })
     }
 
+    /// Otherwise most kills would come during the trial.
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        Box::pin(async { Ok(true) })
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         self.store.get(name)
     }

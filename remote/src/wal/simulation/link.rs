@@ -81,6 +81,11 @@ impl ObjectStore for Link {
         Box::pin(self.send(Operation::Multipart, name, self.bucket.multipart(name, step)))
     }
 
+    /// The trial would take more requests than most processes make.
+    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
+        Box::pin(async { Ok(true) })
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(self.send(Operation::Get, name, self.bucket.get(name)))
     }
