@@ -17,6 +17,10 @@ const OBJECT_BYTES: usize = 4 << 10;
 /// On a fast store, only some of the races overlap. So there are many, and those of a round run together.
 const ROUNDS: usize = 4;
 const NAMES_PER_ROUND: usize = 8;
+/// No round starts after this time, so that the trial of a slow store ends within its timeout.
+const RACE_TIME: Duration = Duration::from_secs(3);
+/// MinIO closes the connections of losers, and the next request on each of those fails.
+const RECONNECTS_MAX: u32 = 3;
 /// Some stores allow one write to a name per second. These retries outlast that.
 const RETRIES_MAX: u32 = 6;
 const BACKOFF: Backoff = Backoff { first_ms: 150, max_ms: 1100 };
@@ -25,7 +29,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the trial may take beyond the timeout of one request.
 pub(super) const EXTRA_SECONDS: u64 = 10;
 
-/// Whether the store creates each name only once, for concurrent writers and for a later one.
+/// Whether the store creates each name only once, also for concurrent writers.
 pub(super) async fn creates_once<S: ObjectStore + ?Sized>(store: &S) -> Result<bool, StoreError> {
     let mut names = Vec::new();
     let verdict = try_names(store, &mut names).await;
@@ -37,38 +41,60 @@ pub(super) async fn creates_once<S: ObjectStore + ?Sized>(store: &S) -> Result<b
 
 /// Adds each name that it uses to `names`.
 async fn try_names<S: ObjectStore + ?Sized>(store: &S, names: &mut Vec<String>) -> Result<bool, StoreError> {
-    let mut created = Vec::new();
+    let (began, mut created, mut has_refused) = (Instant::now(), Vec::new(), false);
     for _ in 0..ROUNDS {
         let round = [(); NAMES_PER_ROUND].map(|()| format!("trial/{}", uuid::Uuid::new_v4().simple()));
-        let outcomes = join_all(round.each_ref().map(|name| count_winners(store, name))).await;
+        let outcomes = join_all(round.each_ref().map(|name| race(store, name))).await;
         names.extend_from_slice(&round);
         let mut failures = Vec::new();
-        for (name, winners) in round.into_iter().zip(outcomes) {
-            match winners {
-                Ok(2..) => return Ok(false),
-                Ok(_) => created.push(name),
+        for (name, responses) in round.into_iter().zip(outcomes) {
+            match responses {
+                Ok(all) if all.iter().filter(|it| **it == Created::Yes).count() > 1 => return Ok(false),
+                Ok(all) => {
+                    has_refused |= all.contains(&Created::Exists);
+                    created.push(name);
+                }
                 Err(error) => failures.push(error),
             }
         }
         if 2 * failures.len() > NAMES_PER_ROUND {
             return Err(failures.swap_remove(0));
+        } else if began.elapsed() >= RACE_TIME {
+            break;
         }
     }
+    if has_refused {
+        return Ok(true);
+    }
+    // All losers were throttled, which says nothing about the condition.
     let later = retry_throttled(|| store.create(&created[0], Bytes::from_static(b"later"))).await?;
     Ok(later == Created::Exists)
 }
 
 /// Creates a name from several writers at once. It fails only if all of them do, because a store may respond
 /// to the losers with 409 or 429, or close their connections.
-async fn count_winners<S: ObjectStore + ?Sized>(store: &S, name: &str) -> Result<usize, StoreError> {
-    let create = |writer| store.create(name, vec![writer; OBJECT_BYTES].into());
+async fn race<S: ObjectStore + ?Sized>(store: &S, name: &str) -> Result<Vec<Created>, StoreError> {
+    let create =
+        |writer| Box::pin(reconnecting(move || store.create(name, vec![writer; OBJECT_BYTES].into())));
     let began = Instant::now();
     let (first, others) = select_ok(Vec::from_iter((0..WRITERS).map(create))).await?;
     // A second winner takes about as long as the first, and a request that hangs must not fail the trial.
     let patience = began.elapsed() + STRAGGLER_TIMEOUT;
     let others = Vec::from_iter(others.into_iter().map(|writer| timeout(patience, writer)));
-    let responses = join_all(others).await.into_iter().flatten().flatten().chain([first]);
-    Ok(responses.filter(|response| *response == Created::Yes).count())
+    Ok(join_all(others).await.into_iter().flatten().flatten().chain([first]).collect())
+}
+
+async fn reconnecting<T, F>(request: impl Fn() -> F) -> Result<T, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    for _ in 0..RECONNECTS_MAX {
+        match request().await {
+            Err(error) if error.failure == Failure::Unreachable => {}
+            done => return done,
+        }
+    }
+    request().await
 }
 
 /// The caller's own retry would start over with new names, and meet the same limit again.
@@ -77,7 +103,7 @@ where
     F: Future<Output = Result<T, StoreError>>,
 {
     for failures in 1..=RETRIES_MAX {
-        match request().await {
+        match reconnecting(&request).await {
             Err(error) if error.is_retryable() && error.failure != Failure::Unreachable => {}
             done => return done,
         }
