@@ -79,6 +79,9 @@ class Handler(BaseHTTPRequestHandler):
             self.store.request(self.command, self.path, body or None, dict(self.headers))
             response = self.store.getresponse()
             content = response.read()
+            # MinIO closes this connection unannounced. A client sees that, but cannot through this proxy.
+            if response.status == http.HTTPStatus.PRECONDITION_FAILED:
+                self.store.close()
             if self.command == "PUT" and response.status == http.HTTPStatus.OK:
                 self.server.stored_at.setdefault(path, time.monotonic())
         if fault.status is None:
