@@ -1,7 +1,7 @@
 //! Decides between a quorum that `cluster recover-quorum` has rebuilt and the one that it is to replace.
 //!
-//! A node that joins the rebuilt quorum deletes its metadata, and a restored backup greets the members just as
-//! a real survivor does. So a greeting alone proves nothing:
+//! A node that joins the rebuilt quorum deletes its metadata, and a restored backup greets the members just
+//! as a real survivor does. So a greeting alone proves nothing:
 //!
 //! 1. A node that serves with a majority refuses, and keeps refusing until it is restarted. Otherwise the
 //!    restart of another node, which takes the majority away for a moment, would make it give in.
