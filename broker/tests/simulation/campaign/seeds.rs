@@ -30,7 +30,7 @@ struct Bug {
 const BUGS: &[Bug] = &[
     Bug {
         name: "DecidedFromOwnCopy",
-        seed: 2162,
+        seed: 1814,
         plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
     },
