@@ -119,7 +119,9 @@ async fn compete(store: Arc<RetryingStore>) -> Finding {
         |reason: String, advice| finding(Verdict::Fail, "not finished".into(), reason, Some(advice));
     match store.enforces_conditional_create().await {
         Ok(true) => {}
-        Ok(false) => return broken("the store let two writers create the same object".into()),
+        Ok(false) => {
+            return broken("the store let two writers create the same object, as trial/refused notes".into());
+        }
         Err(error) => return unfinished(error.to_string(), advice(error.failure)),
     }
     match timeout(RACE_MAX, race(store, ROUNDS, WRITERS)).await {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::{join, join_all, select_ok};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Created, Failure, ObjectStore, Operation, StoreError};
@@ -25,6 +25,10 @@ const RECONNECTS_MAX: u32 = 3;
 const RETRIES_MAX: u32 = 6;
 const BACKOFF: Backoff = Backoff { first_ms: 150, max_ms: 1100 };
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A refusal is noted in this object, because a later trial of the same store may pass by chance.
+const REFUSAL_NAME: &str = "trial/refused";
+const REFUSAL: &[u8] =
+    b"This store let two writers create the same object. Delete this once it is replaced.\n";
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the trial may take beyond the timeout of one request.
 pub(super) const EXTRA_SECONDS: u64 = 10;
@@ -35,8 +39,21 @@ pub(super) async fn creates_once<S: ObjectStore + ?Sized>(store: &S) -> Result<b
     let verdict = try_names(store, &mut names).await;
     // The credentials may not allow it, and a few small objects do no harm.
     let deletions = Vec::from_iter(names.iter().map(|name| retry_throttled(|| store.delete(name))));
-    let _ = timeout(CLEANUP_TIMEOUT, join_all(deletions)).await;
-    verdict
+    let cleanup = timeout(CLEANUP_TIMEOUT, join_all(deletions));
+    join(cleanup, remember_refusal(store, verdict)).await.1
+}
+
+/// Notes a refusal in the store, or looks for an earlier one. If the store fails at that, the verdict stands.
+async fn remember_refusal<S: ObjectStore + ?Sized>(
+    store: &S,
+    verdict: Result<bool, StoreError>,
+) -> Result<bool, StoreError> {
+    if verdict? {
+        let noted = timeout(CLEANUP_TIMEOUT, reconnecting(|| store.get(REFUSAL_NAME))).await;
+        return Ok(!matches!(noted, Ok(Ok(bytes)) if bytes == REFUSAL));
+    }
+    let _ = timeout(CLEANUP_TIMEOUT, reconnecting(|| store.create(REFUSAL_NAME, REFUSAL.into()))).await;
+    Ok(false)
 }
 
 /// Adds each name that it uses to `names`.
@@ -121,7 +138,8 @@ pub(crate) fn not_conditional(store: &dyn ObjectStore) -> StoreError {
         failure: Failure::Refused,
         reason: "the store let two writers create the same object, so its conditional create \
                  (If-None-Match: *) is missing or not atomic. Writers would overwrite each other's \
-                 acknowledged records. Use another store, or a newer version of this one"
+                 acknowledged records. Use another store, or a newer version of this one. The refusal lasts \
+                 until you delete the object trial/refused"
             .to_owned(),
     }
 }

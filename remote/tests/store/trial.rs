@@ -19,16 +19,16 @@ struct Bucket {
     ignores_condition: bool,
     /// The time after a write in which the name takes no other, as in Google Cloud Storage and R2.
     write_interval: Duration,
-    written: Mutex<HashMap<String, Instant>>,
+    written: Mutex<HashMap<String, (Instant, String)>>,
 }
 
 impl Bucket {
-    async fn respond(&self, method: &Method, name: &str) -> StatusCode {
+    async fn respond(&self, method: &Method, name: &str, body: String) -> StatusCode {
         let existed = self.written.lock().unwrap().contains_key(name);
         tokio::time::sleep(Duration::from_millis(100)).await;
         let mut written = self.written.lock().unwrap();
         let exists = if self.is_racy.load(Ordering::Relaxed) { existed } else { written.contains_key(name) };
-        if written.get(name).is_some_and(|at| at.elapsed() < self.write_interval) {
+        if written.get(name).is_some_and(|(at, _)| at.elapsed() < self.write_interval) {
             StatusCode::TOO_MANY_REQUESTS
         } else if method == Method::DELETE {
             written.remove(name);
@@ -36,7 +36,7 @@ impl Bucket {
         } else if exists && !self.ignores_condition {
             StatusCode::PRECONDITION_FAILED
         } else {
-            written.insert(name.to_owned(), Instant::now());
+            written.insert(name.to_owned(), (Instant::now(), body));
             StatusCode::OK
         }
     }
@@ -45,8 +45,17 @@ impl Bucket {
         let address = server::serve(move |request| {
             let (bucket, (head, body)) = (self.clone(), request.into_parts());
             async move {
-                body.collect().await.unwrap();
-                Ok(server::respond(bucket.respond(&head.method, head.uri.path()).await, ""))
+                let body = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
+                if head.method != Method::GET {
+                    return Ok(server::respond(
+                        bucket.respond(&head.method, head.uri.path(), body).await,
+                        "",
+                    ));
+                }
+                Ok(match bucket.written.lock().unwrap().get(head.uri.path()) {
+                    Some((_, body)) => server::respond(StatusCode::OK, body.clone().leak()),
+                    None => server::respond(StatusCode::NOT_FOUND, ""),
+                })
             }
         });
         with_keys(&server::url(&address.await), (KEY, SECRET))
@@ -60,6 +69,8 @@ async fn a_racy_store_fails_and_cannot_pass_by_chance_later() {
     assert!(!store.enforces_conditional_create().await.unwrap());
     bucket.is_racy.store(false, Ordering::Relaxed);
     assert!(!store.enforces_conditional_create().await.unwrap());
+    assert!(!bucket.clone().serve().await.enforces_conditional_create().await.unwrap(), "after a restart");
+    bucket.written.lock().unwrap().retain(|name, _| !name.ends_with("trial/refused"));
     assert!(bucket.serve().await.enforces_conditional_create().await.unwrap());
 }
 
