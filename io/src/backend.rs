@@ -388,4 +388,14 @@ pub trait Backend: 'static {
         let _ = file;
         Vec::new()
     }
+
+    /// Frees the blocks of a file in `range`, which then read as zeros. The file keeps its length. It blocks
+    /// this thread, and a crash may undo it.
+    ///
+    /// # Errors
+    /// The host's; [`io::ErrorKind::Unsupported`] where the backend or the file system cannot do it.
+    fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
+        let _ = (path, range);
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }

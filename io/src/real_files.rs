@@ -3,6 +3,7 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -144,6 +145,14 @@ impl RealFiles {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => extend(fd, len),
             result => Ok(result.map(|()| Reply::Done)?),
         }
+    }
+
+    /// Frees a range of a file's blocks.
+    pub(crate) fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
+        let (path, flags) = (file_path(path)?, open_flags(OpenMode::ReadWrite));
+        let fd = retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, FILE_MODE))?;
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(retry_on_intr(|| rustix::fs::fallocate(&fd, flags, range.start, range.end - range.start))?)
     }
 
     /// Sets the length of a file.

@@ -115,6 +115,10 @@ impl Backend for TokioUringBackend {
         self.ring.free_bytes()
     }
 
+    fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
+        self.ring.punch_hole(path, range)
+    }
+
     fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
         self.ring.presence(path, file)
     }

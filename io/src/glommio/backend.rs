@@ -318,6 +318,10 @@ impl Backend for GlommioBackend {
         self.shared.names.free_bytes()
     }
 
+    fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
+        self.shared.names.punch_hole(path, range)
+    }
+
     fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
         let file = file.and_then(|file| self.shared.file(file).ok());
         Some(self.shared.names.presence(path, file.as_deref().map(File::fd)))

@@ -2,6 +2,9 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -96,5 +99,10 @@ impl Backend for SimBackend {
 
     fn free_bytes(&self) -> Option<u64> {
         Some(self.state.borrow().free_bytes())
+    }
+
+    /// The hole is durable at once, which is the worst that a power cut can make of it.
+    fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
+        self.state.borrow_mut().punch_hole(self.client, path, range)
     }
 }

@@ -1,6 +1,7 @@
 //! Operations taking effect, at the moment they complete.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use rustix::io::Errno;
@@ -135,6 +136,16 @@ impl State {
         } else {
             self.file_mut(file).truncate(seq, len);
         }
+        Ok(())
+    }
+
+    pub(super) fn punch_hole(&mut self, client: ClientKey, path: &Path, range: Range<u64>) -> io::Result<()> {
+        if !self.is_connected(client) {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        let file = self.names.file(path)?;
+        self.touched(path, range.start ^ range.end.rotate_left(32));
+        self.file_mut(file).punch(range);
         Ok(())
     }
 

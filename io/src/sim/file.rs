@@ -1,6 +1,7 @@
 //! One file: what is stored, and what a power cut may still take away.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::path::Path;
 
 use crate::backend::BLOCK;
@@ -40,6 +41,8 @@ pub(super) struct File {
     stored_len: u64,
     stored: Pages,
     pending: VecDeque<Pending>,
+    /// The pages that take no space.
+    holes: BTreeSet<u64>,
     /// Names that lead here in the current view.
     pub(super) links: u32,
     /// Open handles.
@@ -64,7 +67,16 @@ impl File {
 
     /// Bytes the file takes of the disk's capacity.
     pub(super) fn charged(&self) -> u64 {
-        if self.links == 0 && self.opens == 0 { 0 } else { self.len.next_multiple_of(BLOCK as u64) }
+        let pages = self.len.div_ceil(BLOCK as u64).saturating_sub(self.holes.len() as u64);
+        if self.links == 0 && self.opens == 0 { 0 } else { pages * BLOCK as u64 }
+    }
+
+    /// Zeros and frees the whole pages in `range`.
+    pub(super) fn punch(&mut self, range: Range<u64>) {
+        for page in range.start.div_ceil(BLOCK as u64)..range.end.min(self.len) / BLOCK as u64 {
+            self.patch(page * BLOCK as u64, &[0; BLOCK]);
+            self.holes.insert(page);
+        }
     }
 
     /// Fills `out` with the current content from `position` on, zeros past the end.
@@ -89,6 +101,7 @@ impl File {
     pub(super) fn write(&mut self, seq: u64, first: u64, pages: Vec<Written>, certain: bool) {
         for (index, written) in (first..).zip(&pages) {
             self.current.put(index, written);
+            self.holes.remove(&index);
         }
         let end = (first + pages.len() as u64) * BLOCK as u64;
         let grows = end > self.len || end > self.stored_len;
@@ -102,6 +115,7 @@ impl File {
 
     /// Makes the file at least `len` bytes long.
     pub(super) fn grow(&mut self, seq: u64, len: u64) {
+        self.holes = self.holes.split_off(&len.div_ceil(BLOCK as u64));
         if len > self.len {
             self.len = len;
             self.push(seq, false, Change::Grow { len });
@@ -112,6 +126,7 @@ impl File {
     pub(super) fn truncate(&mut self, seq: u64, len: u64) {
         self.len = len;
         self.current.cut(len);
+        self.holes.split_off(&len.div_ceil(BLOCK as u64));
         self.push(seq, false, Change::Truncate { len });
     }
 

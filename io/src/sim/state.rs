@@ -181,6 +181,11 @@ impl State {
         self.clients.get_mut(&key).expect("a backend stays connected until it is dropped")
     }
 
+    /// Whether a backend belongs to the process that is running.
+    pub(super) fn is_connected(&self, key: ClientKey) -> bool {
+        self.powered && self.clients.get(&key).is_some_and(|client| client.incarnation == self.incarnation)
+    }
+
     pub(super) fn in_flight(&self, key: ClientKey) -> usize {
         self.clients.get(&key).map_or(0, Client::in_flight)
     }

@@ -385,6 +385,10 @@ impl Backend for UringBackend {
         self.files.free_bytes()
     }
 
+    fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
+        self.files.punch_hole(path, range)
+    }
+
     fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
         Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
     }

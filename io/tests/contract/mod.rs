@@ -43,6 +43,7 @@ macro_rules! contract {
                 renames_replace_and_removes_remove
                 directories_are_made_once_and_listed_in_order
                 lengths_follow_allocate_and_truncate
+                a_punched_hole_reads_as_zeros
                 clocks_do_not_go_back
             );
         }

@@ -97,6 +97,18 @@ pub(crate) async fn directories_are_made_once_and_listed_in_order<B: Backend>(re
 }
 
 /// Allocate only ever grows a file, truncate does both; what was not written reads as zeros.
+pub(crate) async fn a_punched_hole_reads_as_zeros<B: Backend>(reactor: Reactor<B>) {
+    let block = BLOCK as u64;
+    let file = create(&reactor, "data").await;
+    reactor.write(file, 0, pattern(1, 3), Durability::Durable).await.1.unwrap();
+    let mut expected = pattern(1, 3).to_vec();
+    match reactor.with_backend(|backend| backend.punch_hole("data".as_ref(), block..2 * block)) {
+        Ok(()) => expected[BLOCK..2 * BLOCK].fill(0),
+        Err(error) => assert_eq!((B::NAME, error.kind()), ("memory", std::io::ErrorKind::Unsupported)),
+    }
+    assert_eq!(read_back(&reactor, file, 0, 4).await, expected);
+}
+
 pub(crate) async fn lengths_follow_allocate_and_truncate<B: Backend>(reactor: Reactor<B>) {
     let block = BLOCK as u64;
     let file = create(&reactor, "data").await;
