@@ -15,3 +15,4 @@ mod recovery;
 mod scale;
 mod sim;
 mod system;
+mod year;

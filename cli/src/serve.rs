@@ -70,6 +70,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         topic_defaults,
         io_policy,
         prefault_cache,
+        maintenance,
         cluster,
         consumer_groups,
         transactions,
@@ -108,6 +109,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
             Running::start_with(config, topic_defaults).await?
         };
         running.engine().set_io_policy(io_policy);
+        running.engine().configure_maintenance(maintenance)?;
         if prefault_cache {
             for ticket in running.engine().prefault_cache() {
                 ticket.await;

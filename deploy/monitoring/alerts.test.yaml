@@ -204,7 +204,7 @@ tests:
 
   - interval: 1m
     input_series:
-      - series: thalweg_damaged_segments_total{job="thalweg", instance="a"}
+      - series: thalweg_scrub_corruptions_total{job="thalweg", instance="a", shard="0"}
         values: 0+0x9 1+0x14 0+0x9
     alert_rule_test:
       - { alertname: ThalwegCorruptSegment, eval_time: 9m, exp_alerts: [] }

@@ -101,9 +101,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found corruption in the object store since it started."
 
-      # The broker scrubs its disk only with tiered storage.
       - alert: ThalwegCorruptSegment
-        expr: thalweg_damaged_segments_total > 0
+        expr: sum without (shard) (thalweg_scrub_corruptions_total) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has found corruption on its disk since it started."

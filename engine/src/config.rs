@@ -2,13 +2,16 @@
 
 pub(crate) mod codec;
 mod commit;
+mod maintenance;
 mod partition;
+pub(crate) mod sizes;
 mod small;
 pub(crate) mod trigger;
 
 use std::path::PathBuf;
 
 pub use commit::{CommitConfig, CommitSetting};
+pub use maintenance::MaintenanceConfig;
 pub use partition::{PartitionConfig, Retention};
 use serde::{Deserialize, Serialize};
 use thalweg_io::BLOCK;
@@ -239,14 +242,14 @@ pub struct SegmentConfig {
     /// A WAL file is promoted to a segment in place if at most this many partitions share it. While commits
     /// keep the device busy, any file may be, and is regrouped later. 0 promotes none.
     pub promote_partitions_max: u32,
-    /// Shared segments that are merged into one at a time. What they become is not merged again, but may be
-    /// rewritten: when little of it is live, or to be compacted.
+    /// Small segments of a similar size, or shared ones with short runs, that are merged at a time.
     pub merge_fan_in: u32,
-    /// Shared segments are merged if their runs are shorter than this on average, bytes. A run costs
-    /// 48 to 96 B of memory: of 8 KiB that is 1.2 % at most, not worth writing every byte once more.
-    /// 0 merges none.
+    /// Shared segments are merged, once, if their runs are shorter than this on average, bytes. Longer runs
+    /// are not worth writing every byte once more. 0 merges no segments, not even small ones.
     pub run_bytes_min: u64,
-    /// A segment is rewritten when less than this part of it is live, percent.
+    /// A segment is rewritten at once when less than this part of it is live, percent. Others wait until
+    /// the shard's segments take 1.25 times their live bytes. With 0, all wait for their purge or a full
+    /// disk.
     pub live_percent_min: u32,
     /// How often retention, merging and compaction look for work, ms.
     pub check_interval_ms: u64,
@@ -442,54 +445,4 @@ impl Config {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[track_caller]
-    fn refused(key: &str, change: impl FnOnce(&mut Config)) {
-        let mut config = Config::new("x");
-        change(&mut config);
-        assert_eq!(config.validate().unwrap_err().key, key);
-    }
-
-    #[test]
-    fn the_defaults_are_valid() {
-        Config::default().validate().unwrap();
-    }
-
-    #[test]
-    fn an_impossible_setting_is_named() {
-        refused("shards", |c| c.shards = Some(0));
-        refused("group.bytes_max", |c| c.group.bytes_max = 4097);
-        refused("wal.file_bytes", |c| c.wal.file_bytes = 4096);
-        refused("cache.bytes", |c| c.cache.bytes = 1 << 20);
-        refused("limits.queue_bytes_max", |c| c.limits.queue_bytes_max = 1);
-        refused("read.fetch_bytes_max", |c| c.read.fetch_bytes_max = 1);
-        refused("segment.check_interval_ms", |c| c.segment.check_interval_ms = u64::MAX);
-        refused("group.linger_us", |c| c.group.linger_us = 1_000_001);
-        refused("threads.poll_us", |c| c.threads.poll_us = u32::MAX);
-        refused("data_dir", |c| c.data_dir = PathBuf::new());
-    }
-
-    #[test]
-    fn the_least_that_a_message_names_is_enough() {
-        for (in_flight_max, bytes_max) in [(1, 4096), (2, 1 << 20), (30, 5 << 20), (64, 4096)] {
-            let mut config = Config::new("x");
-            config.group.in_flight_max = in_flight_max;
-            (config.group.bytes_max, config.limits.batch_bytes_max) = (bytes_max, 1 << 30);
-            config.wal.file_bytes = config.file_bytes_min();
-            config.cache.bytes = config.cache_bytes_min();
-            config.validate().unwrap();
-            let chunks = u64::from(in_flight_max) + CACHE_CHUNKS_SPARE;
-            assert!(config.cache.bytes / config.chunk_bytes() >= chunks, "{in_flight_max} in flight");
-            refused("cache.bytes", |c| *c = less(&config, |c| &mut c.cache.bytes));
-            refused("wal.file_bytes", |c| *c = less(&config, |c| &mut c.wal.file_bytes));
-        }
-    }
-
-    fn less(config: &Config, field: impl FnOnce(&mut Config) -> &mut u64) -> Config {
-        let mut config = config.clone();
-        *field(&mut config) -= BLOCK as u64;
-        config
-    }
-}
+mod tests;

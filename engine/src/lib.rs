@@ -67,6 +67,7 @@ mod mailbox;
 mod maintain;
 pub mod manifest;
 mod metrics;
+mod paging;
 #[cfg(not(feature = "planted"))]
 mod planted;
 #[cfg(feature = "planted")]
@@ -102,7 +103,7 @@ pub use api::ticket::Ticket;
 pub use api::write::ReplicaWrite;
 pub use bytes::Bytes;
 pub use config::trigger::CompactionTrigger;
-pub use config::{Config, ConfigError, PartitionConfig, Retention};
+pub use config::{Config, ConfigError, MaintenanceConfig, PartitionConfig, Retention};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 pub use mailbox::append::{Ack, AppendError, Appended};
 pub use mailbox::burst::{burst, burst_blocking};

@@ -25,6 +25,9 @@ pub(crate) struct Metrics {
     pub files_recycled: u64,
     pub segments_merged: u64,
     pub segments_removed: u64,
+    pub rewritten_bytes: u64,
+    pub scrubbed_bytes: u64,
+    pub corruptions: u64,
     pub background_errors: u64,
     appends_throttled_ns: u64,
     append_stall_ns_max: u64,
@@ -50,6 +53,9 @@ impl Default for Metrics {
             files_recycled: 0,
             segments_merged: 0,
             segments_removed: 0,
+            rewritten_bytes: 0,
+            scrubbed_bytes: 0,
+            corruptions: 0,
             background_errors: 0,
             appends_throttled_ns: 0,
             append_stall_ns_max: 0,
@@ -85,6 +91,11 @@ impl Metrics {
         record(&mut self.publish, group.published.since(group.durable), count);
     }
 
+    /// Grows whenever records may have been removed, or removed ones may have entered the WAL's files.
+    pub(crate) fn changes(&self) -> u64 {
+        self.groups - self.markers + self.segments_merged + self.files_recycled
+    }
+
     /// A commit group waited this long for maintenance.
     pub(crate) fn group_stalled(&mut self, nanos: u64) {
         self.appends_throttled_ns += nanos;
@@ -104,6 +115,9 @@ impl Metrics {
             files_recycled: self.files_recycled,
             segments_merged: self.segments_merged,
             segments_removed: self.segments_removed,
+            rewritten_bytes: self.rewritten_bytes,
+            scrubbed_bytes: self.scrubbed_bytes,
+            corruptions: self.corruptions,
             background_errors: self.background_errors,
             appends_throttled_ns: self.appends_throttled_ns,
             append_stall_ns_max: self.append_stall_ns_max,
@@ -157,6 +171,16 @@ pub struct ShardStats {
     pub segments: u64,
     /// Those of them that were promoted under load, and wait to be regrouped by partition.
     pub scattered_segments: u64,
+    /// Those of them that the scrub has found corrupt, and that are not repaired yet.
+    pub corrupt_segments: u64,
+    /// Those of them that still hold the bytes of removed records.
+    pub unpurged_segments: u64,
+    /// The space that the segments take.
+    pub segment_bytes: u64,
+    /// Bytes of their batches that are not removed; estimated where a run is removed in part.
+    pub live_segment_bytes: u64,
+    /// Files that keep the runs of old segments out of memory.
+    pub index_files: u64,
     /// Segment files open at present.
     pub open_segment_files: u64,
     /// Files in the WAL ring.
@@ -204,6 +228,12 @@ pub struct ShardStats {
     pub segments_merged: u64,
     /// Segments removed.
     pub segments_removed: u64,
+    /// Bytes of the segments that rewriting, merging and compaction have made.
+    pub rewritten_bytes: u64,
+    /// Bytes of the segments that the scrub has checked.
+    pub scrubbed_bytes: u64,
+    /// Corrupt segments that it has found.
+    pub corruptions: u64,
     /// Steps in the background that failed and were tried again.
     pub background_errors: u64,
     /// From leaving the mailbox to the start of the group.

@@ -203,6 +203,20 @@ bugs! {
     EpochsNotTruncated,
     /// Epoch tables do not get into the manifest.
     EpochsNotInManifest,
+
+    // Ageing. No record is lost, so only the simulated year finds these.
+    /// Appends may fill the disk to its last byte, and no hole is punched.
+    NoReserve,
+    /// Removed records stay in their segments for as long as their neighbours do.
+    PurgeSkipped,
+    /// Removed records stay in the unused parts of WAL files.
+    WalNeverReplaced,
+    /// Only sparse segments are rewritten for their space.
+    WasteIgnored,
+    /// Small segments are never merged.
+    FragmentsStay,
+    /// Records of all lifetimes share segments.
+    LifetimesMixed,
 }
 
 thalweg_io::planted_switch!(feature = "planted");

@@ -12,7 +12,7 @@ use thalweg_io::{BLOCK, Region, View, Wake};
 use crate::api::owned::OwnedShard;
 use crate::append::group::{Assigned, GroupBuilder, GroupStart};
 use crate::config::{Config, PartitionConfig};
-use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
+use crate::ids::{GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::{Ack, Appended};
 use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::request::{AppendReply, AppendRequest, Part};
@@ -24,7 +24,8 @@ use crate::record::{Batch, BatchHeader, BatchView};
 use crate::recovery::open::OpenError;
 use crate::segment::IndexEntry;
 use crate::state::cache::TailCache;
-use crate::state::partitions::{Partition, RunRef};
+use crate::state::partitions::Partition;
+use crate::state::runs::RunRef;
 use crate::wal::group::Placed;
 
 fn part(partition: PartitionId, batch: Batch) -> Part {
@@ -183,15 +184,9 @@ impl Indexed {
         let in_run = |run: u64| run * u64::from(entries)..(run + 1) * u64::from(entries);
         for run in 0..u64::from(runs) {
             let Range { start, end } = in_run(run);
-            partition.runs.push(RunRef {
-                base_offset: Offset(start * records),
-                end_offset: Offset(end * records),
-                file: FileNumber(run),
-                max_timestamp_ms: end as i64 - 1,
-                bytes: u64::from(entries) * 4096,
-                first_entry: 0,
-                entry_count: entries,
-            });
+            let (offsets, bytes) = (start * records..end * records, u64::from(entries) * 4096);
+            let example = RunRef::example(offsets, run, bytes, end as i64 - 1);
+            partition.runs.insert(RunRef { entry_count: entries, ..example });
         }
         let end = Offset(u64::from(runs) * u64::from(entries) * records);
         (partition.flushed, partition.log_end) = (end, end);

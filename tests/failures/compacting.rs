@@ -1,33 +1,24 @@
-//! Compaction of more keys than are remembered.
+//! Compaction of more offsets than one pass remembers.
 
-use thalweg::{PartitionConfig, ReadFrom, Record};
+use thalweg::{LeaderEpoch, Offset, PartitionConfig, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
-
-/// Large keys, so that few fill the memory of a compaction.
-fn keys(from: u64) -> Vec<Record> {
-    (from..from + 4).map(|key| Record::new("v").with_key(format!("{key:0>65000}"))).collect()
-}
 
 #[test]
 fn a_deleted_key_stays_deleted_however_many_keys_are_between() {
     let mut config = small();
-    config.wal.file_bytes = 4 << 20;
-    config.limits.batch_bytes_max = 512 << 10;
-    config.group.bytes_max = 512 << 10;
-    config.limits.queue_bytes_max = 4 << 20;
-    config.cache.bytes = 8 << 20;
     config.segment.merge_fan_in = 256;
     config.segment.seal_age_max_ms = 50;
     let mut host = Sim::new(config, 1);
     block_on(async {
         host.open().await;
         let p = host.create("p").await;
-        host.append(&p, Record::new("old value").with_key("A")).await;
-        for n in 0..280 {
-            host.append(&p, keys(n * 4)).await;
-        }
-        host.append(&p, Record::tombstone("A")).await;
-        let end = host.append(&p, Record::new("v").with_key("last")).await + 1;
+        let replica = host.drive(p.to_replica()).await.unwrap();
+        // One pass remembers the keys of 2^32 offsets at most.
+        let (epoch, end) = (LeaderEpoch(0), u64::from(u32::MAX) + 4);
+        let write = replica.write(epoch).append(Record::new("old value").with_key("A"));
+        let write = write.append(Record::new("v").with_key("B")).append_gap(Offset(2), epoch, u32::MAX);
+        let write = write.append(Record::tombstone("A")).append(Record::new("v").with_key("last"));
+        host.drive(write.set_high_watermark(Offset(end)).submit()).await.unwrap();
         // Only now, so that all of it is compacted at once.
         let settings =
             PartitionConfig { compact: true, tombstone_age_ms: 1000, ..PartitionConfig::default() };
@@ -36,6 +27,8 @@ fn a_deleted_key_stays_deleted_however_many_keys_are_between() {
         for _ in 0..3 {
             host.pause(60_000).await;
             host.reopen().await;
+            let replica = host.drive(host.partition("p").to_replica()).await.unwrap();
+            host.drive(replica.set_high_watermark(Offset(end))).await;
         }
         let p = host.partition("p");
         let mut reader = p.read(ReadFrom::Earliest).to_end();
@@ -53,7 +46,7 @@ fn a_deleted_key_stays_deleted_however_many_keys_are_between() {
             }
         }
         assert!(deleted, "what was deleted came back");
-        assert_eq!((kept, next), (280 * 4 + 1, end));
+        assert_eq!((kept, next), (2, end));
         assert!(host.stats().await.segments_merged < 1000, "it comes to an end");
     });
 }

@@ -1,13 +1,17 @@
 //! What the disk may do to a log, and what the log makes of it.
 
+mod aging;
 mod background;
 mod compacting;
 mod damage;
 mod errors;
 mod leaks;
+mod misplaced;
 mod misreads;
+mod paging;
 mod races;
 mod scheduling;
+mod scrub;
 mod space;
 mod upkeep;
 

@@ -96,10 +96,12 @@ fn a_merge_that_does_not_fit_on_the_disk_waits_and_appends_go_on() {
             host.append(&p, Record::new(vec![b'v'; 1000]).with_key(format!("{n}"))).await;
             host.pause(10).await;
         }
-        let stats = host.stats().await;
-        assert_eq!((stats.segments_merged, stats.background_errors), (0, 0));
+        // Single segments may be rewritten to free their padding, which removes no key.
+        let first = host.read(&p, ReadFrom::Earliest).await[0].offset;
+        assert_eq!((first, host.stats().await.background_errors), (0, 0));
         host.disk.set_capacity(1 << 40);
-        host.until("compacted", |stats| stats.segments_merged > 0).await;
+        host.pause(1000).await;
+        assert!(host.read(&p, ReadFrom::Earliest).await[0].offset > 0, "it is compacted");
     });
 }
 

@@ -32,7 +32,7 @@ mod planted;
 mod promises;
 mod reading;
 mod replicas;
-mod run;
+pub(crate) mod run;
 mod shrink;
 mod steps;
 mod swarm;

@@ -41,44 +41,51 @@ const SERIES: usize = 5;
 /// A seed for each bug that seed 0 does not show. Where one find is enough, the search starts there. A seed
 /// that a change of the engine has outdated costs only time.
 const KNOWN_SEEDS: &[(&str, u64)] = &[
+    ("AckBeforeSync", 200),
     ("AnswersSwapped", 800),
     ("BatchUnchecked", 402),
-    ("CallerIgnoresFailedWrite", 622),
+    ("CallerIgnoresFailedWrite", 336),
     ("ClipBeforeDurable", 200),
-    ("ClosedNoteSkipped", 227),
-    ("ClosedWhileWriting", 802),
+    ("ClosedNoteSkipped", 70),
+    ("ClosedWhileWriting", 22),
     ("CompactionKeepsFirst", 200),
-    ("CutNotRecorded", 600),
-    ("DeletionNotInManifest", 200),
-    ("JointAppendTorn", 801),
-    ("LostHeaderIsSpare", 803),
+    ("CutNotRecorded", 60),
+    ("DeletionNotInManifest", 80),
+    ("GroupsAckedOutOfOrder", 2),
+    ("IdleMarkerSkipped", 25),
+    ("IndexUnchecked", 41),
+    ("JointAppendTorn", 22),
+    ("LostHeaderIsSpare", 5),
     ("ManifestSyncRetried", 200),
     ("ManifestUnchecked", 205),
-    ("MergeIgnoresClip", 800),
+    ("MergeIgnoresClip", 87),
     ("MergeIgnoresTruncation", 200),
-    ("MissingFileIgnored", 1),
+    ("MergedRemovedEarly", 80),
+    ("MissingFileIgnored", 5),
     ("NamesTogether", 18),
     ("NoDirectorySyncOfManifest", 200),
-    ("NoPositionCheck", 600),
+    ("NoDirectorySyncOfWal", 20),
+    ("NoPositionCheck", 82),
     ("PartAnnouncedEarly", 803),
     ("PartsShareGroup", 206),
-    ("PlaceUnchecked", 616),
     ("ProofTooEarly", 801),
     ("ReadErrorIsEnd", 200),
-    ("ReadPastFlushed", 402),
+    ("ReadPastFlushed", 22),
     ("SealIgnoresTruncation", 200),
     ("SegmentNotReadBack", 200),
+    ("SegmentRemovedEarly", 40),
     ("SettingsNotInManifest", 1),
-    ("ShortFileIgnored", 605),
+    ("SegmentsStayOpen", 300),
+    ("ShortFileIgnored", 86),
     ("ShortWriteIgnored", 203),
     ("TombstonesDroppedAtOnce", 200),
     ("TornGroupKept", 200),
     ("TrimNotDurable", 202),
-    ("TruncationOvertakesMerge", 612),
+    ("TruncationOvertakesMerge", 81),
     ("TruncationOvertakesWrite", 801),
-    ("UnreadableIsTorn", 802),
-    ("ViewsUnbounded", 227),
-    ("WalRecycledEarly", 201),
+    ("UnreadableIsTorn", 21),
+    ("ViewsUnbounded", 91),
+    ("WalRecycledEarly", 219),
 ];
 
 /// A planted bug.
@@ -90,7 +97,11 @@ enum Bug {
 
 impl Bug {
     fn all() -> Vec<Bug> {
-        let engine = thalweg::planted::Planted::ALL.iter().map(|bug| Bug::Engine(*bug));
+        use thalweg::planted::Planted;
+        // Few worlds have a promoted segment, so `failures/misplaced.rs` plants that bug.
+        let is_hunted = |bug: &&Planted| !crate::year::finds(**bug) && **bug != Planted::PlaceUnchecked;
+        let engine = Planted::ALL.iter().filter(is_hunted);
+        let engine = engine.map(|bug| Bug::Engine(*bug));
         engine.chain(thalweg_io::planted::Planted::ALL.iter().map(|bug| Bug::Io(*bug))).collect()
     }
 
@@ -124,7 +135,6 @@ impl Bug {
             | TornGroupKept | LostHeaderIsSpare | MissingFileIgnored | ShortFileIgnored
             | ManifestUnchecked => &[Kind::Damage],
             IndexUnchecked => &[Kind::Damage, Kind::Rot, Kind::SmallWal, Kind::SmallCache],
-            PlaceUnchecked => &[Kind::Damage, Kind::Slow, Kind::SmallWal, Kind::SmallCache],
             TruncationNotWritten
             | TruncationOvertakesWrite
             | TruncationBelowWatermark

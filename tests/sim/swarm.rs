@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use thalweg::Config;
+use thalweg::{Config, MaintenanceConfig};
 use thalweg_io::sim::{SimOptions, SimRandom};
 use thalweg_tests::small;
 
@@ -199,6 +199,18 @@ impl Swarm {
     /// Whether some batches are larger than a chunk of the cache, or than a WAL file.
     pub(crate) fn has_oversized(&self) -> bool {
         self.has(Kind::Large) && self.seed % 8 == 7
+    }
+
+    /// A world lasts a few seconds, so the defaults leave out purges, the scrub and index files.
+    pub(crate) fn maintenance(&self) -> MaintenanceConfig {
+        let (mut random, mut config) =
+            (SimRandom::new(self.seed, "maintenance"), MaintenanceConfig::default());
+        let mut sometimes =
+            |setting: &mut u64, value| *setting = if random.chance(0.4) { value } else { *setting };
+        sometimes(&mut config.purge_within_ms, 400);
+        sometimes(&mut config.scrub_period_ms, 400);
+        sometimes(&mut config.index_bytes_max, 0);
+        config
     }
 
     /// The engine's settings. What has no kind of its own is drawn all the same.

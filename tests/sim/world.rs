@@ -55,7 +55,8 @@ pub(crate) struct World<'a> {
 
 impl<'a> World<'a> {
     pub(crate) fn new(swarm: &Swarm, events: &'a mut Events) -> World<'a> {
-        let host = Sim::new(swarm.config(), swarm.seed);
+        let mut host = Sim::new(swarm.config(), swarm.seed);
+        host.maintenance = swarm.maintenance();
         host.disk.set_options(swarm.disk());
         World {
             swarm: Rc::new(swarm.clone()),

@@ -1,10 +1,13 @@
 //! What the C API and the Python module both compose of the engine's calls.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures_util::StreamExt;
 use serde_json::Value;
-use thalweg::{Config, ControlError, Engine, Log, Offset, Partition, PartitionInfo, ReadFrom};
+use thalweg::{
+    Config, ControlError, Engine, Log, MaintenanceConfig, Offset, Partition, PartitionInfo, ReadFrom,
+};
 
 use crate::log::{THALWEG_READ_ONLY, THALWEG_SHARE_TAIL, THALWEG_SMALL};
 use crate::settings;
@@ -16,10 +19,17 @@ pub fn open(directory: &Path, flags: u32, settings: &str) -> Result<Engine, Fail
     }
     let has = |flag| flags & flag != 0;
     let preset = if has(THALWEG_SMALL) { Config::small("") } else { Config::new("") };
+    let (maintenance, settings): (Vec<_>, Vec<_>) =
+        settings.split_whitespace().partition(|setting| setting.starts_with("maintenance."));
+    let tables = BTreeMap::from([("maintenance".to_owned(), MaintenanceConfig::default())]);
+    let maintenance = settings::apply(tables, &maintenance.join(" "))?["maintenance"];
+    let invalid = |error| Failure::new(Status::Invalid, error);
+    maintenance.validate().map_err(invalid)?;
     // The path comes last, because it need not be UTF-8.
-    let config = Config { data_dir: directory.into(), ..settings::apply(preset, settings)? };
+    let config = Config { data_dir: directory.into(), ..settings::apply(preset, &settings.join(" "))? };
     let shared_bytes = config.cache.bytes / 4;
     let engine = if has(THALWEG_READ_ONLY) { Engine::open_read_only(config) } else { Engine::open(config) }?;
+    engine.configure_maintenance(maintenance).map_err(invalid)?;
     if has(THALWEG_SHARE_TAIL) {
         engine.share_tail(shared_bytes).map_err(|error| Failure::new(Status::Storage, error))?;
     }

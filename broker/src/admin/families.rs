@@ -26,6 +26,7 @@ const ALL: &str = "all";
 pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     let mut families = engine(&survey.shards);
     families.extend(scheduler(&survey.shards));
+    families.extend(maintenance(&survey.shards));
     families.push(health::family(&survey.problems));
     families.extend(requests(metrics));
     families.extend(traffic(metrics));
@@ -135,6 +136,52 @@ fn engine(shards: &[ShardStats]) -> Vec<Family> {
             "Background operations that failed and were retried.",
             None,
             each(|stats| stats.background_errors),
+        ),
+    ]
+}
+
+fn maintenance(shards: &[ShardStats]) -> Vec<Family> {
+    let each = |figure: fn(&ShardStats) -> u64| {
+        shards.iter().map(move |stats| (vec![("shard", stats.shard.to_string())], figure(stats)))
+    };
+    let bytes = || Some(Unit::Bytes);
+    vec![
+        gauge("segments_size", "Space that the segments take on disk.", bytes(), each(|it| it.segment_bytes)),
+        gauge(
+            "segments_live",
+            "Bytes of the batches in segments that are not removed.",
+            bytes(),
+            each(|stats| stats.live_segment_bytes),
+        ),
+        gauge(
+            "segments_unpurged",
+            "Segments that still hold the bytes of removed records.",
+            None,
+            each(|stats| stats.unpurged_segments),
+        ),
+        gauge(
+            "segments_corrupt",
+            "Segments that the scrub has found corrupt, and that are not repaired.",
+            None,
+            each(|stats| stats.corrupt_segments),
+        ),
+        counter(
+            "segments_rewritten",
+            "Bytes of the segments that rewriting, merging and compaction have made.",
+            bytes(),
+            each(|stats| stats.rewritten_bytes),
+        ),
+        counter(
+            "scrub_read",
+            "Bytes of the segments that the scrub has checked.",
+            bytes(),
+            each(|it| it.scrubbed_bytes),
+        ),
+        counter(
+            "scrub_corruptions",
+            "Corrupt segments that the scrub has found.",
+            None,
+            each(|it| it.corruptions),
         ),
     ]
 }

@@ -7,7 +7,8 @@ use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig}
 
 use crate::config::kafka::{self, Equivalent};
 use crate::config::{
-    authentication, cluster, consumer_groups, env, io_policy, prefault, renamed, topic_defaults, transactions,
+    authentication, cluster, consumer_groups, env, io_policy, maintenance, prefault, renamed, topic_defaults,
+    transactions,
 };
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
@@ -29,6 +30,7 @@ impl Keys {
         tree[topic_defaults::TABLE] = topic_defaults::unset();
         tree[io_policy::KEY] = io_policy::shown(thalweg::IoPolicy::default());
         tree[prefault::KEY] = false.into();
+        tree[maintenance::TABLE] = maintenance::shown(Default::default());
         tree[cluster::TABLE] = cluster::example();
         tree[consumer_groups::TABLE] = consumer_groups::shown(Default::default());
         tree[transactions::TABLE] = transactions::shown(Default::default());

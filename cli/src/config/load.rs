@@ -12,8 +12,8 @@ use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
 use crate::config::{
-    authentication, cluster, consumer_groups, env, io_policy, placeholders, prefault, stored, topic_defaults,
-    transactions,
+    authentication, cluster, consumer_groups, env, io_policy, maintenance, placeholders, prefault, stored,
+    topic_defaults, transactions,
 };
 use crate::values::address::{HostPort, KAFKA_PORT};
 
@@ -36,6 +36,7 @@ pub(crate) struct Effective {
     pub(crate) topic_defaults: Settings,
     pub(crate) io_policy: thalweg::IoPolicy,
     pub(crate) prefault_cache: bool,
+    pub(crate) maintenance: thalweg::MaintenanceConfig,
     pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
     pub(crate) consumer_groups: thalweg_broker::groups::ConsumerGroupsConfig,
     pub(crate) transactions: thalweg_broker::transactions::TransactionsConfig,
@@ -99,6 +100,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
     let io_policy = io_policy::take(&mut layers)?;
     let prefault_cache = prefault::take(&mut layers)?;
+    let maintenance = maintenance::take(&mut layers)?;
     let cluster = cluster::take(&mut layers)?;
     let consumer_groups = consumer_groups::take(&mut layers)?;
     let transactions = transactions::take(&mut layers)?;
@@ -111,6 +113,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree[topic_defaults::TABLE] = shown_defaults;
     layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
     layers.tree[prefault::KEY] = prefault_cache.into();
+    layers.tree[maintenance::TABLE] = maintenance::shown(maintenance);
     layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
     layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
     layers.tree[transactions::TABLE] = transactions::shown(transactions);
@@ -120,6 +123,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
         topic_defaults,
         io_policy,
         prefault_cache,
+        maintenance,
         cluster,
         consumer_groups,
         transactions,

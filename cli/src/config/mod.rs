@@ -12,6 +12,7 @@ mod kafka;
 mod keys;
 mod layers;
 mod load;
+mod maintenance;
 mod placeholders;
 mod prefault;
 mod renamed;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Value;
-use thalweg::Config;
+use thalweg::{Config, MaintenanceConfig};
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
 use thalweg_broker::groups::ConsumerGroupsConfig;
 use thalweg_broker::security::AuthenticationConfig;
@@ -79,6 +79,8 @@ fn broker(text: &str, engine: &Settings) -> Settings {
     leaves("consumer_groups", &tree["consumer_groups"], &mut defaults);
     tree["transactions"] = serde_json::to_value(TransactionsConfig::default()).expect("it is a tree");
     leaves("transactions", &tree["transactions"], &mut defaults);
+    tree["maintenance"] = serde_json::to_value(MaintenanceConfig::default()).expect("it is a tree");
+    leaves("maintenance", &tree["maintenance"], &mut defaults);
     let authentication = serde_json::to_value(AuthenticationConfig::default()).expect("it is a tree");
     leaves("security", &authentication, &mut defaults);
     tree["security"]["oauth"] = authentication["oauth"].clone();
@@ -93,6 +95,8 @@ fn broker(text: &str, engine: &Settings) -> Settings {
         let transactions: TransactionsConfig = serde_json::from_value(transactions.unwrap_or_default())?;
         let groups = tree.as_object_mut().and_then(|tree| tree.remove("consumer_groups"));
         let groups: ConsumerGroupsConfig = serde_json::from_value(groups.unwrap_or_default())?;
+        let maintenance = tree.as_object_mut().and_then(|tree| tree.remove("maintenance"));
+        let maintenance: MaintenanceConfig = serde_json::from_value(maintenance.unwrap_or_default())?;
         let oauth = tree["security"].as_object_mut().and_then(|table| table.remove("oauth"));
         let authentication: AuthenticationConfig =
             serde_json::from_value(serde_json::json!({"oauth": oauth}))?;
@@ -103,7 +107,8 @@ fn broker(text: &str, engine: &Settings) -> Settings {
             .and(groups.validate())
             .and(authentication.validate())
             .err()
-            .map(|error| error.key))
+            .map(|error| error.key)
+            .or(maintenance.validate().err().map(|error| error.key.to_owned())))
     };
     Settings { rows: rows(text), defaults, tree, wrong }
 }

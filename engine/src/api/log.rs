@@ -14,6 +14,7 @@ use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
 use crate::config::{Config, LimitsConfig, PartitionConfig};
+use crate::config::{ConfigError, MaintenanceConfig};
 use crate::ids::{FileNumber, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::append::{AppendError, Appended};
@@ -153,6 +154,17 @@ impl Log {
     /// at once and is not stored.
     pub fn set_io_policy(&self, policy: IoPolicy) {
         self.inner.links.iter().for_each(|link| link.mailbox.io_policy.set(policy));
+    }
+
+    /// Sets how soon removed records leave the disk, how often it is scrubbed, and how much index stays in
+    /// memory. It applies within `segment.check_interval_ms`, and is not stored.
+    ///
+    /// # Errors
+    /// [`ConfigError`] naming the setting that cannot work.
+    pub fn configure_maintenance(&self, config: MaintenanceConfig) -> Result<(), ConfigError> {
+        config.validate()?;
+        self.inner.links.iter().for_each(|link| link.mailbox.set_maintenance(config));
+        Ok(())
     }
 
     /// Keeps the last of the disk for the writes that matter most. While space is short, the shards call
@@ -404,7 +416,8 @@ impl Log {
     }
 
     /// Scrubs the shard's first sealed segment whose file is `from` or later: reads all of it at background
-    /// priority and changes nothing. None if there is no such segment, or the shard has ended.
+    /// priority, and starts its repair if it is corrupt. None if there is no such segment, or the shard has
+    /// ended.
     ///
     /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
     pub fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>> {

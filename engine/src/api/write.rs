@@ -10,6 +10,7 @@ use crate::api::ticket::Ticket;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::append::AppendError;
+use crate::mailbox::priority::Priority;
 use crate::mailbox::request::{ControlError, Part};
 use crate::mailbox::write::{Framing, Removal, ReplicaError, ReplicaOps, WriteRequest, WriteResult};
 use crate::record::{BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BatchView};
@@ -35,6 +36,7 @@ impl ReplicaWrite {
             removal: None,
             batches: SmallVec::new(),
             high_watermark: Offset(0),
+            priority: None,
         };
         ReplicaWrite { link: partition.link.clone(), ops }
     }
@@ -96,6 +98,13 @@ impl ReplicaWrite {
     /// As [`Replica::set_high_watermark`](crate::Replica::set_high_watermark), in order with the writes.
     pub fn set_high_watermark(mut self, offset: Offset) -> ReplicaWrite {
         self.ops.high_watermark = offset;
+        self
+    }
+
+    /// Lets the write use at least this much of a full disk, for one that a trim will follow. Writes that are
+    /// submitted together get the highest of their priorities.
+    pub fn with_priority(mut self, priority: Priority) -> ReplicaWrite {
+        self.ops.priority = Some(priority);
         self
     }
 

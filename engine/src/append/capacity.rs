@@ -2,7 +2,7 @@
 
 use thalweg_io::{BLOCK, Backend};
 
-use crate::append::committer::{Committer, WalFile};
+use crate::append::committer::{Committer, Proof, WalFile};
 use crate::append::oversized::request_bytes_max;
 use crate::append::pipeline::Pipeline;
 use crate::config::GROUP_OVERHEAD;
@@ -98,12 +98,19 @@ impl<B: Backend> Committer<B> {
     }
 
     /// Leaves the active WAL file, so that what is in it can be sealed.
-    pub(super) fn roll_by_age(&self) {
+    pub(super) fn roll_by_age(&mut self) {
         let (salt, now_ms) = (self.core.reactor.random(), self.core.reactor.wall_ms());
         let mut state = self.core.state_mut();
         state.roll_wanted = false;
+        let Some(active) = &state.wal.active else { return };
+        let is_retiring = state.wal.retiring.contains(&active.number);
+        if is_retiring && active.position == 0 {
+            // Recovery would miss a file of the sequence that has no header. A marker gives it one.
+            self.proof = Proof::Missing;
+            return;
+        }
         // A file that nothing was written to since is not worth a new life.
-        let due = state.wal.active.as_ref().is_some_and(|active| active.batch_bytes > 0);
+        let due = active.batch_bytes > 0 || is_retiring;
         // Without a spare that is ready it is asked for again: nobody is woken to ask at once.
         if due && state.wal.roll(salt, now_ms) {
             self.core.scheduler.backpressure.set_lacks_spare(false);

@@ -100,7 +100,7 @@ impl<B: Backend> Committer<B> {
         self.in_flight.extend(loan.in_flight.map(|formed| InFlight { writer: Writer::Caller, formed }));
         if !loan.submitted.is_empty() {
             self.is_last_by_caller = true;
-            update_wal_backlog(&core, &core.state().wal);
+            update_wal_backlog(&core, &core.state());
             loan.submitted.iter().for_each(|submission| self.record_submission(submission));
             core.metrics.borrow_mut().groups_by_callers += loan.submitted.len() as u64;
             self.proof = Proof::Missing;

@@ -14,8 +14,8 @@ use crate::config::{CONTROL_RESERVE, GROUP_OVERHEAD};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::priority::Priority;
 use crate::mailbox::slot::Slot;
-use crate::maintain::headroom::headroom;
 use crate::maintain::prepare::zero_fill;
+use crate::maintain::space::{headroom_bytes, reserve_bytes};
 use crate::manifest::{Change, ManifestError, is_full};
 use crate::state::{Core, State};
 
@@ -76,13 +76,12 @@ impl<B: Backend> Committer<B> {
         Some(Capacity::Pending)
     }
 
-    /// Whether an extension leaves the headroom, and the space that sealing needs to copy the longest file.
+    /// Whether an extension leaves the headroom, the reserve, and the space to seal the longest file.
     fn has_space(&self, state: &State, from: u64, to: u64) -> bool {
         let priority = state.arrivals.front().map(|first| self.pipeline.priority(state, &first.arrival));
-        let headroom = if priority == Some(Priority::Bulk) { headroom(&self.core, state) } else { 0 };
+        let headroom = if priority == Some(Priority::Bulk) { headroom_bytes(&self.core, state) } else { 0 };
         let copy = state.wal.full.iter().map(|file| file.position).fold(to, u64::max);
-        let free = self.core.reactor.with_backend(|backend| backend.free_bytes());
-        free.is_none_or(|free| free >= to - from + copy + headroom)
+        self.core.free_bytes() >= to - from + copy.max(reserve_bytes(&self.core, state)) + headroom
     }
 
     /// Returns none unless the file is being extended, and otherwise whether that has ended. Meanwhile the

@@ -133,7 +133,7 @@ impl<B: Backend> Committer<B> {
         let (core, stamp) = (self.core.clone(), self.stamp());
         let write = self.pipeline.lay_out(&mut core.state_mut(), &mut formed, stamp, core.reactor.wall_ms());
         formed.formed_at = core.reactor.now();
-        update_wal_backlog(&core, &core.state().wal);
+        update_wal_backlog(&core, &core.state());
         if !formed.marker {
             self.is_last_by_caller = false;
             self.record_submission(&Submission::of(&formed));

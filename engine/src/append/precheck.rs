@@ -16,10 +16,13 @@ use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel
 use crate::mailbox::request::{Arrival, Queued};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::write::{Removal, ReplicaError};
+use crate::paging::load_page;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::serve_fetch;
+use crate::scheduler::Class;
 use crate::state::State;
 use crate::state::partitions::Partition;
+use crate::state::runs::RunRef;
 use crate::superblock;
 
 /// What the first queued request waits for.
@@ -29,6 +32,8 @@ pub(super) enum Need {
     /// A group stores controls before batches, so a truncation waits for its partition's earlier writes. It
     /// also waits for a merge that is replacing its segments.
     Flush,
+    /// A truncation changes the runs of this page, so they must be in memory.
+    Page(PartitionId, RunRef),
     /// Only the segment knows whether a batch starts at this offset.
     Boundary(PartitionId, Offset),
     /// Every shard of an atomic append has to approve its expected offsets.
@@ -38,6 +43,7 @@ pub(super) enum Need {
 /// The I/O that is in flight for the first queued request.
 pub(super) enum Precheck {
     Upgrade(Arc<Slot<io::Result<()>>>),
+    Page(Arc<Slot<Result<(), FetchError>>>),
     Boundary(PartitionId, Offset, Arc<Slot<Result<Found, FetchError>>>),
 }
 
@@ -45,7 +51,7 @@ pub(super) enum Precheck {
 fn is_known_boundary(partition: &Partition, offset: Offset) -> bool {
     offset <= partition.log_start
         || partition.tail.binary_search_by_key(&offset, |entry| entry.base_offset).is_ok()
-        || partition.runs.binary_search_by_key(&offset, |run| run.base_offset).is_ok()
+        || partition.runs.starting_at(offset).is_some()
 }
 
 /// What the first queued request waits for, if anything. One that will be refused needs nothing.
@@ -69,6 +75,11 @@ pub(super) fn need(config: &Config, state: &State, is_upgraded: bool) -> Option<
         if is_writing || is_merging || partition.is_truncating() {
             return Some(Need::Flush);
         }
+        let end = removal.end(partition.high_watermark());
+        let mut clipped = partition.runs.iter().rev().take_while(|run| run.end_offset > end);
+        if let Some(page) = clipped.find(|run| run.is_page()) {
+            return Some(Need::Page(ops.partition, *page));
+        }
         let Removal::Truncate(end) = removal else { return None };
         (!is_known_boundary(partition, end)).then_some(Need::Boundary(ops.partition, end))
     })
@@ -86,6 +97,7 @@ impl<B: Backend> Committer<B> {
             Need::Flush => return Some(false),
             Need::Votes => return Some(self.vote()),
             Need::Upgrade => Some(self.start_upgrade()),
+            Need::Page(partition, page) => Some(self.start_page_load(partition, page)),
             Need::Boundary(partition, offset) => Some(self.start_boundary_check(partition, offset)),
         };
         Some(true)
@@ -98,6 +110,16 @@ impl<B: Backend> Committer<B> {
             reply.fill(superblock::upgrade(&core.reactor, core.shard).await);
         });
         Precheck::Upgrade(slot)
+    }
+
+    fn start_page_load(&self, partition: PartitionId, page: RunRef) -> Precheck {
+        let slot = Arc::new(Slot::new());
+        let (core, reply) = (self.core.clone(), slot.clone());
+        self.core.reactor.spawn(async move {
+            let loaded = load_page(&core, Class::Read, partition, &page).await;
+            reply.fill(loaded.map_err(|error| error.of_fetch(partition, page.base_offset)));
+        });
+        Precheck::Page(slot)
     }
 
     fn start_boundary_check(&self, partition: PartitionId, offset: Offset) -> Precheck {
@@ -127,6 +149,7 @@ impl<B: Backend> Committer<B> {
                 self.is_upgraded = upgraded.is_ok();
                 upgraded.map_err(|error| ReplicaError::Upgrade(error.to_string()))
             }),
+            Precheck::Page(slot) => slot.poll(context).map(|loaded| Ok(loaded?)),
             Precheck::Boundary(partition, offset, slot) => {
                 slot.poll(context).map(|found| self.accept_boundary(*partition, *offset, &found?))
             }

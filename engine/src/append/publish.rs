@@ -175,9 +175,7 @@ impl<B: Backend> Committer<B> {
                 state.compaction.remove(&partition);
                 state.triggers.remove(&partition);
                 state.derived.delete(partition);
-                if let Some(gone) = state.partitions.remove(partition) {
-                    gone.runs.iter().for_each(|run| state.release_run(run.file, run.bytes));
-                }
+                state.remove_partition(partition);
                 if !planted(Planted::DeletionNotInManifest) {
                     state.catalog.push(Change::PartitionDeleted(partition));
                 }
@@ -190,14 +188,14 @@ impl<B: Backend> Committer<B> {
                 if let Some(known) = state.partitions.get_mut(*partition)
                     && *log_start > known.log_start
                 {
-                    known.log_start = *log_start;
+                    let before = std::mem::replace(&mut known.log_start, *log_start);
                     known.flushed = known.flushed.max(*log_start);
                     known.show();
                     let (partition, log_start) = (*partition, *log_start);
                     if !planted(Planted::TrimNotInManifest) {
                         state.catalog.push(Change::Trimmed { partition, log_start });
                     }
-                    state.release_trimmed_runs(partition);
+                    state.release_trimmed_runs(partition, before);
                     state.publish_first_offset(partition);
                     drop(state);
                     wake_readers(&self.core, partition);

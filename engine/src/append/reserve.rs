@@ -11,6 +11,12 @@ use crate::state::failures::Job;
 impl Pipeline {
     /// That of its most important part.
     pub(super) fn priority(&self, state: &State, arrival: &Arrival) -> Priority {
+        let classified = self.classify(state, arrival);
+        let Arrival::Write(request) = arrival else { return classified };
+        request.replicas.iter().filter_map(|ops| ops.priority).fold(classified, Priority::max)
+    }
+
+    fn classify(&self, state: &State, arrival: &Arrival) -> Priority {
         let Some(classify) = self.mailbox.classify.get() else { return Priority::Normal };
         let of = |id, records: &[Record]| Some(classify(&state.partitions.get(id)?.name, records));
         let of_part = |part: &Part| match &part.batch {
@@ -34,7 +40,10 @@ impl Pipeline {
 
     /// Whether `arrival` would take free space that is kept for more important writes.
     pub(super) fn takes_headroom(&self, state: &State, arrival: &Arrival) -> bool {
-        state.lacks_headroom && !arrival.has_reserve() && self.priority(state, arrival) == Priority::Bulk
+        let refused_up_to = if state.borrows_reserve { Priority::Normal } else { Priority::Bulk };
+        (state.lacks_headroom || state.borrows_reserve)
+            && !arrival.has_reserve()
+            && self.priority(state, arrival) <= refused_up_to
     }
 
     /// The bytes that `arrival` must leave at the end of the WAL file. Appends leave half of the last file:

@@ -12,6 +12,7 @@ use crate::inspect::InspectError;
 use crate::inspect::repair::Work;
 use crate::inspect::salvage::Saved;
 use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta, StoredManifest};
+use crate::paging::format::index_number;
 use crate::recovery::quarantine::Quarantine;
 use crate::scheduler::Scheduler;
 use crate::segment::{SegmentIdentity, SegmentWriter};
@@ -32,6 +33,11 @@ impl<B: Backend> Work<'_, B> {
         let fail = |error: ManifestError| InspectError::Repair(error.to_string());
         let directory = self.place.superblock.directory;
         let (reactor, dir, shard) = (self.reactor, &self.place.dir, self.place.shard);
+        // They lack removed runs, and the repair may lose a removal. Opening writes them again.
+        for entry in reactor.list(dir).await.map_err(io)?.iter().filter(|it| index_number(&it.name).is_some())
+        {
+            reactor.run(Op::Remove { path: dir.join(&entry.name) }).await.map_err(io)?;
+        }
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
         let StoredManifest { loaded, replicas, .. } = &self.loaded;
         let resumed =

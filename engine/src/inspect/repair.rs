@@ -250,7 +250,8 @@ impl<'a, B: Backend> Work<'a, B> {
                     error.to_string()
                 }
                 Ok((file, len)) => {
-                    let examined = examine(self.reactor, &self.place, Some(&meta), file, len).await;
+                    let named = Some((&meta, &self.loaded.manifest));
+                    let examined = examine(self.reactor, &self.place, named, file, len).await;
                     let (flaws, footer) = (&examined.flaws, &examined.footer);
                     if flaws.is_empty()
                         && let Some(footer) = footer

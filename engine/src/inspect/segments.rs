@@ -4,7 +4,7 @@ use thalweg_io::{BLOCK, Backend, FileId, Reactor};
 
 use crate::ids::{Offset, PartitionId};
 use crate::inspect::salvage::Pool;
-use crate::manifest::{SegmentKind, SegmentMeta};
+use crate::manifest::{Manifest, SegmentKind, SegmentMeta};
 use crate::record::{BatchHeader, check_batch};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{Class, Scheduler};
@@ -23,11 +23,11 @@ pub(super) struct Examined {
 }
 
 /// Reads every run and entry of a segment, past what is damaged. `named` is what the manifest says
-/// of it, if the manifest knows it.
+/// of it, with that manifest, if it knows it.
 pub(super) async fn examine<B: Backend>(
     reactor: &Reactor<B>,
     place: &ShardPlace,
-    named: Option<&SegmentMeta>,
+    named: Option<(&SegmentMeta, &Manifest)>,
     file: FileId,
     len: u64,
 ) -> Examined {
@@ -40,7 +40,7 @@ pub(super) async fn examine<B: Backend>(
         }
     };
     let ours = (trailer.directory, trailer.shard) == (place.superblock.directory, place.shard);
-    let the_one = named.is_none_or(|meta| {
+    let the_one = named.is_none_or(|(meta, _)| {
         (trailer.file, trailer.footer_crc, len) == (meta.file, meta.footer_crc, meta.file_bytes)
     });
     if !ours || !the_one {
@@ -59,10 +59,13 @@ pub(super) async fn examine<B: Backend>(
         }
     };
     let mut window = Window::default();
-    let (entries, runs) = footer.in_file_order();
+    let (entries, runs) = footer.in_file_order(|_, _| false);
     for (entry, run) in entries.iter().zip(runs) {
+        let is_removed =
+            named.is_some_and(|(_, manifest)| manifest.is_removed(run.partition, entry.end_offset));
         // No more read-ahead than the least: a bad sector should cost few entries.
         match reader.entry_bytes(&mut window, entry, &[]).await {
+            Ok(bytes) if is_removed && overlaps_hole(entry.position, &bytes) => {}
             Ok(bytes) => {
                 let mut whole = |_: usize, _: &BatchHeader| examined.batches += 1;
                 let flaws = walk_entry(&bytes, run, entry, &mut whole);
@@ -73,6 +76,12 @@ pub(super) async fn examine<B: Backend>(
     }
     examined.footer = Some(footer);
     examined
+}
+
+/// Whether all of the bytes at `position` that lie in one block are zero, as where a hole was punched.
+fn overlaps_hole(position: u64, bytes: &[u8]) -> bool {
+    let (first, rest) = bytes.split_at((BLOCK - position as usize % BLOCK).min(bytes.len()));
+    std::iter::once(first).chain(rest.chunks(BLOCK)).any(|part| part.iter().all(|byte| *byte == 0))
 }
 
 /// Without its index nothing says what else should be in a segment.

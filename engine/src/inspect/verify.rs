@@ -154,7 +154,7 @@ impl<B: Backend> Verifier<'_, B> {
         }
         let mut footers = Vec::new();
         for meta in loaded.manifest.segments.values() {
-            if let Some(runs) = self.segment(&place, meta.file, Some(meta)).await {
+            if let Some(runs) = self.segment(&place, meta.file, Some((meta, &loaded.manifest))).await {
                 footers.push(FoundSegment { file: meta.file, created_ms: 0, runs });
             }
         }
@@ -166,7 +166,7 @@ impl<B: Backend> Verifier<'_, B> {
         };
         let there = partitions(&loaded.manifest, place.shard, superblock.shards, &controls);
         let whole = self.report.damage.len() == before;
-        let checked = if whole { check_files(&place, &loaded, &scan, &footers) } else { Ok(there) };
+        let checked = if whole { check_files(&place, &loaded, &scan, footers) } else { Ok(there) };
         match checked {
             Ok(partitions) => self.report.partitions += partitions,
             Err(error) => {
@@ -214,7 +214,7 @@ impl<B: Backend> Verifier<'_, B> {
         &mut self,
         place: &ShardPlace,
         number: FileNumber,
-        named: Option<&SegmentMeta>,
+        named: Option<(&SegmentMeta, &Manifest)>,
     ) -> Option<Vec<Run>> {
         let path = file_path(&place.dir, number);
         let (file, len) = match self.reactor.open(&path, OpenMode::Read).await {

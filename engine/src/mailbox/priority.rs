@@ -6,12 +6,12 @@ use crate::record::Record;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Priority {
-    /// It leaves room for three WAL files per shard, so that the log can go on sealing. On a small disk it
-    /// leaves a third of what its shard stores in segments.
+    /// Beside the reserve for rewriting, it leaves room for three WAL files per shard, so that the log can go
+    /// on sealing. On a small disk it leaves a third of what its shard stores in segments.
     Bulk,
     /// It leaves half of the last WAL file.
     Normal,
-    /// It leaves an eighth of that file.
+    /// It leaves an eighth of that file, and may continue in a file that is taken from the reserve.
     Essential,
     /// It leaves only the end of that file, for trims and deletions.
     Critical,

@@ -90,8 +90,8 @@ pub struct PartitionInfo {
     pub bytes: u64,
     /// Segments that hold a part of it.
     pub segments: u64,
-    /// The newest of them that was merged from others. It is another one whenever compaction has left
-    /// something out.
+    /// The newest of them that was merged from others, apart from those in index files. It is another one
+    /// whenever compaction has left something out.
     pub merged: Option<FileNumber>,
 }
 

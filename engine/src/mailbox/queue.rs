@@ -8,6 +8,7 @@ use crossbeam_queue::ArrayQueue;
 use thalweg_io::Wake;
 use thalweg_io::fork::Origin;
 
+use crate::config::MaintenanceConfig;
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::burst::{self, CallerCommit};
@@ -121,6 +122,7 @@ impl Lane {
 /// `limits.queue_bytes_max` bytes of appends that are not acknowledged yet.
 pub(crate) struct Mailbox {
     pub io_policy: Arc<SharedPolicy>,
+    maintenance: Mutex<MaintenanceConfig>,
     pub forecast: Forecast,
     pub progress: Progress,
     /// Set if the owner reserves space.
@@ -163,6 +165,7 @@ impl Mailbox {
     pub(crate) fn new(shard: ShardId, requests_max: u32, bytes_max: u64, wake: Arc<Wake>) -> Mailbox {
         Mailbox {
             io_policy: Arc::default(),
+            maintenance: Mutex::default(),
             forecast: Forecast::default(),
             progress: Progress::default(),
             classify: OnceLock::new(),
@@ -369,6 +372,14 @@ impl Mailbox {
         fence(Ordering::SeqCst);
         self.admit_waiting(&self.arrivals);
         self.admit_waiting(&self.reads);
+    }
+
+    pub(crate) fn maintenance(&self) -> MaintenanceConfig {
+        *lock(&self.maintenance)
+    }
+
+    pub(crate) fn set_maintenance(&self, config: MaintenanceConfig) {
+        *lock(&self.maintenance) = config;
     }
 
     /// Notes why there is no room for appends, or that there is some again.

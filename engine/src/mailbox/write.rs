@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::FetchError;
+use crate::mailbox::priority::Priority;
 use crate::mailbox::request::{ControlError, Part};
 use crate::mailbox::slot::Slot;
 use crate::record::BatchHeader;
@@ -177,6 +178,8 @@ pub(crate) struct ReplicaOps {
     pub removal: Option<Removal>,
     pub batches: SmallVec<[(Part, Framing); 1]>,
     pub high_watermark: Offset,
+    /// Set if the caller has chosen it.
+    pub priority: Option<Priority>,
 }
 
 impl ReplicaOps {

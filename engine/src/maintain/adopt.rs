@@ -1,16 +1,25 @@
 //! New segments take the place of WAL entries and of older segments, some partitions at a time:
 //! a hundred thousand of them would hold commits up for tens of milliseconds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use thalweg_io::{Backend, Reactor};
 
-use crate::ids::{FileNumber, PartitionId, WalPosition};
+use crate::ids::{FileNumber, Offset, PartitionId, WalPosition};
 use crate::maintain::walk::STEP_PARTITIONS;
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, Run};
-use crate::state::partitions::RunRef;
+use crate::state::lifetime::Lifetime;
+use crate::state::runs::{RunKind, RunRef};
 use crate::state::{SegmentState, State, StateCell};
+
+/// What new segments replace: nothing, if they are sealed.
+#[derive(Default)]
+pub(super) struct Replaced {
+    pub files: BTreeSet<FileNumber>,
+    /// Where each partition started when it was copied: the copy has no whole batch before that.
+    pub log_starts: BTreeMap<PartitionId, Offset>,
+}
 
 /// Lets partitions refer to the runs of `built`, which the manifest has, and no longer to those
 /// of `replaced`. Each partition changes over at once; what was trimmed or deleted meanwhile is
@@ -19,7 +28,7 @@ pub(super) async fn adopt<B: Backend>(
     reactor: &Reactor<B>,
     state: &StateCell,
     built: &[Built],
-    replaced: &BTreeSet<FileNumber>,
+    replaced: &Replaced,
 ) {
     let mut runs: Vec<(FileNumber, &Run)> =
         built.iter().flat_map(|built| built.runs.iter().map(|run| (built.meta.file, run))).collect();
@@ -32,9 +41,7 @@ pub(super) async fn adopt<B: Backend>(
     }
     let mut state = state.borrow_mut();
     for built in built {
-        if let Some(segment) = state.segments.get_mut(&built.meta.file) {
-            segment.arriving = false;
-        }
+        state.segments.update(built.meta.file, |segment| segment.arriving = false);
     }
 }
 
@@ -73,25 +80,20 @@ fn drop_sealed_entries_of(state: &mut State, id: PartitionId, floor: WalPosition
 /// Counts segments as wanted whole: adopting takes off what is not.
 fn expect_segments(state: &mut State, built: &[Built]) {
     for Built { meta, created_ms, runs } in built {
-        let live_bytes = runs.iter().map(|run| run.bytes).sum();
-        let segment = SegmentState {
-            live_bytes,
-            live_runs: runs.len() as u32,
-            arriving: true,
-            ..SegmentState::new(meta.clone(), *created_ms, runs)
-        };
-        state.segments.insert(meta.file, segment);
+        let lifetime = Lifetime::of_runs(&state.partitions, runs);
+        let segment = SegmentState::new(meta.clone(), *created_ms, lifetime, runs);
+        state.segments.insert(SegmentState { arriving: true, ..segment });
     }
 }
 
 /// One partition's change over.
-fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &BTreeSet<FileNumber>) {
+fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &Replaced) {
     let Some((_, first)) = runs.first() else { return };
     let partition = state.partitions.get_mut(first.partition);
     if let Some(partition) = partition
-        && !replaced.is_empty()
+        && !replaced.files.is_empty()
     {
-        partition.runs.retain(|run| !replaced.contains(&run.file));
+        partition.runs.remove_segments(|file| replaced.files.contains(&file));
         if partition.config.compact {
             // On a quiet shard the tail cache would serve what compaction removed indefinitely.
             let end = runs.iter().map(|(_, run)| run.end_offset).max().unwrap_or(first.end_offset);
@@ -99,21 +101,43 @@ fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &BTreeSe
             partition.tail.drain(..compacted);
         }
     }
+    let copied_from = replaced.log_starts.get(&first.partition).copied().unwrap_or_default();
     for (file, run) in runs {
-        let created_ms = state.segments.get(file).map_or(i64::MAX, |segment| segment.created_ms);
-        match state.partitions.get_mut(run.partition) {
-            Some(partition) if run.end_offset > partition.log_start => {
-                partition.add_run(RunRef::new(*file, run, created_ms));
-            }
-            _ => state.release_run(*file, run.bytes),
-        }
+        let Some(segment) = state.segments.get(*file) else { unreachable!("the segment is expected") };
+        let new = RunRef::new(*file, run, segment.meta.kind, segment.created_ms);
+        add_run(state, run.partition, new, copied_from);
     }
     // A truncation may have overtaken sealing. A merge that it overtakes starts over.
     let replica = state.partitions.get(first.partition).and_then(|partition| partition.replica.as_ref());
     if let Some(end) = replica.and_then(|replica| replica.truncated_to)
-        && replaced.is_empty()
+        && replaced.files.is_empty()
         && !planted(Planted::SealedRunNotClipped)
     {
         state.clip_runs(first.partition, end);
+    }
+}
+
+/// Gives a partition a run whose first batch holds `copied_from` or a later offset.
+fn add_run(state: &mut State, id: PartitionId, run: RunRef, copied_from: Offset) {
+    let Some(partition) = state.partitions.get_mut(id) else {
+        return state.release_run(id, run, Offset(0), None);
+    };
+    let (log_start, within_ms) = (partition.log_start, partition.config.segment_age_max_ms);
+    if run.end_offset <= log_start {
+        return state.release_run(id, run, Offset(0), within_ms);
+    }
+    partition.runs.insert(run);
+    if run.base_offset.max(copied_from) < log_start {
+        let bytes = run.bytes_before(log_start) - run.bytes_before(copied_from);
+        state.segments.remove_records(run.file, within_ms, |segment| segment.trimmed_bytes += bytes);
+    }
+    // This run may have replaced one that kept small segments from being merged.
+    let at = partition.runs.starting_at(run.base_offset).unwrap_or_default();
+    let neighbours =
+        [at.checked_sub(1), Some(at + 1)].into_iter().flatten().filter_map(|at| partition.runs.get(at));
+    for neighbour in neighbours.filter(|_| run.kind == RunKind::Merged) {
+        if state.segments.get(neighbour.file).is_some_and(|segment| segment.is_isolated) {
+            state.segments.update(neighbour.file, |segment| segment.is_isolated = false);
+        }
     }
 }

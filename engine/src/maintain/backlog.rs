@@ -2,13 +2,11 @@
 
 use thalweg_io::Backend;
 
-use crate::maintain::choose::{NEW_BYTES_MAX, Scope, due_compaction, is_sparse};
-use crate::maintain::due::files_max;
-use crate::maintain::setbacks::Setbacks;
+use crate::maintain::dirty::{NEW_BYTES_MAX, due_compaction};
+use crate::maintain::space::Space;
 use crate::maintain::walk::walk_partitions;
-use crate::state::Core;
 use crate::state::failures::Job;
-use crate::wal::ring::WalRing;
+use crate::state::{Core, State};
 
 /// Segment backlog that slows no producer, in WAL files: enough for several sealing steps.
 const TOLERATED_FILES: u64 = 8;
@@ -16,8 +14,8 @@ const TOLERATED_FILES: u64 = 8;
 const TOLERATED_ONE_IN: u64 = 16;
 
 /// Appends slow down when more waits than two sealing steps take, and almost stop before the ring is full.
-pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, wal: &WalRing) {
-    let step_files = files_max(&core.config, wal.file_bytes, core.wal_files_max) as u64;
+pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, state: &State) {
+    let (wal, step_files) = (&state.wal, state.segments.sizes.seal_files as u64);
     let tolerated = (core.wal_files_max as u64).min(4 * step_files + 4) * wal.file_bytes / 2;
     let backlog = wal.full.len() as u64 * wal.file_bytes
         + wal.active.as_ref().map_or(0, |file| file.position.min(wal.file_bytes));
@@ -26,8 +24,8 @@ pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, wal: &WalRing) {
 
 /// Counts the bytes of segments that wait to be removed, rewritten or compacted. Work that maintenance can't
 /// do, because it fails or lacks space, is *blocked*: slowing producers would not help it.
-pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>, setbacks: &Setbacks) {
-    let scope = Scope::new(core, setbacks);
+pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>) {
+    let space = Space::measure(core);
     let (mut backlog, mut blocked, mut tolerated) = (0u64, 0u64, 0u64);
     let mut count = |bytes: u64, is_possible: bool| {
         let sum = if is_possible { &mut backlog } else { &mut blocked };
@@ -36,27 +34,22 @@ pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>, setbacks:
     if core.state().partitions.has_compacted() {
         let now_ms = core.reactor.wall_ms();
         walk_partitions(core, |id, partition| {
-            let Some((runs, due)) = due_compaction(&core.state(), id, partition, now_ms) else { return };
+            let state = core.state();
+            let Some((runs, due)) = due_compaction(&state, id, partition, now_ms) else { return };
+            let mut segments = runs.iter().filter_map(|run| state.segments.get(run.file));
+            let may_start = state.segments.compaction_credit >= 0 && segments.all(|it| it.backoff.is_none());
             let input = due.clean_bytes + due.dirty_bytes.min(NEW_BYTES_MAX);
-            count(
-                due.dirty_bytes,
-                scope.fits(input, input) && !runs.iter().any(|run| scope.has_failed(run.file)),
-            );
+            count(due.dirty_bytes, may_start && space.has_room_for(input));
             // Compaction waits for dirty bytes on purpose, because it rewrites the clean ones each time.
             tolerated += 2 * due.clean_bytes;
         })
         .await;
     }
     let state = core.state();
-    for segment in state.segments.values().filter(|segment| !segment.arriving) {
-        let (live, all) = (segment.live_bytes, segment.meta.batch_bytes);
-        if segment.live_runs == 0 {
-            count(all, !state.failures.is_retrying(Job::Retain));
-        } else if is_sparse(segment, &core.config.segment) {
-            count(all - live, scope.fits(live, all) && !scope.has_failed(segment.meta.file));
-        }
-        tolerated += live / TOLERATED_ONE_IN;
-    }
-    tolerated += TOLERATED_FILES * state.wal.file_bytes;
+    let totals = state.segments.totals();
+    count(totals.dead_bytes, !state.failures.is_retrying(Job::Retain));
+    count(totals.sparse_bytes.saturating_sub(totals.failing_bytes), !space.is_short);
+    count(totals.failing_bytes, false);
+    tolerated += totals.kept_bytes / TOLERATED_ONE_IN + TOLERATED_FILES * state.wal.file_bytes;
     core.scheduler.backpressure.set_segment_backlog(backlog, blocked, tolerated);
 }

@@ -6,9 +6,10 @@
 
 use std::cell::Cell;
 
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 
 use crate::ids::Offset;
+use crate::maintain::keys::Keys;
 use crate::maintain::transactions::Transactions;
 use crate::planted::{Planted, planted};
 use crate::record::{
@@ -16,17 +17,10 @@ use crate::record::{
 };
 use crate::segment::ReadError;
 
-/// Most bytes of keys that one compaction remembers; what is behind the point where it is full is left
-/// to the next one.
-const KEY_BYTES_MAX: usize = 64 << 20;
-/// What a key costs beside its bytes.
-const KEY_OVERHEAD: usize = 64;
-
 /// The last offset of every key.
 #[derive(Default)]
 pub(super) struct KeyMap {
-    last: FxHashMap<Box<[u8]>, Offset>,
-    bytes: usize,
+    last: Keys,
     /// Batches from here on were not looked at.
     end: Option<Offset>,
 }
@@ -42,9 +36,8 @@ impl KeyMap {
         if self.end.is_some() {
             return Ok(());
         }
-        let most = batch.body().len() + batch.header().record_count as usize * KEY_OVERHEAD;
-        // One batch is always taken, however large: otherwise there would never be an end to it.
-        if self.bytes > 0 && self.bytes + most > KEY_BYTES_MAX {
+        let BatchHeader { base_offset, offset_span, record_count, .. } = *batch.header();
+        if !self.last.admit(base_offset, offset_span, record_count) {
             self.end = Some(batch.base_offset());
             return Ok(());
         }
@@ -84,15 +77,9 @@ impl KeyMap {
     }
 
     fn note_key(&mut self, key: &[u8], offset: Offset) {
-        if planted(Planted::CompactionKeepsFirst) && self.last.contains_key(key) {
-            return;
+        if !(planted(Planted::CompactionKeepsFirst) && self.last.get(key).is_some()) {
+            self.last.insert(key, offset);
         }
-        if let Some(last) = self.last.get_mut(key) {
-            *last = offset;
-            return;
-        }
-        self.bytes += key.len() + KEY_OVERHEAD;
-        self.last.insert(key.into(), offset);
     }
 
     /// The first offset whose keys are not known, if memory did not suffice. Nothing behind it may be
@@ -108,9 +95,9 @@ impl KeyMap {
 
     fn is_last(&self, key: &[u8], offset: Offset) -> bool {
         if planted(Planted::CompactionKeepsFirst) {
-            return self.last.get(key).is_none_or(|first| *first >= offset);
+            return self.last.get(key).is_none_or(|first| first >= offset);
         }
-        self.last.get(key).is_none_or(|last| *last <= offset)
+        self.last.get(key).is_none_or(|last| last <= offset)
     }
 }
 
@@ -471,14 +458,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_one_batch_are_known_however_many() {
-        let many = (KEY_BYTES_MAX / KEY_OVERHEAD) as u32 + 1;
+    fn a_batch_whose_keys_may_not_fit_is_left_to_the_next_compaction() {
         let mut keys = KeyMap::default();
-        keys.note(&batch(0, many), None).unwrap();
+        keys.note(&batch(0, 3), None).unwrap();
         assert_eq!(keys.end(), None);
-        assert!(keys.is_last(b"k", Offset(u64::from(many) - 1)) && !keys.is_last(b"k", Offset(0)));
-        // Whatever follows may not fit: it is left to the next time.
-        keys.note(&batch(u64::from(many), many), None).unwrap();
-        assert_eq!(keys.end(), Some(Offset(u64::from(many))));
+        assert!(keys.is_last(b"k", Offset(2)) && !keys.is_last(b"k", Offset(0)));
+        keys.note(&batch(1 << 32, 3), None).unwrap();
+        assert_eq!(keys.end(), Some(Offset(1 << 32)));
+        assert!(keys.is_last(b"k", Offset(2)));
     }
 }

@@ -8,11 +8,10 @@ use std::rc::Rc;
 use thalweg_io::{Backend, Reactor, View};
 
 use crate::config::PartitionConfig;
-use crate::ids::{FileNumber, Offset};
+use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::MaintainError;
 use crate::maintain::compact::{Keep, Rule, compact_batch};
-use crate::maintain::merge::Stretch;
-use crate::maintain::pieces::piece_bytes;
+use crate::maintain::layout::Stretch;
 use crate::maintain::scan::KeyScan;
 use crate::planted::{Planted, planted};
 use crate::record::cut::{Bounds, Piece, cut_piece};
@@ -20,7 +19,7 @@ use crate::record::{BatchKind, BatchView, OpaqueFormat};
 use crate::scheduler::Class;
 use crate::segment::{IndexEntry, Pieces, ReadError, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
 use crate::state::grace::CompactionState;
-use crate::state::partitions::RunRef;
+use crate::state::runs::RunRef;
 use crate::state::{Core, StateCell};
 
 /// What a merge holds of each input.
@@ -52,9 +51,6 @@ impl InputWindows {
     }
 }
 
-/// Longest run of a compacted partition, bytes, about: runs are what the next compactions choose from.
-const RUN_BYTES_MAX: u64 = 1 << 30;
-
 /// Looks at the keys of a stretch, if it is to be compacted: what is left of it depends on all of them.
 pub(super) async fn compaction_of<B: Backend>(
     core: &Rc<Core<B>>,
@@ -67,7 +63,7 @@ pub(super) async fn compaction_of<B: Backend>(
     let (mut scan, mut without_format) = (KeyScan::new(core.config.opaque.clone()), false);
     // What is before `compacted_to` hides nothing that is left.
     for run in stretch.runs.iter().filter(|run| run.end_offset > stretch.compacted_to) {
-        for_each_batch(core, stretch, run, stretch.log_start, windows, async |batch: BatchView| {
+        for_each_batch(core, stretch.partition, run, stretch.log_start, windows, async |batch: BatchView| {
             let flow = scan.note(&batch)?;
             yield_after(&core.reactor, &batch).await;
             without_format = batch.header().kind == BatchKind::Opaque && core.config.opaque.is_none();
@@ -81,11 +77,18 @@ pub(super) async fn compaction_of<B: Backend>(
     }
     let from = scan.first_transaction().unwrap_or(Offset(u64::MAX));
     for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
-        for_each_batch(core, stretch, run, from, windows, async |batch: BatchView| {
-            let flow = scan.note_committed(&batch)?;
-            yield_after(&core.reactor, &batch).await;
-            Ok(flow)
-        })
+        for_each_batch(
+            core,
+            stretch.partition,
+            run,
+            from.max(stretch.log_start),
+            windows,
+            async |batch: BatchView| {
+                let flow = scan.note_committed(&batch)?;
+                yield_after(&core.reactor, &batch).await;
+                Ok(flow)
+            },
+        )
         .await?;
         if scan.keys.end().is_some() {
             break;
@@ -143,26 +146,30 @@ pub(super) async fn copy_stretch<B: Backend>(
     // What is behind the keys that fitted is copied as it is.
     let compaction = compaction.filter(|_| from < known);
     let mut end = if compaction.is_some() { known } else { last.end_offset };
-    let least = core.config.segment.own_bytes_min;
-    let most = if stretch.config.compact { RUN_BYTES_MAX } else { u64::MAX };
-    let wanted = stretch.config.segment_bytes_max.unwrap_or(u64::MAX).min(most);
-    let piece = piece_bytes(stretch.bytes(), Some(wanted), least);
+    let piece = stretch.piece_bytes(&core.state().segments.sizes);
     let before = writer.bytes();
     writer.begin_run(stretch.partition, from);
     for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
         if run.base_offset >= end {
             break;
         }
-        for_each_batch(core, stretch, run, from, windows, async |batch: BatchView| {
-            if writer.bytes() - before >= piece {
-                end = end.min(batch.base_offset());
-            }
-            if batch.base_offset() >= end {
-                return Ok(ControlFlow::Break(()));
-            }
-            copy_batch(core, writer, stretch, &batch, compaction).await?;
-            Ok(ControlFlow::Continue(()))
-        })
+        for_each_batch(
+            core,
+            stretch.partition,
+            run,
+            from.max(stretch.log_start),
+            windows,
+            async |batch: BatchView| {
+                if writer.bytes() - before >= piece {
+                    end = end.min(batch.base_offset());
+                }
+                if batch.base_offset() >= end {
+                    return Ok(ControlFlow::Break(()));
+                }
+                copy_batch(core, writer, stretch, &batch, compaction).await?;
+                Ok(ControlFlow::Continue(()))
+            },
+        )
         .await?;
     }
     // Who reads all of it one day compacts it then.
@@ -217,16 +224,16 @@ fn report_unreadable<B: Backend>(core: &Core<B>, batch: &BatchView, reason: &str
 }
 
 /// Gives the live batches of a run from `from` on, in order, until `visit` has enough.
-async fn for_each_batch<B: Backend>(
-    core: &Rc<Core<B>>,
-    stretch: &Stretch,
+pub(super) async fn for_each_batch<B: Backend>(
+    core: &Core<B>,
+    partition: PartitionId,
     run: &RunRef,
     from: Offset,
     windows: &mut Windows,
     mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
 ) -> Result<(), MaintainError> {
     let failed = |partition, source| MaintainError::Segment { file: run.file, partition, source };
-    let blame = |source| failed(Some(stretch.partition), source);
+    let blame = |source| failed(Some(partition), source);
     // An open also fails for lack of descriptors, which says nothing about the partition.
     let open = core.files.open(core.path(run.file), run.file).await.map_err(|it| failed(None, it))?;
     let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
@@ -234,7 +241,7 @@ async fn for_each_batch<B: Backend>(
         windows.clear(); // a partition may have runs in thousands of files
     }
     let windows = windows.entry(run.file).or_default();
-    if !replace(&mut windows.is_opened, true) && core.state().is_scattered(&core.config.segment, run.file) {
+    if !replace(&mut windows.is_opened, true) && core.state().segments.is_scattered(run.file) {
         // After a failure each partition reads its own batches, because the bad sector may hold none.
         windows.whole = Pieces::read(&reader, open.trailer().footer_position as usize).await.ok();
     }
@@ -246,9 +253,8 @@ async fn for_each_batch<B: Backend>(
         run.entry_count,
     );
     let entries = entries.await.map_err(blame)?;
-    let from = from.max(stretch.log_start);
     let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
-    let bounds = Bounds { partition: stretch.partition, from, end };
+    let bounds = Bounds { partition, from, end };
     for (at, entry) in
         entries.iter().enumerate().filter(|(_, entry)| entry.end_offset > from && entry.base_offset < end)
     {

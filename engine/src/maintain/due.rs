@@ -3,8 +3,6 @@
 //! Sealing fewer than could go together costs short runs, which are merged later: each byte is written
 //! once more. Waiting costs room in the ring. So they wait for each other only while there is plenty.
 
-use crate::config::Config;
-
 /// What decides besides the full files themselves.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outlook {
@@ -14,16 +12,6 @@ pub(super) struct Outlook {
     pub old: bool,
     /// Whether the log has no spare file, or no space for more of them.
     pub short: bool,
-}
-
-/// Most files that are sealed as one, with files of `file_bytes` and a ring of up to `wal_files_max`.
-/// So few that they and the active one fit into the tail cache, and that as many can be filled while
-/// they are sealed.
-pub(super) fn files_max(config: &Config, file_bytes: u64, wal_files_max: usize) -> usize {
-    let cached = (config.cache.bytes / file_bytes).saturating_sub(1);
-    let followed = wal_files_max.saturating_sub(1) / 2;
-    let wanted = u64::from(config.segment.seal_files_max);
-    wanted.min(cached).min(followed as u64).max(1) as usize
 }
 
 /// How many full files to seal now, as one; 0 if they wait. `stand_alone` says of each, oldest first, whether
@@ -81,27 +69,6 @@ mod tests {
             check("s", outlook, 1);
             check("ss", outlook, 2);
             check("ssss", outlook, 3);
-        }
-    }
-
-    #[test]
-    fn no_more_wait_than_are_cached_and_than_leave_room_to_write() {
-        let files = |setting, cache_files: u64, wal_files_max| {
-            let mut config = Config::default();
-            config.segment.seal_files_max = setting;
-            config.cache.bytes = cache_files << 20;
-            files_max(&config, 1 << 20, wal_files_max)
-        };
-        assert_eq!(files(3, 4, 64), 3);
-        assert_eq!(files(16, 4, 64), 3);
-        assert_eq!(files(2, 4, 64), 2);
-        assert_eq!(files(3, 1, 64), 1);
-        assert_eq!(files(3, 4, 3), 1);
-        assert_eq!(files(3, 4, 6), 2);
-        // Full ones, the active one, and as many behind it.
-        for wal_files_max in 3..64 {
-            let waiting = files(16, 100, wal_files_max);
-            assert!(waiting == 1 || 2 * waiting < wal_files_max);
         }
     }
 }

@@ -1,30 +1,36 @@
 //! What a shard does in the background: it keeps spare WAL files ready, seals full ones into
-//! segments, enforces retention, merges and compacts. All of it through the scheduler, a step at
+//! segments, enforces retention, rewrites, compacts and scrubs. All of it through the scheduler, a step at
 //! a time between turns; none of it holds up a commit.
 
 mod adopt;
 pub(crate) mod backlog;
-mod choose;
 mod compact;
 mod copy;
+mod dirty;
 mod due;
-pub(crate) mod headroom;
+mod expire;
+mod keys;
+mod layout;
 mod merge;
+mod page;
 mod pieces;
+mod policy;
 pub(crate) mod prepare;
+mod punch;
 mod regroup;
 mod remove;
 mod retain;
+mod rewrite;
 pub(crate) mod scan;
+pub(crate) mod schedule;
 pub(crate) mod scrub;
 mod seal;
-mod setbacks;
 mod source;
+pub(crate) mod space;
 mod transactions;
 pub(crate) mod walk;
 pub(crate) mod watch;
 
-use std::cell::RefCell;
 use std::future::Future as _;
 use std::io;
 use std::rc::Rc;
@@ -33,17 +39,18 @@ use thalweg_io::Backend;
 
 use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
-use crate::maintain::choose::pick_merge;
-use crate::maintain::headroom::check_space;
-use crate::maintain::merge::merge_segments;
-use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, wanted_spare};
+use crate::maintain::page::keep_paged;
+use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
 use crate::maintain::remove::remove_left_over;
 use crate::maintain::retain::{drop_dead_segments, enforce_retention, recycle};
+use crate::maintain::rewrite::keep_rewriting;
+use crate::maintain::schedule::keep_schedule;
 use crate::maintain::seal::{request_roll_by_age, seal_due};
-use crate::maintain::setbacks::Setbacks;
 use crate::maintain::source::SealMemory;
+use crate::maintain::space::{check_space, require_wal_space};
 use crate::maintain::watch::start_watching;
 use crate::manifest::{ManifestError, is_full};
+use crate::paging::PageError;
 use crate::segment::ReadError;
 use crate::state::failures::{Cause, Job};
 use crate::state::{Core, StateCell};
@@ -64,7 +71,9 @@ pub(crate) enum MaintainError {
     Read(#[from] ReadError),
     #[error("segment {:016x}, {source}", file.0)]
     Segment { file: FileNumber, partition: Option<PartitionId>, source: ReadError },
-    #[error("a truncation or a change of settings has outdated the merge")]
+    #[error("{0}")]
+    Page(#[from] PageError),
+    #[error("the merge is outdated, or not worth its writes")]
     Outdated,
     #[error("the log is closing")]
     Closing,
@@ -99,14 +108,21 @@ impl MaintainError {
 /// Starts the background tasks.
 pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
     core.state_mut().derived.prefix = core.config.derived_prefix();
-    core.maintenance_tasks.set(5);
+    core.maintenance_tasks.set(7);
+    tick(core);
     core.reactor.spawn(keep_spares(core.clone()));
     core.reactor.spawn(keep_sealed(core.clone()));
-    let setbacks = Rc::<RefCell<Setbacks>>::default();
-    core.reactor.spawn(keep_retention(core.clone(), setbacks.clone()));
+    core.reactor.spawn(keep_retention(core.clone()));
     core.reactor.spawn(keep_removed(core.clone()));
-    core.reactor.spawn(merge(core.clone(), setbacks));
+    core.reactor.spawn(keep_rewriting(core.clone()));
+    core.reactor.spawn(keep_paged(core.clone()));
+    core.reactor.spawn(keep_schedule(core.clone()));
     start_watching(core);
+}
+
+/// Tells the segments' summaries the time, which they note when records are removed.
+fn tick<B: Backend>(core: &Core<B>) {
+    core.state_mut().segments.tick(core.reactor.wall_ms(), core.mailbox.maintenance().purge_within_ms);
 }
 
 /// The WAL gets no more room: appends are refused when it is full. Only for what keeps it going: a merge
@@ -168,6 +184,7 @@ async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
     })
     .await;
     core.idle_tasks.set(core.idle_tasks.get() - 1);
+    tick(core);
 }
 
 /// Keeps spare WAL files ready.
@@ -177,7 +194,11 @@ async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
         let step = match wanted_spare(&core) {
             Some(Spare::Recycled(dead)) => recycle(&core, dead).await,
             Some(Spare::Unfilled(spare)) => fill_spare(&core, spare).await,
-            Some(Spare::New) => prepare_spare(&core, false).await,
+            Some(Spare::New) => match require_wal_space(&core) {
+                Ok(()) => prepare_spare(&core, false).await,
+                Err(error) => Err(error.into()),
+            },
+            Some(Spare::Retired(number)) => remove_spare(&core, number).await,
             None => {
                 // Sealing has freed a file: none is missing any more.
                 core.state_mut().failures.succeeded(Job::Prepare);
@@ -219,11 +240,10 @@ async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// Enforces retention, and measures the backlog that this and the merge task leave.
-async fn keep_retention<B: Backend>(core: Rc<Core<B>>, setbacks: Rc<RefCell<Setbacks>>) {
+async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
     while !core.is_stopping() {
         enforce_retention(&core).await;
-        let setbacks = setbacks.borrow().clone();
-        update_segment_backlog(&core, &setbacks).await;
+        update_segment_backlog(&core).await;
         let interval_us = core.config.segment.check_interval_ms * 1000;
         let is_behind = core.scheduler.backpressure.slows_for_segments();
         wait_for_work(&core, if is_behind { interval_us.min(BEHIND_RECHECK_US) } else { interval_us }).await;
@@ -249,45 +269,6 @@ async fn keep_removed<B: Backend>(core: Rc<Core<B>>) {
     core.task_ended();
 }
 
-/// Merges and compacts.
-async fn merge<B: Backend>(core: Rc<Core<B>>, shared: Rc<RefCell<Setbacks>>) {
-    while !core.is_stopping() {
-        let setbacks = shared.borrow().clone();
-        let retries_later = setbacks.any_rests(core.reactor.now());
-        let Some(inputs) = pick_merge(&core, &setbacks).await else {
-            if !retries_later {
-                // The segments that failed are gone, or need no merge any more.
-                core.state_mut().failures.succeeded(Job::Merge);
-            }
-            wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
-            continue;
-        };
-        match merge_segments(&core, &inputs).await {
-            Err(MaintainError::Outdated) => {}
-            Err(error) if !core.is_stopping() => {
-                let at_fault = match &error {
-                    MaintainError::Segment { file, partition, .. } => {
-                        let mut state = core.state_mut();
-                        if let Some(partition) = partition.and_then(|id| state.partitions.get_mut(id)) {
-                            partition.extent().show_read_failure();
-                        }
-                        std::slice::from_ref(file)
-                    }
-                    _ => &inputs,
-                };
-                shared.borrow_mut().note(at_fault, core.reactor.now());
-                if !record_failure(&core, Job::Merge, &error) {
-                    break;
-                }
-                wait_for_work(&core, RETRY_AFTER_US).await;
-            }
-            Ok(_) => core.state_mut().failures.succeeded(Job::Merge),
-            Err(_) => {}
-        }
-    }
-    core.task_ended();
-}
-
 /// A step of keeping the WAL went well, or is tried again a little later. Returns whether to
 /// go on.
 async fn finish_step<B: Backend>(core: &Core<B>, job: Job, step: Result<(), MaintainError>) -> bool {
@@ -296,9 +277,9 @@ async fn finish_step<B: Backend>(core: &Core<B>, job: Job, step: Result<(), Main
             let mut state = core.state_mut();
             state.failures.succeeded(job);
             if !state.wal.spares.is_empty() {
-                state.out_of_space = false;
+                state.out_of_space = state.borrows_reserve;
             }
-            update_wal_backlog(core, &state.wal);
+            update_wal_backlog(core, &state);
             true
         }
         Err(error) => {

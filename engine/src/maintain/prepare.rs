@@ -13,6 +13,7 @@ use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reply};
 use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
 use crate::maintain::remove::remove_file;
+use crate::maintain::seal::close_later;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, REQUEST_BYTES_MAX, Scheduler};
@@ -99,6 +100,8 @@ pub(super) enum Spare {
     Unfilled(SpareFile),
     /// A new file.
     New,
+    /// A spare file goes first, because it is retiring.
+    Retired(FileNumber),
 }
 
 /// Spare files that are kept when they cost nothing: from dead segments.
@@ -112,6 +115,9 @@ fn has_large_commits<B: Backend>(core: &Core<B>) -> bool {
 /// Whether the ring should have one more file, and which.
 pub(super) fn wanted_spare<B: Backend>(core: &Core<B>) -> Option<Spare> {
     let state = core.state();
+    if let Some(spare) = state.wal.spares.iter().find(|spare| state.wal.retiring.contains(&spare.number)) {
+        return Some(Spare::Retired(spare.number));
+    }
     let is_large = has_large_commits(core);
     let unfilled = state.wal.spares.iter().find(|spare| !is_large && spare.filled_to < state.wal.file_bytes);
     let unfilled = unfilled.copied().map(Spare::Unfilled);
@@ -119,7 +125,7 @@ pub(super) fn wanted_spare<B: Backend>(core: &Core<B>) -> Option<Spare> {
         return unfilled;
     }
     let spares = state.wal.spares.len();
-    if let Some(dead) = state.recyclable().filter(|_| spares < RECYCLED_SPARES_MAX) {
+    if let Some(dead) = state.segments.recyclable().filter(|_| keeps_dead(core)) {
         return Some(Spare::Recycled(dead));
     }
     // A second one while the WAL fills quickly.
@@ -130,7 +136,9 @@ pub(super) fn wanted_spare<B: Backend>(core: &Core<B>) -> Option<Spare> {
 /// Whether a dead promoted segment waits for the ring to have room for it.
 pub(super) fn keeps_dead<B: Backend>(core: &Core<B>) -> bool {
     let state = core.state();
-    state.wal.files() < core.wal_files_max && state.wal.spares.len() < RECYCLED_SPARES_MAX
+    state.wal.files() < core.wal_files_max
+        && state.wal.spares.len() < RECYCLED_SPARES_MAX
+        && !state.borrows_reserve
 }
 
 /// Adds a file to the WAL ring. Filled with zeros before it is used if `filled`; else it can be
@@ -152,7 +160,7 @@ pub(crate) async fn prepare_spare<B: Backend>(core: &Rc<Core<B>>, filled: bool) 
     {
         let mut state = core.state_mut();
         state.wal.spares.push_back(spare);
-        state.out_of_space = false;
+        state.out_of_space = state.borrows_reserve;
     }
     if filled {
         return Ok(());
@@ -179,9 +187,41 @@ pub(super) async fn fill_spare<B: Backend>(
     Ok(written?)
 }
 
+/// Recovery may have added files beyond the ring's size; let them go when they are free.
+pub(super) async fn remove_surplus_spare<B: Backend>(core: &Rc<Core<B>>) -> Result<(), MaintainError> {
+    let surplus = {
+        let wal = &core.state().wal;
+        let over = wal.files() > core.wal_files_max && wal.spares.len() > 1;
+        wal.spares.back().map(|spare| spare.number).filter(|number| over && !wal.is_filling(*number))
+    };
+    let Some(number) = surplus else { return Ok(()) };
+    remove_spare(core, number).await
+}
+
+/// Takes a spare file that is not being filled out of the ring, and removes it.
+pub(super) async fn remove_spare<B: Backend>(
+    core: &Rc<Core<B>>,
+    number: FileNumber,
+) -> Result<(), MaintainError> {
+    let spare = {
+        let spares = &mut core.state_mut().wal.spares;
+        spares.iter().position(|spare| spare.number == number).and_then(|at| spares.remove(at))
+    };
+    let Some(spare) = spare else { return Ok(()) };
+    if let Err(error) = core.commit_manifest(vec![Change::WalFileRemoved(number)]).await {
+        core.state_mut().wal.spares.push_back(spare);
+        return Err(error.into());
+    }
+    core.state_mut().wal.retiring.retain(|retiring| *retiring != number);
+    close_later(core, spare.id);
+    remove_file(core, number).await;
+    Ok(())
+}
+
 /// Takes a spare file out of the ring that could not be filled: a group would fail there too.
 async fn discard_spare<B: Backend>(core: &Rc<Core<B>>, spare: SpareFile) -> Result<(), MaintainError> {
     core.state_mut().wal.spares.retain(|each| each.number != spare.number);
+    core.state_mut().wal.retiring.retain(|retiring| *retiring != spare.number);
     // Wake the shard: a commit group may be waiting for a file.
     core.mailbox.wake();
     let _ = core.reactor.run(Op::Close { file: spare.id }).await;

@@ -4,12 +4,12 @@
 //! keep the device busy that would halve their throughput, so the file is promoted in place, as a *scattered*
 //! segment. A merge *regroups* it when the device has room again, or when readers need it.
 
-use thalweg_io::{Backend, Nanos};
+use thalweg_io::Nanos;
 
 use crate::config::SegmentConfig;
 use crate::ids::FileNumber;
-use crate::maintain::due::files_max;
-use crate::state::{Core, SegmentState, State};
+use crate::state::State;
+use crate::state::segments::Queue;
 use crate::wal::ring::WalFile;
 
 /// Each batch of a scattered segment takes an index entry of 48 bytes, and a read of 4 KiB.
@@ -39,27 +39,19 @@ pub(super) fn may_scatter(config: &SegmentConfig, state: &State, file: &WalFile,
         && !(state.partitions.has_compacted() && file.touched.iter().copied().any(is_compacted))
 }
 
-/// How many scattered segments one merge takes. It holds them in memory, as sealing holds WAL files.
-pub(super) fn inputs_max<B: Backend>(core: &Core<B>) -> usize {
-    let files = files_max(&core.config, core.state().wal.file_bytes, core.wal_files_max);
-    files.min(core.config.segment.merge_fan_in as usize)
-}
-
-/// The segments to regroup next, among those that `is_free` accepts: from the one that readers are at, or
-/// else the newest, which retention keeps longest.
-pub(super) fn pick_regroup<B: Backend>(
-    core: &Core<B>,
-    is_free: impl Fn(&SegmentState) -> bool,
-) -> Option<Vec<FileNumber>> {
-    let (state, now) = (core.state(), core.reactor.now());
-    let read = being_read(&state, now).filter(|file| state.is_scattered(&core.config.segment, *file));
+/// The segments to regroup next: from the one that readers are at, or else the newest, which retention keeps
+/// longest.
+pub(super) fn propose_regrouping(state: &State, now: Nanos, now_ms: i64) -> Vec<FileNumber> {
+    let read = being_read(state, now).filter(|file| state.segments.is_scattered(*file));
     if read.is_none() && state.scattered.busy_at.is_some_and(|at| now < at.plus_us(BUSY_FOR_US)) {
-        return None;
+        return Vec::new();
     }
-    let free = state.segments.values().filter(|it| it.is_scattered(&core.config.segment) && is_free(it));
-    let mut free: Vec<_> = free.map(|segment| (segment.created_ms, segment.meta.file)).collect();
-    free.sort_unstable();
-    let (count, read_at) = (inputs_max(core), free.iter().position(|(_, file)| Some(*file) == read));
-    let first = read_at.unwrap_or(free.len().saturating_sub(count));
-    Some(Vec::from_iter(free[first..].iter().take(count).map(|(_, file)| *file))).filter(|it| !it.is_empty())
+    // A merge holds them in memory, as sealing holds WAL files.
+    let sizes = &state.segments.sizes;
+    let count = sizes.seal_files.min(sizes.config.merge_fan_in as usize);
+    let available = state.segments.queue(Queue::Scattered).filter(|segment| segment.is_available(now_ms));
+    let files = available.map(|segment| segment.meta.file);
+    let from_read =
+        read.map(|read| Vec::from_iter(files.clone().skip_while(|file| *file != read).take(count)));
+    from_read.filter(|files| !files.is_empty()).unwrap_or_else(|| files.rev().take(count).collect())
 }

@@ -10,12 +10,15 @@ use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued};
 use crate::mailbox::slot::Slot;
 use crate::maintain::MaintainError;
+use crate::maintain::expire::{find_unexpired, overdue_run};
 use crate::maintain::prepare::{keeps_dead, zero_fill};
 use crate::maintain::remove::{remove_file, remove_segment};
 use crate::maintain::walk::walk_partitions;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
-use crate::state::partitions::{Partition, RunRef};
+use crate::state::partitions::Partition;
+use crate::state::runs::{RunRef, Runs};
+use crate::state::segments::Queue;
 use crate::state::{Core, StateCell};
 use crate::wal::control::Control;
 use crate::wal::ring::SpareFile;
@@ -30,14 +33,13 @@ const TRIMS_MAX: usize = 256;
 /// `newest_ms` says when the newest record of a run is from.
 fn retained_start(
     retention: &Retention,
-    runs: &[RunRef],
+    runs: &Runs,
     retention_limit: Offset,
     now_ms: i64,
     newest_ms: impl Fn(&RunRef) -> i64,
 ) -> Option<Offset> {
-    let mut bytes: u64 = runs.iter().map(|run| run.bytes).sum();
-    let mut start = None;
-    for run in runs {
+    let (mut bytes, mut start) = (runs.bytes(), None);
+    for run in runs.iter() {
         let too_many = retention.bytes_max.is_some_and(|bytes_max| bytes - run.bytes >= bytes_max);
         let too_old = is_expired(retention, newest_ms(run), now_ms);
         let stays = !too_many && !too_old || run.end_offset > retention_limit;
@@ -51,7 +53,7 @@ fn retained_start(
 }
 
 /// Whether a record of that time may go.
-fn is_expired(retention: &Retention, timestamp_ms: i64, now_ms: i64) -> bool {
+pub(super) fn is_expired(retention: &Retention, timestamp_ms: i64, now_ms: i64) -> bool {
     // What is ahead of the clock is young.
     let age_ms = now_ms.saturating_sub(timestamp_ms.min(now_ms)) as u64;
     retention.age_max_ms.is_some_and(|age_max_ms| age_ms > age_max_ms)
@@ -83,11 +85,13 @@ fn allowed_start(
 /// Trims partitions whose oldest runs may go, and waits until that is done.
 pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
     let now_ms = core.reactor.wall_ms();
-    let mut due = Vec::new();
+    let (mut due, mut overdue) = (Vec::new(), Vec::new());
+    let purge_within_ms = core.mailbox.maintenance().purge_within_ms;
     walk_partitions(core, |id, partition| {
         if partition.config.retention == Retention::default() {
             return;
         }
+        overdue.extend(overdue_run(partition, now_ms, purge_within_ms).map(|run| (id, run)));
         let state = core.state();
         let newest_ms = |run: &RunRef| state.newest_ms(run, now_ms);
         let start_within = |limit| {
@@ -98,6 +102,16 @@ pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
         due.extend(start.map(|start| (id, start)));
     })
     .await;
+    // A run that goes as a whole needs no reading.
+    overdue.retain(|(id, _)| due.binary_search_by_key(id, |(id, _)| *id).is_err());
+    for (id, run) in overdue.into_iter().take(TRIMS_MAX) {
+        due.extend(find_unexpired(core, id, run).await.map(|start| (id, start)));
+    }
+    request_trims(core, &due).await;
+}
+
+/// Trims partitions, and waits until that is done or refused.
+pub(super) async fn request_trims<B: Backend>(core: &Core<B>, due: &[(PartitionId, Offset)]) {
     for some in due.chunks(TRIMS_MAX) {
         // A log that closes waits for what is queued.
         if core.is_stopping() || core.mailbox.is_closing() {
@@ -132,17 +146,14 @@ fn request_trim<B: Backend>(
 /// whether it removed any.
 pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result<bool, MaintainError> {
     let mut removed = false;
-    let dead: Vec<(FileNumber, SegmentKind)> = {
-        let state = core.state();
-        let dead = state.segments.values().filter(|segment| segment.is_dead());
-        dead.map(|segment| (segment.meta.file, segment.meta.kind)).collect()
-    };
+    let dead =
+        Vec::from_iter(core.state().segments.queue(Queue::Dead).map(|it| (it.meta.file, it.meta.kind)));
     for (file, kind) in dead {
         if kind == SegmentKind::Promoted && keeps_dead(core) {
             core.maintain.notify(usize::MAX); // it becomes a WAL file again
             continue;
         }
-        if !core.state_mut().take_dead_segment(file) {
+        if !core.state_mut().segments.take_dead(file) {
             continue;
         }
         let unread = core.files.forget(file);
@@ -150,8 +161,8 @@ pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result
             let _ = core.reactor.run(Op::Remove { path: core.path(file) }).await;
         }
         let committed = core.commit_manifest(vec![Change::SegmentRemoved(file)]).await;
-        committed.inspect_err(|_| core.state_mut().give_back_segment(file))?;
-        core.state_mut().segments.remove(&file);
+        committed.inspect_err(|_| core.state_mut().segments.give_back(file))?;
+        core.state_mut().remove_segment(file);
         remove_segment(core, file, unread).await;
         core.metrics.borrow_mut().segments_removed += 1;
         removed = true;
@@ -161,7 +172,7 @@ pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result
 
 /// Gives a dead promoted segment back to the WAL ring: its blocks are written already.
 pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) -> Result<(), MaintainError> {
-    if !core.state_mut().take_dead_segment(number) {
+    if !core.state_mut().segments.take_dead(number) {
         return Ok(());
     }
     let file_bytes = core.state().wal.file_bytes;
@@ -169,8 +180,8 @@ pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) 
     // The file stops being a segment before its bytes change. If the engine ends in between,
     // it is in no manifest, and opening takes it for what it is: nobody's.
     let committed = core.commit_manifest(vec![Change::SegmentRemoved(number)]).await;
-    committed.inspect_err(|_| core.state_mut().give_back_segment(number))?;
-    core.state_mut().segments.remove(&number);
+    committed.inspect_err(|_| core.state_mut().segments.give_back(number))?;
+    core.state_mut().remove_segment(number);
     if !unread {
         // Its readers continue; the kernel frees its blocks when the last one closes it.
         core.metrics.borrow_mut().segments_removed += 1;
@@ -188,6 +199,8 @@ pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) 
         if len > file_bytes {
             core.reactor.run(Op::Truncate { file: id, len: file_bytes }).await?;
         }
+        // It may have holes, in which a commit could find the disk full.
+        core.reactor.run(Op::Allocate { file: id, len: len.min(file_bytes) }).await?;
         zero_fill(&core.scheduler, id, len.min(file_bytes), file_bytes).await?;
         core.reactor.run(Op::Sync { file: id }).await
     };
@@ -219,20 +232,11 @@ mod tests {
     use crate::ids::WalPosition;
     use crate::state::partitions::TailEntry;
 
-    fn runs(spec: &[(u64, u64, i64)]) -> Vec<RunRef> {
-        let mut base = 0;
-        let make = |(count, bytes, max_timestamp_ms): &(u64, u64, i64)| {
-            let run = RunRef {
-                base_offset: Offset(base),
-                end_offset: Offset(base + count),
-                file: FileNumber(0),
-                max_timestamp_ms: *max_timestamp_ms,
-                bytes: *bytes,
-                first_entry: 0,
-                entry_count: 1,
-            };
-            base += count;
-            run
+    fn runs(spec: &[(u64, u64, i64)]) -> Runs {
+        let mut end = 0;
+        let make = |&(count, bytes, max_timestamp_ms): &(u64, u64, i64)| {
+            end += count;
+            RunRef::example(end - count..end, 0, bytes, max_timestamp_ms)
         };
         spec.iter().map(make).collect()
     }

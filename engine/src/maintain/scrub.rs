@@ -1,5 +1,5 @@
-//! Sealed segments are read again when somebody asks for it: damage where no reader comes by is found while
-//! there may still be another copy.
+//! Reads a segment again, so that corruption is found before a reader needs the record, and while there may
+//! still be another copy. A corrupt segment is marked, and the policy has it repaired.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,9 +10,8 @@ use crate::ids::FileNumber;
 use crate::mailbox::query::{CheckedSegment, DamagedSegment, ReplyGuard};
 use crate::mailbox::slot::Slot;
 use crate::manifest::SegmentMeta;
-use crate::scheduler::Class;
-use crate::segment::{ReadError, SegmentReader, check_segment};
-use crate::state::{Core, StateCell};
+use crate::segment::{ReadError, check_segment};
+use crate::state::{Core, Rewrite, StateCell};
 
 /// A read may come with a wrong bit: damage is what so many of them find.
 const READS: u32 = 2;
@@ -34,40 +33,42 @@ pub(crate) fn scrub_next<B: Backend>(
 }
 
 fn next_segment(state: &StateCell, from: FileNumber) -> Option<FileNumber> {
-    let state = state.borrow();
-    let settled = state.segments.values().filter(|segment| segment.is_settled());
-    settled.map(|segment| segment.meta.file).filter(|file| *file >= from).min()
+    state.borrow().segments.range(from).find(|segment| segment.is_settled()).map(|segment| segment.meta.file)
 }
 
-fn settled_segment(state: &StateCell, file: FileNumber) -> Option<SegmentMeta> {
+/// None if it is dead, or being replaced: a merge verifies its inputs and its outputs.
+fn live_segment(state: &StateCell, file: FileNumber) -> Option<SegmentMeta> {
     let state = state.borrow();
-    let segment = state.segments.get(&file).filter(|segment| segment.is_settled());
+    let segment = state.segments.get(file).filter(|it| it.live_runs > 0 && it.rewrite != Rewrite::Committing);
     segment.map(|segment| segment.meta.clone())
 }
 
-async fn scrub_segment<B: Backend>(core: &Core<B>, file: FileNumber) -> CheckedSegment {
-    let mut found = None;
+pub(super) async fn scrub_segment<B: Backend>(core: &Core<B>, file: FileNumber) -> CheckedSegment {
+    let Some(meta) = live_segment(&core.state, file) else { return Ok(file) };
+    let mut checked = Ok(());
     for _ in 0..READS {
-        let Some(meta) = settled_segment(&core.state, file) else { return Ok(file) };
-        match verify_segment(core, &meta).await {
-            Ok(()) => return Ok(file),
-            Err(flaw) => found = Some(flaw),
+        checked = verify_segment(core, &meta).await;
+        // A segment that was removed meanwhile is not corrupt.
+        if core.is_stopping() || live_segment(&core.state, file).as_ref() != Some(&meta) {
+            return Ok(file);
+        } else if checked.is_ok() {
+            break;
         }
     }
-    // A segment that was removed meanwhile is not corrupt, and a merge verifies its own inputs.
-    match found.filter(|_| settled_segment(&core.state, file).is_some()) {
-        Some(flaw) => Err(DamagedSegment { shard: core.shard, file, flaw }),
-        None => Ok(file),
-    }
+    let was_corrupt = core.state().segments.get(file).is_some_and(|segment| segment.is_corrupt);
+    core.state_mut().segments.update(file, |segment| segment.is_corrupt = checked.is_err());
+    let mut metrics = core.metrics.borrow_mut();
+    metrics.scrubbed_bytes += meta.file_bytes;
+    let Err(flaw) = checked else { return Ok(file) };
+    let damaged = DamagedSegment { shard: core.shard, file, flaw };
+    metrics.corruptions += u64::from(!was_corrupt);
+    tracing::error!(error = %damaged, "a segment is corrupt; repairing it if there is a copy");
+    core.maintain.notify(usize::MAX);
+    Err(damaged)
 }
 
 async fn verify_segment<B: Backend>(core: &Core<B>, meta: &SegmentMeta) -> Result<(), ReadError> {
-    let open = core.files.open(core.path(meta.file), meta.file).await?;
-    let trailer = open.trailer();
-    if (trailer.file, trailer.footer_crc, open.len()) != (meta.file, meta.footer_crc, meta.file_bytes) {
-        return Err(ReadError::new(open.len(), "the segment does not match its manifest entry"));
-    }
-    let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
-    let footer = reader.footer(trailer).await?;
-    check_segment(&core.scheduler, open.id(), trailer, &footer).await
+    let (open, footer) = core.files.footer(&core.scheduler, core.path(meta.file), meta).await?;
+    let is_removed = |id, end| core.state().is_removed(id, end);
+    check_segment(&core.scheduler, open.id(), open.trailer(), &footer, is_removed).await
 }

@@ -3,7 +3,8 @@
 //! Several that many partitions share become one segment: its runs are longer by as much, and long
 //! ones need no merging.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -12,22 +13,27 @@ use thalweg_io::{Backend, FileId, Op};
 use crate::config::Config;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
 use crate::maintain::MaintainError;
-use crate::maintain::adopt::{adopt, drop_sealed_entries};
-use crate::maintain::due::{Outlook, due, files_max};
+use crate::maintain::adopt::{Replaced, adopt, drop_sealed_entries};
+use crate::maintain::due::{Outlook, due};
 use crate::maintain::pieces::piece_bytes;
+use crate::maintain::prepare::remove_surplus_spare;
 use crate::maintain::regroup::may_scatter;
 use crate::maintain::remove::remove_file;
 use crate::maintain::source::{SealMemory, Source};
+use crate::maintain::space::require_space;
 use crate::maintain::walk::STEP_PARTITIONS;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, IndexBuilder, SegmentIdentity, SegmentWriter, promote};
+use crate::state::lifetime::Lifetime;
 use crate::state::partitions::TailEntry;
 use crate::state::{Core, State, StateCell};
 use crate::wal::ring::{SpareFile, WalFile};
 
 /// How long a file that is still being read waits to be closed before it is looked at again, µs.
 const CLOSE_AGAIN_US: u64 = 1000;
+/// A file is promoted only if its padding is at most one part in this many of its batches.
+const PADDING_ONE_IN: u64 = 4;
 
 /// A WAL file to be sealed.
 pub(super) struct JobFile {
@@ -36,14 +42,14 @@ pub(super) struct JobFile {
     pub sequence: WalSequence,
     pub end: u64,
     joint: u64,
-    /// It was extended, or an attempt to promote it cut its end off: it can't take another life.
-    is_resized: bool,
+    /// Whether it leaves the ring instead of becoming a spare, as one must whose length has changed.
+    leaves: bool,
 }
 
 impl JobFile {
     fn of(file: &WalFile) -> JobFile {
         let WalFile { number, id, sequence, position: end, joint, is_resized, .. } = *file;
-        JobFile { number, id, sequence, end, joint, is_resized }
+        JobFile { number, id, sequence, end, joint, leaves: is_resized }
     }
 }
 
@@ -81,7 +87,8 @@ pub(super) fn request_roll_by_age<B: Backend>(core: &Core<B>) {
     let mut state = core.state_mut();
     let Some(active) = &state.wal.active else { return };
     let old = active.batch_bytes > 0 && active.is_old(now_ms, age_max_ms);
-    if old && !state.wal.spares.is_empty() {
+    let has_spare = state.wal.spares.iter().any(|spare| !state.wal.retiring.contains(&spare.number));
+    if (old || state.wal.retiring.contains(&active.number)) && has_spare {
         state.roll_wanted = true;
         core.mailbox.wake();
     }
@@ -93,32 +100,40 @@ pub(super) async fn seal_due<B: Backend>(
     alone: bool,
     memory: &SealMemory,
 ) -> Result<bool, MaintainError> {
-    let Some(job) = plan_seal(core, alone).await else { return Ok(false) };
+    let Some(mut job) = plan_seal(core, alone).await else { return Ok(false) };
     let promoted = {
         let mut state = core.state_mut();
         if state.wal.full.iter().take(job.files.len()).any(|file| file.was_busy) {
             state.scattered.busy_at = Some(core.reactor.now());
         }
-        // Without the index, a repair could not tell truncated batches from live ones.
-        let file = state.wal.full.front().filter(|file| job.files.len() == 1 && !file.has_truncated);
-        let (partitions, bytes) = (job.partitions.len(), job.batch_bytes());
-        !job.is_cut() && file.is_some_and(|file| is_promotable(core, &state, file, partitions, bytes))
+        // Without the index, a repair could not tell truncated batches from live ones, and no purge would
+        // find those that were trimmed.
+        let is_whole = |file: &&WalFile| !file.has_truncated && file.batch_bytes == job.batch_bytes();
+        let file = state.wal.full.front().filter(|_| job.files.len() == 1).filter(is_whole);
+        !job.is_cut() && file.is_some_and(|file| is_promotable(core, &state, file, job.partitions.len()))
     };
     let built = if promoted {
         vec![promote_file(core, &job, memory).await?]
+    } else if job.batch_bytes() > core.free_bytes() {
+        // Trying would take the space from a rewrite that can free some.
+        return Err(io::Error::from(io::ErrorKind::StorageFull).into());
     } else {
         build_segments(core, &job, memory).await?
     };
+    // Sealing may use the reserve, but then returns the space of its files.
+    let is_short = !promoted && require_space(core, 0).is_err();
+    for file in &mut job.files {
+        file.leaves |= promoted || is_short || core.state().wal.retiring.contains(&file.number);
+    }
     let (sequence, group) = job.floor;
-    let leaves = |file: &&JobFile| promoted || file.is_resized;
     let mut changes: Vec<_> = Vec::new();
-    changes.extend(job.files.iter().filter(leaves).map(|file| Change::WalFileRemoved(file.number)));
+    changes.extend(job.files.iter().filter(|it| it.leaves).map(|it| Change::WalFileRemoved(it.number)));
     changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
     changes.push(Change::Floor { sequence, group });
     let resolved = core.manifest.lock().await.manifest.joint_resolved.max(job.joint());
     changes.push(Change::JointResolved(resolved));
     if planted(Planted::WalRecycledEarly) {
-        adopt_sealed(core, &job, &built, promoted).await;
+        adopt_sealed(core, &job, &built).await;
     }
     if let Err(error) = core.commit_manifest(changes).await {
         let error = MaintainError::from(error);
@@ -132,7 +147,7 @@ pub(super) async fn seal_due<B: Backend>(
         core.files.forget(built.meta.file);
     }
     if !planted(Planted::WalRecycledEarly) {
-        adopt_sealed(core, &job, &built, promoted).await;
+        adopt_sealed(core, &job, &built).await;
     }
     {
         let mut metrics = core.metrics.borrow_mut();
@@ -140,8 +155,8 @@ pub(super) async fn seal_due<B: Backend>(
         metrics.files_promoted += u64::from(promoted);
     }
     for file in &job.files {
-        if !leaves(&file) {
-            retire_surplus_spare(core).await?;
+        if !file.leaves {
+            remove_surplus_spare(core).await?;
         } else if !promoted {
             remove_file(core, file.number).await;
         }
@@ -149,19 +164,14 @@ pub(super) async fn seal_due<B: Backend>(
     Ok(true)
 }
 
-/// Whether a file that so many partitions share, with so many bytes of batches, becomes a segment
-/// where it lies.
-fn is_promotable<B: Backend>(
-    core: &Core<B>,
-    state: &State,
-    file: &WalFile,
-    partitions: usize,
-    batch_bytes: u64,
-) -> bool {
+/// Whether a file that so many partitions share becomes a segment where it lies.
+fn is_promotable<B: Backend>(core: &Core<B>, state: &State, file: &WalFile, partitions: usize) -> bool {
     let config = &core.config.segment;
     let few = partitions <= config.promote_partitions_max as usize;
+    let is_dense = file.position <= file.batch_bytes + file.batch_bytes / PADDING_ONE_IN;
     partitions > 0
-        && batch_bytes >= state.wal.file_bytes / 2
+        && file.batch_bytes >= state.wal.file_bytes / 2
+        && is_dense
         && (few || may_scatter(config, state, file, core.reactor.now()))
 }
 
@@ -173,12 +183,15 @@ fn files_due<B: Backend>(core: &Core<B>, alone: bool) -> usize {
     let stands_alone = |file: &WalFile| {
         let (partitions, bytes) = (file.touched.len(), file.batch_bytes);
         let has_long_runs = bytes / partitions.max(1) as u64 >= core.config.segment.own_bytes_min;
-        has_long_runs || is_promotable(core, &state, file, partitions, bytes)
+        has_long_runs || is_promotable(core, &state, file, partitions)
     };
-    let most = files_max(&core.config, wal.file_bytes, core.wal_files_max);
+    let most = state.segments.sizes.seal_files;
+    // On a disk that is nearly full, each file returns its space before the next takes any.
+    let is_tight = || wal.full.len() > 1 && require_space(core, most as u64 * wal.file_bytes).is_err();
+    let is_old = |file: &WalFile| file.is_old(now_ms, age_max_ms) || wal.retiring.contains(&file.number);
     let outlook = Outlook {
-        files_max: if alone { 1 } else { most },
-        old: wal.full.iter().any(|file| file.is_old(now_ms, age_max_ms)),
+        files_max: if alone || is_tight() { 1 } else { most },
+        old: wal.full.iter().any(is_old),
         short: wal.spares.is_empty() || state.out_of_space,
     };
     let due = due(wal.full.iter().map(stands_alone), &outlook);
@@ -328,11 +341,12 @@ async fn build_segments<B: Backend>(
         .partitions
         .iter()
         .partition(|(id, entries)| size(entries) >= own_min || last.replace(*id) == Some(*id));
-    // Compacted partitions keep to themselves: nothing else is written anew with their keys.
-    let is_compacted = |id| core.state().partitions.get(id).is_some_and(|known| known.config.compact);
-    let (compacted, shared): (Vec<_>, Vec<_>) = shared.into_iter().partition(|(id, _)| is_compacted(*id));
-    let shared = [shared, compacted].into_iter().filter(|partitions| !partitions.is_empty());
-    let shared = shared.map(|partitions| (partitions, SegmentKind::Shared));
+    let mut by_lifetime = BTreeMap::<_, Vec<_>>::new();
+    for each in shared {
+        let lifetime = core.state().partitions.get(each.0).map(|partition| Lifetime::of(partition, false));
+        by_lifetime.entry(lifetime.filter(|_| !planted(Planted::LifetimesMixed))).or_default().push(each);
+    }
+    let shared = by_lifetime.into_values().map(|partitions| (partitions, SegmentKind::Shared));
     let own = own.into_iter().map(|each| (vec![each], SegmentKind::Own));
     let mut built = Vec::new();
     let mut source = Source::new(core, &job.files);
@@ -376,8 +390,8 @@ async fn build_one<B: Backend>(
 }
 
 /// The manifest has the new segments: the files' entries make way for them, and they are free.
-async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built], promoted: bool) {
-    adopt(&core.reactor, &core.state, built, &BTreeSet::new()).await;
+async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built]) {
+    adopt(&core.reactor, &core.state, built, &Replaced::default()).await;
     let (touched, floor) = {
         let mut state = core.state_mut();
         let floor = WalPosition::new(job.floor.0, 0, state.wal.stride());
@@ -389,7 +403,8 @@ async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built]
     for sealed in &job.files {
         let Some(file) = state.wal.full.pop_front() else { return };
         debug_assert_eq!(file.number, sealed.number);
-        if promoted || sealed.is_resized {
+        if sealed.leaves {
+            state.wal.retiring.retain(|retiring| *retiring != file.number);
             close_later(core, file.id);
         } else {
             state.wal.spares.push_back(SpareFile::filled(file.number, file.id));
@@ -409,24 +424,6 @@ pub(super) fn close_later<B: Backend>(core: &Rc<Core<B>>, id: FileId) {
         }
         let _ = task_core.reactor.run(Op::Close { file: id }).await;
     });
-}
-
-/// Recovery may have added files beyond the ring's size; let them go when they are free.
-async fn retire_surplus_spare<B: Backend>(core: &Rc<Core<B>>) -> Result<(), MaintainError> {
-    let surplus = {
-        let mut state = core.state_mut();
-        let over = state.wal.files() > core.wal_files_max && state.wal.spares.len() > 1;
-        let last = state.wal.spares.back().filter(|spare| over && !state.wal.is_filling(spare.number));
-        last.is_some().then(|| state.wal.spares.pop_back()).flatten()
-    };
-    let Some(spare) = surplus else { return Ok(()) };
-    if let Err(error) = core.commit_manifest(vec![Change::WalFileRemoved(spare.number)]).await {
-        core.state_mut().wal.spares.push_back(spare);
-        return Err(error.into());
-    }
-    close_later(core, spare.id);
-    remove_file(core, spare.number).await;
-    Ok(())
 }
 
 async fn fill<B: Backend>(

@@ -339,7 +339,14 @@ impl<B: Backend> ManifestFile<B> {
         synced
     }
 
-    async fn rewrite(&mut self, manifest: &Manifest) -> Result<(), ManifestError> {
+    /// Starts a new generation from memory. If it cannot be written, the old one stays in force.
+    ///
+    /// # Errors
+    /// [`ManifestError::Uncertain`] and [`ManifestError::Poisoned`], as [`commit`](Self::commit).
+    pub(crate) async fn rewrite(&mut self, manifest: &Manifest) -> Result<(), ManifestError> {
+        if let Some(reason) = &self.poisoned {
+            return Err(ManifestError::Poisoned(reason.clone()));
+        }
         let generation = self.generation + 1;
         let name = manifest_name(generation);
         let scheduler = self.scheduler.as_deref();
@@ -364,6 +371,7 @@ impl<B: Backend> ManifestFile<B> {
         self.last_crc = last_crc;
         let _ = self.reactor.run(Op::Close { file: old }).await;
         self.remove_generations_before(generation).await;
+        let _ = self.reserve(self.end + EDIT_ROOM_BYTES).await;
         Ok(())
     }
 

@@ -84,6 +84,11 @@ impl Replicas {
         self.clips.get(&(file, partition)).copied()
     }
 
+    /// Whether a truncation ended any run in `file`.
+    pub(crate) fn is_clipped(&self, file: FileNumber) -> bool {
+        self.clips.range((file, PartitionId(0))..=(file, PartitionId(u32::MAX))).next().is_some()
+    }
+
     /// Applies an edit whose `changes` have led to `manifest`. A replica change for a segment or partition
     /// that is gone is ignored: it may have been queued before the removal.
     pub(crate) fn apply(&mut self, manifest: &Manifest, changes: &[Change], added: &[ReplicaChange]) {

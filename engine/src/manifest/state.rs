@@ -144,6 +144,12 @@ impl Manifest {
         self.wal_files.contains(&file) || self.segments.contains_key(&file)
     }
 
+    /// Whether all records of a partition before `end` are trimmed or deleted.
+    pub(crate) fn is_removed(&self, partition: PartitionId, end: Offset) -> bool {
+        let meta = self.partitions.get(&partition);
+        meta.map_or(partition < self.next_partition, |meta| end <= meta.log_start)
+    }
+
     /// The whole state as one edit, for a fresh manifest file.
     #[must_use]
     pub fn snapshot(&self) -> Edit {

@@ -13,7 +13,8 @@ use crate::record::cut::{Bounds, Expected, Flaw, Piece};
 use crate::segment::files::OpenSegment;
 use crate::segment::{IndexEntry, ReadError, SegmentReader, read_trailer};
 use crate::state::Core;
-use crate::state::partitions::{RunRef, TailEntry};
+use crate::state::partitions::TailEntry;
+use crate::state::runs::RunRef;
 
 /// What was read, and where to go on.
 pub(crate) struct Read {
@@ -67,7 +68,7 @@ pub(super) async fn read_runs<B: Backend>(
     target: Target,
     bounds: &Bounds,
 ) -> Result<Read, Failure> {
-    if core.state().is_scattered(&core.config.segment, runs[0].file) {
+    if core.state().segments.is_scattered(runs[0].file) {
         let before = core.state_mut().scattered.last_read.replace((runs[0].file, core.reactor.now()));
         if before.is_none_or(|(file, _)| file != runs[0].file) {
             core.maintain.notify(usize::MAX);
@@ -105,7 +106,7 @@ async fn check_not_recycled<B: Backend>(
     segment: &OpenSegment<B>,
 ) -> Result<(), ReadError> {
     let trailer = read_trailer(&core.reactor, segment.id(), segment.len()).await?;
-    match core.state().segments.get(&file).is_some_and(|it| it.meta.footer_crc == trailer.footer_crc) {
+    match core.state().segments.get(file).is_some_and(|it| it.meta.footer_crc == trailer.footer_crc) {
         true => Ok(()),
         false => Err(ReadError::new(segment.len(), "the segment does not match its manifest entry")),
     }

@@ -7,6 +7,7 @@ use thalweg_io::Backend;
 use crate::config::ReadConfig;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, Unchecked};
+use crate::paging::{load_page, read_page};
 use crate::planted::{Planted, planted};
 use crate::read::disk::{check_pieces, read_runs, read_wal};
 use crate::read::extents::EXTENTS_MAX;
@@ -16,7 +17,8 @@ use crate::read::wait::wait_at_end;
 use crate::record::BatchView;
 use crate::record::cut::Bounds;
 use crate::state::cache::TailCache;
-use crate::state::partitions::{RunRef, TailEntry};
+use crate::state::partitions::TailEntry;
+use crate::state::runs::RunRef;
 use crate::state::{Core, State, StateCell};
 
 /// Times a disk fetch looks again because the WAL moved on while it read.
@@ -32,6 +34,8 @@ enum Plan {
     Wal(Vec<TailEntry>),
     /// Consecutive runs, at least one, and where to start in the first.
     Runs(Vec<RunRef>, Target),
+    /// A page, whose runs have to be read first.
+    Page(RunRef, Target),
 }
 
 /// What looking in memory came to.
@@ -185,14 +189,17 @@ async fn read_plan<B: Backend>(
         let read = match &plan {
             Plan::Wal(entries) => read_wal(core, request, entries, &bounds).await,
             Plan::Runs(runs, target) => read_runs(core, request, runs, *target, &bounds).await,
+            Plan::Page(page, target) => match plan_page(core, request, page, *target, &bounds).await? {
+                Some(runs) => read_runs(core, request, &runs, *target, &bounds).await,
+                None => return Ok(None),
+            },
         };
         let checked = match read {
             Ok(read) if !request.check => {
                 return Ok(build_response(&core.state, request, Vec::new(), read.pieces, read.next, &bounds));
             }
             Ok(read) => {
-                let target = if let Plan::Runs(_, target) = &plan { Some(*target) } else { None };
-                check_pieces(&core.reactor, &read, target).await.map(|batches| (batches, read.next))
+                check_pieces(&core.reactor, &read, plan.target()).await.map(|batches| (batches, read.next))
             }
             Err(error) => Err(error),
         };
@@ -223,6 +230,29 @@ async fn read_plan<B: Backend>(
     Ok(None)
 }
 
+/// The runs of a page that a fetch takes. None if the page is gone, and the fetch has to start over.
+async fn plan_page<B: Backend>(
+    core: &Core<B>,
+    request: &FetchRequest,
+    page: &RunRef,
+    target: Target,
+    bounds: &Bounds,
+) -> Result<Option<Vec<RunRef>>, FetchError> {
+    let id = request.partition;
+    let read = read_page(core, request.class(), id, page).await;
+    let Some(runs) = read.map_err(|error| error.of_fetch(id, bounds.from))? else { return Ok(None) };
+    let first = target.first_run(&runs).filter(|first| runs[*first].base_offset < bounds.end);
+    let Some(first) = first else {
+        // The summary has promised too much, because the match is trimmed or not visible yet.
+        return load_page(core, request.class(), id, page)
+            .await
+            .map(|()| None)
+            .map_err(|error| error.of_fetch(id, bounds.from));
+    };
+    let visible = &runs[first..runs.partition_point(|run| run.base_offset < bounds.end)];
+    Ok(Some(take_runs(&core.config.read, request, visible, target)))
+}
+
 fn build_response(
     state: &StateCell,
     request: &FetchRequest,
@@ -243,7 +273,15 @@ impl Plan {
         match (self, other) {
             (Plan::Wal(a), Plan::Wal(b)) => a.first() == b.first(),
             (Plan::Runs(a, _), Plan::Runs(b, _)) => a.first() == b.first(),
+            (Plan::Page(a, _), Plan::Page(b, _)) => a == b,
             _ => false,
+        }
+    }
+
+    fn target(&self) -> Option<Target> {
+        match self {
+            Plan::Wal(_) => None,
+            Plan::Runs(_, target) | Plan::Page(_, target) => Some(*target),
         }
     }
 }
@@ -285,21 +323,28 @@ fn plan_wal<'a>(entries: impl Iterator<Item = &'a TailEntry>, bytes_max: u32, st
     Plan::Wal(taken)
 }
 
-/// The first of `runs`, and those that follow until the fetch is probably full.
 fn plan_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], target: Target) -> Plan {
+    match runs[0] {
+        page if page.is_page() => Plan::Page(page, target),
+        _ => Plan::Runs(take_runs(config, request, runs, target), target),
+    }
+}
+
+/// The first of `runs`, and those that follow until the fetch is probably full.
+fn take_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], target: Target) -> Vec<RunRef> {
     let (first, mut taken) = (runs[0], vec![runs[0]]);
     // When the shard checks, it is looking for a timestamp or for the file that is corrupt.
-    let (Target::Offset(from), false) = (target, request.check) else { return Plan::Runs(taken, target) };
+    let (Target::Offset(from), false) = (target, request.check) else { return taken };
     // Each run keeps a file open.
     let count_max = ((config.open_files_max / config.disk_fetches_max) as usize).min(EXTENTS_MAX);
     let offsets_from = |from: Offset| first.end_offset.0.saturating_sub(from.0).max(1) as f64;
     let mut bytes = (first.bytes as f64 * offsets_from(from) / offsets_from(first.base_offset)) as u64;
     for run in runs.iter().take(count_max).skip(1) {
-        if bytes >= u64::from(request.bytes_max) {
+        if bytes >= u64::from(request.bytes_max) || run.is_page() {
             break;
         }
         bytes = bytes.saturating_add(run.bytes);
         taken.push(*run);
     }
-    Plan::Runs(taken, target)
+    taken
 }

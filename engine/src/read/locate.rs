@@ -5,6 +5,7 @@ use crate::mailbox::fetch::{FetchError, FetchRequest, ReadFrom, ReadLevel};
 use crate::planted::{Planted, planted};
 use crate::segment::IndexEntry;
 use crate::state::partitions::Partition;
+use crate::state::runs::RunRef;
 
 /// Where a fetch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,18 @@ impl Target {
             Target::Offset(wanted) => entries.partition_point(|entry| entry.end_offset <= wanted),
             Target::Timestamp(wanted, from) => {
                 entries.partition_point(|entry| entry.max_timestamp_ms < wanted || entry.end_offset <= from)
+            }
+        }
+    }
+
+    /// Index of the first of a partition's runs that may hold it, if any does.
+    pub(crate) fn first_run(self, runs: &[RunRef]) -> Option<usize> {
+        match self {
+            Target::Offset(wanted) => {
+                Some(runs.partition_point(|run| run.end_offset <= wanted)).filter(|index| *index < runs.len())
+            }
+            Target::Timestamp(wanted, from) => {
+                runs.iter().position(|run| run.max_timestamp_ms >= wanted && run.end_offset > from)
             }
         }
     }
@@ -82,9 +95,8 @@ fn locate_offset(partition: &Partition, wanted: Offset, end: Offset) -> Located 
     if in_tail {
         return Located::Tail { index };
     }
-    let run = partition.runs.partition_point(|run| run.end_offset <= wanted);
-    if run < partition.runs.len() {
-        return Located::Run { index: run, target: Target::Offset(wanted) };
+    if let Some(index) = Target::Offset(wanted).first_run(&partition.runs) {
+        return Located::Run { index, target: Target::Offset(wanted) };
     }
     // A compacted partition may have lost everything up to its tail.
     if index < partition.tail.len() { Located::Tail { index } } else { Located::End }
@@ -98,8 +110,7 @@ pub(super) fn may_reach(max_timestamp_ms: i64, wanted: i64) -> bool {
 
 fn locate_timestamp(partition: &Partition, wanted: i64, end: Offset) -> Located {
     let start = partition.log_start;
-    let run = partition.runs.iter().position(|run| run.max_timestamp_ms >= wanted && run.end_offset > start);
-    if let Some(index) = run {
+    if let Some(index) = Target::Timestamp(wanted, start).first_run(&partition.runs) {
         if partition.runs[index].base_offset.max(start) >= end {
             return Located::End;
         }
@@ -117,22 +128,14 @@ mod tests {
 
     use super::*;
     use crate::config::PartitionConfig;
-    use crate::ids::{FileNumber, WalPosition};
-    use crate::state::partitions::{RunRef, TailEntry};
+    use crate::ids::WalPosition;
+    use crate::state::partitions::TailEntry;
 
     /// Offsets 10..20 and 20..30 in segments, 25..30 and 30..40 in the WAL, up to 35 flushed.
     fn partition() -> Partition {
         let mut partition = Partition::new("p".into(), Arc::new(PartitionConfig::default()), Offset(10));
-        let run = |base: u64, max_timestamp_ms| RunRef {
-            base_offset: Offset(base),
-            end_offset: Offset(base + 10),
-            file: FileNumber(base),
-            max_timestamp_ms,
-            bytes: 100,
-            first_entry: 0,
-            entry_count: 1,
-        };
-        partition.runs = vec![run(10, 100), run(20, 200)];
+        let run = |base: u64, max_timestamp_ms| RunRef::example(base..base + 10, base, 100, max_timestamp_ms);
+        partition.runs = [run(10, 100), run(20, 200)].into_iter().collect();
         let entry = |base: u64, span: u32, max_timestamp_ms| TailEntry {
             base_offset: Offset(base),
             position: WalPosition(base * 4096),

@@ -8,16 +8,20 @@ use thalweg_io::{BLOCK, Backend, Entry, Op, OpenMode};
 
 use crate::files::names::file_number;
 use crate::files::reread::read;
+use crate::maintain::schedule::SCHEDULE_NAME;
 use crate::manifest::{generation_of, is_full};
+use crate::paging::format::index_number;
 use crate::recovery::quarantine::Quarantine;
 use crate::recovery::recover::Recovering;
 use crate::segment::read_trailer;
 use crate::wal::file_header::FileHeader;
 
-/// Whether a name is one under which the engine writes a WAL file, a segment or a manifest before it is
-/// complete.
+/// Whether a name is one under which the engine writes one of its files before it is complete.
 pub(crate) fn is_temporary(name: &str) -> bool {
-    let is_ours = |stem: &str| generation_of(stem).is_some() || file_number(&format!("{stem}.log")).is_some();
+    let is_ours = |stem: &str| {
+        let is_numbered = file_number(&format!("{stem}.log")).or(index_number(stem)).is_some();
+        is_numbered || generation_of(stem).is_some() || stem == SCHEDULE_NAME
+    };
     name.strip_suffix(".tmp").is_some_and(is_ours)
 }
 

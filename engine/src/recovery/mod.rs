@@ -2,6 +2,7 @@
 
 mod footer;
 pub(crate) mod format;
+pub(crate) mod indexes;
 pub(crate) mod leftovers;
 pub(crate) mod live;
 pub(crate) mod open;
@@ -9,4 +10,5 @@ pub(crate) mod quarantine;
 pub(crate) mod recover;
 mod refill;
 pub(crate) mod replay;
+mod segments;
 mod truncations;

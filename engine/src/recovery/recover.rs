@@ -10,21 +10,24 @@ use std::sync::Arc;
 use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor, Region};
 
 use crate::config::Config;
+use crate::config::sizes::Sizes;
 use crate::files::names::file_path;
-use crate::ids::{GroupNumber, ShardId};
+use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::mailbox::Mailbox;
 use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
 use crate::manifest::{Change, Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
 use crate::metrics::Metrics;
-use crate::recovery::footer::read_footer;
+use crate::recovery::indexes::FoundRuns;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::quarantine::Quarantine;
 use crate::recovery::replay::{Found, FoundSegment, check_revision};
+use crate::recovery::truncations::Truncations;
 use crate::scheduler::{Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
 use crate::state::core::ManifestPair;
 use crate::state::polling::Polling;
+use crate::state::runs::RunRef;
 use crate::state::{Core, State, StateCell};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
@@ -96,6 +99,14 @@ pub(crate) struct ShardPlace {
 impl ShardPlace {
     pub(crate) fn new(shard: ShardId, superblock: Superblock) -> ShardPlace {
         ShardPlace { shard, superblock, dir: PathBuf::from(format!("shard-{}", shard.0)) }
+    }
+
+    /// The most files that the WAL may grow to: what recovery replays within its target time.
+    fn wal_files_max(&self, config: &Config) -> usize {
+        let bytes =
+            u128::from(self.superblock.replay_speed) * u128::from(config.wal.recovery_target_ms) / 1000;
+        let (least, most) = WAL_FILES_RANGE;
+        ((bytes / u128::from(self.superblock.wal_file_bytes)) as u64).clamp(least, most) as usize
     }
 }
 
@@ -192,7 +203,7 @@ pub(crate) struct Recovering<B: Backend> {
     /// [`OpenMode::Read`] for a log that is opened read-only.
     mode: OpenMode,
     decision: Decision,
-    footers: Vec<FoundSegment>,
+    runs: FoundRuns,
     has_writer: bool,
 }
 
@@ -215,10 +226,7 @@ impl<B: Backend> Recovering<B> {
     ) -> Result<Self, RecoverError> {
         let directory = place.superblock.directory;
         let loaded = load_stored(reactor, &place.dir, place.shard, directory, mode).await?;
-        let mut footers = Vec::with_capacity(loaded.manifest.segments.len());
-        for meta in loaded.manifest.segments.values() {
-            footers.push(read_footer(reactor, &place, meta).await?);
-        }
+        let mut runs = FoundRuns::read(reactor, &place, &loaded).await?;
         let scan = scan_wal(reactor, &place, &loaded, mode).await;
         let scan = scan.map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
         let decision = decide(&scan.tail);
@@ -230,17 +238,12 @@ impl<B: Backend> Recovering<B> {
             });
         }
         check_revision(&place, &loaded, &scan)?;
-        Ok(Recovering {
-            place,
-            reactor: reactor.clone(),
-            config,
-            loaded,
-            scan,
-            mode,
-            decision,
-            footers,
-            has_writer: false,
-        })
+        // Replaying a truncation needs the runs that it clips.
+        let truncations = Truncations::collect(&scan.groups);
+        let is_truncated = |(id, page): &(PartitionId, RunRef)| truncations.reach_below(*id, page.end_offset);
+        runs.discard(reactor, &place, &loaded, |index| index.pages.iter().any(is_truncated)).await?;
+        let reactor = reactor.clone();
+        Ok(Recovering { place, reactor, config, loaded, scan, mode, decision, runs, has_writer: false })
     }
 
     /// A read-only shard of files that another process is writing. All groups of `scan` are durable.
@@ -253,7 +256,8 @@ impl<B: Backend> Recovering<B> {
         footers: Vec<FoundSegment>,
     ) -> Self {
         let (reactor, mode, decision) = (reactor.clone(), OpenMode::Read, Decision::End);
-        Recovering { place, reactor, config, loaded, scan, mode, decision, footers, has_writer: true }
+        let runs = FoundRuns::of_footers(footers);
+        Recovering { place, reactor, config, loaded, scan, mode, decision, runs, has_writer: true }
     }
 
     /// The shard.
@@ -288,8 +292,14 @@ impl<B: Backend> Recovering<B> {
         }
         let dir = self.place.dir.clone();
         let io = |source| RecoverError::Io { path: dir.clone(), source };
-        let (mut state, groups) = self.found().replay(region)?;
-        self.found().check_coverage(&state)?;
+        let (mut state, groups) = match self.replay(region.clone()) {
+            // An index file lacks the runs that were trimmed, and a repair may have undone the trim.
+            Err(_) if !self.runs.indexes.is_empty() => {
+                self.runs.discard(&self.reactor, &self.place, &self.loaded, |_| true).await?;
+                self.replay(region)?
+            }
+            replayed => replayed?,
+        };
         let report = RecoveryReport {
             shard: self.place.shard.0,
             groups,
@@ -398,14 +408,14 @@ impl<B: Backend> Recovering<B> {
         }
     }
 
-    fn found(&self) -> Found<'_> {
-        Found {
-            place: &self.place,
-            loaded: &self.loaded,
-            scan: &self.scan,
-            footers: &self.footers,
-            cut: self.decision == Decision::Cut { fresh_file: true },
-        }
+    fn replay(&self, region: Arc<Region>) -> Result<(State, u64), RecoverError> {
+        let Recovering { place, loaded, scan, runs, config, .. } = self;
+        let sizes = &Sizes::new(config, place.superblock.wal_file_bytes, place.wal_files_max(config));
+        let cut = self.decision == Decision::Cut { fresh_file: true };
+        let found = Found { place, loaded, scan, runs, sizes, cut };
+        let (state, groups) = found.replay(region)?;
+        found.check_coverage(&state)?;
+        Ok((state, groups))
     }
 
     fn into_core(
@@ -417,10 +427,7 @@ impl<B: Backend> Recovering<B> {
     ) -> Rc<Core<B>> {
         let has_clean_wal = self.scan.is_clean() && self.decision != Decision::Cut { fresh_file: true };
         let Recovering { place, reactor, config, loaded, .. } = self;
-        let target_bytes =
-            u128::from(place.superblock.replay_speed) * u128::from(config.wal.recovery_target_ms) / 1000;
-        let files = (target_bytes / u128::from(place.superblock.wal_file_bytes)) as u64;
-        let (least, most) = WAL_FILES_RANGE;
+        let wal_files_max = place.wal_files_max(&config);
         let limits = Limits {
             bytes_per_s_max: config.segment.background_bytes_per_s,
             upload_percent_min: config.segment.upload_percent_min,
@@ -441,12 +448,13 @@ impl<B: Backend> Recovering<B> {
             state: StateCell::new(state),
             manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.loaded.manifest, file }),
             scheduler,
+            paging: async_lock::Mutex::new(()),
             leases: Leases::default(),
             files: SegmentFiles::new(reactor.clone(), files_max),
             metrics: Metrics::default().into(),
             maintain: event_listener::Event::new(),
             revision: Cell::new(revision),
-            wal_files_max: files.clamp(least, most) as usize,
+            wal_files_max,
             has_clean_wal,
             maintenance_tasks: 0.into(),
             idle_tasks: 0.into(),

@@ -6,20 +6,25 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 use thalweg_io::{BLOCK, Region};
 
+use crate::config::sizes::Sizes;
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::{Change, Loaded, ReplicaChange, StoredManifest, manifest_name};
 use crate::planted::{Planted, planted};
+use crate::recovery::indexes::FoundRuns;
 use crate::recovery::recover::{RecoverError, ShardPlace};
+use crate::recovery::segments::add_segments;
 use crate::recovery::truncations::Truncations;
 use crate::segment::Run;
+use crate::state::State;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::Failures;
-use crate::state::partitions::{Partitions, RunRef, TailEntry};
+use crate::state::partitions::{Partitions, TailEntry};
+use crate::state::removal::Indexes;
 use crate::state::replica::ReplicaState;
 use crate::state::scattered::Scattered;
-use crate::state::{SegmentState, State};
+use crate::state::segments::Segments;
 use crate::wal::control::Control;
 use crate::wal::life::Life;
 use crate::wal::replica::ReplicaControl;
@@ -40,7 +45,8 @@ pub(crate) struct Found<'a> {
     pub place: &'a ShardPlace,
     pub loaded: &'a StoredManifest,
     pub scan: &'a Scan,
-    pub footers: &'a [FoundSegment],
+    pub runs: &'a FoundRuns,
+    pub sizes: &'a Sizes,
     /// Whether what follows goes into a fresh file.
     pub cut: bool,
 }
@@ -53,10 +59,11 @@ pub(crate) fn check_files(
     place: &ShardPlace,
     loaded: &StoredManifest,
     scan: &Scan,
-    footers: &[FoundSegment],
+    footers: Vec<FoundSegment>,
 ) -> Result<u64, RecoverError> {
     check_revision(place, loaded, scan)?;
-    let found = Found { place, loaded, scan, footers, cut: false };
+    let (runs, sizes) = (&FoundRuns::of_footers(footers), &Sizes::default());
+    let found = Found { place, loaded, scan, runs, sizes, cut: false };
     let region =
         Region::new(BLOCK, 1).map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
     let (state, _) = found.replay(region)?;
@@ -95,7 +102,7 @@ impl Found<'_> {
             state.partitions.insert(*id, meta.name.clone(), *meta.config, meta.log_start);
         }
         self.add_replicas(&mut state);
-        self.add_segments(&mut state);
+        add_segments(&mut state, self.loaded, self.runs);
         for (_, partition) in state.partitions.iter_mut() {
             let end = partition.sealed_end();
             (partition.flushed, partition.log_end) = (end, end);
@@ -138,6 +145,7 @@ impl Found<'_> {
                 full: VecDeque::new(),
                 spares: VecDeque::new(),
                 filling: None,
+                retiring: Vec::new(),
                 next_sequence: WalSequence(self.scan.last_sequence.max(last_before(manifest.floor)).0 + 1),
                 next_group: manifest.floor_group,
                 previous: 0,
@@ -151,7 +159,8 @@ impl Found<'_> {
             deferred_fetches: Vec::new(),
             disk_queue: VecDeque::new(),
             disk_fetches: 0,
-            segments: FxHashMap::default(),
+            segments: Segments::new(self.sizes.clone()),
+            indexes: Indexes::default(),
             scattered: Scattered::default(),
             remote_ranges: FxHashMap::default(),
             compaction: FxHashMap::default(),
@@ -169,6 +178,7 @@ impl Found<'_> {
             halted: None,
             out_of_space: false,
             lacks_headroom: false,
+            borrows_reserve: false,
             failures: Failures::default(),
             roll_wanted: false,
             closing: false,
@@ -193,28 +203,6 @@ impl Found<'_> {
                 state.replica_changes.push(ReplicaChange::Replica { partition: id, epochs });
             }
             partition.replica = Some(ReplicaState::new(partition.compacted_to, replica.epochs));
-        }
-    }
-
-    fn add_segments(&self, state: &mut State) {
-        for FoundSegment { file, created_ms, runs } in self.footers {
-            let meta = self.loaded.manifest.segments[file].clone();
-            let mut segment = SegmentState::new(meta, *created_ms, runs);
-            for run in runs {
-                let Some(partition) = state.partitions.get_mut(run.partition) else { continue };
-                let clip = self.loaded.replicas.clip(*file, run.partition);
-                let end_offset = clip.map_or(run.end_offset, |clip| clip.min(run.end_offset));
-                if end_offset <= partition.log_start || clip.is_some_and(|clip| clip <= run.base_offset) {
-                    continue;
-                }
-                partition.add_run(RunRef { end_offset, ..RunRef::new(*file, run, *created_ms) });
-                if run.compacted {
-                    partition.compacted_to = partition.compacted_to.max(end_offset);
-                }
-                segment.live_bytes += run.bytes;
-                segment.live_runs += 1;
-            }
-            state.segments.insert(*file, segment);
         }
     }
 
@@ -361,7 +349,7 @@ impl Found<'_> {
                     partition.name
                 ),
             };
-            for run in &partition.runs {
+            for run in partition.runs.iter() {
                 if run.base_offset > next {
                     return Err(missing(next));
                 }
@@ -416,19 +404,19 @@ fn replay_control(state: &mut State, control: &Control, shards: u16, written_ms:
             });
         }
         Control::Delete { partition } => {
-            let Some(gone) = state.partitions.remove(*partition) else { return };
-            gone.runs.iter().for_each(|run| state.release_run(run.file, run.bytes));
-            state.catalog.push(Change::PartitionDeleted(*partition));
+            if state.remove_partition(*partition) {
+                state.catalog.push(Change::PartitionDeleted(*partition));
+            }
         }
         Control::Trim { partition, log_start } => {
             let Some(known) = state.partitions.get_mut(*partition) else { return };
             if *log_start > known.log_start {
-                known.log_start = *log_start;
+                let before = std::mem::replace(&mut known.log_start, *log_start);
                 let end = known.log_end.max(*log_start);
                 (known.flushed, known.log_end) = (end, end);
                 let (partition, log_start) = (*partition, *log_start);
                 state.catalog.push(Change::Trimmed { partition, log_start });
-                state.release_trimmed_runs(partition);
+                state.release_trimmed_runs(partition, before);
             }
         }
         Control::Configure { partition, config } => {

@@ -28,6 +28,11 @@ impl Truncations {
         Truncations(all)
     }
 
+    /// Whether any of them ends a partition before `end`.
+    pub(super) fn reach_below(&self, partition: PartitionId, end: Offset) -> bool {
+        self.0.get(&partition).and_then(|all| all.first()).is_some_and(|(_, lowest)| *lowest < end)
+    }
+
     /// Whether a later group removes this batch of `group`.
     pub(super) fn remove(&self, group: GroupNumber, placed: &Placed) -> bool {
         let Some(all) = self.0.get(&placed.partition) else { return false };

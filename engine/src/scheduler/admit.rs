@@ -7,7 +7,7 @@ use event_listener::Event;
 use thalweg_io::{BLOCK, Backend, Nanos, Reactor, priority};
 
 use super::backpressure::Backpressure;
-use super::device::Device;
+use super::device::{Device, Reservation};
 use super::policy::{Class, IoPolicy, PERCENT_MIN, REQUEST_BYTES_MAX, SharedPolicy};
 
 /// The most requests of one class that a shard has in flight.
@@ -42,6 +42,7 @@ pub(crate) struct Scheduler<B: Backend> {
     /// The smoothed size of a commit's write, bytes.
     commit_bytes: Cell<u64>,
     pub backpressure: Backpressure,
+    pub reservation: Reservation,
     /// Held while a file is renamed and its directory synced.
     pub naming: async_lock::Mutex<()>,
 }
@@ -93,6 +94,7 @@ impl<B: Backend> Scheduler<B> {
     ) -> Scheduler<B> {
         Scheduler {
             reactor,
+            reservation: Reservation::new(device.clone()),
             device,
             policy,
             limits,

@@ -2,6 +2,7 @@
 //!
 //! Nothing here is locked, so a value may be slightly stale.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,6 +30,32 @@ pub(crate) struct Device {
     rates_min: [AtomicU64; Class::ALL.len()],
     /// When each class may start its next request, ns.
     next_start: [AtomicU64; Class::ALL.len()],
+    /// The sum of all [`Reservation`]s.
+    reserved_bytes: AtomicU64,
+}
+
+/// A shard's part of the space that is kept free on its device.
+pub(crate) struct Reservation {
+    device: Arc<Device>,
+    bytes: Cell<u64>,
+}
+
+impl Reservation {
+    pub(super) fn new(device: Arc<Device>) -> Reservation {
+        Reservation { device, bytes: Cell::new(0) }
+    }
+
+    /// Returns the sum over all shards that use the device.
+    pub(crate) fn set(&self, bytes: u64) -> u64 {
+        let change = bytes.wrapping_sub(self.bytes.replace(bytes));
+        self.device.reserved_bytes.fetch_add(change, Relaxed).wrapping_add(change)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 impl Device {
@@ -88,5 +115,19 @@ impl Device {
         let next = &self.next_start[class as usize];
         next.fetch_max(start.0.saturating_sub(CATCH_UP_NS), Relaxed);
         next.fetch_add(cost_ns, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_the_sum_over_the_open_shards() {
+        let device = Device::new();
+        let (busy, idle) = (Reservation::new(device.clone()), Reservation::new(device));
+        assert_eq!([busy.set(100), idle.set(1), busy.set(60)], [100, 101, 61]);
+        drop(busy);
+        assert_eq!(idle.set(1), 1);
     }
 }

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use thalweg_io::{Backend, Op, Reactor};
+use thalweg_io::{AlignedBuf, Backend, Op, OpenMode, Reactor};
 
 use crate::planted::{Planted, planted};
 use crate::scheduler::Scheduler;
@@ -37,11 +37,32 @@ impl<B: Backend> Scheduler<B> {
         };
         put(self.reactor(), from, to).await
     }
+
+    /// Creates or replaces a small file atomically, padded to whole blocks.
+    ///
+    /// # Errors
+    /// The host's. The file then has its old or its new content.
+    pub(crate) async fn write_file(&self, path: PathBuf, bytes: &[u8]) -> io::Result<()> {
+        let (reactor, temporary) = (self.reactor(), path.with_extension("tmp"));
+        let written = async {
+            let (file, _) = reactor.open(&temporary, OpenMode::CreateNew).await?;
+            let synced = match self.write(file, 0, AlignedBuf::padded(bytes)).await {
+                Ok(()) => reactor.run(Op::Sync { file }).await,
+                failed => failed,
+            };
+            synced.and(reactor.run(Op::Close { file }).await)?;
+            self.put(temporary.clone(), path).await
+        };
+        let written = written.await;
+        if written.is_err() {
+            let _ = reactor.run(Op::Remove { path: temporary }).await;
+        }
+        written
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use thalweg_io::OpenMode;
     use thalweg_io::sim::{OpKind, SimDisk, SimOptions};
 
     use super::*;

@@ -255,7 +255,8 @@ impl<'a, B: Backend> SegmentWriter<'a, B> {
         if !planted(Planted::SegmentNotSynced) {
             reactor.run(Op::Sync { file: self.file }).await?;
         }
-        let checked = check_segment(self.scheduler, self.file, &trailer, &self.index.footer).await;
+        let checked =
+            check_segment(self.scheduler, self.file, &trailer, &self.index.footer, |_, _| false).await;
         let checked = if planted(Planted::SegmentNotReadBack) { Ok(()) } else { checked };
         checked.map_err(|error| std::io::Error::other(format!("reading it back: {error}")))?;
         let (from, to) = (self.temporary.clone(), self.path.clone());
@@ -334,7 +335,7 @@ async fn check_footer<B: Backend>(
     Ok(())
 }
 
-/// Reads a whole segment and checks every batch against the index.
+/// Reads a whole segment and checks every batch against the index, except those that are removed.
 ///
 /// # Errors
 /// [`ReadError`] at the first thing that is wrong.
@@ -343,11 +344,12 @@ pub(crate) async fn check_segment<B: Backend>(
     file: FileId,
     trailer: &Trailer,
     footer: &Footer,
+    is_removed: impl Fn(PartitionId, Offset) -> bool,
 ) -> Result<(), ReadError> {
     check_footer(scheduler, file, trailer).await?;
     let reader = SegmentReader::new(scheduler, Class::Maintenance, file, trailer.file_bytes());
     let mut window = Window::default();
-    let (entries, runs) = footer.in_file_order();
+    let (entries, runs) = footer.in_file_order(is_removed);
     for (at, (entry, run)) in entries.iter().zip(runs).enumerate() {
         let bounds = Bounds { partition: run.partition, from: Offset(0), end: Offset(u64::MAX) };
         let bytes = reader.entry_bytes(&mut window, entry, &entries[at + 1..]).await?;

@@ -8,8 +8,10 @@ use rustc_hash::FxHashMap;
 use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::ids::FileNumber;
+use crate::manifest::SegmentMeta;
 use crate::planted::{Planted, planted};
-use crate::segment::footer::{ENTRY_BYTES, IndexEntry, Trailer};
+use crate::scheduler::{Class, Scheduler};
+use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Trailer};
 use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
 
 /// Index entries kept with open files before all are let go: 40 B each.
@@ -95,6 +97,23 @@ impl<B: Backend> SegmentFiles<B> {
             self.open.borrow_mut().entry(number).or_insert_with(|| opened.clone());
         }
         Ok(opened)
+    }
+
+    /// Opens a segment and reads its whole footer, as maintenance. Both are checked against the manifest.
+    pub(crate) async fn footer(
+        &self,
+        scheduler: &Scheduler<B>,
+        path: PathBuf,
+        meta: &SegmentMeta,
+    ) -> Result<(Rc<OpenSegment<B>>, Footer), ReadError> {
+        let open = self.open(path, meta.file).await?;
+        let Trailer { file, footer_crc, .. } = open.trailer;
+        if (file, footer_crc, open.len) != (meta.file, meta.footer_crc, meta.file_bytes) {
+            return Err(ReadError::new(open.len, "the segment does not match its manifest entry"));
+        }
+        let reader = SegmentReader::new(scheduler, Class::Maintenance, open.id, open.len);
+        let footer = reader.footer(&open.trailer).await?;
+        Ok((open, footer))
     }
 
     /// The index entries of a run: read once for as long as the run is read from.

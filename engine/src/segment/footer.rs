@@ -332,11 +332,18 @@ pub struct Footer {
 impl Footer {
     /// The entries in the order of their bytes, and the run of each. Run after run, a reader would go through
     /// a scattered segment once for each partition.
-    pub(crate) fn in_file_order(&self) -> (Vec<IndexEntry>, Vec<&Run>) {
+    ///
+    /// It leaves out an entry if its partition's records up to its end are removed: a hole may be in its
+    /// place.
+    pub(crate) fn in_file_order(
+        &self,
+        is_removed: impl Fn(PartitionId, Offset) -> bool,
+    ) -> (Vec<IndexEntry>, Vec<&Run>) {
         let of =
             |run: &Run| self.entries.iter().skip(run.first_entry as usize).take(run.entry_count as usize);
         let mut all =
             Vec::from_iter(self.runs.iter().flat_map(|run| of(run).map(move |entry| (*entry, run))));
+        all.retain(|(entry, run)| !is_removed(run.partition, entry.end_offset));
         all.sort_by_key(|(entry, _)| entry.position);
         all.into_iter().unzip()
     }

@@ -6,16 +6,16 @@ use thalweg_io::Backend;
 
 use crate::append::committer::Committer;
 use crate::config::trigger::CompactionTrigger;
-use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::ids::{Offset, PartitionId};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
-use crate::manifest::SegmentKind;
 use crate::metrics::ShardStats;
 use crate::read::wait::wake_readers;
 use crate::scheduler::Class;
 use crate::shard::remote::{list_upload_backlog, set_remote_range};
 use crate::state::partitions::Partition;
+use crate::state::segments::Queue;
 use crate::state::{Core, StateCell};
 
 /// Answers a question.
@@ -86,9 +86,6 @@ fn watermarks(state: &StateCell, id: PartitionId) -> Option<Watermarks> {
 fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
     let state = state.borrow();
     let partition = state.partitions.get(id)?;
-    let is_merged = |file: &FileNumber| {
-        state.segments.get(file).is_some_and(|segment| segment.meta.kind == SegmentKind::Merged)
-    };
     Some(PartitionInfo {
         id,
         name: partition.name.to_string(),
@@ -98,19 +95,24 @@ fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
         flushed: partition.flushed,
         log_end: partition.log_end,
         bytes: partition.bytes(),
-        segments: partition.runs.len() as u64,
-        merged: partition.runs.iter().map(|run| run.file).filter(is_merged).max(),
+        segments: partition.runs.count(),
+        merged: partition.runs.merged(),
     })
 }
 
 pub(crate) fn stats<B: Backend>(core: &Core<B>) -> ShardStats {
     let state = core.state();
+    let totals = state.segments.totals();
     ShardStats {
         shard: core.shard.0,
         partitions: state.partitions.len() as u64,
         segments: state.segments.len() as u64,
-        scattered_segments: state.segments.values().filter(|it| it.is_scattered(&core.config.segment)).count()
-            as u64,
+        scattered_segments: state.segments.queue_len(Queue::Scattered) as u64,
+        corrupt_segments: state.segments.queue_len(Queue::Corrupt) as u64,
+        segment_bytes: totals.disk_bytes.saturating_add(totals.dead_bytes),
+        live_segment_bytes: totals.kept_bytes,
+        unpurged_segments: state.segments.queue_len(Queue::Purge) as u64,
+        index_files: state.indexes.by_file.len() as u64,
         open_segment_files: core.files.len() as u64,
         wal_files: state.wal.files() as u64,
         unsealed_bytes: state.wal.unsealed_bytes(),

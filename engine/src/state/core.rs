@@ -44,6 +44,8 @@ pub(crate) struct Core<B: Backend> {
     /// The manifest's last durable revision.
     pub revision: Cell<u64>,
     pub scheduler: Rc<Scheduler<B>>,
+    /// Held while an index file is written or loaded whole.
+    pub paging: Mutex<()>,
     /// Who reads from WAL files.
     pub leases: Leases,
     pub files: SegmentFiles<B>,
@@ -75,6 +77,11 @@ impl<B: Backend> Core<B> {
     /// The path of a file of this shard.
     pub(crate) fn path(&self, file: FileNumber) -> PathBuf {
         file_path(&self.dir, file)
+    }
+
+    /// The space that is free on the disk; unlimited if the backend cannot tell.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX)
     }
 
     /// Commits `changes`, with the catalog's own changes so far.

@@ -13,6 +13,7 @@ pub(crate) enum Job {
     Retain,
     Merge,
     Remove,
+    Index,
 }
 
 impl Job {
@@ -24,6 +25,7 @@ impl Job {
             Job::Retain => "dropping segments",
             Job::Merge => "merging segments",
             Job::Remove => "removing files",
+            Job::Index => "maintaining index files",
         }
     }
 }
@@ -48,7 +50,7 @@ struct Failure {
 
 /// The failures of each job since its last success.
 #[derive(Default)]
-pub(crate) struct Failures([Failure; 5]);
+pub(crate) struct Failures([Failure; 6]);
 
 impl Failures {
     pub(crate) fn succeeded(&mut self, job: Job) {

@@ -6,15 +6,21 @@ pub(crate) mod core;
 pub(crate) mod derived;
 pub(crate) mod failures;
 pub(crate) mod grace;
+pub(crate) mod lifetime;
 pub(crate) mod partitions;
 pub(crate) mod polling;
 mod remote;
+pub(crate) mod removal;
 pub(crate) mod replica;
+pub(crate) mod runs;
 pub(crate) mod scattered;
+pub(crate) mod segments;
 mod shard;
+pub(crate) mod summary;
 mod waiting;
 
 pub(crate) use core::Core;
 
 pub(crate) use cell::StateCell;
-pub(crate) use shard::{Rewrite, SegmentState, State};
+pub(crate) use shard::State;
+pub(crate) use summary::{Rewrite, SegmentState};

@@ -1,7 +1,7 @@
 //! The partitions of one shard, in memory.
 //!
-//! An idle partition costs its entry in the table, its name, and 48 bytes for each segment that
-//! holds a run of it: `docs/memory.md` states the figures and a test holds them.
+//! An idle partition costs its entry in the table, its name, and 64 bytes for each of its runs
+//! in memory: `docs/memory.md` states the figures and a test holds them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use std::sync::Arc;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::config::PartitionConfig;
-use crate::ids::{FileNumber, Offset, PartitionId, WalPosition, WalSequence};
+use crate::ids::{Offset, PartitionId, WalPosition, WalSequence};
 use crate::mailbox::watermarks::Watermarks;
 use crate::state::replica::ReplicaState;
+use crate::state::runs::{RunRef, Runs};
 use crate::wal::group::Placed;
 
 /// A batch that is still in the WAL.
@@ -37,19 +38,6 @@ impl From<&Placed> for TailEntry {
     }
 }
 
-/// A partition's part of a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RunRef {
-    pub base_offset: Offset,
-    pub end_offset: Offset,
-    pub file: FileNumber,
-    /// See [`Run::newest_ms`](crate::segment::Run::newest_ms).
-    pub max_timestamp_ms: i64,
-    pub bytes: u64,
-    pub first_entry: u32,
-    pub entry_count: u32,
-}
-
 /// One partition.
 #[derive(Debug)]
 pub(crate) struct Partition {
@@ -63,8 +51,7 @@ pub(crate) struct Partition {
     pub log_end: Offset,
     /// Batches in the WAL, or sealed and still in the tail cache; in offset order.
     pub tail: VecDeque<TailEntry>,
-    /// Runs in segments, in offset order.
-    pub runs: Vec<RunRef>,
+    pub runs: Runs,
     /// The WAL file that has it among its partitions.
     pub touched: WalSequence,
     /// Offsets below it have been compacted by key.
@@ -85,7 +72,7 @@ impl Partition {
             flushed: log_start,
             log_end: log_start,
             tail: VecDeque::new(),
-            runs: Vec::new(),
+            runs: Runs::default(),
             touched: WalSequence(0),
             compacted_to: Offset(0),
             shown: None,
@@ -97,15 +84,6 @@ impl Partition {
     /// Offset after the last run.
     pub(crate) fn sealed_end(&self) -> Offset {
         self.runs.last().map_or(self.log_start, |run| run.end_offset.max(self.log_start))
-    }
-
-    /// Takes a segment's run in, at its place.
-    pub(crate) fn add_run(&mut self, run: RunRef) {
-        if self.runs.is_empty() {
-            self.runs.reserve_exact(1); // most partitions have one
-        }
-        let at = self.runs.partition_point(|known| known.base_offset < run.base_offset);
-        self.runs.insert(at, run);
     }
 
     /// Whether all of a batch is in a segment too, or trimmed. The log start offset may lie inside
@@ -152,14 +130,7 @@ impl Partition {
 
     /// Bytes of records from `from` on, about: a run is taken to be as dense everywhere.
     pub(crate) fn bytes_from(&self, from: Offset) -> u64 {
-        let of_run = |run: &RunRef| {
-            let (all, part) = (run.end_offset.0 - run.base_offset.0, run.end_offset.0 - from.0);
-            if part >= all {
-                run.bytes
-            } else {
-                (u128::from(run.bytes) * u128::from(part) / u128::from(all)) as u64
-            }
-        };
+        let of_run = |run: &RunRef| run.bytes - run.bytes_before(from);
         let runs = self.runs.iter().rev().take_while(|run| run.end_offset > from).map(of_run);
         let unsealed = |entry: &&TailEntry| entry.end_offset() > from && !self.is_sealed(entry);
         runs.sum::<u64>()
@@ -169,8 +140,7 @@ impl Partition {
     /// Bytes of records in segments and in the WAL.
     pub(crate) fn bytes(&self) -> u64 {
         let tail = self.tail.iter().filter(|entry| !self.is_sealed(entry));
-        self.runs.iter().map(|run| run.bytes).sum::<u64>()
-            + tail.map(|entry| u64::from(entry.len)).sum::<u64>()
+        self.runs.bytes() + tail.map(|entry| u64::from(entry.len)).sum::<u64>()
     }
 }
 
@@ -255,20 +225,5 @@ impl Partitions {
         let config = Arc::new(config);
         self.configs.insert(config.clone());
         config
-    }
-}
-
-impl RunRef {
-    /// `created_ms` is when the run's segment was created.
-    pub(crate) fn new(file: FileNumber, run: &crate::segment::Run, created_ms: i64) -> RunRef {
-        RunRef {
-            base_offset: run.base_offset,
-            end_offset: run.end_offset,
-            file,
-            max_timestamp_ms: run.newest_ms(created_ms),
-            bytes: run.bytes,
-            first_entry: run.first_entry,
-            entry_count: run.entry_count,
-        }
     }
 }

@@ -5,7 +5,8 @@ use crate::mailbox::remote::UploadBacklog;
 use crate::manifest::SegmentKind;
 use crate::planted::{Planted, planted};
 use crate::state::State;
-use crate::state::partitions::{Partition, RunRef};
+use crate::state::partitions::Partition;
+use crate::state::runs::RunRef;
 
 impl State {
     /// The offset up to which retention and compaction may drop records of a partition.
@@ -41,7 +42,7 @@ impl State {
         // `k=1` and its tombstone are uploaded, and then both go from the disk. Should that begin between
         // their offsets, readers would get `k=1` from the history, and the tombstone from nowhere.
         let rewritten = |run: &&RunRef| {
-            let segment = self.segments.get(&run.file);
+            let segment = self.segments.get(run.file);
             segment.is_none_or(|segment| segment.taken || segment.meta.kind == SegmentKind::Merged)
         };
         let end = partition.runs.iter().rfind(rewritten).map_or(wanted, |run| run.end_offset);

@@ -113,47 +113,52 @@ impl State {
     pub(crate) fn clip_runs(&mut self, id: PartitionId, end: Offset) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let (mut clips, mut released) = (Vec::new(), Vec::new());
-        while let Some(run) = partition.runs.last_mut().filter(|run| run.end_offset > end) {
+        let (log_start, within_ms) = (partition.log_start, partition.config.segment_age_max_ms);
+        while let Some(&run) = partition.runs.last().filter(|run| run.end_offset > end) {
+            assert!(!run.is_page(), "a truncation waits until its pages are loaded");
+            let (last, is_gone) = (partition.runs.len() - 1, run.base_offset.max(log_start) >= end);
             clips.push((run.file, end));
-            if let Some(segment) = self.segments.get_mut(&run.file) {
+            self.segments.remove_records(run.file, within_ms, |segment| {
+                (segment.is_clipped, segment.rewrite) = (true, Rewrite::Outdated);
                 segment.clips_in_flight += 1;
-                segment.rewrite = Rewrite::Outdated;
-            }
-            run.end_offset = end;
-            if run.base_offset.max(partition.log_start) >= end {
-                released.extend(partition.runs.pop());
+                segment.trimmed_bytes += if is_gone { 0 } else { run.bytes - run.bytes_before(end) };
+            });
+            match is_gone {
+                true => released.extend(partition.runs.splice(last..last + 1, &[])),
+                false => partition.runs.adjust(last, |run| run.end_offset = end),
             }
         }
         match partition.replica.as_mut().and_then(|replica| replica.truncating.as_mut()) {
             Some(waiting) if !planted(Planted::ClipBeforeDurable) => waiting.extend(clips),
             _ => clips.into_iter().for_each(|clip| self.record_clip(id, clip)),
         }
-        released.into_iter().for_each(|run| self.release_run(run.file, run.bytes));
+        released.into_iter().for_each(|run| self.release_run(id, run, log_start, within_ms));
     }
 
     fn record_clip(&mut self, partition: PartitionId, (file, end): Clip) {
         if !planted(Planted::ClipNotInManifest) {
             self.replica_changes.push(ReplicaChange::Clipped { file, partition, end });
         }
-        self.segments.entry(file).and_modify(|segment| segment.clips_in_flight -= 1);
+        self.segments.update(file, |segment| segment.clips_in_flight -= 1);
     }
 
     /// Whether a merge is replacing a segment that a truncation to `end` would change.
     pub(crate) fn is_replacing(&self, partition: &Partition, end: Offset) -> bool {
         let runs = partition.runs.iter().rev().take_while(|run| run.end_offset > end);
-        runs.filter_map(|run| self.segments.get(&run.file))
+        runs.filter_map(|run| self.segments.get(run.file))
             .any(|segment| segment.rewrite == Rewrite::Committing)
             && !planted(Planted::TruncationOvertakesMerge)
     }
 
     /// Holds off truncations of a merge's inputs. Returns false if one has changed them already.
     pub(crate) fn start_replacing(&mut self, inputs: &[FileNumber]) -> bool {
-        let is_outdated = |file| self.segments.get(file).is_some_and(|it| it.rewrite == Rewrite::Outdated);
+        let is_outdated =
+            |file: &FileNumber| self.segments.get(*file).is_some_and(|it| it.rewrite == Rewrite::Outdated);
         if inputs.iter().any(is_outdated) && !planted(Planted::MergeIgnoresTruncation) {
             return false;
         }
         for file in inputs {
-            self.segments.entry(*file).and_modify(|segment| segment.rewrite = Rewrite::Committing);
+            self.segments.update(*file, |segment| segment.rewrite = Rewrite::Committing);
         }
         true
     }

@@ -15,80 +15,18 @@ use crate::mailbox::feed::FeedSender;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::remote::RemoteRange;
 use crate::mailbox::request::{Arrival, Queued};
-use crate::manifest::{Change, ReplicaChange, SegmentKind, SegmentMeta};
-use crate::segment::Run;
+use crate::manifest::{Change, ReplicaChange};
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
-use crate::state::partitions::{Partitions, RunRef, TailEntry};
+use crate::state::partitions::{Partitions, TailEntry};
+use crate::state::removal::Indexes;
+use crate::state::runs::RunRef;
 use crate::state::scattered::Scattered;
+use crate::state::segments::Segments;
 use crate::wal::group::Placed;
 use crate::wal::ring::WalRing;
-
-/// How a merge that has taken a segment stands to truncations.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Rewrite {
-    #[default]
-    Current,
-    /// A truncation has changed one of its runs, so the merge must start over.
-    Outdated,
-    /// The merge is replacing it, so truncations of its runs wait.
-    Committing,
-}
-
-/// A segment and how much of it is still wanted.
-#[derive(Clone, Debug)]
-pub(crate) struct SegmentState {
-    pub meta: SegmentMeta,
-    /// When it was made, or the newest that was merged into it, ms since the Unix epoch.
-    pub created_ms: i64,
-    /// Entries of its index.
-    pub entries: u64,
-    /// Bytes of runs that partitions still refer to.
-    pub live_bytes: u64,
-    /// Runs that partitions still refer to.
-    pub live_runs: u32,
-    /// Partitions are still changing over to it.
-    pub arriving: bool,
-    /// A background task is rewriting, recycling or removing it: no other may.
-    pub taken: bool,
-    /// Its runs that were clipped by truncations that are not durable yet. Recovery still needs them whole.
-    pub clips_in_flight: u32,
-    pub rewrite: Rewrite,
-}
-
-impl SegmentState {
-    /// A segment that no partition refers to yet.
-    pub(crate) fn new(meta: SegmentMeta, created_ms: i64, runs: &[Run]) -> SegmentState {
-        let (arriving, taken, rewrite) = (false, false, Rewrite::Current);
-        SegmentState {
-            meta,
-            created_ms,
-            entries: runs.iter().map(|run| u64::from(run.entry_count)).sum(),
-            live_bytes: 0,
-            live_runs: 0,
-            arriving,
-            taken,
-            clips_in_flight: 0,
-            rewrite,
-        }
-    }
-
-    /// Whether it is in use, and every partition that will refer to it does.
-    pub(crate) fn is_settled(&self) -> bool {
-        !self.taken && self.clips_in_flight == 0 && self.is_live()
-    }
-
-    /// Whether nobody needs it any more, and nobody is at it.
-    pub(crate) fn is_dead(&self) -> bool {
-        self.live_runs == 0 && !self.arriving && !self.taken && self.clips_in_flight == 0
-    }
-
-    fn is_live(&self) -> bool {
-        self.live_runs > 0 && !self.arriving
-    }
-}
 
 /// What a shard knows.
 pub(crate) struct State {
@@ -108,7 +46,8 @@ pub(crate) struct State {
     /// Fetches waiting for their turn at the disk.
     pub disk_queue: VecDeque<FetchRequest>,
     pub disk_fetches: u32,
-    pub segments: FxHashMap<FileNumber, SegmentState>,
+    pub segments: Segments,
+    pub indexes: Indexes,
     pub scattered: Scattered,
     /// What is kept elsewhere, by partition.
     pub remote_ranges: FxHashMap<PartitionId, RemoteRange>,
@@ -138,6 +77,8 @@ pub(crate) struct State {
     pub out_of_space: bool,
     /// The disk is so nearly full that bulk writes are refused.
     pub lacks_headroom: bool,
+    /// The WAL has taken a file from the reserve, which is only for essential writes and removals.
+    pub borrows_reserve: bool,
     /// Background jobs that are failing.
     pub failures: Failures,
     /// The active WAL file has been open for long enough.
@@ -184,35 +125,7 @@ impl State {
         if run.max_timestamp_ms <= now_ms {
             return run.max_timestamp_ms;
         }
-        self.segments.get(&run.file).map_or(now_ms, |segment| segment.created_ms.min(now_ms))
-    }
-
-    /// Takes a segment for a background task. False if another has it, or it is gone.
-    pub(crate) fn take_segment(&mut self, file: FileNumber) -> bool {
-        let Some(segment) = self.segments.get_mut(&file).filter(|segment| !segment.taken) else {
-            return false;
-        };
-        (segment.taken, segment.rewrite) = (true, Rewrite::Current);
-        true
-    }
-
-    /// Takes a segment that nobody needs any more. False if somebody does: its file may have been a WAL file
-    /// since it was dead, and be another segment now.
-    pub(crate) fn take_dead_segment(&mut self, file: FileNumber) -> bool {
-        self.segments.get(&file).is_some_and(SegmentState::is_dead) && self.take_segment(file)
-    }
-
-    /// Lets go of a segment that was taken and is still there.
-    pub(crate) fn give_back_segment(&mut self, file: FileNumber) {
-        if let Some(segment) = self.segments.get_mut(&file) {
-            (segment.taken, segment.rewrite) = (false, Rewrite::Current);
-        }
-    }
-
-    /// A promoted segment that nobody needs any more.
-    pub(crate) fn recyclable(&self) -> Option<FileNumber> {
-        let dead = |segment: &&SegmentState| segment.is_dead() && segment.meta.kind == SegmentKind::Promoted;
-        self.segments.values().filter(dead).map(|segment| segment.meta.file).min()
+        self.segments.get(run.file).map_or(now_ms, |segment| segment.created_ms.min(now_ms))
     }
 
     /// A file number nobody has had.
@@ -244,25 +157,5 @@ impl State {
         // Which of them have records of it is not worth looking for.
         let files = self.wal.full.iter_mut().chain(&mut self.wal.active);
         files.for_each(|file| file.seal_within(config.segment_age_max_ms, now_ms));
-    }
-
-    /// A partition no longer refers to a run of `file`.
-    pub(crate) fn release_run(&mut self, file: FileNumber, bytes: u64) {
-        if let Some(segment) = self.segments.get_mut(&file) {
-            segment.live_bytes = segment.live_bytes.saturating_sub(bytes);
-            segment.live_runs = segment.live_runs.saturating_sub(1);
-        }
-    }
-
-    /// Drops the runs that lie below the log start.
-    pub(crate) fn release_trimmed_runs(&mut self, id: PartitionId) {
-        let Some(partition) = self.partitions.get_mut(id) else { return };
-        let log_start = partition.log_start;
-        let keep = partition.runs.partition_point(|run| run.end_offset <= log_start);
-        let gone: Vec<_> = partition.runs.drain(..keep).collect();
-        while partition.tail.front().is_some_and(|entry| entry.end_offset() <= log_start) {
-            partition.tail.pop_front();
-        }
-        gone.into_iter().for_each(|run| self.release_run(run.file, run.bytes));
     }
 }

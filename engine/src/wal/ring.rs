@@ -99,6 +99,8 @@ pub(crate) struct WalRing {
     pub full: VecDeque<WalFile>,
     pub spares: VecDeque<SpareFile>,
     pub filling: Option<Filling>,
+    /// Files that are removed instead of being used again, because old records linger in their unused parts.
+    pub retiring: Vec<FileNumber>,
     pub next_sequence: WalSequence,
     pub next_group: GroupNumber,
     /// Checksum of the last group header built.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use thalweg::Offset;
+use thalweg::{Offset, Priority};
 
 use crate::log::disk::Disk;
 use crate::log::saving::Saving;
@@ -277,7 +277,7 @@ impl GroupLog {
         snapshot.set_stored(true);
         let replaced = view.snapshot.replace(snapshot.clone());
         view.dirty.snapshot = true;
-        let saving = self.submit(&mut view, removal, &[]);
+        let saving = self.submit_freeing(&mut view, removal);
         drop(view);
         saving.wait()?;
         replaced.inspect(|replaced| replaced.set_stored(false));
@@ -307,7 +307,7 @@ impl GroupLog {
         let mut view = self.view();
         let removal = view.compact(EntryId { index, term })?;
         metadata.into_iter().for_each(|metadata| view.set_metadata(metadata));
-        let (saving, first) = (self.submit(&mut view, removal, &[]), view.first);
+        let (saving, first) = (self.submit_freeing(&mut view, removal), view.first);
         drop(view);
         saving.wait()?;
         // After a crash before this, the next compaction frees these entries.
@@ -337,6 +337,18 @@ impl GroupLog {
         view.cache.extend(entries, view.version);
         view.cache.evict(view.first, cache_bytes);
         parts
+    }
+
+    /// As [`submit`](Self::submit), for a change that leads to a trim. A full disk takes it too.
+    fn submit_freeing(&self, view: &mut View, removal: Option<Removal>) -> Saving {
+        let mut saving = Saving::default();
+        let parts = self.stage(view, removal, &[], &mut saving).into_iter();
+        let parts =
+            Vec::from_iter(parts.map(|it| Part { write: it.write.with_priority(Priority::Critical), ..it }));
+        if let Some(disk) = self.disk().filter(|_| !parts.is_empty()) {
+            disk.submit(parts, &mut saving);
+        }
+        saving
     }
 
     pub(super) fn submit(&self, view: &mut View, removal: Option<Removal>, entries: &[Entry]) -> Saving {

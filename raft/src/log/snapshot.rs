@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes};
-use thalweg::{Offset, PartitionId, Ticket, WriteResult};
+use thalweg::{Offset, PartitionId, Priority, Ticket, WriteResult};
 
 use crate::log::disk::{BATCH_EPOCH, Disk, for_each_record};
 use crate::log::records::Pointer;
@@ -205,7 +205,12 @@ impl SnapshotWriter {
         let Some(Chunks { lease, offsets, .. }) = &mut self.chunks else { return Ok(()) };
         if !self.chunk.is_empty() {
             let at = Offset(offsets.end);
-            let write = lease.write().append_at(at, BATCH_EPOCH, std::mem::take(&mut self.chunk));
+            // A compaction needs a snapshot first, also on a full disk.
+            let write = lease.write().with_priority(Priority::Essential).append_at(
+                at,
+                BATCH_EPOCH,
+                std::mem::take(&mut self.chunk),
+            );
             let write = if offsets.is_empty() { write.reset(at) } else { write };
             self.in_flight.push_back(write.set_high_watermark(at.plus(1)).submit());
             offsets.end += 1;

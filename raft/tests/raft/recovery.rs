@@ -319,3 +319,35 @@ fn hostile_records_give_errors_or_a_valid_log() {
     }
     assert!(errors > 60, "{errors}");
 }
+
+#[test]
+fn a_compaction_frees_a_full_disk() {
+    let disk = SimDisk::new(1);
+    disk.set_capacity(4 << 20);
+    let engine = open(&disk);
+    let save = |log: &GroupLog| {
+        let index = log.last_index() + 1;
+        log.save(Some(HardState::new(1, 1, index)), &entries(1, index..=index, 3000))
+    };
+    // After a refused write, the store has to be opened again.
+    let group = |log: &thalweg::Log| RaftStore::open(log).unwrap().group(7).unwrap();
+    for _ in 0..3 {
+        engine.run(|log| {
+            let log = group(log);
+            assert!((0..10_000).any(|_| save(&log).is_err()), "the disk fills");
+        });
+        engine.pause(1000);
+    }
+    engine.run(|log| {
+        let log = group(log);
+        snapshot(&log, 1, log.last_index(), 20_000).unwrap();
+        log.compact(log.last_index()).unwrap();
+    });
+    engine.pause(1000);
+    let expected = engine.run(|log| {
+        let log = group(log);
+        (0..300).for_each(|_| save(&log).unwrap());
+        contents(&log)
+    });
+    go_on(&disk, 7, expected);
+}

@@ -128,6 +128,8 @@ fn nothing_left_over(world: &mut World<'_>) {
         .into_iter()
         .map(|(path, _)| path.to_string_lossy().into_owned())
         .filter(|name| !name.contains("quarantine") && (name.ends_with(".log") || name.ends_with(".tmp")))
+        // The scrub stores its progress even at rest.
+        .filter(|name| !name.contains("SCHEDULE"))
         .partition(|name| name.contains("MANIFEST"));
     let excused = if world.swarm.has(Kind::WriteErrors) { stats.len() } else { 0 };
     assert!(drafts.len() <= excused, "I15: {drafts:?} left over, {excused} may be");

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use thalweg::{Config, Log, OpenError, OwnedShard, RecoveryReport};
+use thalweg::{Config, Log, MaintenanceConfig, OpenError, OwnedShard, RecoveryReport};
 use thalweg_io::sim::{SimDisk, SimOptions};
 
 use crate::{Host, simulated};
@@ -14,6 +14,8 @@ const IDLE_US: u64 = 10;
 pub struct Sim {
     /// The disk.
     pub disk: SimDisk,
+    /// It is applied at each opening.
+    pub maintenance: MaintenanceConfig,
     config: Config,
     shard: Option<OwnedShard>,
 }
@@ -22,7 +24,8 @@ impl Sim {
     /// On a disk drawn from `seed`.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Sim {
-        Sim { disk: SimDisk::with_options(seed, SimOptions::random()), config, shard: None }
+        let disk = SimDisk::with_options(seed, SimOptions::random());
+        Sim { disk, maintenance: MaintenanceConfig::default(), config, shard: None }
     }
 
     /// The open shard.
@@ -52,6 +55,7 @@ impl Host for Sim {
 
     async fn try_open(&mut self) -> Result<(), OpenError> {
         self.shard = Some(simulated::open(&self.disk, &self.config)?);
+        self.log().configure_maintenance(self.maintenance).expect("valid settings");
         Ok(())
     }
 

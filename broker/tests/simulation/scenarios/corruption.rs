@@ -158,7 +158,8 @@ fn a_corrupt_replica_of_a_recovered_topic_is_copied_again() {
 
 #[test]
 fn a_corrupt_replica_of_a_compacted_tiered_topic_is_copied_again_without_the_store() {
-    simulate(Setup::cluster(3).with_store(), async |sim| {
+    let setup = Setup::cluster(3).with_store().with(|it| it.maintenance.scrub_period_ms = 10_000);
+    simulate(setup, async |sim| {
         let settings = [
             ("cleanup.policy", "compact"),
             ("remote.storage.enable", "true"),
@@ -174,11 +175,8 @@ fn a_corrupt_replica_of_a_compacted_tiered_topic_is_copied_again_without_the_sto
         sim.stop(3).await;
         assert!(sim.disk(3).corrupt(".log", "the record") > 0);
         sim.start(3).await;
-        // Enough segments for a merge, which finds the corruption.
-        for round in 0..10 {
-            sim.produce("t", 0, &[&format!("other={round}")]).await;
-            pass(3000).await;
-        }
+        // The scrub finds the corruption.
+        pass(30_000).await;
         sim.healthy().await;
         network::heal();
         sim.stop(2).await;

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use thalweg::MaintenanceConfig;
 use thalweg_broker::broker::Running;
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
 use thalweg_broker::groups::ConsumerGroupsConfig;
@@ -34,6 +35,7 @@ pub(crate) struct Setup {
     pub topic_defaults: Settings,
     pub cluster: ClusterConfig,
     pub groups: ConsumerGroupsConfig,
+    pub maintenance: MaintenanceConfig,
 }
 
 impl Setup {
@@ -46,7 +48,7 @@ impl Setup {
         (engine.wal.file_bytes, engine.group.bytes_max) = (2 << 20, 256 << 10);
         (engine.limits.batch_bytes_max, engine.limits.queue_requests_max) = (1100 << 10, 1024);
         engine.cache.bytes = 6 << 20;
-        let (topic_defaults, cluster, groups) = Default::default();
+        let (topic_defaults, cluster, groups, maintenance) = Default::default();
         Setup {
             kind: Kind::Single,
             nodes: 1,
@@ -57,6 +59,7 @@ impl Setup {
             topic_defaults,
             cluster,
             groups,
+            maintenance,
         }
     }
 
@@ -107,6 +110,7 @@ impl Setup {
             }
         }?;
         running.configure_consumer_groups(self.groups).map_err(explain)?;
+        running.engine().configure_maintenance(self.maintenance).map_err(explain)?;
         Ok(running)
     }
 }

@@ -1,0 +1,190 @@
+//! Which compacted partitions are due, and the segments to rewrite for them.
+
+use std::collections::BTreeSet;
+
+use thalweg_io::Backend;
+
+use crate::config::PartitionConfig;
+use crate::config::trigger::Backlog;
+use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::maintain::keys::KEYS_MAX;
+use crate::maintain::policy::{Job, Reason};
+use crate::maintain::space::Space;
+use crate::maintain::walk::walk_partitions;
+use crate::state::partitions::Partition;
+use crate::state::runs::{RunKind, RunRef};
+use crate::state::{Core, SegmentState, State};
+
+/// Bytes of new runs that one compaction looks at, if no more are compacted already. It also limits what the
+/// compaction copies of other partitions.
+pub(super) const NEW_BYTES_MAX: u64 = 1 << 30;
+
+/// The runs that compaction may look at: from the first on, up to one with a record that is too young, or
+/// that is kept nowhere else though it has to be.
+pub(super) fn ripe_runs<'a>(
+    state: &State,
+    id: PartitionId,
+    partition: &'a Partition,
+    now_ms: i64,
+) -> &'a [RunRef] {
+    let PartitionConfig { compact, compact_lag_ms, .. } = *partition.config;
+    if !compact || state.compaction.get(&id).is_some_and(|grace| grace.is_disabled) {
+        return &[];
+    }
+    let retention_limit = state.retention_limit(id, partition);
+    let is_ripe = |run: &&RunRef| {
+        let old = || state.newest_ms(run, now_ms) <= now_ms.saturating_sub_unsigned(compact_lag_ms);
+        (compact_lag_ms == 0 || old()) && run.end_offset <= retention_limit && !run.is_page()
+    };
+    let runs = &partition.runs[..partition.runs.iter().take_while(is_ripe).count()];
+    let Some(last) = runs.last() else { return runs };
+    let limit = state.derived.removable_to(id, &partition.name, last.end_offset);
+    &runs[..runs.partition_point(|run| run.end_offset <= limit)]
+}
+
+/// Where the records start that compaction has not looked at.
+fn dirty_from(state: &State, id: PartitionId, partition: &Partition) -> Offset {
+    state.compaction.get(&id).map_or(Offset(0), |it| it.searched_to).max(partition.compacted_to)
+}
+
+/// What compaction could take of `runs`.
+fn backlog(state: &State, runs: &[RunRef], compacted_to: Offset, now_ms: i64) -> Backlog {
+    let (clean, dirty) = runs.split_at(runs.partition_point(|run| run.end_offset <= compacted_to));
+    let dirty_since_ms = |run: &RunRef| match run.kind {
+        // A merged segment has the age of its newest input.
+        RunKind::Merged => Some(run.oldest_ms),
+        _ => state.segments.get(run.file).map(|segment| segment.created_ms),
+    };
+    let age_ms = dirty.first().and_then(dirty_since_ms).map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+    Backlog {
+        clean_bytes: bytes(clean),
+        dirty_bytes: bytes(dirty),
+        dirty_age_ms: age_ms.try_into().unwrap_or(0),
+    }
+}
+
+fn bytes(runs: &[RunRef]) -> u64 {
+    runs.iter().map(|run| run.bytes).sum()
+}
+
+/// Those of `runs` that are compacted at once: all that were before, and new ones up to `new_bytes_max`,
+/// but one at least. Their keys fit in memory, so no run is copied for nothing.
+fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64) -> &[RunRef] {
+    let (old, new) = runs.split_at(runs.partition_point(|run| run.end_offset <= compacted_to));
+    let Some(first) = new.first() else { return runs };
+    let mut new_bytes = 0;
+    let fits = |run: &&RunRef| {
+        new_bytes += run.bytes;
+        new_bytes <= new_bytes_max && run.end_offset.0 - first.base_offset.0 <= KEYS_MAX as u64
+    };
+    &runs[..old.len() + new.iter().take_while(fits).count().max(1)]
+}
+
+/// The runs that compaction may take and their sizes, if a partition is due for it.
+pub(super) fn due_compaction<'a>(
+    state: &State,
+    id: PartitionId,
+    partition: &'a Partition,
+    now_ms: i64,
+) -> Option<(&'a [RunRef], Backlog)> {
+    let runs = ripe_runs(state, id, partition, now_ms);
+    let trigger = state.triggers.get(&id).copied().unwrap_or_default();
+    let backlog = backlog(state, runs, dirty_from(state, id, partition), now_ms);
+    trigger.is_due(backlog, partition.config.segment_age_max_ms).then_some((runs, backlog))
+}
+
+/// The segments of some partitions that are due.
+#[derive(Default)]
+pub(super) struct Compaction {
+    inputs: BTreeSet<FileNumber>,
+    /// What is live in them, and the part of that which belongs to those partitions.
+    input_bytes: u64,
+    due_bytes: u64,
+}
+
+impl Compaction {
+    /// Collects the partitions that are due. They are compacted together, because each would otherwise copy
+    /// the others out of the segments that they share.
+    pub(super) async fn collect<B: Backend>(core: &Core<B>, space: Space) -> Compaction {
+        let mut compaction = Compaction::default();
+        if core.state().partitions.has_compacted() {
+            let now_ms = core.reactor.wall_ms();
+            walk_partitions(core, |id, it| compaction.add(&core.state(), id, it, space, now_ms)).await;
+        }
+        compaction
+    }
+
+    fn add(&mut self, state: &State, id: PartitionId, partition: &Partition, space: Space, now_ms: i64) {
+        if self.input_bytes >= NEW_BYTES_MAX {
+            return;
+        }
+        let Some((runs, backlog)) = due_compaction(state, id, partition, now_ms) else { return };
+        // Copying neighbours is paid for by what was produced. A deadline does not wait for that.
+        let has_deadline = partition.config.segment_age_max_ms.is_some()
+            || state.triggers.get(&id).is_some_and(|trigger| trigger.dirty_age_max_ms.is_some());
+        let may_copy = state.segments.compaction_credit >= 0 || has_deadline;
+        // What is old is written anew each time, so as much new comes with it, if there is room for both.
+        for new_bytes_max in [NEW_BYTES_MAX.max(backlog.clean_bytes), NEW_BYTES_MAX] {
+            let runs = taken_at_once(runs, dirty_from(state, id, partition), new_bytes_max);
+            let new = runs.iter().filter(|run| !self.inputs.contains(&run.file));
+            let available = |run: &RunRef| state.segments.get(run.file).filter(|it| it.is_available(now_ms));
+            let Some(segments) = new.map(available).collect::<Option<Vec<_>>>() else { continue };
+            let input_bytes = self.input_bytes + segments.iter().map(|it| it.live_bytes).sum::<u64>();
+            let due_bytes = self.due_bytes + bytes(runs);
+            // Neighbours beyond this limit are moved out first, a few segments at a time.
+            let written = input_bytes.min(due_bytes + NEW_BYTES_MAX);
+            if space.has_room_for(written) && (may_copy || input_bytes <= due_bytes) {
+                self.inputs.extend(segments.iter().map(|segment| segment.meta.file));
+                (self.input_bytes, self.due_bytes) = (input_bytes, due_bytes);
+                return;
+            }
+        }
+    }
+
+    /// The next step towards this compaction, unless its segments have changed since they were collected.
+    pub(super) fn job(&self, state: &State, now_ms: i64) -> Option<Job> {
+        let sizes = &state.segments.sizes;
+        let available = |file: &FileNumber| state.segments.get(*file).filter(|it| it.is_available(now_ms));
+        let inputs = self.inputs.iter().map(available).collect::<Option<Vec<_>>>()?;
+        let first = |count: usize, wanted: &dyn Fn(&SegmentState) -> bool| {
+            let files = inputs.iter().filter(|it| wanted(it)).take(count).map(|it| it.meta.file);
+            Some(Vec::from_iter(files)).filter(|files| !files.is_empty())
+        };
+        // A merge holds scattered segments in memory, and a compaction may take too many for that.
+        let fan_in = sizes.config.merge_fan_in as usize;
+        let scattered = first(sizes.seal_files.min(fan_in), &|segment| segment.is_scattered(sizes));
+        let bystander_bytes = self.input_bytes.saturating_sub(self.due_bytes);
+        let is_shared = |it: &SegmentState| it.live_runs > 1 && it.live_bytes > sizes.pack_bytes;
+        let shared = || first(fan_in, &is_shared).filter(|_| bystander_bytes > NEW_BYTES_MAX);
+        if let Some(files) = scattered.or_else(shared) {
+            return Some(Job::Rewrite(files, Reason::Regroup));
+        }
+        // Partitions that are not compacted leave for good, so they need no credit.
+        let keyed_bytes = inputs.iter().filter(|it| it.lifetime.is_keyed()).map(|it| it.live_bytes).sum();
+        let reason = Reason::Compact { bystander_bytes: bystander_bytes.min(keyed_bytes) };
+        Some(Job::Rewrite(first(usize::MAX, &|_| true)?, reason))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compaction_takes_what_was_compacted_and_a_part_of_what_is_new() {
+        let runs = Vec::from_iter((0..9).map(|at| RunRef::example(at..at + 1, at, 10, 0)));
+        let taken =
+            |compacted_to, new_bytes_max| taken_at_once(&runs, Offset(compacted_to), new_bytes_max).len();
+        assert_eq!(taken(0, 39), 3);
+        assert_eq!(taken(4, 39), 7);
+        assert_eq!(taken(4, 0), 5, "one at least, however long");
+        assert_eq!(taken(0, u64::MAX), 9);
+    }
+
+    #[test]
+    fn it_takes_no_more_records_than_it_can_remember_keys() {
+        let half = KEYS_MAX as u64 / 2;
+        let runs = Vec::from_iter((0..9).map(|at| RunRef::example(at * half..(at + 1) * half, at, 10, 0)));
+        assert_eq!(taken_at_once(&runs, Offset(half), u64::MAX).len(), 3);
+    }
+}

@@ -1,0 +1,87 @@
+//! The last offset of each key, in 17 bytes whatever the key's length.
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+
+use rustc_hash::FxHashMap;
+
+use crate::ids::Offset;
+
+/// The most keys that one compaction remembers. They take 272 MiB.
+pub(super) const KEYS_MAX: usize = 12 << 20;
+/// The tables grow one at a time, so that none stops the shard for long.
+const TABLES: usize = 256;
+
+/// Keys are known by 104 bits of a keyed SipHash, so no producer can choose two that collide. By chance, that
+/// happens in fewer than one of 10^15 compactions of ten million keys.
+pub(super) struct Keys {
+    secret: RandomState,
+    /// Offsets count from `first`.
+    tables: Vec<FxHashMap<[u32; 3], u32>>,
+    first: Option<Offset>,
+    len: usize,
+}
+
+impl Default for Keys {
+    fn default() -> Keys {
+        Keys { secret: RandomState::new(), tables: vec![FxHashMap::default(); TABLES], first: None, len: 0 }
+    }
+}
+
+impl Keys {
+    fn place(&self, key: &[u8]) -> (usize, [u32; 3]) {
+        let mut hasher = self.secret.build_hasher();
+        hasher.write_usize(key.len());
+        hasher.write(key);
+        let low = hasher.finish();
+        hasher.write_u8(1);
+        let high = hasher.finish();
+        ((high >> 32) as usize % TABLES, [low as u32, (low >> 32) as u32, high as u32])
+    }
+
+    /// Whether the keys of the next batch fit. The first batch always does, or compaction would never end.
+    pub(super) fn admit(&mut self, base_offset: Offset, offset_span: u32, records: u32) -> bool {
+        let first = *self.first.get_or_insert(base_offset);
+        let span = (base_offset.0 - first.0).saturating_add(offset_span.into());
+        first == base_offset || self.len + records as usize <= KEYS_MAX && span <= u32::MAX.into()
+    }
+
+    /// Notes a key of a batch that was admitted.
+    pub(super) fn insert(&mut self, key: &[u8], offset: Offset) {
+        let relative = self.first.and_then(|first| u32::try_from(offset.0 - first.0).ok());
+        let (table, hash) = self.place(key);
+        let known = self.tables[table].insert(hash, relative.expect("the batch was admitted"));
+        self.len += usize::from(known.is_none());
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<Offset> {
+        let (table, hash) = self.place(key);
+        Some(self.first?.plus((*self.tables[table].get(&hash)?).into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_keep_their_last_offset() {
+        let mut keys = Keys::default();
+        assert!(keys.admit(Offset(1 << 40), 20_000, 20_000));
+        for at in 0..20_000u64 {
+            keys.insert(&(at % 10_000).to_le_bytes(), Offset((1 << 40) + at));
+        }
+        assert!(
+            (0..10_000u64).all(|key| keys.get(&key.to_le_bytes()) == Some(Offset((1 << 40) + 10_000 + key)))
+        );
+        assert_eq!((keys.len, keys.get(b"")), (10_000, None));
+    }
+
+    #[test]
+    fn only_the_first_batch_may_exceed_the_limits() {
+        let mut keys = Keys::default();
+        assert!(keys.admit(Offset(5), u32::MAX, u32::MAX));
+        assert!(keys.admit(Offset(6), u32::MAX - 1, 1));
+        assert!(!keys.admit(Offset(6), u32::MAX, 1));
+        assert!(!keys.admit(Offset(6), 1, KEYS_MAX as u32 + 1));
+    }
+}

@@ -1,0 +1,262 @@
+//! What is live in a rewrite's inputs, and which of it shares a new segment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use thalweg_io::Backend;
+
+use crate::config::sizes::Sizes;
+use crate::config::{PartitionConfig, Retention};
+use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::mailbox::remote::RemoteRange;
+use crate::maintain::dirty::ripe_runs;
+use crate::maintain::pieces::piece_bytes;
+use crate::maintain::walk::walk_partitions;
+use crate::planted::{Planted, planted};
+use crate::state::lifetime::Lifetime;
+use crate::state::partitions::Partition;
+use crate::state::runs::RunRef;
+use crate::state::{Core, State};
+
+/// How many of the latest shared segments a stretch may join. Earlier ones are full, in all likelihood.
+const OPEN_ROUNDS_MAX: usize = 256;
+/// See [`split_by_age`].
+const SPAN_AGES_MAX: u64 = 4;
+
+/// A partition's runs in the inputs that follow each other without another segment between.
+pub(super) struct Stretch {
+    pub partition: PartitionId,
+    pub runs: Vec<RunRef>,
+    pub log_start: Offset,
+    pub config: Arc<PartitionConfig>,
+    /// That of its copy.
+    pub lifetime: Lifetime,
+    /// Whether keys are compared: nothing lies before it, and no record of it is too young.
+    pub compact: bool,
+    /// Offsets below it have been compacted.
+    pub compacted_to: Offset,
+    /// Old tombstones before it may go.
+    pub tombstones_to: Offset,
+    /// Where the partition ends for its readers.
+    pub log_end: Offset,
+}
+
+impl Stretch {
+    /// The first offset to keep.
+    pub(super) fn start(&self) -> Option<Offset> {
+        Some(self.runs.first()?.base_offset.max(self.log_start))
+    }
+
+    /// Whether it may have lost tombstones that its partition now keeps, as for a replica that is copying it.
+    pub(super) fn is_outdated(&self, state: &State) -> bool {
+        let keeps_longer = |it: &Partition| it.config.tombstone_age_ms > self.config.tombstone_age_ms;
+        self.compact && state.partitions.get(self.partition).is_some_and(keeps_longer)
+    }
+
+    /// Whether the rewrite removes records of it.
+    fn is_changing(&self) -> bool {
+        let is_trimmed = self.runs.first().is_some_and(|first| first.base_offset < self.log_start);
+        is_trimmed || self.compact && self.runs.last().is_some_and(|last| last.end_offset > self.compacted_to)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.runs.iter().map(|run| run.bytes).sum()
+    }
+
+    /// The length of the runs that its copy is cut into.
+    pub(super) fn piece_bytes(&self, sizes: &Sizes) -> u64 {
+        let bytes = self.bytes();
+        let wanted = piece_bytes(bytes, self.config.segment_bytes_max, sizes.config.own_bytes_min);
+        let pieces = bytes.div_ceil(sizes.segment_bytes_max);
+        if pieces > 1 { wanted.min(bytes.div_ceil(pieces)) } else { wanted }
+    }
+}
+
+/// Before which offset old tombstones may go. What one deletes may be in the partition's history still: it
+/// would come back if the tombstone were not there too, or if the disk began between the two.
+fn tombstones_to(state: &State, id: PartitionId, partition: &Partition) -> Offset {
+    // It may become tiered before this compaction ends, and a value that goes now be uploaded by then: its
+    // tombstone goes in a later one. What has left the disk before is in no upload.
+    let most = if partition.config.tiered { Offset(u64::MAX) } else { partition.compacted_to };
+    let is_read = |kept: &&RemoteRange| !kept.range.is_empty() && kept.range.end >= partition.log_start;
+    let Some(kept) = state.remote_ranges.get(&id).filter(is_read) else { return most };
+    // A trim that is on its way knows nothing of a compaction that begins now.
+    let leaves_disk = partition.config.retention != Retention::default();
+    let stay = leaves_disk || state.has_remote_prefix(id, partition);
+    if stay { Offset(0) } else { kept.range.end.min(most) }
+}
+
+/// Splits the runs of a partition that expires by age and has a `segment_age_max_ms`. Its first run is purged
+/// that often while it expires, so a run that spans much more would be copied over and over.
+fn split_by_age<'a>(
+    state: &State,
+    config: &PartitionConfig,
+    mut runs: &'a [RunRef],
+) -> impl Iterator<Item = &'a [RunRef]> {
+    let expires = config.retention.age_max_ms.is_some() && !config.compact;
+    let span_ms = config.segment_age_max_ms.filter(|_| expires).map(|it| it.saturating_mul(SPAN_AGES_MAX));
+    std::iter::from_fn(move || {
+        let (first, later) = runs.split_first()?;
+        let fits = |run: &&RunRef| {
+            let sealed_ms = state.segments.get(run.file).map_or(i64::MIN, |segment| segment.created_ms);
+            span_ms.is_none_or(|span_ms| sealed_ms <= first.oldest_ms.saturating_add_unsigned(span_ms))
+        };
+        runs.split_off(..=later.iter().take_while(fits).count())
+    })
+}
+
+/// Adds the stretches of one partition.
+fn add_stretches(
+    state: &State,
+    id: PartitionId,
+    partition: &Partition,
+    inputs: &BTreeSet<FileNumber>,
+    now_ms: i64,
+    stretches: &mut Vec<Stretch>,
+) {
+    let ripe = ripe_runs(state, id, partition, now_ms);
+    let is_input = |run: &RunRef| !run.is_page() && inputs.contains(&run.file);
+    // Ripe runs are not joined to younger ones, or they might never be compacted.
+    let parts = <[_; 2]>::from(partition.runs.split_at(ripe.len())).into_iter();
+    let adjacent = parts.flat_map(|part| part.split(|run| !is_input(run)));
+    for runs in adjacent.flat_map(|runs| split_by_age(state, &partition.config, runs)) {
+        let compact = ripe.starts_with(runs);
+        stretches.push(Stretch {
+            partition: id,
+            runs: runs.to_vec(),
+            log_start: partition.log_start,
+            config: partition.config.clone(),
+            lifetime: Lifetime::of(partition, compact),
+            compact,
+            compacted_to: partition.compacted_to,
+            tombstones_to: tombstones_to(state, id, partition),
+            log_end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },
+        });
+    }
+}
+
+/// What is live in `inputs`, by partition and then offset.
+pub(super) async fn plan_stretches<B: Backend>(
+    core: &Core<B>,
+    inputs: &BTreeSet<FileNumber>,
+) -> Vec<Stretch> {
+    let mut stretches = Vec::new();
+    let now_ms = core.reactor.wall_ms();
+    walk_partitions(core, |id, partition| {
+        add_stretches(&core.state(), id, partition, inputs, now_ms, &mut stretches);
+    })
+    .await;
+    stretches
+}
+
+/// Stretches by the segment that they go to: a large one to its own, the others to as few as may be. A
+/// segment holds one run of a partition, so a second stretch goes to a second one.
+///
+/// Stretches of different lifetimes are kept apart, and so are those that this rewrite changes: they will
+/// probably change again before the others do.
+pub(super) fn rounds<'a>(stretches: &'a [Stretch], sizes: &Sizes) -> Vec<Vec<&'a Stretch>> {
+    let mut own = Vec::new();
+    let mut shared = BTreeMap::<_, Vec<(u64, Vec<&Stretch>)>>::new();
+    for stretch in stretches {
+        let bytes = stretch.bytes();
+        let bytes_max = if stretch.lifetime.is_keyed() { sizes.pack_bytes } else { sizes.segment_bytes_max };
+        if bytes >= sizes.config.own_bytes_min.min(bytes_max) {
+            own.push(vec![stretch]);
+            continue;
+        }
+        let kind =
+            Some((stretch.lifetime, stretch.is_changing())).filter(|_| !planted(Planted::LifetimesMixed));
+        let rounds = shared.entry(kind).or_default();
+        let has_room = |(filled, round): &&mut (u64, Vec<&Stretch>)| {
+            filled + bytes <= bytes_max && round.last().is_none_or(|last| last.partition < stretch.partition)
+        };
+        match rounds.iter_mut().rev().take(OPEN_ROUNDS_MAX).filter(has_room).last() {
+            Some((filled, round)) => {
+                *filled += bytes;
+                round.push(stretch);
+            }
+            None => rounds.push((bytes, vec![stretch])),
+        }
+    }
+    shared.into_values().flatten().map(|(_, round)| round).chain(own).collect()
+}
+
+/// Whether merging `inputs` segments at least halves their number, or that of their runs. Other segments may
+/// lie between a partition's runs, which then stay apart.
+pub(super) fn is_worth_merging(inputs: usize, stretches: &[Stretch], sizes: &Sizes) -> bool {
+    let runs: usize = stretches.iter().map(|stretch| stretch.runs.len()).sum();
+    let halves = |before: usize, after: usize| after < before && after <= before.div_ceil(2);
+    let cuts = |stretch: &Stretch| (stretch.bytes().saturating_sub(1) / stretch.piece_bytes(sizes)) as usize;
+    let cuts: usize = stretches.iter().map(cuts).sum();
+    halves(inputs, rounds(stretches, sizes).len() + cuts) || halves(runs, stretches.len() + cuts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Partitions 6 and 7 are compacted, of which only 7 is dirty, and 9 has a retention.
+    fn stretch(&(partition, bytes): &(u32, u64)) -> Stretch {
+        Stretch {
+            partition: PartitionId(partition),
+            runs: vec![RunRef::example(0..1, 0, bytes, 0)],
+            log_start: Offset(0),
+            config: Arc::default(),
+            lifetime: match partition {
+                6 | 7 => Lifetime::Compacted,
+                9 => Lifetime::Retained { age_bits: 9, size_bits: 0 },
+                _ => Lifetime::Permanent,
+            },
+            compact: matches!(partition, 6 | 7),
+            compacted_to: Offset((partition == 6).into()),
+            tombstones_to: Offset(u64::MAX),
+            log_end: Offset(99),
+        }
+    }
+
+    #[track_caller]
+    fn check(stretches: &[(u32, u64)], want: &[&[(u32, u64)]]) {
+        let mut sizes = Sizes { segment_bytes_max: 150, pack_bytes: 20, ..Sizes::default() };
+        sizes.config.own_bytes_min = 100;
+        let stretches = Vec::from_iter(stretches.iter().map(stretch));
+        let each = |stretch: &&Stretch| (stretch.partition.0, stretch.bytes());
+        let found =
+            rounds(&stretches, &sizes).into_iter().map(|round| Vec::from_iter(round.iter().map(each)));
+        assert_eq!(Vec::from_iter(found), want);
+    }
+
+    #[test]
+    fn many_partitions_make_as_few_segments_as_one_of_them_needs() {
+        check(&[], &[]);
+        check(&[(1, 5), (2, 6), (3, 7)], &[&[(1, 5), (2, 6), (3, 7)]]);
+        check(
+            &[(1, 5), (1, 6), (2, 7), (3, 8), (3, 9), (3, 10), (4, 11)],
+            &[&[(1, 5), (2, 7), (3, 8), (4, 11)], &[(1, 6), (3, 9)], &[(3, 10)]],
+        );
+    }
+
+    #[test]
+    fn a_merge_that_would_be_cut_into_as_many_pieces_is_not_worth_it() {
+        let worth = |segment_bytes_max| {
+            let runs = Vec::from_iter((0..16).map(|at| RunRef::example(at..at + 1, at, (4 << 20) - 9, 0)));
+            let config = Arc::new(PartitionConfig { segment_bytes_max, ..PartitionConfig::default() });
+            let sizes = Sizes { segment_bytes_max: 96 << 20, ..Sizes::default() };
+            is_worth_merging(16, &[Stretch { runs, config, ..stretch(&(1, 0)) }], &sizes)
+        };
+        assert!(worth(None) && worth(Some(16 << 20)) && !worth(Some(1 << 20)));
+    }
+
+    #[test]
+    fn no_segment_exceeds_its_limit() {
+        check(&[(1, 70), (2, 70), (3, 70), (4, 100)], &[&[(1, 70), (2, 70)], &[(3, 70)], &[(4, 100)]]);
+        check(&[(1, 20), (7, 20)], &[&[(1, 20)], &[(7, 20)]]);
+    }
+
+    #[test]
+    fn other_lifetimes_and_partitions_that_change_are_kept_apart() {
+        check(
+            &[(1, 5), (6, 7), (7, 8), (8, 10), (9, 1)],
+            &[&[(1, 5), (8, 10)], &[(9, 1)], &[(6, 7)], &[(7, 8)]],
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! The task that carries out the [policy](super::policy), one job at a time.
+
+use std::rc::Rc;
+
+use thalweg_io::{Backend, Presence};
+
+use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::maintain::dirty::Compaction;
+use crate::maintain::merge::merge_segments;
+use crate::maintain::policy::{self, Reason, Survey, next_job};
+use crate::maintain::punch::punch_segment;
+use crate::maintain::regroup::propose_regrouping;
+use crate::maintain::retain::request_trims;
+use crate::maintain::space::Space;
+use crate::maintain::{MaintainError, RETRY_AFTER_US, record_failure, wait_for_work};
+use crate::state::failures::Job;
+use crate::state::summary::Backoff;
+use crate::state::{Core, State};
+
+/// A segment whose rewrite has failed waits this long, ms, and twice as long after each further failure.
+const BACKOFF_MS: (i64, i64) = (1000, 3_600_000);
+
+pub(super) async fn keep_rewriting<B: Backend>(core: Rc<Core<B>>) {
+    let (mut last_compaction_ms, mut retry_until_ms) = (core.reactor.wall_ms(), i64::MIN);
+    while !core.is_stopping() {
+        let Some(job) = choose(&core, last_compaction_ms).await else {
+            if core.reactor.wall_ms() >= retry_until_ms {
+                // The segments that failed are gone, or need no rewrite any more.
+                core.state_mut().failures.succeeded(Job::Merge);
+            }
+            wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
+            continue;
+        };
+        let (done, inputs) = match job {
+            policy::Job::Punch(file) => (punch_segment(&core, file).await, Vec::new()),
+            policy::Job::Rewrite(inputs, reason) => {
+                let done = merge_segments(&core, &inputs, reason).await;
+                if let (Ok(()), Reason::Compact { bystander_bytes: bytes @ 1.. }) = (&done, reason) {
+                    let credit = &mut core.state_mut().segments.compaction_credit;
+                    (*credit, last_compaction_ms) =
+                        (credit.saturating_sub_unsigned(bytes), core.reactor.wall_ms());
+                }
+                (done, inputs)
+            }
+        };
+        match done {
+            Ok(()) => {
+                core.state_mut().failures.succeeded(Job::Merge);
+                if core.state().out_of_space || core.state().lacks_headroom {
+                    // The WAL may be able to grow now.
+                    core.maintain.notify(usize::MAX);
+                }
+            }
+            Err(MaintainError::Outdated) => {}
+            Err(error) if !core.is_stopping() => {
+                retry_until_ms = retry_until_ms.max(back_off(&core, &error, &inputs));
+                if !record_failure(&core, Job::Merge, &error) {
+                    break;
+                }
+                repair_from_copies(&core, &error).await;
+                wait_for_work(&core, RETRY_AFTER_US).await;
+            }
+            Err(_) => {}
+        }
+    }
+    core.task_ended();
+}
+
+/// The caller must take the job's segments before it yields.
+async fn choose<B: Backend>(core: &Core<B>, last_compaction_ms: i64) -> Option<policy::Job> {
+    // A debt must not keep a partition that has become quiet from being compacted for ever.
+    if core.reactor.wall_ms().abs_diff(last_compaction_ms) >= core.mailbox.maintenance().purge_within_ms / 2 {
+        let credit = &mut core.state_mut().segments.compaction_credit;
+        *credit = (*credit).max(0);
+    }
+    let space = Space::measure(core);
+    let compaction = Compaction::collect(core, space).await;
+    let (state, now_ms) = (core.state(), core.reactor.wall_ms());
+    let regrouping = propose_regrouping(&state, core.reactor.now(), now_ms);
+    let compaction = compaction.job(&state, now_ms);
+    next_job(&Survey { segments: &state.segments, space, now_ms, compaction, regrouping })
+}
+
+/// Delays the segment that is at fault, or else all `inputs`. Returns when the last of them is tried again,
+/// ms.
+fn back_off<B: Backend>(core: &Core<B>, error: &MaintainError, inputs: &[FileNumber]) -> i64 {
+    let at_fault = match error {
+        MaintainError::Segment { file, .. } if inputs.contains(file) => std::slice::from_ref(file),
+        _ => inputs,
+    };
+    let (since_ms, (first_ms, longest_ms), mut delay_ms) = (core.reactor.wall_ms(), BACKOFF_MS, 0);
+    for file in at_fault {
+        core.state_mut().segments.update(*file, |segment| {
+            let next_ms = segment.backoff.map_or(first_ms, |before| longest_ms.min(2 * before.delay_ms));
+            (segment.backoff, delay_ms) =
+                (Some(Backoff { since_ms, delay_ms: next_ms }), delay_ms.max(next_ms));
+        });
+    }
+    since_ms.saturating_add(delay_ms)
+}
+
+/// Gives up the local copy of a run that cannot be read. If the scrub has confirmed that and the bucket has
+/// the run, readers get it from there. Otherwise the partition's owner is told, which may have a replica to
+/// copy.
+async fn repair_from_copies<B: Backend>(core: &Core<B>, error: &MaintainError) {
+    let MaintainError::Segment { file, partition, source } = error else { return };
+    let is_confirmed = core.state().segments.get(*file).is_some_and(|segment| segment.is_corrupt);
+    // An open also fails for lack of descriptors, which says nothing about the file.
+    let is_file_lost = || {
+        let presence = core.reactor.with_backend(|backend| backend.presence(&core.path(*file), None));
+        let file_bytes = core.state().segments.get(*file).map(|segment| segment.meta.file_bytes);
+        let is_cut = matches!(presence, Some(Presence::Present { len }) if Some(len) != file_bytes);
+        source.position > 0 || is_cut || presence == Some(Presence::Missing)
+    };
+    let ids = match partition {
+        Some(id) => vec![*id],
+        None if is_confirmed && is_file_lost() => core.state().partitions.iter().map(|(id, _)| id).collect(),
+        None => return,
+    };
+    let trims = ids
+        .into_iter()
+        .filter_map(|id| Some((id, give_up_run(&mut core.state_mut(), id, *file, is_confirmed)?)));
+    request_trims(core, &Vec::from_iter(trims)).await;
+}
+
+/// Returns the log start offset that drops a partition's run in `file`, if the bucket can replace it.
+fn give_up_run(state: &mut State, id: PartitionId, file: FileNumber, is_confirmed: bool) -> Option<Offset> {
+    let partition = state.partitions.get(id)?;
+    let end = partition.runs.iter().find(|run| run.file == file)?.end_offset;
+    let is_uploaded = partition.config.tiered && end <= state.retention_limit(id, partition);
+    if is_confirmed && is_uploaded && state.derived.removable_to(id, &partition.name, end) == end {
+        let name = &*partition.name;
+        tracing::warn!(partition = name, %end, "dropping a corrupt run that the object store has");
+        return Some(end);
+    }
+    state.partitions.get_mut(id)?.extent().show_read_failure();
+    None
+}

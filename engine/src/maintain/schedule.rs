@@ -1,0 +1,208 @@
+//! The task for work that recurs over hours and weeks: the scrub, and replacing the WAL files. Its progress
+//! is in a small file, so that a log that is restarted often gets it done too.
+
+use std::rc::Rc;
+
+use thalweg_io::{BLOCK, Backend, Op, OpenMode};
+
+use crate::files::reread::read;
+use crate::ids::FileNumber;
+use crate::maintain::scrub::scrub_segment;
+use crate::maintain::space::Space;
+use crate::maintain::wait_for_work;
+use crate::planted::{Planted, planted};
+use crate::state::segments::{Queue, Segments};
+use crate::state::{Core, SegmentState, State};
+use crate::wire::Fields;
+
+pub(crate) const SCHEDULE_NAME: &str = "SCHEDULE";
+const MAGIC: [u8; 8] = *b"TLWSCH\x00\x01";
+/// Progress is stored at most this often, ms, and after a sixteenth of the shortest period at the latest.
+const STORE_INTERVAL_MS: u64 = 60_000;
+/// So many fit in the file's block. The next pass finds the others again.
+const CORRUPT_MAX: usize = 500;
+
+/// Times are wall clock, ms. Source: `docs/format.md`, "The schedule".
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Schedule {
+    scrub_started_ms: i64,
+    /// The current pass has checked the segments before this one.
+    scrub_next: FileNumber,
+    wal_replaced_ms: i64,
+    /// Segments that are corrupt and not repaired yet.
+    corrupt: Vec<FileNumber>,
+}
+
+impl Schedule {
+    fn encode(&self) -> Vec<u8> {
+        let count = self.corrupt.len() as u64;
+        let fields = [self.scrub_started_ms as u64, self.scrub_next.0, self.wal_replaced_ms as u64, count];
+        let fields = fields.into_iter().chain(self.corrupt.iter().map(|file| file.0));
+        let mut bytes = Vec::from_iter(MAGIC.into_iter().chain(fields.flat_map(u64::to_le_bytes)));
+        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Schedule> {
+        let mut fields = Fields::new(bytes.strip_prefix(&MAGIC)?);
+        let schedule = Schedule {
+            scrub_started_ms: fields.i64("scrub_started_ms").ok()?,
+            scrub_next: FileNumber(fields.u64("scrub_next").ok()?),
+            wal_replaced_ms: fields.i64("wal_replaced_ms").ok()?,
+            corrupt: (0..fields.u64("count").ok()?)
+                .map(|_| fields.u64("corrupt").ok().map(FileNumber))
+                .collect::<Option<_>>()?,
+        };
+        bytes.starts_with(&schedule.encode()).then_some(schedule)
+    }
+
+    fn unchecked<'a>(&self, segments: &'a Segments) -> impl Iterator<Item = &'a SegmentState> + use<'a> {
+        segments.range(self.scrub_next).filter(|segment| segment.live_runs > 0)
+    }
+
+    /// When the scrub reads its next segment, or ends the pass. It spreads the bytes evenly over the period.
+    fn scrub_time_ms(&self, segments: &Segments, period_ms: u64) -> i64 {
+        let mut rest = self.unchecked(segments).map(SegmentState::disk_bytes);
+        // Each segment is read in the middle of its share of the time.
+        let left = rest.next().map_or(0, |next| rest.fold(next / 2, u64::saturating_add));
+        let all = segments.totals().disk_bytes.max(left).max(1);
+        let elapsed_ms = u128::from(period_ms) * u128::from(all - left) / u128::from(all);
+        self.scrub_started_ms.saturating_add_unsigned(elapsed_ms as u64)
+    }
+}
+
+pub(super) async fn keep_schedule<B: Backend>(core: Rc<Core<B>>) {
+    let (opened_ms, mut stored) = (core.reactor.wall_ms(), load(&core).await);
+    let mut schedule = stored.clone().unwrap_or(Schedule {
+        scrub_started_ms: opened_ms,
+        scrub_next: FileNumber(0),
+        wal_replaced_ms: opened_ms,
+        corrupt: Vec::new(),
+    });
+    for file in std::mem::take(&mut schedule.corrupt).into_iter().take_while(|_| !core.is_stopping()) {
+        let _ = scrub_segment(&core, file).await;
+    }
+    let mut stored_at = core.reactor.now();
+    let (mut scrub, mut activity) = (ScrubPace::default(), None);
+    while !core.is_stopping() {
+        let (config, now_ms) = (core.mailbox.maintenance(), core.reactor.wall_ms());
+        // The clock may have been set back.
+        schedule.scrub_started_ms = schedule.scrub_started_ms.min(now_ms);
+        if now_ms.abs_diff(schedule.wal_replaced_ms) >= config.purge_within_ms / 4
+            && retire_wal(&core, &mut activity)
+        {
+            schedule.wal_replaced_ms = now_ms;
+        }
+        let has_scrubbed = scrub.step(&core, &mut schedule, config.scrub_period_ms).await;
+        let periods = [config.purge_within_ms, config.scrub_period_ms].into_iter().filter(|ms| *ms > 0);
+        let interval_ms = periods.fold(STORE_INTERVAL_MS, |shortest, ms| shortest.min(ms / 16));
+        let progress = durable_progress(&core.state(), &schedule, stored.as_ref());
+        if stored.as_ref() != Some(&progress) && core.reactor.now() >= stored_at.plus_us(interval_ms * 1000) {
+            stored_at = core.reactor.now();
+            // On a full disk the work goes on, and a restart repeats some of it.
+            let written = core.scheduler.write_file(core.dir.join(SCHEDULE_NAME), &progress.encode()).await;
+            stored = written.map_or(stored, |()| Some(progress));
+        }
+        if has_scrubbed {
+            core.reactor.yield_now().await;
+        } else {
+            wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
+        }
+    }
+    core.task_ended();
+}
+
+/// What a restart may rely on.
+fn durable_progress(state: &State, schedule: &Schedule, stored: Option<&Schedule>) -> Schedule {
+    // Until the WAL files are gone, a restart must start their replacement again.
+    let wal_replaced_ms =
+        stored.filter(|_| !state.wal.retiring.is_empty()).unwrap_or(schedule).wal_replaced_ms;
+    let corrupt = state.segments.queue(Queue::Corrupt).take(CORRUPT_MAX).map(|it| it.meta.file).collect();
+    Schedule { wal_replaced_ms, corrupt, ..*schedule }
+}
+
+/// None if there is none, or it is unreadable.
+async fn load<B: Backend>(core: &Core<B>) -> Option<Schedule> {
+    let (file, _) = core.reactor.open(core.dir.join(SCHEDULE_NAME), OpenMode::Read).await.ok()?;
+    let bytes = read(&core.reactor, file, 0, BLOCK).await;
+    let _ = core.reactor.run(Op::Close { file }).await;
+    Schedule::decode(&bytes.ok()?)
+}
+
+/// Has the present WAL files replaced by new ones, unless nothing has happened since `last` time. Returns
+/// whether it has.
+fn retire_wal<B: Backend>(core: &Core<B>, last: &mut Option<u64>) -> bool {
+    let activity = Some(core.metrics.borrow().changes());
+    // On a full disk, a file that goes may not come back.
+    if activity == *last || Space::measure(core).is_short || planted(Planted::WalNeverReplaced) {
+        return false;
+    }
+    let wal = &mut core.state_mut().wal;
+    let used = wal.active.iter().chain(&wal.full).map(|file| file.number);
+    (wal.retiring, *last) = (used.chain(wal.spares.iter().map(|spare| spare.number)).collect(), activity);
+    core.maintain.notify(usize::MAX);
+    true
+}
+
+/// When the scrub looks for its next step again, and the period and the start that this follows from. Finding
+/// the step's time looks at every segment, so it is not done at each check.
+#[derive(Default)]
+struct ScrubPace(Option<(i64, (u64, i64))>);
+
+impl ScrubPace {
+    /// Checks the next segment, or starts the next pass, if it is time. Returns whether it was.
+    async fn step<B: Backend>(&mut self, core: &Core<B>, schedule: &mut Schedule, period_ms: u64) -> bool {
+        let (now_ms, started_ms) = (core.reactor.wall_ms(), schedule.scrub_started_ms);
+        let terms = (period_ms, started_ms);
+        if period_ms == 0 || self.0.is_some_and(|(until_ms, known)| known == terms && now_ms < until_ms) {
+            return false;
+        }
+        let due_ms = schedule.scrub_time_ms(&core.state().segments, period_ms);
+        if now_ms < due_ms {
+            // New segments bring the step forward.
+            self.0 = Some((due_ms.min(now_ms.saturating_add_unsigned(period_ms / 256)), terms));
+            return false;
+        }
+        let next = schedule.unchecked(&core.state().segments).next().map(|it| it.meta.file);
+        match next {
+            Some(file) => {
+                let _ = scrub_segment(core, file).await;
+                // Closing cuts a check short.
+                schedule.scrub_next =
+                    if core.is_stopping() { file } else { FileNumber(file.0.saturating_add(1)) };
+            }
+            None => {
+                (schedule.scrub_started_ms, schedule.scrub_next) = (now_ms, FileNumber(0));
+                refresh_manifest(core).await;
+            }
+        }
+        self.0 = None;
+        next.is_some()
+    }
+}
+
+/// Writes the manifest again from memory, which repairs any corruption before the next start needs it.
+async fn refresh_manifest<B: Backend>(core: &Core<B>) {
+    let pair = &mut *core.manifest.lock().await;
+    let Some(file) = &mut pair.file else { return };
+    if let Err(error) = file.rewrite(&pair.manifest).await {
+        core.halt(&format!("rewriting the manifest: {error}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schedule_has_the_documented_bytes() {
+        let (scrub_next, corrupt) = (FileNumber(2), vec![FileNumber(4)]);
+        let schedule = Schedule { scrub_started_ms: 1, scrub_next, wal_replaced_ms: 3, corrupt };
+        let mut bytes = schedule.encode();
+        let fields = [8, 16, 24, 32, 40].map(|at| bytes[at]);
+        assert_eq!((&bytes[..8], fields, bytes.len()), (&MAGIC[..], [1, 2, 3, 1, 4], 52));
+        assert_eq!(Schedule::decode(&bytes), Some(schedule));
+        bytes[9] ^= 1;
+        assert_eq!(Schedule::decode(&bytes), None);
+    }
+}

@@ -1,0 +1,113 @@
+//! The free space that the log leaves: a *reserve* that only reclaiming may use, so that a deletion always
+//! frees a full disk, and *headroom* above it, so that small writes go on after bulk writes have stopped.
+
+use std::io;
+
+use thalweg_io::Backend;
+
+use crate::mailbox::append::AppendError;
+use crate::planted::{Planted, planted};
+use crate::state::{Core, State};
+
+/// For each shard: a segment that is being sealed, a spare WAL file, and the growth between two checks.
+const HEADROOM_FILES: u64 = 3;
+/// For the manifest's next edits, and the padding of a rewrite's outputs.
+const MARGIN_BYTES: u64 = 128 << 10;
+
+/// The bytes that are kept free on the device: for each shard, enough to rewrite its largest segment, or for
+/// one more WAL file and for sealing the one before it. The bound by what is stored keeps a small disk
+/// usable.
+pub(crate) fn reserve_bytes<B: Backend>(core: &Core<B>, state: &State) -> u64 {
+    let (segments, sizes) = (&state.segments, &state.segments.sizes);
+    // Larger ones hold an oversized batch, or are from an earlier release. Holes free those.
+    let largest = segments.largest_bytes.min(sizes.segment_bytes_max + sizes.segment_bytes_max / 8);
+    let wanted = largest.max(2 * sizes.wal_file_bytes) + MARGIN_BYTES;
+    let reserve = core.scheduler.reservation.set(wanted.min(segments.totals().disk_bytes / 2));
+    if planted(Planted::NoReserve) { 0 } else { reserve }
+}
+
+/// The free bytes that bulk writes leave beside the reserve.
+pub(crate) fn headroom_bytes<B: Backend>(core: &Core<B>, state: &State) -> u64 {
+    let most = HEADROOM_FILES * state.wal.file_bytes * u64::from(core.shards);
+    core.mailbox.classify.get().map_or(0, |_| most.min(state.segments.totals().kept_bytes / 3))
+}
+
+/// The free space, as rewrites see it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    pub free_bytes: u64,
+    /// Those that only a rewrite which frees space may use.
+    pub reserved_bytes: u64,
+    /// Whether writes are refused for lack of space, or soon will be.
+    pub is_short: bool,
+}
+
+impl Space {
+    pub(super) fn measure<B: Backend>(core: &Core<B>) -> Space {
+        let (state, free_bytes) = (core.state(), core.free_bytes());
+        let kept = reserve_bytes(core, &state) + headroom_bytes(core, &state);
+        let is_short = state.out_of_space || free_bytes < kept + state.wal.file_bytes;
+        // The log goes first: it may need a file during the rewrite, and another soon after.
+        Space { free_bytes, reserved_bytes: kept + 2 * state.wal.file_bytes, is_short }
+    }
+
+    /// Whether a rewrite that frees nothing may write `bytes`.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        bytes <= self.free_bytes.saturating_sub(self.reserved_bytes)
+    }
+}
+
+/// Checks that the log may grow by `bytes` without taking from the reserve.
+///
+/// # Errors
+/// That of a full disk.
+pub(super) fn require_space<B: Backend>(core: &Core<B>, bytes: u64) -> io::Result<()> {
+    let (free, reserve) = (core.free_bytes(), reserve_bytes(core, &core.state()));
+    // Without a reserve, the file system decides.
+    if reserve == 0 || free >= reserve.saturating_add(bytes) {
+        return Ok(());
+    }
+    let reason = format!("{free} B are free, of which {reserve} B are reserved for reclaiming space");
+    Err(io::Error::new(io::ErrorKind::StorageFull, reason))
+}
+
+/// Checks that the WAL may have another file. It gets one from the reserve when its last file is nearly used
+/// up, because the deletions that free the disk have to be written somewhere.
+///
+/// # Errors
+/// That of a full disk.
+pub(super) fn require_wal_space<B: Backend>(core: &Core<B>) -> io::Result<()> {
+    let file_bytes = core.state().wal.file_bytes;
+    let Err(error) = require_space(core, file_bytes) else { return Ok(()) };
+    let mut state = core.state_mut();
+    let left = state.wal.active.as_ref().map_or(0, |active| file_bytes.saturating_sub(active.position));
+    // Early, no removal is refused, and sealing can return the space. Without room for that, it is the last
+    // resort.
+    let left_min =
+        if core.free_bytes() >= 2 * file_bytes { file_bytes / 4 } else { file_bytes / 16 + (16 << 10) };
+    if state.out_of_space && state.wal.spares.is_empty() && left < left_min {
+        state.borrows_reserve = true;
+        return Ok(());
+    }
+    Err(error)
+}
+
+/// Measures the free space, and publishes why appends are refused.
+pub(super) fn check_space<B: Backend>(core: &Core<B>) {
+    let mut state = core.state_mut();
+    let (reserve, headroom) = (reserve_bytes(core, &state), headroom_bytes(core, &state));
+    let lacks_headroom = headroom > 0 && core.free_bytes() < reserve + headroom;
+    state.lacks_headroom = lacks_headroom;
+    // Without a spare, the borrowed file may not be allocated yet.
+    let owed = if state.wal.spares.is_empty() { state.wal.file_bytes } else { 0 };
+    if state.borrows_reserve && core.free_bytes() >= reserve + owed {
+        state.borrows_reserve = false;
+        state.out_of_space &= state.wal.spares.is_empty();
+    }
+    let error = state.capacity_error();
+    if error.is_none() {
+        core.mailbox.progress.set_exhausted(false);
+    }
+    let nearly_full = lacks_headroom.then_some(AppendError::OutOfSpace { shard: core.shard });
+    core.mailbox.progress.set_shortage(error.or(nearly_full));
+}

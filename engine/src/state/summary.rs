@@ -1,0 +1,193 @@
+//! The summary of one segment: all that maintenance knows of it without reading it.
+
+use thalweg_io::BLOCK;
+
+use crate::config::sizes::Sizes;
+use crate::ids::FileNumber;
+use crate::manifest::{SegmentKind, SegmentMeta};
+use crate::segment::{ENTRY_BYTES, RUN_BYTES, Run};
+use crate::state::lifetime::Lifetime;
+
+/// Reads of this size are about as fast scattered as in sequence.
+const PIECE_BYTES_MIN: u64 = 64 << 10;
+/// A rewrite for space must free one part in this many of what it copies.
+const WASTE_ONE_IN: u64 = 6;
+
+/// How a merge that has taken a segment stands to truncations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Rewrite {
+    #[default]
+    Current,
+    /// A truncation has changed one of its runs, so the merge must start over.
+    Outdated,
+    /// The merge is replacing it, so truncations of its runs wait.
+    Committing,
+}
+
+/// The removed records whose bytes are still in a segment. Times are wall clock, ms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Removed {
+    pub first_ms: i64,
+    pub last_ms: i64,
+    /// The shortest `segment_age_max_ms` of their partitions, within which they have to go as well.
+    pub within_ms: u64,
+    /// Whether holes were punched for all of them, as far as that is possible.
+    pub is_punched: bool,
+}
+
+/// A segment whose rewrite failed waits, so that it holds up no others.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backoff {
+    pub since_ms: i64,
+    pub delay_ms: i64,
+}
+
+/// A segment and how much of it is still wanted.
+#[derive(Clone, Debug)]
+pub(crate) struct SegmentState {
+    pub meta: SegmentMeta,
+    /// When it was made, or the newest that was merged into it, ms since the Unix epoch.
+    pub created_ms: i64,
+    /// Entries of its index.
+    pub entries: u64,
+    pub lifetime: Lifetime,
+    /// Bytes of runs that partitions still refer to.
+    pub live_bytes: u64,
+    /// Runs that partitions still refer to.
+    pub live_runs: u32,
+    /// An estimate of the bytes of those runs that were trimmed or truncated.
+    pub trimmed_bytes: u64,
+    pub punched_bytes: u64,
+    pub removed: Option<Removed>,
+    /// The index file that lists its runs, unless all of them are in memory.
+    pub index: Option<FileNumber>,
+    /// When its runs were last changed or loaded, ms.
+    pub used_ms: i64,
+    /// Partitions are still changing over to it.
+    pub arriving: bool,
+    /// A background task is rewriting, recycling, indexing or removing it: no other may.
+    pub taken: bool,
+    /// Its runs that were clipped by truncations that are not durable yet. Recovery still needs them whole.
+    pub clips_in_flight: u32,
+    /// Whether a truncation has ever clipped one of its runs.
+    pub is_clipped: bool,
+    pub rewrite: Rewrite,
+    pub backoff: Option<Backoff>,
+    /// The scrub has found it corrupt.
+    pub is_corrupt: bool,
+    /// A merge would not make fewer files or runs of it, because other segments lie between its neighbours.
+    pub is_isolated: bool,
+}
+
+impl SegmentState {
+    /// A segment all of whose `runs` are live.
+    pub(crate) fn new(meta: SegmentMeta, created_ms: i64, lifetime: Lifetime, runs: &[Run]) -> SegmentState {
+        SegmentState {
+            meta,
+            created_ms,
+            entries: runs.iter().map(|run| u64::from(run.entry_count)).sum(),
+            lifetime,
+            live_bytes: runs.iter().fold(0, |sum, run| sum.saturating_add(run.bytes)),
+            live_runs: runs.len() as u32,
+            trimmed_bytes: 0,
+            punched_bytes: 0,
+            removed: None,
+            index: None,
+            used_ms: created_ms,
+            arriving: false,
+            taken: false,
+            clips_in_flight: 0,
+            is_clipped: false,
+            rewrite: Rewrite::Current,
+            backoff: None,
+            is_corrupt: false,
+            is_isolated: false,
+        }
+    }
+
+    /// Notes that some of its records are removed. During recovery, `now_ms` is the earliest possible time:
+    /// when they were removed is not stored.
+    pub(crate) fn note_removal(&mut self, now_ms: i64, within_ms: Option<u64>) {
+        let last_ms = if now_ms == i64::MIN { self.created_ms } else { now_ms };
+        let (first_ms, before) = self.removed.map_or((last_ms, u64::MAX), |it| (it.first_ms, it.within_ms));
+        let within_ms = before.min(within_ms.unwrap_or(u64::MAX));
+        self.removed = Some(Removed { first_ms, last_ms, within_ms, is_punched: false });
+        // What made a rewrite fail, or useless, may be gone now.
+        (self.backoff, self.is_isolated) = (None, false);
+        self.used_ms = self.used_ms.max(last_ms);
+    }
+
+    /// Whether it is in use, and every partition that will refer to it does.
+    pub(crate) fn is_settled(&self) -> bool {
+        !self.taken && self.clips_in_flight == 0 && self.live_runs > 0 && !self.arriving
+    }
+
+    /// Whether nobody needs it any more, and nobody is at it.
+    pub(crate) fn is_dead(&self) -> bool {
+        self.live_runs == 0 && !self.arriving && !self.taken && self.clips_in_flight == 0
+    }
+
+    /// Whether a rewrite may take it now.
+    pub(crate) fn is_available(&self, now_ms: i64) -> bool {
+        let waits = |it: Backoff| (0..it.delay_ms).contains(&now_ms.saturating_sub(it.since_ms));
+        self.is_settled() && !self.backoff.is_some_and(waits)
+    }
+
+    /// The bytes of the batches that a rewrite would copy.
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        self.live_bytes.saturating_sub(self.trimmed_bytes)
+    }
+
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.meta.file_bytes.saturating_sub(self.punched_bytes)
+    }
+
+    /// The space that its rewritten copy takes at most, with index and padding.
+    pub(crate) fn copy_bytes(&self) -> u64 {
+        let index = u64::from(self.live_runs) * (RUN_BYTES + ENTRY_BYTES) as u64 + self.kept_bytes() / 1024;
+        self.kept_bytes().saturating_add(index + 2 * BLOCK as u64)
+    }
+
+    /// The space that a rewrite frees at least.
+    pub(crate) fn waste_bytes(&self) -> u64 {
+        self.disk_bytes().saturating_sub(self.copy_bytes())
+    }
+
+    /// Whether a rewrite frees enough of its padding and removed records to be worth the copy.
+    pub(crate) fn is_wasteful(&self) -> bool {
+        self.waste_bytes() > self.kept_bytes() / WASTE_ONE_IN
+    }
+
+    /// Whether less than `segment.live_percent_min` of it is in live runs.
+    pub(crate) fn is_sparse(&self, sizes: &Sizes) -> bool {
+        // The sizes come from the disk, and could overflow 64 bits.
+        u128::from(self.live_bytes) * 100
+            < u128::from(self.meta.batch_bytes) * u128::from(sizes.config.live_percent_min)
+    }
+
+    /// Whether longer runs are worth writing each of its bytes once more.
+    pub(crate) fn has_short_runs(&self, sizes: &Sizes) -> bool {
+        let SegmentMeta { kind, batch_bytes, runs, .. } = self.meta;
+        kind == SegmentKind::Shared && batch_bytes / u64::from(runs.max(1)) < sizes.config.run_bytes_min
+    }
+
+    /// Whether it should be merged with others of its size.
+    pub(crate) fn is_fragment(&self, sizes: &Sizes) -> bool {
+        let small_bytes = if self.lifetime.is_keyed() { sizes.pack_bytes / 2 } else { sizes.small_bytes };
+        let is_small = self.kept_bytes() < small_bytes && sizes.config.run_bytes_min > 0;
+        !self.is_isolated && (is_small || self.has_short_runs(sizes))
+    }
+
+    /// Whether reading one partition from it takes many small requests.
+    pub(crate) fn is_scattered(&self, sizes: &Sizes) -> bool {
+        self.meta.kind == SegmentKind::Promoted
+            && self.meta.runs > sizes.config.promote_partitions_max.max(1)
+            && self.meta.batch_bytes / self.entries.max(1) < PIECE_BYTES_MIN
+    }
+
+    /// Whether its runs may move to an index file. Compaction looks at all runs of its partitions, and an
+    /// index file knows no clips.
+    pub(crate) fn is_pageable(&self) -> bool {
+        self.index.is_none() && self.live_runs > 0 && !self.is_clipped && !self.lifetime.is_keyed()
+    }
+}
