@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod aging;
 pub mod append;
 pub mod bench;
 pub mod bound;

@@ -12,8 +12,8 @@ use crate::machine::{Machine, stolen_s};
 use crate::report::Recorded;
 use crate::result::{Effort, Report, Unit};
 use crate::{
-    Result, append, catch_up, embed, kafka, mixed, partitions, peers, read, recover, strategies, sustained,
-    tail, tier,
+    Result, aging, append, catch_up, embed, kafka, mixed, partitions, peers, read, recover, strategies,
+    sustained, tail, tier,
 };
 
 /// A benchmark.
@@ -157,6 +157,8 @@ pub enum Task {
     Embed,
     /// Sustained load on Thalweg and, with the `peers` feature, on other engines; not among [`Task::all`].
     SideBySide,
+    /// The memory and CPU that a log of terabytes costs; not among [`Task::all`].
+    Aging,
 }
 
 impl Task {
@@ -169,7 +171,7 @@ impl Task {
 
     /// All tasks that can be named.
     pub fn known() -> impl Iterator<Item = Task> {
-        Benchmark::known().map(Task::Benchmark).chain(Task::OWN).chain([Task::SideBySide])
+        Benchmark::known().map(Task::Benchmark).chain(Task::OWN).chain([Task::SideBySide, Task::Aging])
     }
 
     /// Its name on the command line.
@@ -198,6 +200,7 @@ impl Task {
             }
             Task::Raft => ("raft", "Raft storage: synced saves to 1, 100 and 10,000 groups, and reopening"),
             Task::Embed => ("embed", "Readers in other processes, deadlines, the C API and tokio-uring"),
+            Task::Aging => ("aging", "Opening, idling and scraping with the index of 0.4 TB and of 4 TB"),
             Task::SideBySide => {
                 ("side-by-side", "Sustained load, beside okaywal and raft-engine in a build with `peers`")
             }
@@ -212,6 +215,7 @@ impl Task {
             Task::Waiting => peers::waiting::run(bench),
             Task::Raft => peers::raft::run(bench),
             Task::Embed => embed::run(bench),
+            Task::Aging => aging::run(bench),
             Task::SideBySide => peers::side_by_side::run(bench, duration),
         }
     }

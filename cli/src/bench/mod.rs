@@ -17,7 +17,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
 use thalweg_bench::result::Effort;
 use thalweg_bench::suite::{self, Benchmark, Folder, Ran, Task};
-use thalweg_bench::{peers, recover, report};
+use thalweg_bench::{aging, peers, recover, report};
 
 use crate::Global;
 use crate::config;
@@ -41,7 +41,7 @@ pub(crate) struct BenchArgs {
     /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
     what: Vec<Task>,
-    /// Run all benchmarks except `peers` and `side-by-side`
+    /// Run all benchmarks except `peers`, `side-by-side` and `aging`
     #[arg(long, conflicts_with = "what")]
     all: bool,
     /// Run fewer and shorter trials: good for an overview, too noisy to quote
@@ -89,6 +89,9 @@ enum BenchCommand {
     /// Internal: open Raft logs as specified on stdin and print the cost, for the `raft` benchmark
     #[command(hide = true)]
     ReopenRaft { dir: PathBuf },
+    /// Internal: open a large log as specified on stdin and print the cost, for the `aging` benchmark
+    #[command(hide = true)]
+    ReopenAged { dir: PathBuf },
     /// Internal: make a small log as specified on stdin and print its cost, for the `waiting` benchmark
     #[command(hide = true)]
     SmallLog { dir: PathBuf },
@@ -109,6 +112,10 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         }
         Some(BenchCommand::ReopenRaft { dir }) => {
             peers::reopen_raft(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Some(BenchCommand::ReopenAged { dir }) => {
+            aging::reopen_aged(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
         }
         Some(BenchCommand::SmallLog { dir }) => {
