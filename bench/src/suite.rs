@@ -9,6 +9,7 @@ use thalweg::{Config, Engine};
 
 use crate::bench::{Bench, Place, run_at};
 use crate::machine::{Machine, stolen_s};
+use crate::peers::{Preset, Selection};
 use crate::report::Recorded;
 use crate::result::{Effort, Report, Unit};
 use crate::{
@@ -159,6 +160,8 @@ pub enum Task {
     SideBySide,
     /// The memory and CPU that a log of terabytes costs; not among [`Task::all`].
     Aging,
+    /// Throughput and latency against the number of callers; not among [`Task::all`].
+    Threads,
 }
 
 impl Task {
@@ -171,7 +174,11 @@ impl Task {
 
     /// All tasks that can be named.
     pub fn known() -> impl Iterator<Item = Task> {
-        Benchmark::known().map(Task::Benchmark).chain(Task::OWN).chain([Task::SideBySide, Task::Aging])
+        Benchmark::known().map(Task::Benchmark).chain(Task::OWN).chain([
+            Task::SideBySide,
+            Task::Threads,
+            Task::Aging,
+        ])
     }
 
     /// Its name on the command line.
@@ -201,22 +208,29 @@ impl Task {
             Task::Raft => ("raft", "Raft storage: synced saves to 1, 100 and 10,000 groups, and reopening"),
             Task::Embed => ("embed", "Readers in other processes, deadlines, the C API and tokio-uring"),
             Task::Aging => ("aging", "Opening, idling and scraping with the index of 0.4 TB and of 4 TB"),
+            Task::Threads => ("threads", "1 to 64 threads or tokio tasks, with and without a tailing reader"),
             Task::SideBySide => {
                 ("side-by-side", "Sustained load, beside okaywal and raft-engine in a build with `peers`")
             }
         }
     }
 
-    fn run(self, bench: &Bench<'_>, duration: Duration) -> Result<()> {
+    fn run(self, bench: &Bench<'_>, loads: &Loads) -> Result<()> {
+        let (duration, selection) = (loads.duration, &loads.selection);
         match self {
+            #[cfg(feature = "peers")]
+            Task::Benchmark(Benchmark::Peers) => {
+                peers::compare(bench, &Preset::peers(), selection, bench.time())
+            }
             Task::Benchmark(benchmark) => benchmark.run(bench),
             Task::CatchUp => catch_up::run(bench, duration),
             Task::Sustained => sustained::run(bench, duration),
-            Task::Waiting => peers::waiting::run(bench),
+            Task::Waiting => peers::waiting(bench, selection),
             Task::Raft => peers::raft::run(bench),
             Task::Embed => embed::run(bench),
             Task::Aging => aging::run(bench),
-            Task::SideBySide => peers::side_by_side::run(bench, duration),
+            Task::SideBySide => peers::compare(bench, &Preset::side_by_side(), selection, duration),
+            Task::Threads => peers::compare(bench, &Preset::threads(selection), selection, duration),
         }
     }
 }
@@ -226,6 +240,16 @@ impl Effort {
     pub const QUICK: Effort = Effort { rounds: 5, seconds: 0.2, quick: true };
     /// Figures to quote.
     pub const FULL: Effort = Effort { rounds: 9, seconds: 1.0, quick: false };
+}
+
+/// Which loads the tasks run, and for how long.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Loads {
+    /// Of each load of [`Task::CatchUp`], [`Task::Sustained`], [`Task::SideBySide`] and [`Task::Threads`].
+    pub duration: Duration,
+    /// For the comparisons with other engines.
+    pub selection: Selection,
 }
 
 /// What a run came to.
@@ -255,8 +279,7 @@ pub fn run(
     run_tasks(folder, config, store, effort, Duration::ZERO, &tasks, progress)
 }
 
-/// Like [`run`], for any tasks. Each load of [`Task::CatchUp`], [`Task::Sustained`] and
-/// [`Task::SideBySide`] lasts `duration`.
+/// Like [`run`], for any tasks. `duration` is [`Loads::duration`].
 ///
 /// # Errors
 /// As for [`run`].
@@ -266,6 +289,22 @@ pub fn run_tasks(
     store: Option<&str>,
     effort: Effort,
     duration: Duration,
+    tasks: &[Task],
+    progress: &dyn Fn(&str),
+) -> Result<Ran> {
+    run_loads(folder, config, store, effort, &Loads { duration, ..Loads::default() }, tasks, progress)
+}
+
+/// Like [`run_tasks`], with a choice of loads.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_loads(
+    folder: &Folder,
+    config: &Config,
+    store: Option<&str>,
+    effort: Effort,
+    loads: &Loads,
     tasks: &[Task],
     progress: &dyn Fn(&str),
 ) -> Result<Ran> {
@@ -288,7 +327,7 @@ pub fn run_tasks(
     let ended = tasks.iter().try_for_each(|task| {
         run_at(Place::Anywhere);
         let (stolen_before, start) = (stolen_s(), Instant::now());
-        task.run(&bench, duration).map_err(|error| format!("{}: {error}", task.name()))?;
+        task.run(&bench, loads).map_err(|error| format!("{}: {error}", task.name()))?;
         let stolen = 100.0 * (stolen_s() - stolen_before) / start.elapsed().as_secs_f64();
         let (id, what) = (format!("{}.steal", task.name()), format!("steal time during `{}`", task.name()));
         bench.report.borrow_mut().figure(&id, &what, Unit::CorePercent, &[stolen]);

@@ -1,10 +1,11 @@
-//! What the rounds come to: curves, and figures as ratios to the floor and to Thalweg.
+//! Turns the trials of a load into figures, curves and points of the plot against threads.
 
-use super::load::{RECORD_BYTES, Workload};
-use super::run::{Measured, Row};
-use super::{About, thalweg};
+use super::About;
+use super::load::Shape;
+use super::presets::{Case, Preset};
+use super::trials::{Measured, Row};
 use crate::bench::Bench;
-use crate::result::{Loop, Unit, over};
+use crate::result::{Line, Loop, Report, Sweep, Unit, median, over};
 
 /// For the versions the peers were built with.
 const LOCKED: &str = include_str!(concat!(env!("OUT_DIR"), "/Cargo.lock"));
@@ -14,9 +15,8 @@ impl About {
         self.package.is_none()
     }
 
-    /// Name of a figure, or of the curve, across runs.
-    fn id(self, workload: Workload) -> String {
-        format!("peers.{}.{}", workload.id(), self.name.replace(' ', "_"))
+    fn is_own(self) -> bool {
+        self.package == About::THALWEG.package
     }
 
     /// With the version it was built with.
@@ -41,54 +41,145 @@ impl Row {
     }
 }
 
-/// Adds the rows of one workload. Less is better in every ratio: of rates it is the time a record.
-///
-/// What is written, flushed and used is of all rounds together, because work in the background comes
-/// in lumps. The kernel makes one flush of those that come together.
-pub(super) fn report(bench: &Bench<'_>, workload: Workload, rows: &[Row]) {
-    let group = format!("peers, {}", workload.what());
-    for row in rows {
-        let latency = row.latency.clone();
-        bench.curve(&row.about.id(workload), &row.about.versioned(), &group, Loop::Closed, latency);
+/// A figure of one subject under one load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Metric {
+    Rate,
+    P50,
+    P99,
+    P999,
+    P9999,
+    Steal,
+    Cpu,
+    Cores,
+    Written,
+    Flushes,
+    TimeOfFloor,
+    TimeOfThalweg,
+    P99OfThalweg,
+    RateOfPlain,
+    RateOfPeer,
+    P99OfPeer,
+    P999OfPeer,
+    CpuOfPeer,
+}
+
+impl Metric {
+    /// The end of the figure's id, its label and its unit.
+    fn names(self) -> (&'static str, &'static str, Unit) {
+        match self {
+            Metric::Rate => ("rate", "throughput", Unit::RecordsPerS),
+            Metric::P50 => ("p50", "p50", Unit::Us),
+            Metric::P99 => ("p99", "p99", Unit::Us),
+            Metric::P999 => ("p999", "p99.9", Unit::Us),
+            Metric::P9999 => ("p9999", "p99.99 of all trials", Unit::Us),
+            Metric::Steal => ("steal", "steal time", Unit::CorePercent),
+            Metric::Cpu => ("cpu", "CPU per record", Unit::Ns),
+            Metric::Cores => ("cores", "CPU", Unit::CorePercent),
+            Metric::Written => ("device", "bytes written / payload", Unit::Ratio),
+            Metric::Flushes => ("flushes", "device flushes per append", Unit::Count),
+            Metric::TimeOfFloor => ("of_floor", "time per record / device baseline", Unit::Ratio),
+            Metric::TimeOfThalweg => ("of_thalweg", "time per record / thalweg", Unit::Ratio),
+            Metric::P99OfThalweg => ("p99_of_thalweg", "p99 / thalweg", Unit::Ratio),
+            Metric::RateOfPlain => ("rate.of_plain", "throughput / write + fdatasync", Unit::RateRatio),
+            Metric::RateOfPeer => ("rate.of_peer", "throughput / best peer", Unit::RateRatio),
+            Metric::P99OfPeer => ("p99.of_peer", "p99 / best peer", Unit::Ratio),
+            Metric::P999OfPeer => ("p999.of_peer", "p99.9 / best peer", Unit::Ratio),
+            Metric::CpuOfPeer => ("cpu.of_peer", "CPU per record / best peer", Unit::Ratio),
+        }
     }
-    let time_us = |of: &Measured| match workload {
-        Workload::One => of.p50_us,
-        Workload::Many | Workload::Batch => 1e6 / of.records_per_s,
-    };
-    let time = if workload == Workload::One { "p50" } else { "time per record" };
-    let floor = best_floor(rows, time_us);
-    let own = rows.iter().find(|row| row.about == thalweg::WAIT);
-    let of_own = |row: &Row, figure: &dyn Fn(&Measured) -> f64| {
-        own.filter(|own| own.about != row.about).map(|own| over(&row.each(figure), &own.each(figure)))
-    };
+
+    /// A value for each trial, or none if the figure does not apply. Costs are of all trials together,
+    /// because background work comes in bursts.
+    fn of(self, row: &Row, rows: &[Row], shape: Shape) -> Option<Vec<f64>> {
+        let records = row.total(|trial| trial.records);
+        let ratio = |it: Metric, base| Some(over(&it.of(row, rows, shape)?, &it.of(base, rows, shape)?));
+        let other = |about| rows.iter().find(|it| it.about == about && about != row.about);
+        let peer = best_peer(rows).filter(|_| row.about.is_own());
+        let is_lone = shape.callers * shape.records == 1;
+        let time_us = |trial: &Measured| if is_lone { trial.p50_us } else { 1e6 / trial.records_per_s };
+        Some(match self {
+            Metric::Rate => row.each(rate),
+            Metric::P50 => row.each(|trial| trial.p50_us),
+            Metric::P99 => row.each(|trial| trial.p99_us),
+            Metric::P999 => row.each(|trial| trial.p999_us),
+            Metric::P9999 => vec![row.latency.value_at_quantile(0.9999) as f64 / 1000.0],
+            Metric::Steal => row.each(|trial| trial.stolen_percent),
+            Metric::Cpu => vec![row.total(|trial| trial.cpu_ns) / records],
+            Metric::Cores => row.each(|it| it.cpu_ns as f64 / it.records as f64 * it.records_per_s / 1e7),
+            Metric::Written => vec![device_total(row, |it| it.0)? / records / shape.record_bytes as f64],
+            Metric::Flushes => vec![device_total(row, |it| it.1)? / records * shape.records as f64],
+            Metric::TimeOfFloor if row.about.is_floor() => return None,
+            Metric::TimeOfFloor => over(&row.each(time_us), &best_floor(rows, time_us)),
+            Metric::TimeOfThalweg => over(&row.each(time_us), &other(About::THALWEG)?.each(time_us)),
+            Metric::P99OfThalweg => ratio(Metric::P99, other(About::THALWEG)?)?,
+            Metric::RateOfPlain => ratio(Metric::Rate, other(About::PLAIN).filter(|_| row.about.is_own())?)?,
+            Metric::RateOfPeer => ratio(Metric::Rate, peer?)?,
+            Metric::P99OfPeer => ratio(Metric::P99, peer?)?,
+            Metric::P999OfPeer => ratio(Metric::P999, peer?)?,
+            Metric::CpuOfPeer => ratio(Metric::Cpu, peer?)?,
+        })
+    }
+}
+
+/// Adds the results of one load. Thalweg's row is the first.
+pub(super) fn report(bench: &Bench<'_>, preset: &Preset, case: &Case, rows: Vec<Row>) {
+    let id = format!("{}.{}", preset.name, case.id);
+    let id_of = |row: &Row| format!("{id}.{}", row.about.name.replace(' ', "_"));
     let mut report = bench.report.borrow_mut();
-    let mut add = |id: &str, what: &str, unit: Unit, of: &dyn Fn(&Row) -> Option<Vec<f64>>| {
-        for row in rows {
-            if let Some(rounds) = of(row) {
-                let what = format!("{}, {}: {what}", row.about.label(), workload.what());
-                report.figure(&format!("{}.{id}", row.about.id(workload)), &what, unit, &rounds);
+    if let Some(best) = best_peer(&rows).filter(|_| case.shape.per_s.is_none()) {
+        let what = format!("{}: throughput / {}", case.what, best.about.name);
+        let ratios = over(&rows[0].each(rate), &best.each(rate));
+        report.figure(&format!("{id}.of_peer"), &what, Unit::RateRatio, &ratios);
+    }
+    let plain = preset.metrics.iter().filter(|metric| case.targets.iter().all(|(it, _)| it != *metric));
+    let metrics = plain.map(|it| (*it, None)).chain(case.targets.iter().map(|(it, goal)| (*it, Some(*goal))));
+    for (metric, target) in metrics {
+        let (key, label, unit) = metric.names();
+        for row in &rows {
+            let Some(values) = metric.of(row, &rows, case.shape) else { continue };
+            let id = format!("{}.{key}", id_of(row));
+            let what = format!("{}, {}: {label}", case.what, row.about.versioned());
+            match target {
+                Some(target) => report.goal(&id, &what, unit, target, &values),
+                None => report.figure(&id, &what, unit, &values),
             }
         }
-    };
-    if workload != Workload::One {
-        add("rate", "records/s", Unit::RecordsPerS, &|row| Some(row.each(|of| of.records_per_s)));
     }
-    add("of_floor", &format!("{time} / device baseline"), Unit::Ratio, &|row| {
-        (!row.about.is_floor()).then(|| over(&row.each(time_us), &floor))
+    if case.is_plotted {
+        plot(&mut report, preset.name, case.shape, &rows);
+    }
+    drop(report);
+    let group = format!("{}: {}, records of {} B", preset.name, case.what, case.shape.record_bytes);
+    let kind = if case.shape.per_s.is_some() { Loop::Open } else { Loop::Closed };
+    for row in rows {
+        bench.curve(&id_of(&row), &row.about.versioned(), &group, kind, row.latency);
+    }
+}
+
+/// Adds each subject's median throughput to the sweep `id`, whose loads all have the same subjects.
+fn plot(report: &mut Report, id: &str, shape: Shape, rows: &[Row]) {
+    let mut sweep = report.sweeps.pop_if(|sweep| sweep.id == id).unwrap_or_else(|| Sweep {
+        id: id.into(),
+        what: format!("Callers that wait for each synced record of {} B", shape.record_bytes),
+        x: "threads or tasks".into(),
+        y: "records/s".into(),
+        lines: rows.iter().map(|row| Line { name: row.about.versioned(), points: Vec::new() }).collect(),
     });
-    add("of_thalweg", &format!("{time} / thalweg"), Unit::Ratio, &|row| of_own(row, &time_us));
-    add("p99_of_thalweg", "p99 / thalweg", Unit::Ratio, &|row| of_own(row, &|of| of.p99_us));
-    add("device", "bytes written / payload", Unit::Ratio, &|row| {
-        Some(vec![
-            device_total(row, |(bytes, _)| bytes)? / (row.total(|of| of.records) * RECORD_BYTES as f64),
-        ])
-    });
-    add("flushes", "device flushes per append", Unit::Count, &|row| {
-        Some(vec![device_total(row, |(_, flushes)| flushes)? / row.total(|of| of.appends)])
-    });
-    add("cpu", "CPU per record, all threads", Unit::Ns, &|row| {
-        Some(vec![row.total(|of| of.cpu_ns) / row.total(|of| of.records)])
-    });
+    for (line, row) in sweep.lines.iter_mut().zip(rows) {
+        line.points.push((shape.callers as f64, median(&row.each(rate))));
+    }
+    report.sweeps.push(sweep);
+}
+
+pub(super) fn rate(trial: &Measured) -> f64 {
+    trial.records_per_s
+}
+
+/// The peer whose median throughput is highest.
+pub(super) fn best_peer(rows: &[Row]) -> Option<&Row> {
+    let peers = rows.iter().filter(|row| !row.about.is_own() && !row.about.is_floor());
+    peers.max_by(|a, b| median(&a.each(rate)).total_cmp(&median(&b.each(rate))))
 }
 
 /// The better of the two floors, round by round.

@@ -1,7 +1,8 @@
-//! The load: the records, three workloads, and the loops that measure a call.
+//! The load: its shape, its records, and the loops that measure a call.
 
+use std::fmt;
 use std::num::NonZeroU64;
-use std::sync::Barrier;
+use std::sync::{Arc, Barrier, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,179 +13,164 @@ use crate::load::{Loaded, histogram, note};
 
 pub(super) use crate::load::RECORD_BYTES;
 
-/// Threads, or tickets, that keep one append each in flight in [`Workload::Many`].
+/// The most threads that call a peer.
 pub(super) const WRITERS: usize = 64;
-/// Records of a batch in [`Workload::Batch`].
+/// The records of an ordinary batch.
 pub(super) const BATCH_RECORDS: usize = 64;
 
-/// Different records; more than a batch holds, few enough for the processor's cache.
+/// Different records; as many as a batch holds, few enough for the processor's cache.
 const RECORDS: usize = 512;
 const SEED: u64 = 0x7468_616c_7765_6721;
+/// A thread cannot sleep between calls that are due more often.
+const SLEEP_MIN: Duration = Duration::from_micros(50);
 
-/// What is done to each subject.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Workload {
-    /// One append of one record in flight.
-    One,
-    /// [`WRITERS`] appends of one record in flight.
-    Many,
-    /// One batch of [`BATCH_RECORDS`] records in flight.
-    Batch,
+/// Who appends what, and how often.
+#[derive(Clone, Copy)]
+pub(super) struct Shape {
+    /// Each has one call in flight.
+    pub callers: usize,
+    /// The records of one call.
+    pub records: usize,
+    pub record_bytes: usize,
+    /// The calls per second of all callers. Without it, each call follows the caller's last.
+    pub per_s: Option<u32>,
 }
 
-impl Workload {
-    pub(super) const ALL: [Workload; 3] = [Workload::One, Workload::Many, Workload::Batch];
-
-    /// A word for the names of figures.
-    pub(super) fn id(self) -> &'static str {
-        match self {
-            Workload::One => "one",
-            Workload::Many => "many",
-            Workload::Batch => "batch",
-        }
+impl Shape {
+    pub(super) fn threads(callers: usize) -> Shape {
+        Shape { callers, records: 1, record_bytes: RECORD_BYTES, per_s: None }
     }
 
-    /// Records that one append carries.
-    pub(super) fn records_an_append(self) -> usize {
-        if self == Workload::Batch { BATCH_RECORDS } else { 1 }
+    pub(super) fn batches(self, records: usize) -> Shape {
+        Shape { records, ..self }
     }
 
-    /// The same for people.
-    pub(super) fn what(self) -> &'static str {
-        match self {
-            Workload::One => "1 in flight",
-            Workload::Many => "64 in flight",
-            Workload::Batch => "batches of 64",
-        }
+    pub(super) fn at(self, per_s: u32) -> Shape {
+        Shape { per_s: Some(per_s), ..self }
     }
 }
 
-const _: () = assert!(WRITERS == 64 && BATCH_RECORDS == 64, "as `what` says");
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} thread{}", self.callers, if self.callers == 1 { "" } else { "s" })?;
+        if self.records > 1 {
+            write!(f, ", batches of {}", self.records)?;
+        }
+        self.per_s.map_or(Ok(()), |per_s| write!(f, " at {per_s}/s"))
+    }
+}
 
 /// The records, and how long to append them.
+#[derive(Clone)]
 pub(super) struct Load {
-    records: Vec<[u8; RECORD_BYTES]>,
+    pub shape: Shape,
     /// Of one measurement.
-    pub(super) time: Duration,
-    /// Calls are due this far apart, and their latency counts from then. Without it each follows the last.
-    interval: Option<Duration>,
+    pub time: Duration,
+    bytes: Arc<[u8]>,
 }
 
 impl Load {
-    pub(super) fn new(time: Duration) -> Load {
+    pub(super) fn new(shape: Shape, time: Duration) -> Load {
         let mut state = SEED;
-        let mut records = vec![[0; RECORD_BYTES]; RECORDS];
-        for word in records.iter_mut().flat_map(|record| record.chunks_exact_mut(8)) {
-            word.copy_from_slice(&split_mix(&mut state).to_le_bytes());
-        }
-        Load { records, time, interval: None }
+        let words = std::iter::repeat_with(|| split_mix(&mut state).to_le_bytes());
+        Load { shape, time, bytes: words.flatten().take(RECORDS * shape.record_bytes).collect() }
     }
 
-    /// An open loop of `per_s` calls a second.
-    pub(super) fn paced(time: Duration, per_s: u32) -> Load {
-        Load { interval: Some(Duration::from_secs(1) / per_s), ..Load::new(time) }
+    /// Only for its records.
+    pub(super) fn idle() -> Load {
+        Load::new(Shape::threads(1), Duration::ZERO)
     }
 
-    /// The `n`-th record; they repeat.
-    pub(super) fn record(&self, n: usize) -> &[u8] {
-        &self.records[n % RECORDS]
+    /// The `nth` record; they repeat.
+    pub(super) fn record(&self, nth: usize) -> &[u8] {
+        &self.bytes[nth % RECORDS * self.shape.record_bytes..][..self.shape.record_bytes]
     }
 
-    /// The `n`-th batch.
-    pub(super) fn batch(&self, n: usize) -> Vec<&[u8]> {
-        (0..BATCH_RECORDS).map(|at| self.record(n * BATCH_RECORDS + at)).collect()
+    /// A paced caller that is still behind after twice the time gives up. Its remaining calls count with
+    /// their wait so far.
+    pub(super) fn is_overdue(&self, start: Instant) -> bool {
+        start.elapsed() >= 2 * self.time
     }
 
-    /// When a loop that begins now ends.
-    pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + self.time
-    }
-
-    /// One caller, one record at a time.
-    pub(super) fn one_by_one(&self, mut append: impl FnMut(&[u8]) -> Result<()>) -> Result<Loaded> {
-        self.repeat(1, |n| append(self.record(n)))
-    }
-
-    /// One caller, one batch at a time. Collecting it is not counted.
-    pub(super) fn in_batches(&self, mut append: impl FnMut(&[&[u8]]) -> Result<()>) -> Result<Loaded> {
-        let batches: Vec<_> = (0..RECORDS / BATCH_RECORDS).map(|n| self.batch(n)).collect();
-        self.repeat(BATCH_RECORDS as u64, |n| append(&batches[n % batches.len()]))
-    }
-
-    /// [`WRITERS`] threads, each one record at a time.
-    pub(super) fn by_threads(&self, append: impl Fn(usize, &[u8]) -> Result<()> + Sync) -> Result<Loaded> {
-        self.on_threads(WRITERS, 1, |writer, n| append(writer, self.record(writer + n)))
-    }
-
-    /// Each of `threads` repeats `append(writer, n)`, which appends `records` records.
-    pub(super) fn on_threads(
-        &self,
-        threads: usize,
-        records: u64,
-        append: impl Fn(usize, usize) -> Result<()> + Sync,
-    ) -> Result<Loaded> {
-        let ready = Barrier::new(threads);
-        let (append, ready) = (&append, &ready);
+    /// Runs each caller on a thread, which repeats `append(caller, records)`.
+    pub(super) fn on_threads(&self, append: impl Fn(usize, &[&[u8]]) -> Result<()> + Sync) -> Result<Loaded> {
+        let (ready, start) = (Barrier::new(self.shape.callers), OnceLock::new());
+        let run = &|caller| {
+            ready.wait();
+            self.as_caller(caller, *start.get_or_init(Instant::now), |records| append(caller, records))
+        };
         thread::scope(|scope| {
-            let writers: Vec<_> = (0..threads)
-                .map(|writer| {
-                    scope.spawn(move || {
-                        ready.wait();
-                        let start = Instant::now();
-                        let part = self.repeat(records, |n| append(writer, n))?;
-                        Ok::<_, crate::Error>((start, Instant::now(), part))
-                    })
-                })
-                .collect();
+            let threads = Vec::from_iter((0..self.shape.callers).map(|it| scope.spawn(move || run(it))));
             let mut all = Loaded { records: 0, time: Duration::ZERO, latency: histogram() };
-            // From the first to start to the last to end: this thread may get a core long after them.
-            let mut span: Option<(Instant, Instant)> = None;
-            for writer in writers {
-                let (start, end, part) = writer.join().map_err(|_| "a writer panicked")??;
+            for thread in threads {
+                let part = thread.join().map_err(|_| "a writer panicked")??;
                 all.records += part.records;
+                all.time = all.time.max(part.time);
                 all.latency.add(part.latency)?;
-                span = Some(span.map_or((start, end), |span| (span.0.min(start), span.1.max(end))));
             }
-            all.time = span.map_or(Duration::ZERO, |(start, end)| end - start);
             Ok(all)
         })
     }
 
-    fn repeat(&self, records: u64, mut call: impl FnMut(usize) -> Result<()>) -> Result<Loaded> {
-        if let Some(interval) = self.interval {
-            return self.repeat_paced(interval, records, call);
+    /// Makes one caller's calls. In a paced load, a stall counts against every call that was due meanwhile.
+    pub(super) fn as_caller(
+        &self,
+        caller: usize,
+        start: Instant,
+        mut append: impl FnMut(&[&[u8]]) -> Result<()>,
+    ) -> Result<Loaded> {
+        let all = Vec::from_iter((caller..caller + RECORDS).map(|nth| self.record(nth)));
+        let batches = all.chunks_exact(self.shape.records).cycle();
+        let (mut latency, mut records) = (histogram(), 0);
+        if let Some(schedule) = Schedule::of(self, start)? {
+            for (due, batch) in schedule.calls().skip(caller).step_by(self.shape.callers).zip(batches) {
+                if !self.is_overdue(start) {
+                    schedule.wait_until(due);
+                    append(batch)?;
+                    records += batch.len() as u64;
+                }
+                note(&mut latency, due.elapsed());
+            }
+        } else {
+            let mut called = Instant::now();
+            for batch in batches {
+                append(batch)?;
+                records += batch.len() as u64;
+                let since = std::mem::replace(&mut called, Instant::now());
+                note(&mut latency, called - since);
+                if called >= start + self.time {
+                    break;
+                }
+            }
         }
-        let mut latency = histogram();
-        let (start, deadline) = (Instant::now(), self.deadline());
-        let mut called = start;
-        while called < deadline {
-            call(latency.len() as usize)?;
-            let answered = Instant::now();
-            note(&mut latency, answered - called);
-            called = answered;
-        }
-        Ok(Loaded { records: latency.len() * records, time: called - start, latency })
+        Ok(Loaded { records, time: start.elapsed(), latency })
+    }
+}
+
+/// When the calls of a paced load are due.
+#[derive(Clone, Copy)]
+pub(super) struct Schedule {
+    start: Instant,
+    end: Instant,
+    interval: Duration,
+}
+
+impl Schedule {
+    /// None if the load runs at full speed.
+    pub(super) fn of(load: &Load, start: Instant) -> Result<Option<Schedule>> {
+        let Some(per_s) = load.shape.per_s else { return Ok(None) };
+        set_current_timer_slack(NonZeroU64::new(1))?; // it would sleep 50 µs longer than asked for
+        Ok(Some(Schedule { start, end: start + load.time, interval: Duration::from_secs(1) / per_s }))
     }
 
-    /// A stall counts against every call that was due meanwhile. A caller that is still behind after twice
-    /// the time gives up, and the remaining calls count with their wait so far.
-    fn repeat_paced(
-        &self,
-        interval: Duration,
-        records: u64,
-        mut call: impl FnMut(usize) -> Result<()>,
-    ) -> Result<Loaded> {
-        set_current_timer_slack(NonZeroU64::new(1))?; // it would sleep 50 µs longer than asked for
-        let (mut latency, start, mut made) = (histogram(), Instant::now(), 0);
-        for due in (0..).map(|nth| interval * nth).take_while(|due| *due < self.time) {
-            if start.elapsed() < 2 * self.time {
-                thread::sleep(due.saturating_sub(start.elapsed()));
-                call(made)?;
-                made += 1;
-            }
-            note(&mut latency, start.elapsed().saturating_sub(due));
+    pub(super) fn calls(self) -> impl Iterator<Item = Instant> {
+        (0..).map(move |nth| self.start + self.interval * nth).take_while(move |due| *due < self.end)
+    }
+
+    pub(super) fn wait_until(self, due: Instant) {
+        while let Some(left) = due.checked_duration_since(Instant::now()) {
+            if self.interval < SLEEP_MIN { thread::yield_now() } else { thread::sleep(left) }
         }
-        Ok(Loaded { records: made as u64 * records, time: start.elapsed(), latency })
     }
 }
 
@@ -203,12 +189,12 @@ mod tests {
 
     #[test]
     fn a_stall_of_a_paced_caller_counts_against_every_call_that_was_due() {
-        let (load, mut is_first) = (Load::paced(Duration::from_millis(100), 1000), true);
-        let stall_once = |_: &[u8]| {
+        let (load, mut is_first) = (Load::new(Shape::threads(1).at(1000), Duration::from_millis(100)), true);
+        let stall_once = |_: &[&[u8]]| {
             thread::sleep(Duration::from_millis(if std::mem::take(&mut is_first) { 80 } else { 0 }));
             Ok(())
         };
-        let latency = load.one_by_one(stall_once).unwrap().latency;
+        let latency = load.as_caller(0, Instant::now(), stall_once).unwrap().latency;
         assert_eq!(latency.len(), 100);
         assert!(latency.value_at_quantile(0.6) >= 30_000_000, "{} ns", latency.value_at_quantile(0.6));
     }

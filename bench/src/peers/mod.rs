@@ -1,8 +1,7 @@
-//! Thalweg against embedded peers, under the same load, each acknowledgement synced to the device.
+//! Thalweg beside other embedded engines, under the same loads, with each append synced to the device.
 //!
-//! What a peer is stands here; each has a file, which says what it really syncs. `run.rs` has the
-//! rounds, `load.rs` the load, `figures.rs` what they come to. Nothing is pinned but Thalweg's shard,
-//! which pins itself: a peer is driven by 64 threads. Without the `peers` feature, only Thalweg and the
+//! One harness runs the presets `peers`, `waiting`, `side-by-side` and `threads`. Each peer has a file, which
+//! says what it syncs. Only Thalweg's shard is pinned. Without the `peers` feature, only Thalweg and the
 //! device are measured.
 //!
 //! Left out, because what they acknowledge is not on the device: commitlog 0.2 (`flush` syncs its
@@ -10,27 +9,29 @@
 //! 0.34 (`flush` waits for `sync_file_range`, which neither commits the file's extents nor flushes the
 //! device's cache).
 
+mod accepted;
 mod child;
-mod device;
+mod engines;
 mod figures;
 #[cfg(feature = "peers")]
 mod fjall;
 mod footprint;
+mod harness;
 mod load;
 #[cfg(feature = "peers")]
 mod okaywal;
-mod paced;
+mod presets;
 pub(crate) mod raft;
 #[cfg(feature = "peers")]
 mod raft_engine;
 #[cfg(feature = "peers")]
 mod redb;
-mod run;
-pub(crate) mod side_by_side;
 #[cfg(feature = "peers")]
 mod sqlite;
-mod thalweg;
-pub(crate) mod waiting;
+mod styles;
+mod tailing;
+mod tasks;
+mod trials;
 #[cfg(feature = "peers")]
 mod walrus;
 
@@ -38,24 +39,52 @@ use std::time::Duration;
 
 use crate::Result;
 use crate::bench::Bench;
-use crate::floor::FloorKind;
 use crate::load::Loaded;
 
-use load::{Load, Workload};
+use load::Load;
 
 pub use footprint::measure_small_log;
+pub use harness::Selection;
+pub(crate) use harness::compare;
+pub(crate) use presets::Preset;
 pub use raft::reopen_raft;
-pub use run::run;
 #[cfg(feature = "peers")]
 pub use walrus::run_again;
 
-/// What has rows, by name.
+/// Runs the preset `peers`.
+///
+/// # Errors
+/// An engine's or the host's; or the process is not the one that `run_again` made.
+pub fn run(bench: &Bench<'_>) -> Result<()> {
+    compare(bench, &Preset::peers(), &Selection::default(), bench.time())
+}
+
+/// Runs the preset `waiting`, and measures a small log.
+pub(crate) fn waiting(bench: &Bench<'_>, selection: &Selection) -> Result<()> {
+    // A trial has many measurements, so those of a quick run are shorter than usual.
+    let time = bench.time_beside_peers() / bench.if_quick(3, 1);
+    compare(bench, &Preset::waiting(bench.effort.quick), selection, time)?;
+    footprint::run(bench)
+}
+
+/// The name of a [`Subject`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct About {
     /// For people; blanks are underscores in the names of its figures.
     name: &'static str,
     /// The package in `Cargo.lock`; `None` for the device itself.
     package: Option<&'static str>,
+}
+
+impl About {
+    /// Thalweg as it is usually called.
+    const THALWEG: About = About::own("thalweg");
+    /// A loop of `pwrite` and `fdatasync`.
+    const PLAIN: About = About { name: "sync floor", package: None };
+
+    const fn own(name: &'static str) -> About {
+        About { name, package: Some("thalweg") }
+    }
 }
 
 /// An embedded engine that can append durably. Threads share it.
@@ -75,15 +104,11 @@ trait Peer: Send + Sync {
     }
 }
 
-/// What has rows: a peer, or a way to drive Thalweg or the device.
+/// A peer, or a way to call Thalweg or the device.
 trait Subject {
     fn about(&self) -> About;
 
-    /// Whether it has rows for this workload.
-    fn takes(&self, workload: Workload) -> bool;
-
-    /// Runs a workload it takes.
-    fn run(&mut self, workload: Workload, load: &Load) -> Result<Loaded>;
+    fn run(&mut self, load: &Load) -> Result<Loaded>;
 
     /// Waits for the deferred work of a run that took `after`.
     fn rest(&self, after: Duration) -> Result<()> {
@@ -92,50 +117,16 @@ trait Subject {
     }
 }
 
-/// A peer takes every workload, each by the same loop.
-struct Driven<P>(P);
-
-impl<P: Peer> Subject for Driven<P> {
+impl<F: FnMut(&Load) -> Result<Loaded>> Subject for (About, F) {
     fn about(&self) -> About {
-        self.0.about()
+        self.0
     }
 
-    fn takes(&self, _: Workload) -> bool {
-        true
-    }
-
-    fn run(&mut self, workload: Workload, load: &Load) -> Result<Loaded> {
-        match workload {
-            Workload::One => load.one_by_one(|record| self.0.append(0, record)),
-            Workload::Many => load.by_threads(|writer, record| self.0.append(writer, record)),
-            Workload::Batch => load.in_batches(|records| self.0.append_batch(0, records)),
-        }
+    fn run(&mut self, load: &Load) -> Result<Loaded> {
+        self.1(load)
     }
 }
 
-/// Opens everything that is compared: the two floors first, then Thalweg, then the peers.
-fn open(bench: &Bench<'_>) -> Result<Vec<Box<dyn Subject>>> {
-    let dir = &bench.dir;
-    let mut subjects: Vec<Box<dyn Subject>> = vec![
-        Box::new(device::Device::open(dir, FloorKind::Dsync)?),
-        Box::new(device::Device::open(dir, FloorKind::WriteThenSync)?),
-    ];
-    subjects.extend(thalweg::open(bench)?);
-    #[cfg(feature = "peers")]
-    subjects.extend(open_peers(dir)?);
-    Ok(subjects)
-}
-
-#[cfg(feature = "peers")]
-fn open_peers(dir: &std::path::Path) -> Result<Vec<Box<dyn Subject>>> {
-    let mut subjects: Vec<Box<dyn Subject>> = Vec::new();
-    for files in [raft_engine::Files::Growing, raft_engine::Files::Prefilled] {
-        subjects.push(Box::new(Driven(raft_engine::RaftEngine::open(dir, files)?)));
-    }
-    subjects.push(Box::new(Driven(okaywal::OkayWal::open(dir)?)));
-    subjects.push(Box::new(Driven(walrus::WalrusLog::open()?)));
-    subjects.push(Box::new(Driven(fjall::Fjall::open(dir)?)));
-    subjects.push(Box::new(Driven(redb::Redb::open(dir)?)));
-    subjects.push(Box::new(Driven(sqlite::Sqlite::open(dir)?)));
-    Ok(subjects)
+fn subject<'a>(about: About, run: impl FnMut(&Load) -> Result<Loaded> + 'a) -> Box<dyn Subject + 'a> {
+    Box::new((about, run))
 }

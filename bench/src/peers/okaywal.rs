@@ -6,10 +6,8 @@ use okaywal::{Configuration, LogVoid, WriteAheadLog};
 
 use super::{About, Peer, Result};
 
-/// As Thalweg's WAL file. Its own default of 1 MiB renames a file and syncs the directory every
-/// 768 records.
-const FILE_BYTES: u32 = 32 << 20;
-const CHECKPOINT_BYTES: u64 = FILE_BYTES as u64 * 3 / 4;
+/// A file has this much room for the records that arrive while a checkpoint starts.
+const SLACK_BYTES: u32 = 32 << 20;
 /// Holds a large batch, which the default of 16 KiB splits into many system calls.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -20,17 +18,10 @@ pub(super) const ABOUT: About = About { name: "okaywal", package: Some("okaywal"
 pub(super) struct OkayWal(WriteAheadLog);
 
 impl OkayWal {
-    pub(super) fn open(dir: &Path) -> Result<OkayWal> {
-        let config = Configuration::default_for(dir.join("okaywal"))
-            .preallocate_bytes(FILE_BYTES)
-            .checkpoint_after_bytes(CHECKPOINT_BYTES);
-        Ok(OkayWal(config.open(LogVoid)?))
-    }
-
     /// Discards its records whenever it holds `bytes`: it can't discard only the oldest.
     pub(super) fn retaining(dir: &Path, bytes: u64) -> Result<OkayWal> {
         let config = Configuration::default_for(dir.join("okaywal"))
-            .preallocate_bytes(u32::try_from(bytes)? + FILE_BYTES)
+            .preallocate_bytes(u32::try_from(bytes)? + SLACK_BYTES)
             .checkpoint_after_bytes(bytes)
             .buffer_bytes(BUFFER_BYTES);
         Ok(OkayWal(config.open(LogVoid)?))

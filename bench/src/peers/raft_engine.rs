@@ -8,7 +8,7 @@ use protobuf::descriptor::UninterpretedOption;
 use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize};
 use serde::{Deserialize, Serialize};
 
-use super::load::{Load, RECORD_BYTES, WRITERS};
+use super::load::{BATCH_RECORDS, Load, WRITERS};
 use super::{About, Peer, Result};
 
 /// Length of a file when they are prefilled, and how much is: more than a run appends.
@@ -79,20 +79,20 @@ pub(super) struct RaftEngine {
 }
 
 impl RaftEngine {
-    pub(super) fn open(dir: &Path, files: Files) -> Result<RaftEngine> {
-        let name = if files == Files::Growing { "raft-engine" } else { "raft-engine-prefilled" };
-        RaftEngine::with(files, files.config(&dir.join(name), PREFILLED_BYTES), u64::MAX)
+    /// Has the default settings, and keeps all records.
+    pub(super) fn open(dir: &Path) -> Result<RaftEngine> {
+        RaftEngine::with(Files::Growing, Files::Growing.config(&dir.join("raft-engine-default"), 0), u64::MAX)
     }
 
     /// Keeps the newest `bytes` of records, in prefilled and recycled files, without compression.
-    pub(super) fn retaining(dir: &Path, bytes: u64) -> Result<RaftEngine> {
+    pub(super) fn retaining(dir: &Path, bytes: u64, record_bytes: usize) -> Result<RaftEngine> {
         let config = Config {
             // A purge may rewrite live entries in the oldest 70% of the files, so those should have none.
             purge_threshold: ReadableSize(4 * bytes),
             batch_compression_threshold: ReadableSize(0),
             ..Files::Prefilled.config(&dir.join("raft-engine"), 5 * bytes)
         };
-        RaftEngine::with(Files::Prefilled, config, bytes / RECORD_BYTES as u64)
+        RaftEngine::with(Files::Prefilled, config, bytes / record_bytes as u64)
     }
 
     fn with(files: Files, config: Config, retained_records: u64) -> Result<RaftEngine> {
@@ -112,10 +112,10 @@ impl RaftEngine {
 
     /// The first file is never a prefilled one: fills it, unsynced.
     fn leave_first_file(&self) -> Result<()> {
-        let load = Load::new(std::time::Duration::ZERO);
+        let load = Load::idle();
         let mut bytes = 0;
         while bytes <= FILE_BYTES {
-            bytes += self.write(0, &load.batch(0), false)?;
+            bytes += self.write(0, &Vec::from_iter((0..BATCH_RECORDS).map(|nth| load.record(nth))), false)?;
         }
         self.engine.sync()?;
         Ok(())

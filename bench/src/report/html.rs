@@ -282,8 +282,23 @@ fn sweeps(sweeps: &[Sweep]) -> String {
     if charts.is_empty() { charts } else { format!("<section>\n<h2>Throughput</h2>\n{charts}</section>\n") }
 }
 
-/// The chart of a sweep; `None` if no point of it can be drawn.
 fn sweep(sweep: &Sweep) -> Option<String> {
+    let chart = sweep_chart(sweep)?;
+    let key = |line: &Drawn| format!("<li>{}{}</li>", line.look.swatch(), escape(&line.name));
+    let legend: String = chart.lines.iter().map(key).collect();
+    let (what, chart) = (escape(&sweep.what), chart.draw());
+    Some(format!(
+        "<figure>\n<figcaption>{what}</figcaption>\n{chart}\n<ul class=\"legend\">{legend}</ul>\n</figure>\n"
+    ))
+}
+
+/// Each sweep as an SVG file.
+pub(super) fn sweep_images(sweeps: &[Sweep]) -> impl Iterator<Item = String> {
+    sweeps.iter().filter_map(|sweep| Some(sweep_chart(sweep)?.image(&sweep.what)))
+}
+
+/// `None` if no point of the sweep can be drawn.
+fn sweep_chart(sweep: &Sweep) -> Option<Chart> {
     let looks = looks(sweep.lines.iter().map(|line| line.name.to_lowercase().ends_with(FLOOR)));
     let lines = sweep.lines.iter().zip(looks).map(|(line, look)| {
         let known = line.points.iter().copied().filter(|(x, y)| x.is_finite() && *x > 0.0 && y.is_finite());
@@ -298,15 +313,9 @@ fn sweep(sweep: &Sweep) -> Option<String> {
     let all = || lines.iter().flat_map(|line| &line.points);
     let (least, most) = (all().map(|(x, _)| *x).reduce(f64::min)?, all().map(|(x, _)| *x).reduce(f64::max)?);
     let y = Axis::from_zero(&sweep.y, all().map(|(_, y)| *y).reduce(f64::max)?);
-    let key = |line: &Drawn| format!("<li>{}{}</li>", line.look.swatch(), escape(&line.name));
-    let legend: String = lines.iter().map(key).collect();
     let x = Axis::powers_of_two(&sweep.x, least, most);
     let title = format!("{}: {} over {}", sweep.what, sweep.y, sweep.x);
-    let chart = Chart { title, x, y, lines }.draw();
-    let what = escape(&sweep.what);
-    Some(format!(
-        "<figure>\n<figcaption>{what}</figcaption>\n{chart}\n<ul class=\"legend\">{legend}</ul>\n</figure>\n"
-    ))
+    Some(Chart { title, x, y, lines })
 }
 
 fn figures(report: &Report) -> String {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use hdrhistogram::Histogram;
 
 use super::hgrm::{curve, write_hgrm};
-use super::html::{html, latency_images};
+use super::html::{html, latency_images, sweep_images};
 use super::json::to_json;
 use super::ratios::ratios_image;
 use crate::Result;
@@ -52,6 +52,9 @@ pub fn save(report: &Report, recorded: &[Recorded], dir: &Path) -> Result<Vec<Pa
     }
     for (image, number) in latency_images(&report.curves).into_iter().zip(1..) {
         files.push((format!("latency-{number}.svg"), image.into_bytes()));
+    }
+    for (image, number) in sweep_images(&report.sweeps).zip(1..) {
+        files.push((format!("throughput-{number}.svg"), image.into_bytes()));
     }
     files.extend(ratios_image(&report.figures).map(|image| ("peers.svg".to_owned(), image.into_bytes())));
     let mut names = BTreeSet::new();
@@ -104,8 +107,8 @@ mod tests {
         let recorded = sample::recorded();
         for _ in 0..2 {
             let written = save(&sample::report(), &recorded, &place).unwrap();
-            assert_eq!(written.len(), 2 + recorded.len() + 2);
-            assert_eq!(written.last(), Some(&place.join("latency-2.svg")));
+            assert_eq!(written.len(), 2 + recorded.len() + 3);
+            assert!(written.ends_with(&["latency-2.svg", "throughput-1.svg"].map(|name| place.join(name))));
             assert_eq!(written[0], place.join("report.html"));
         }
         assert_eq!(read(&place).unwrap().rows.len(), sample::report().rows.len());

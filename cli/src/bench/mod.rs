@@ -41,7 +41,7 @@ pub(crate) struct BenchArgs {
     /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
     what: Vec<Task>,
-    /// Run all benchmarks except `peers`, `side-by-side` and `aging`
+    /// Run all benchmarks except `peers`, `side-by-side`, `threads` and `aging`
     #[arg(long, conflicts_with = "what")]
     all: bool,
     /// Run fewer and shorter trials: good for an overview, too noisy to quote
@@ -59,10 +59,19 @@ pub(crate) struct BenchArgs {
     /// Duration of one measurement in a trial: seconds, or a duration such as 500ms
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     seconds: Option<f64>,
-    /// How long each load of `catch-up`, `sustained` and `side-by-side` lasts: seconds, or a duration such
-    /// as 2min [default: 10; 60 with --all; 1 with --quick]
+    /// How long each load of `catch-up`, `sustained`, `side-by-side` and `threads` lasts: seconds, or a
+    /// duration such as 2min [default: 10; 60 with --all; 2 for `threads`; 1 with --quick]
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     duration: Option<f64>,
+    /// For `peers`, `waiting`, `side-by-side` and `threads`: run only these loads, such as burst,raft
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "all")]
+    loads: Vec<String>,
+    /// For `threads`: the numbers of callers [default: 1,2,4,8,16,32,64]
+    #[arg(long, value_name = "COUNTS", value_delimiter = ',', value_parser = number::count::<usize>)]
+    threads: Vec<usize>,
+    /// For `threads`: the size of a record [default: 1024]
+    #[arg(long, value_name = "N", value_parser = number::count::<usize>)]
+    record_bytes: Option<usize>,
     /// Write report.html, report.json, the charts and the percentile files to this directory
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
@@ -128,7 +137,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         }
         None => {}
     }
-    let (effort, duration, benchmarks) = (effort(args)?, load_duration(args)?, benchmarks(args)?);
+    let (effort, loads, benchmarks) = (effort(args)?, loads(args)?, benchmarks(args)?);
     let config = config::engine::for_benchmark(global)?;
     let folder = Folder::below(&args.on).map_err(|error| anyhow!(error))?;
     let interrupt = Interrupt::install_without(folder.path().to_owned())?;
@@ -147,7 +156,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         bar.tick();
     };
     let found =
-        suite::run_tasks(&folder, &config, args.store.as_deref(), effort, duration, &benchmarks, &progress);
+        suite::run_loads(&folder, &config, args.store.as_deref(), effort, &loads, &benchmarks, &progress);
     bar.finish_and_clear();
     interrupt.end_if_set();
     let ran = found.map_err(|error| anyhow!(error)).context("the benchmark could not start")?;
@@ -186,9 +195,9 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
             effort.seconds
         );
     }
-    if args.what == [Task::SideBySide] {
+    if let [task @ (Task::SideBySide | Task::Threads)] = args.what[..] {
         if args.seconds.is_some() {
-            bail!("`side-by-side` takes the length of a trial from --duration, not from --seconds");
+            bail!("`{}` takes the length of a trial from --duration, not from --seconds", task.name());
         }
         effort.rounds = args.rounds.unwrap_or(if args.quick { 1 } else { 5 });
         effort.seconds = load_duration(args)?.as_secs_f64();
@@ -196,21 +205,37 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
     Ok(effort)
 }
 
-/// How long each load of `catch-up`, `sustained` and `side-by-side` lasts.
+fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
+    let has_loads = |task: &Task| ["peers", "waiting", "side-by-side", "threads"].contains(&task.name());
+    if !args.loads.is_empty() && !args.what.iter().any(has_loads) {
+        bail!("--loads applies only to `peers`, `waiting`, `side-by-side` and `threads`");
+    }
+    if (!args.threads.is_empty() || args.record_bytes.is_some()) && !args.what.contains(&Task::Threads) {
+        bail!("--threads and --record-bytes apply only to `threads`");
+    }
+    let mut loads = suite::Loads::default();
+    loads.duration = load_duration(args)?;
+    loads.selection.loads.clone_from(&args.loads);
+    loads.selection.threads.clone_from(&args.threads);
+    loads.selection.record_bytes = args.record_bytes;
+    loads.selection.validate().map_err(|error| anyhow!(error))?;
+    Ok(loads)
+}
+
 fn load_duration(args: &BenchArgs) -> anyhow::Result<Duration> {
     let seconds = match args.duration {
         Some(seconds) => seconds,
         None if args.quick => 1.0,
         None if args.all => 60.0,
+        None if args.what == [Task::Threads] => 2.0,
         None => 10.0,
     };
     if !(0.1..=3600.0).contains(&seconds) {
         bail!("--duration={seconds}: must be 0.1 to 3600 seconds");
     }
-    let applies = args.all
-        || args.what.iter().any(|task| matches!(task, Task::CatchUp | Task::Sustained | Task::SideBySide));
-    if args.duration.is_some() && !applies {
-        bail!("--duration applies only to `catch-up`, `sustained` and `side-by-side`; others take --seconds");
+    let timed = [Task::CatchUp, Task::Sustained, Task::SideBySide, Task::Threads];
+    if args.duration.is_some() && !args.all && !args.what.iter().any(|task| timed.contains(task)) {
+        bail!("--duration applies only to `{}`; others take --seconds", timed.map(Task::name).join("`, `"));
     }
     Ok(Duration::from_secs_f64(seconds))
 }

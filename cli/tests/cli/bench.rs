@@ -28,7 +28,7 @@ fn side_by_side_reports_and_draws_every_load() {
     let home = Home::new();
     let command = "bench side-by-side --quick --rounds 2 --duration 0.1 --report out --json";
     let report = home.run(command).json().remove(0);
-    let loads = ["one", "two", "many", "batch", "batches", "pipelined", "burst", "raft"];
+    let loads = ["one", "two", "many", "batch", "batches", "pipelined", "burst", "raft", "rafts"];
     for (load, number) in loads.into_iter().zip(1..) {
         let engine = if load == "burst" { "thalweg_1000_partitions" } else { "thalweg" };
         let id = format!("side-by-side.{load}.{engine}.rate");
@@ -40,8 +40,28 @@ fn side_by_side_reports_and_draws_every_load() {
 }
 
 #[test]
+fn threads_sweeps_each_kind_of_caller_and_plots_the_throughput() {
+    let home = Home::new();
+    let loads = "--threads 3,1 --record-bytes 10 --loads full,paced.3 --duration 0.1";
+    let report = home.run(&format!("bench threads --quick {loads} --report out --json")).json().remove(0);
+    let names = ["thalweg", "thalweg with reader", "thalweg tokio", "thalweg tokio with reader"];
+    let image = std::fs::read_to_string(home.path("out/throughput-1.svg")).unwrap();
+    let curve = |id: &str| report["curves"].as_array().unwrap().iter().find(|curve| curve["id"] == id);
+    for (index, name) in names.into_iter().enumerate() {
+        let points = &report["sweeps"][0]["lines"][index]["points"];
+        assert_eq!([&points[0][0], &points[1][0]], [1.0, 3.0]);
+        assert!(image.contains(&format!(">{name}<")), "{image}");
+        assert_eq!(curve(&format!("threads.paced.3.{}", name.replace(' ', "_"))).unwrap()["count"], 400);
+    }
+    assert!(curve("threads.paced.1.thalweg").is_none());
+}
+
+#[test]
 fn what_can_not_be_measured_is_refused() {
     let home = Home::new();
+    home.run("bench threads --threads 2,65").fails(2, &["--threads=65", "1 to 64"]);
+    home.run("bench threads --record-bytes 0").fails(2, &["--record-bytes=0", "1 to 524288"]);
+    home.run("bench tail --loads one").fails(2, &["--loads applies only"]);
     home.run("bench append --on nowhere").fails(2, &["--on=nowhere", "no such directory"]);
     home.run("bench append --rounds 0").fails(2, &["--rounds=0", "--rounds must be at least 1"]);
     home.run("bench sustained --duration 0").fails(2, &["--duration=0", "0.1 to 3600"]);

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Condvar, Mutex};
-use std::time::Duration;
 
 use protobuf::descriptor::UninterpretedOption;
 use raft_engine::{Config, Engine, LogBatch, ReadableSize};
@@ -26,7 +25,7 @@ pub(super) fn open(dir: &Path, files: Files, is_quick: bool) -> Result<Engine> {
 
 /// Gives each new group `entries_each` entries. They are durable once the engine is dropped.
 pub(super) fn fill(engine: &Engine, groups: usize, entries_each: u64) -> Result<()> {
-    let load = Load::new(Duration::ZERO);
+    let load = Load::idle();
     batches(groups, entries_each)
         .try_for_each(|(group, indexes)| write_unsynced(engine, &load, group, indexes))
 }
@@ -82,7 +81,7 @@ impl Regions {
     pub(super) fn new(engine: Engine, files: Files, groups: usize) -> Result<Regions> {
         if files == Files::Prefilled {
             // The file in use after opening is not prefilled. Fill it through a region that no writer uses.
-            let load = Load::new(Duration::ZERO);
+            let load = Load::idle();
             for (_, indexes) in batches(1, FILE_BYTES / RECORD_BYTES as u64) {
                 write_unsynced(&engine, &load, groups, indexes)?;
             }
@@ -132,15 +131,18 @@ impl Logs for Regions {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::peers::load::{Shape, WRITERS};
 
     #[test]
     fn concurrent_saves_to_one_group_are_all_stored() {
         let dir = tempfile::tempdir().unwrap();
         let reopen = || open(dir.path(), Files::Growing, true).unwrap();
         let regions = Regions::new(reopen(), Files::Growing, 1).unwrap();
-        let load = Load::new(Duration::from_millis(20));
-        let saves = load.by_threads(|_, record| regions.save(0, record)).unwrap().records;
+        let load = Load::new(Shape::threads(WRITERS), Duration::from_millis(20));
+        let saves = load.on_threads(|_, records| regions.save(0, records[0])).unwrap().records;
         drop(regions);
         assert_eq!(entries(&reopen(), 1), saves);
     }

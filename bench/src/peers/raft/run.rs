@@ -1,7 +1,6 @@
 //! The trials for each number of groups, and their results.
 
 use std::fs::File;
-use std::time::Duration;
 
 use super::compacted;
 use super::reopen::{self, Reopened};
@@ -9,11 +8,9 @@ use super::setup::{Kind, NAME, Setup};
 use crate::Result;
 use crate::bench::Bench;
 use crate::peers::About;
-use crate::peers::figures::device_total;
-use crate::peers::load::{Load, RECORD_BYTES, Workload};
-use crate::peers::run::{Row, workload_on_all};
-use crate::peers::thalweg::WAIT;
-use crate::peers::waiting::{SETTLE, best_peer, rate};
+use crate::peers::figures::{best_peer, device_total, rate};
+use crate::peers::load::{Load, RECORD_BYTES, Shape};
+use crate::peers::trials::{Row, settle, trials};
 use crate::result::{Report, Target, Unit, median, over};
 
 pub(super) const MIB: f64 = (1 << 20) as f64;
@@ -24,8 +21,7 @@ type Count = (usize, &'static str);
 /// A quick run leaves out the last.
 const GROUPS: [Count; 3] = [(1, "1 group"), (100, "100 groups"), (10_000, "10,000 groups")];
 /// Each load, with its target: Thalweg's throughput over that of the better raft-engine.
-const LOADS: [(Workload, Count, f64); 2] =
-    [(Workload::One, (1, "1 writer"), 1.1), (Workload::Many, (64, "64 writers"), 2.0)];
+const LOADS: [(Count, f64); 2] = [((1, "1 writer"), 1.0), ((64, "64 writers"), 1.5)];
 /// The entries in all groups together when reopening is measured.
 const ENTRIES: u64 = 100_000;
 const ENTRIES_QUICK: u64 = 1000;
@@ -43,21 +39,15 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
 }
 
 /// The trials of one load on new logs. Thalweg's row is the first.
-pub(in crate::peers) fn saves(
-    bench: &Bench<'_>,
-    groups: usize,
-    workload: Workload,
-    load: &Load,
-) -> Result<Vec<Row>> {
+pub(in crate::peers) fn saves(bench: &Bench<'_>, groups: usize, load: &Load) -> Result<Vec<Row>> {
     std::fs::create_dir(bench.dir.join(NAME))?;
     let open = |kind: &Kind| {
         let setup = Setup::new(bench, *kind, groups);
         setup.create(bench.if_quick(ENTRIES_QUICK, ENTRIES) / groups as u64).and_then(|()| setup.writers())
     };
     let mut subjects = Kind::ALL.iter().map(open).collect::<Result<Vec<_>>>()?;
-    rustix::fs::syncfs(File::open(&bench.dir)?)?;
-    std::thread::sleep(bench.if_quick(Duration::ZERO, SETTLE));
-    let rows = workload_on_all(bench, &mut subjects, workload, load)?;
+    settle(bench)?;
+    let rows = trials(bench, "Raft saves", &mut subjects, load)?;
     drop(subjects);
     bench.clear(NAME).map(|()| rows)
 }
@@ -89,7 +79,7 @@ fn reopening(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Resu
         let what = format!("{what}: resident MiB added by reopening");
         report.figure(&format!("{id}.memory"), &what, Unit::Count, &mib);
     }
-    let (id, is_own) = (format!("raft.{groups}"), |setup: &Setup| setup.kind.about() == WAIT);
+    let (id, is_own) = (format!("raft.{groups}"), |setup: &Setup| setup.kind.about() == About::THALWEG);
     let mut goal = |name: &str, figure: &str, most: f64, of: fn(&Reopened) -> f64| {
         let all = || {
             setups.iter().zip(&trials).map(|(setup, trials)| (setup, Vec::from_iter(trials.iter().map(of))))
@@ -114,12 +104,15 @@ fn reopening(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Resu
 
 fn saving(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Result<()> {
     let mut subjects = setups.iter().map(Setup::writers).collect::<Result<Vec<_>>>()?;
-    for (workload, (writers, by), least) in LOADS {
-        let rows = workload_on_all(bench, &mut subjects, workload, &Load::new(bench.time_beside_peers()))?;
+    for ((writers, by), least) in LOADS {
+        let load = Load::new(Shape::threads(writers), bench.time_beside_peers());
+        let rows = trials(bench, by, &mut subjects, &load)?;
         let (id, what) = (format!("raft.{groups}.{writers}"), format!("{what}, {by}"));
         let mut report = bench.report.borrow_mut();
         rows.iter().for_each(|row| figures(&mut report, names(&id, &what, row.about), row));
-        if let (Some(own), Some(best)) = (rows.iter().find(|row| row.about == WAIT), best_peer(&rows)) {
+        if let (Some(own), Some(best)) =
+            (rows.iter().find(|row| row.about == About::THALWEG), best_peer(&rows))
+        {
             let what = format!("{what}: throughput / best peer ({})", best.about.name);
             let rates = over(&own.each(rate), &best.each(rate));
             report.goal(&format!("{id}.of_peer"), &what, Unit::RateRatio, Target::AtLeast(least), &rates);

@@ -11,7 +11,6 @@ use crate::Result;
 use crate::bench::Bench;
 #[cfg(feature = "peers")]
 use crate::peers::raft_engine::Files;
-use crate::peers::thalweg::WAIT;
 use crate::peers::{About, Subject};
 
 /// The benchmark's directory. Each engine has its own below it.
@@ -36,7 +35,7 @@ impl Kind {
 
     pub(super) fn about(self) -> About {
         match self {
-            Kind::Thalweg => WAIT,
+            Kind::Thalweg => About::THALWEG,
             #[cfg(feature = "peers")]
             Kind::RaftEngine(files) => files.about(),
         }

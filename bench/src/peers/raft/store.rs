@@ -40,7 +40,7 @@ impl Store {
 
     /// Gives each new group `entries_each` committed entries.
     pub(super) fn fill(&self, entries_each: u64) -> Result<()> {
-        let load = Load::new(Duration::ZERO);
+        let load = Load::idle();
         let mut in_flight: VecDeque<Saving> = VecDeque::new();
         for (group, indexes) in batches(self.groups.len(), entries_each) {
             let state = HardState::new(TERM, VOTE, indexes.end - 1);

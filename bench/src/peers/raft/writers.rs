@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::Result;
 use crate::load::Loaded;
-use crate::peers::load::{BATCH_RECORDS, Load, WRITERS, Workload};
+use crate::peers::load::{BATCH_RECORDS, Load, WRITERS};
 use crate::peers::{About, Subject};
 
 /// The term and the vote of every hard state. Only its commit index changes.
@@ -51,15 +51,8 @@ impl<L: Logs> Subject for Writers<L> {
         self.about
     }
 
-    fn takes(&self, workload: Workload) -> bool {
-        workload != Workload::Batch
-    }
-
-    fn run(&mut self, workload: Workload, load: &Load) -> Result<Loaded> {
-        match workload {
-            Workload::One => load.one_by_one(|record| self.save(1, 0, record)),
-            _ => load.by_threads(|writer, record| self.save(WRITERS, writer, record)),
-        }
+    fn run(&mut self, load: &Load) -> Result<Loaded> {
+        load.on_threads(|writer, records| self.save(load.shape.callers, writer, records[0]))
     }
 
     fn rest(&self, after: Duration) -> Result<()> {

@@ -1,23 +1,25 @@
-//! The rounds: in each, a workload on every subject, so that what drifts hits all alike.
+//! The trials of one load. The subjects take turns, so that the machine's drift affects all alike.
 
 use std::fs::File;
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::load::{Load, Workload};
-use super::{About, Result, Subject, figures, open};
+use super::load::Load;
+use super::{About, Result, Subject};
 use crate::bench::Bench;
 use crate::load;
 use crate::machine::stolen_s;
-use crate::meter::{Cpu, Device};
+use crate::meter::{Cpu, Device, space_limit, used_bytes};
 
+/// raft-engine fills over a GB of files when it opens. A virtual disk then stalls for seconds after the
+/// flush, which would count against whichever engine is measured first.
+const SETTLE: Duration = Duration::from_secs(15);
 /// The part of a measurement's time that each is run before the first round, unmeasured.
 const WARM_UP: f64 = 0.2;
 
 /// One measurement.
 pub(super) struct Measured {
-    /// Of one record, or of one batch. Of the device with 64 in flight a write is 64 of them.
-    pub appends: u64,
     pub records: u64,
     pub records_per_s: f64,
     pub p50_us: f64,
@@ -30,7 +32,7 @@ pub(super) struct Measured {
     pub cpu_ns: u64,
 }
 
-/// One subject under one workload, round by round.
+/// One subject under one load, trial by trial.
 pub(super) struct Row {
     pub about: About,
     pub rounds: Vec<Measured>,
@@ -38,72 +40,55 @@ pub(super) struct Row {
     pub latency: Histogram<u64>,
 }
 
-/// Measures every workload on everything that is compared.
-///
-/// # Errors
-/// An engine's or the host's; or the process is not the one that `run_again` made.
-pub fn run(bench: &Bench<'_>) -> Result<()> {
-    (bench.progress)("opening the engines to compare");
-    let mut subjects = open(bench)?;
-    for workload in Workload::ALL {
-        let rows = workload_on_all(bench, &mut subjects, workload, &Load::new(bench.time()))?;
-        figures::report(bench, workload, &rows);
-    }
+/// Waits until the device has finished the writes of a set-up.
+pub(super) fn settle(bench: &Bench<'_>) -> Result<()> {
+    rustix::fs::syncfs(File::open(&bench.dir)?)?;
+    std::thread::sleep(bench.if_quick(Duration::ZERO, SETTLE));
     Ok(())
 }
 
-/// Measures `workload` on each subject that takes it.
-pub(super) fn workload_on_all(
-    bench: &Bench<'_>,
-    subjects: &mut [Box<dyn Subject>],
-    workload: Workload,
-    load: &Load,
-) -> Result<Vec<Row>> {
-    trials_of(bench, workload.what(), subjects, workload, load)
-}
-
-/// The same, with `what` as the name of the load in the progress.
-pub(super) fn trials_of(
+/// Measures `load` on each subject. `what` names it in the progress.
+pub(super) fn trials(
     bench: &Bench<'_>,
     what: &str,
     subjects: &mut [Box<dyn Subject + '_>],
-    workload: Workload,
     load: &Load,
 ) -> Result<Vec<Row>> {
-    let mut takers: Vec<_> = subjects.iter_mut().filter(|subject| subject.takes(workload)).collect();
-    let warm_up = Load::new(load.time.mul_f64(WARM_UP));
+    let (before, limit) = (used_bytes(&bench.dir), space_limit(&bench.dir)?);
+    let warm_up = Load::new(load.shape, load.time.mul_f64(WARM_UP));
     let mut rows = Vec::new();
-    for subject in &mut takers {
-        subject.run(workload, &warm_up)?;
+    for subject in &mut *subjects {
+        subject.run(&warm_up)?;
         subject.rest(warm_up.time)?;
         rows.push(Row { about: subject.about(), rounds: Vec::new(), latency: load::histogram() });
     }
     // What was zero-filled ahead of time is not to be written back during a measurement.
     rustix::fs::syncfs(File::open(&bench.dir)?)?;
-    let count = takers.len();
+    let count = subjects.len();
     for round in bench.rounds(what) {
         // Each round begins elsewhere, so that no subject always follows the same one.
         for at in 0..count {
             let at = (at + round * count / bench.effort.rounds) % count;
-            measure(bench, takers[at].as_mut(), workload, load, &mut rows[at])?;
+            measure(bench, subjects[at].as_mut(), load, &mut rows[at])?;
+            let grown = used_bytes(&bench.dir).saturating_sub(before);
+            if grown > limit {
+                let rule = "16 GiB, or half of the free space";
+                return Err(
+                    format!("the logs grew by {grown} B, over the limit of {limit} B ({rule})").into()
+                );
+            }
         }
     }
     Ok(rows)
 }
 
-fn measure(
-    bench: &Bench<'_>,
-    subject: &mut dyn Subject,
-    workload: Workload,
-    load: &Load,
-    row: &mut Row,
-) -> Result<()> {
+fn measure(bench: &Bench<'_>, subject: &mut dyn Subject, load: &Load, row: &mut Row) -> Result<()> {
     if let Some(device) = Device::start(&bench.dir) {
         device.wait_until_quiet();
     }
     let (device, cpu) = (Device::start(&bench.dir), Cpu::start());
     let stolen_before = stolen_s();
-    let loaded = subject.run(workload, load)?;
+    let loaded = subject.run(load)?;
     let stolen_percent = 100.0 * (stolen_s() - stolen_before) / loaded.time.as_secs_f64();
     subject.rest(load.time)?;
     let device = device.and_then(|device| {
@@ -113,7 +98,6 @@ fn measure(
     });
     let quantile_us = |quantile| loaded.latency.value_at_quantile(quantile) as f64 / 1000.0;
     row.rounds.push(Measured {
-        appends: loaded.records / workload.records_an_append() as u64,
         records: loaded.records,
         records_per_s: loaded.per_s(),
         p50_us: quantile_us(0.5),

@@ -1,0 +1,152 @@
+//! The named selections of loads, engines and figures.
+
+use super::Selection;
+use super::accepted::Stage;
+use super::engines::PeerSet;
+use super::figures::Metric::{self, *};
+use super::load::{BATCH_RECORDS, RECORD_BYTES, Shape, WRITERS};
+use super::styles::Style::{self, *};
+use crate::floor::FloorKind;
+use crate::result::Target::{self, AtLeast, AtMost};
+use crate::sustained::IN_FLIGHT;
+
+/// The largest power of two that fits Thalweg's default batch limit.
+pub(super) const LARGE_BATCH: usize = 512;
+const THREADS: [usize; 7] = [1, 2, 4, 8, 16, 32, 64];
+/// One waiting thread can sustain this on most devices.
+const SWEEP_PER_S: u32 = 4000;
+
+pub(crate) struct Preset {
+    pub(super) name: &'static str,
+    pub(super) peers: PeerSet,
+    pub(super) metrics: &'static [Metric],
+    pub(super) cases: Vec<Case>,
+}
+
+/// One load, and what runs it.
+pub(super) struct Case {
+    pub id: String,
+    pub what: String,
+    pub shape: Shape,
+    pub subjects: Subjects,
+    pub targets: &'static [(Metric, Target)],
+    /// Whether it is a point in the plot of throughput against threads.
+    pub is_plotted: bool,
+}
+
+pub(super) enum Subjects {
+    /// Ways to call Thalweg or the device, and then the peers.
+    WithPeers(Vec<Style>),
+    /// The peers have no such call.
+    Alone(Vec<Style>),
+    /// Each engine's Raft storage.
+    Raft { groups: usize },
+}
+
+impl Case {
+    fn new(id: impl Into<String>, shape: Shape, own: &[Style]) -> Case {
+        let subjects = Subjects::WithPeers(own.to_vec());
+        Case { id: id.into(), what: shape.to_string(), shape, subjects, targets: &[], is_plotted: false }
+    }
+
+    fn alone(id: impl Into<String>, shape: Shape, own: &[Style]) -> Case {
+        Case { subjects: Subjects::Alone(own.to_vec()), ..Case::new(id, shape, &[]) }
+    }
+
+    fn raft(id: &str, threads: usize) -> Case {
+        let (shape, groups) = (Shape::threads(threads), 100);
+        let what = format!("{shape}, Raft saves to {groups} groups");
+        Case { what, subjects: Subjects::Raft { groups }, ..Case::new(id, shape, &[]) }
+    }
+}
+
+impl Preset {
+    /// Every engine, with the device as the baseline.
+    pub(crate) fn peers() -> Preset {
+        let case = |id, shape, more: &[Style]| {
+            Case::new(
+                id,
+                shape,
+                &[&[Blocking], more, &[Device(FloorKind::Dsync), Device(FloorKind::WriteThenSync)]].concat(),
+            )
+        };
+        let cases = vec![
+            case("one", Shape::threads(1), &[Spin, Turn]),
+            case("many", Shape::threads(WRITERS), &[Tickets]),
+            case("batch", Shape::threads(1).batches(BATCH_RECORDS), &[Turn]),
+        ];
+        let metrics = &[Rate, TimeOfFloor, TimeOfThalweg, P99OfThalweg, Written, Flushes, Cpu];
+        Preset { name: "peers", peers: PeerSet::All, metrics, cases }
+    }
+
+    /// The latency and the CPU time of callers that wait for each append.
+    pub(crate) fn waiting(is_quick: bool) -> Preset {
+        let (one, plain) = (Shape::threads(1), Device(FloorKind::WriteThenSync));
+        let paced = |per_s| Case::new(format!("paced.{per_s}"), one.at(per_s), &[Blocking, Ticket]);
+        let accepted = |per_s| {
+            let shape = Shape { record_bytes: 100, ..one.at(per_s) };
+            Case::alone(format!("accepted.{per_s}"), shape, &Stage::ALL.map(Accepted))
+        };
+        let mut cases = vec![paced(1000), accepted(5000)];
+        if !is_quick {
+            cases.extend([paced(2000), paced(4000), accepted(100_000)]);
+        }
+        let case = |id, shape, own: &[Style], targets| Case { targets, ..Case::new(id, shape, own) };
+        const LONE: &[(Metric, Target)] = &[
+            (RateOfPlain, AtLeast(0.9)),
+            (RateOfPeer, AtLeast(1.0)),
+            (P99OfPeer, AtMost(1.2)),
+            (P999OfPeer, AtMost(2.0)),
+            (CpuOfPeer, AtMost(1.3)),
+        ];
+        const BATCH: &[(Metric, Target)] = &[(RateOfPeer, AtLeast(1.1)), (P99OfPeer, AtMost(2.0))];
+        cases.extend([
+            case("one", one, &[Blocking, plain], LONE),
+            case("many", Shape::threads(WRITERS), &[Blocking, plain], &[(RateOfPeer, AtLeast(2.5))]),
+            case("batch", one.batches(BATCH_RECORDS), &[Blocking, Spread, plain], BATCH),
+        ]);
+        let metrics = &[Rate, P50, P99, P999, P9999, Steal, Cpu, Cores, RateOfPlain];
+        Preset { name: "waiting", peers: PeerSet::Logs, metrics, cases }
+    }
+
+    /// One load of each kind.
+    pub(crate) fn side_by_side() -> Preset {
+        let blocking = |id, shape| Case::new(id, shape, &[Blocking]);
+        let one = Shape::threads(1);
+        let cases = vec![
+            blocking("one", one),
+            blocking("two", Shape::threads(2)),
+            blocking("many", Shape::threads(WRITERS)),
+            blocking("batch", one.batches(LARGE_BATCH)),
+            blocking("batches", Shape::threads(4).batches(LARGE_BATCH)),
+            Case {
+                what: format!("1 thread, {IN_FLIGHT} pipelined appends"),
+                ..Case::alone("pipelined", Shape::threads(IN_FLIGHT), &[Pipelined])
+            },
+            Case {
+                what: "1 thread, 64 records over 1,000 partitions".into(),
+                ..Case::new("burst", one.batches(BATCH_RECORDS), &[Spread])
+            },
+            Case::raft("raft", 1),
+            Case::raft("rafts", WRITERS),
+        ];
+        let metrics = &[Rate, P50, P99, Steal, Written, Cpu];
+        Preset { name: "side-by-side", peers: PeerSet::Fastest, metrics, cases }
+    }
+
+    /// Each number of threads or tokio tasks, with and without a tailing reader, at full speed and paced.
+    pub(crate) fn threads(selection: &Selection) -> Preset {
+        let mut counts =
+            if selection.threads.is_empty() { &THREADS } else { &selection.threads[..] }.to_vec();
+        counts.sort_unstable();
+        counts.dedup();
+        let own = [Blocking, BlockingTailed, Tokio, TokioTailed];
+        let record_bytes = selection.record_bytes.unwrap_or(RECORD_BYTES);
+        let shape = |count: &usize| Shape { record_bytes, ..Shape::threads(*count) };
+        let full =
+            |count| Case { is_plotted: true, ..Case::new(format!("full.{count}"), shape(count), &own) };
+        let paced = |count| Case::new(format!("paced.{count}"), shape(count).at(SWEEP_PER_S), &own);
+        let cases = counts.iter().map(full).chain(counts.iter().map(paced)).collect();
+        Preset { name: "threads", peers: PeerSet::Fastest, metrics: &[Rate, P50, P99, Steal, Cores], cases }
+    }
+}
