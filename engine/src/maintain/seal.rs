@@ -32,6 +32,8 @@ use crate::wal::ring::{SpareFile, WalFile};
 
 /// How long a file that is still being read waits to be closed before it is looked at again, µs.
 const CLOSE_AGAIN_US: u64 = 1000;
+/// Batches that are indexed between two turns of the shard. Reading each header misses the CPU's caches.
+const STEP_BATCHES: usize = 64;
 /// A file is promoted only if its padding is at most one part in this many of its batches.
 const PADDING_ONE_IN: u64 = 4;
 
@@ -305,15 +307,16 @@ async fn promote_file<B: Backend>(
     let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
     let mut index = IndexBuilder::default();
     let mut source = Source::new(core, &job.files);
-    let stride = core.state().wal.stride();
+    let (stride, mut indexed) = (core.state().wal.stride(), 0);
     for (partition, entries) in &job.partitions {
         index.begin_run(*partition, entries[0].base_offset);
         let mut end = entries[0].base_offset;
-        for (at, entry) in entries.iter().enumerate() {
+        for entry in entries {
             let (header, _) = source.batch(*partition, entry).await?;
             index.add(&header, entry.position.split(stride).1);
             end = header.end_offset();
-            if at % 1024 == 1023 {
+            indexed += 1;
+            if indexed % STEP_BATCHES == 0 {
                 core.reactor.yield_now().await;
             }
         }
