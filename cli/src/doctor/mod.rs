@@ -139,6 +139,9 @@ fn look(global: &Global, args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         report::json(&mut out, &host, &found, measured.as_ref())?;
     } else {
         report::print(&mut out, &host, &found, args.all)?;
+        if args.only.is_empty() {
+            report::polling(&mut out, config::engine::as_given(global)?.threads.poll_us)?;
+        }
         measured.map_or(Ok(()), |measured| measured.print(&mut out))?;
     }
     out.flush()?;

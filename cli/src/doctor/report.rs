@@ -68,6 +68,17 @@ pub(super) fn print(out: &mut Out, host: &Host, found: &[Examined], all: bool) -
     Ok(())
 }
 
+/// Polling is a choice, so it has no verdict. `tuning/cpu.md` has the method of these figures.
+pub(super) fn polling(out: &mut Out, poll_us: u32) -> anyhow::Result<()> {
+    out.paragraph(format_args!(
+        "threads.poll_us is {poll_us}; it trades CPU time for latency under light load"
+    ))?;
+    out.line("  at 2,000 appends/s through tickets, measured on a virtual machine with two cores:")?;
+    out.line("  500    the default: 0.2 cores, and a median of 195 µs")?;
+    out.line("  2500   for a host with cores to spare: 1.3 cores, and a median of 147 µs")?;
+    Ok(())
+}
+
 fn row(found: &Examined) -> [String; 4] {
     let verdict = match found.finding.verdict {
         Verdict::Pass => "pass",
