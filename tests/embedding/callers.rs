@@ -64,6 +64,24 @@ fn a_lone_caller_commits_by_itself_and_a_waiting_reader_gets_each_record() {
 }
 
 #[test]
+fn a_fetch_beside_a_sleeping_shard_finds_new_and_evicted_records() {
+    on_each_backend(1, |config| {
+        let engine = Engine::open(config.clone()).unwrap();
+        let p = engine.create("p", PartitionConfig::default()).unwrap();
+        let read = |offset| p.read(ReadFrom::Offset(offset)).to_end().next().unwrap().unwrap();
+        let large = vec![0; config.limits.batch_bytes_max as usize / 2];
+        (0..=config.cache.bytes as usize / large.len())
+            .for_each(|_| _ = p.append_blocking(&large[..]).unwrap());
+        until_callers_commit(&engine, |round| {
+            let offset = p.append_blocking("new").unwrap().base_offset;
+            assert_eq!(read(offset).base_offset(), offset);
+            // Only the shard can read the disk.
+            assert!(round % 10 < 9 || !read(Offset(0)).is_cached());
+        });
+    });
+}
+
+#[test]
 fn a_callers_group_gets_its_idle_marker() {
     on_each_backend(1, |config| {
         let engine = Engine::open(config.clone()).unwrap();

@@ -8,10 +8,12 @@ use crate::append::handover::{Commit, Handover, Role, Step};
 use crate::append::persist::{GroupWrite, Stamp, Submission};
 use crate::append::pipeline::Pipeline;
 use crate::append::publish::make_visible;
-use crate::mailbox::burst::CallerCommit;
+use crate::mailbox::callers::CallerCommit;
+use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::request::Arrival;
 use crate::mailbox::{Mailbox, Request};
 use crate::metrics::PublishedGroup;
+use crate::read::fetch::serve_from_memory;
 use crate::state::State;
 
 /// The disk and the clocks that a caller uses.
@@ -182,5 +184,16 @@ impl CallerCommit for Handover<Loan> {
         };
         let gather = |until| spin::yield_until(until, || mailbox.forecast.is_busy());
         self.commit(if may_write { Role::Write } else { Role::Admit }, gather, write, || mailbox.wake());
+    }
+
+    fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest> {
+        let mut request = Some(request);
+        let serve = |loan: &mut Loan| {
+            if let Some(request) = request.take() {
+                serve_from_memory(&loan.pipeline.config.read, &mut loan.state, request);
+            }
+        };
+        self.visit(serve, || mailbox.wake());
+        request
     }
 }

@@ -92,7 +92,7 @@ pub(crate) struct Committer<B: Backend> {
 impl<B: Backend> Committer<B> {
     pub(crate) fn new(core: Rc<Core<B>>, proof: Proof) -> Committer<B> {
         let handover = Arc::new(Handover::<Loan>::default());
-        core.mailbox.caller_commit.get_or_init(|| handover.clone());
+        core.mailbox.callers.commit.get_or_init(|| handover.clone());
         Committer {
             in_flight: VecDeque::new(),
             durable: VecDeque::new(),

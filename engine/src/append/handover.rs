@@ -14,6 +14,9 @@
 //!
 //! A caller that waits only for its offset takes step 2 alone, and leaves an open group for the shard to
 //! write. For such callers, the shard also lends its state while it has a write of its own in flight.
+//!
+//! A reader [visits](Handover::visit) the loan to fetch from memory. Waking the shard for that would take the
+//! state from the callers after each of their commits.
 
 use std::io;
 use std::sync::PoisonError;
@@ -139,6 +142,17 @@ impl<T: Commit> Handover<T> {
                 Wake::Needed
             }
         })
+    }
+
+    /// Runs `step` if the state is lent and no other thread is using it.
+    pub(super) fn visit(&self, step: impl FnOnce(&mut T), wake_shard: impl Fn()) {
+        let _on_panic = WakeOnPanic(&wake_shard);
+        let wake = self.0.try_lock().ok().and_then(|mut inner| {
+            let loan = inner.loan.as_mut()?;
+            step(loan);
+            Some(Wake::of(loan))
+        });
+        (wake == Some(Wake::Needed)).then(&wake_shard);
     }
 
     /// Steps 2 to 4.

@@ -50,7 +50,7 @@ impl<B: Backend> Committer<B> {
             wakes_at = wakes_at.min(now.plus_us(self.core.config.wal.witness_after_us.into()));
         }
         let page = self.take_page_to_fault_in();
-        self.core.mailbox.note_shard_priority();
+        self.core.mailbox.callers.note_shard_priority();
         self.lend(Host::Real(file), wakes_at);
         match page {
             // Callers go on meanwhile, and later find the page there.

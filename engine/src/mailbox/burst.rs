@@ -10,12 +10,6 @@ use smallvec::SmallVec;
 
 use crate::mailbox::Mailbox;
 
-/// Commits what is in a shard's mailbox on the calling thread if the shard is idle, and otherwise wakes it.
-pub(crate) trait CallerCommit: Send + Sync {
-    /// Without `may_write`, it only admits the appends.
-    fn commit_here(&self, mailbox: &Mailbox, may_write: bool);
-}
-
 type Mailboxes = SmallVec<[Arc<Mailbox>; 2]>;
 
 struct Open {
@@ -68,7 +62,7 @@ pub(crate) fn burst_here<T>(may_write: bool, work: impl FnOnce() -> T) -> T {
     submit(mailboxes);
     if let Some(mailbox) = own {
         mailbox.end_burst();
-        mailbox.commit_here(may_write);
+        mailbox.callers.commit_here(&mailbox, may_write);
     }
     value
 }

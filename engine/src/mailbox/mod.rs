@@ -5,6 +5,7 @@ pub(crate) mod ahead;
 pub(crate) mod append;
 pub(crate) mod atomic;
 pub(crate) mod burst;
+pub(crate) mod callers;
 pub(crate) mod directory;
 pub(crate) mod feed;
 pub(crate) mod fetch;

@@ -1,17 +1,18 @@
 //! The bounded queue between callers and a shard.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crossbeam_queue::ArrayQueue;
+use thalweg_io::Wake;
 use thalweg_io::fork::Origin;
-use thalweg_io::{Wake, priority};
 
 use crate::config::MaintenanceConfig;
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
-use crate::mailbox::burst::{self, CallerCommit};
+use crate::mailbox::burst;
+use crate::mailbox::callers::Callers;
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::forecast::Forecast;
 use crate::mailbox::loss::Losses;
@@ -114,7 +115,8 @@ impl Lane {
     }
 
     fn is_empty(&self) -> bool {
-        self.queue.is_empty() && !self.has_line()
+        // In this order, a request that is moving from the line to the queue is seen.
+        !self.has_line() && self.queue.is_empty()
     }
 }
 
@@ -131,11 +133,7 @@ pub(crate) struct Mailbox {
     pub origin: Origin,
     /// The thread that drives an owned shard.
     pub driver: OnceLock<Driver>,
-    pub caller_commit: OnceLock<Arc<dyn CallerCommit>>,
-    /// Whether a caller has tried to commit on its own thread since the shard was last idle.
-    caller_hint: AtomicBool,
-    /// The scheduling priority of the shard's thread.
-    shard_rank: AtomicI32,
+    pub callers: Callers,
     /// Bursts that have requests here and may add more.
     open_bursts: AtomicUsize,
     shard: ShardId,
@@ -173,9 +171,7 @@ impl Mailbox {
             classify: OnceLock::new(),
             origin: Origin::current(),
             driver: OnceLock::new(),
-            caller_commit: OnceLock::new(),
-            caller_hint: AtomicBool::new(false),
-            shard_rank: AtomicI32::new(i32::MIN),
+            callers: Callers::new(),
             open_bursts: AtomicUsize::new(0),
             shard,
             arrivals: Lane::new(requests_max),
@@ -229,6 +225,14 @@ impl Mailbox {
         if let Some(error) = self.refusal() {
             return Err(Refused::Ended(request, error));
         }
+        let request = match request {
+            // A query that was sent before a fetch takes effect before it.
+            Request::Fetch(fetch) if self.reads.is_empty() => match self.callers.fetch_here(self, fetch) {
+                Some(fetch) => Request::Fetch(fetch),
+                None => return Ok(()),
+            },
+            request => request,
+        };
         let lane = self.lane(&request);
         // The requests of this thread's burst may be what fills the lane.
         let full = |request| {
@@ -420,29 +424,6 @@ impl Mailbox {
 
     pub(crate) fn has_open_burst(&self) -> bool {
         self.open_bursts.load(Ordering::Relaxed) > 0
-    }
-
-    /// See [`CallerCommit`].
-    pub(super) fn commit_here(&self, may_write: bool) {
-        // The shard would wait for a weaker thread whenever that has lost its core.
-        let is_weaker = priority::rank().is_some_and(|rank| rank < self.shard_rank.load(Ordering::Relaxed));
-        match self.caller_commit.get().filter(|_| !is_weaker && !self.origin.is_inherited()) {
-            Some(commit) => {
-                self.caller_hint.store(true, Ordering::Relaxed);
-                commit.commit_here(self, may_write);
-            }
-            None => self.wake(),
-        }
-    }
-
-    /// Called on the shard's thread, whose priority may be changed at any time.
-    pub(crate) fn note_shard_priority(&self) {
-        self.shard_rank.store(priority::rank().unwrap_or(i32::MIN), Ordering::Relaxed);
-    }
-
-    /// Whether a caller has tried to commit on its own thread since the last call.
-    pub(crate) fn take_caller_hint(&self) -> bool {
-        self.caller_hint.load(Ordering::Relaxed) && self.caller_hint.swap(false, Ordering::Relaxed)
     }
 
     /// The shard takes nothing any more; the first reason wins.

@@ -52,11 +52,7 @@ pub(crate) fn serve_fetch<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest)
         return false;
     }
     let Some(request) = fetch_remote(core, request) else { return false };
-    if request.level == ReadLevel::Accepted
-        && let Some(partition) = core.state_mut().partitions.get_mut(request.partition)
-    {
-        partition.has_early_readers = true;
-    }
+    note_early_reader(&mut core.state_mut(), &request);
     let found = lookup(&core.config.read, &core.state(), &request);
     match found {
         Lookup::Done(answer) => request.slot.fill(answer),
@@ -74,10 +70,19 @@ pub(crate) fn serve_from_memory(config: &ReadConfig, state: &mut State, request:
     if may_be_remote(state, &request) {
         return state.deferred_fetches.push(request);
     }
+    note_early_reader(state, &request);
     match lookup(config, state, &request) {
         Lookup::Done(answer) => request.slot.fill(answer),
         Lookup::Wait => wait_at_end(config, state, request),
         Lookup::Disk(..) => state.deferred_fetches.push(request),
+    }
+}
+
+fn note_early_reader(state: &mut State, request: &FetchRequest) {
+    if request.level == ReadLevel::Accepted
+        && let Some(partition) = state.partitions.get_mut(request.partition)
+    {
+        partition.has_early_readers = true;
     }
 }
 
@@ -298,18 +303,24 @@ impl Plan {
     }
 }
 
+/// Tells for each next batch's length whether it fits into the response. The first always does.
+fn byte_limit(request: &FetchRequest) -> impl FnMut(u32) -> bool {
+    let (mut bytes, bytes_max) = (0, u64::from(request.bytes_max));
+    move |len| {
+        let is_first = bytes == 0;
+        bytes += u64::from(len);
+        is_first || bytes <= bytes_max
+    }
+}
+
 /// As many entries as are cached, from the first on, and where to go on; none if it is not.
 fn lend<'a>(
     cache: &TailCache,
     mut entries: impl Iterator<Item = &'a TailEntry> + Clone,
     request: &FetchRequest,
 ) -> Option<Found> {
-    let mut bytes = 0;
-    let fitting = entries.clone().take_while(|entry| {
-        let is_first = bytes == 0;
-        bytes += u64::from(entry.len);
-        is_first || bytes <= u64::from(request.bytes_max)
-    });
+    let mut fits = byte_limit(request);
+    let fitting = entries.clone().take_while(|entry| fits(entry.len));
     let count_max = if request.for_history { LENT_HISTORY_MAX } else { LENT_MAX };
     let lent = cache.lend(fitting.take(count_max).map(|entry| (entry.position, entry.len as usize)));
     if request.for_history && !request.check {
@@ -324,13 +335,8 @@ fn lend<'a>(
 /// Batches of the open group, from the one that holds `from` on. None if it has no copy of that one.
 fn lend_open(state: &State, request: &FetchRequest, from: Offset) -> Option<Found> {
     let is_wanted = |it: &&BatchView| it.header().partition == request.partition && it.end_offset() > from;
-    let mut bytes = 0;
-    let fits = |batch: &&BatchView| {
-        let is_first = bytes == 0;
-        bytes += u64::from(batch.header().len);
-        is_first || bytes <= u64::from(request.bytes_max)
-    };
-    let batches = Vec::from_iter(state.open_batches.iter().filter(is_wanted).take_while(fits).cloned());
+    let (wanted, mut fits) = (state.open_batches.iter().filter(is_wanted), byte_limit(request));
+    let batches = Vec::from_iter(wanted.take_while(|batch| fits(batch.header().len)).cloned());
     let is_found = batches.first()?.base_offset() <= from && !matches!(request.from, ReadFrom::Timestamp(_));
     let next = batches.last()?.end_offset();
     is_found.then(|| Found { next, batches, ..Found::default() })

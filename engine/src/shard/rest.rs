@@ -88,7 +88,7 @@ impl<B: Backend> Shard<B> {
         if self.lifecycle != Lifecycle::Writable || !is_useful || !committer.can_lend() {
             return self.park_unless(woken);
         }
-        let has_callers = committer.waits_for_caller() || mailbox.take_caller_hint();
+        let has_callers = committer.waits_for_caller() || mailbox.callers.take_hint();
         if !has_callers && self.polls_again() {
             return;
         }

@@ -31,6 +31,8 @@ struct Scenario {
     gathers: bool,
     /// A caller admits its append that does not block, and leaves the write to others.
     admits: bool,
+    /// A reader leaves a fetch in the loan that only the shard can serve.
+    reads: bool,
 }
 
 #[derive(Default)]
@@ -40,6 +42,7 @@ struct World {
     mailbox: Mutex<Vec<Request>>,
     is_asleep: AtomicBool,
     is_closing: AtomicBool,
+    is_fetched: (Mutex<bool>, Condvar),
     bell: (Mutex<bool>, Condvar),
     disk: Mutex<Vec<Request>>,
     /// Whether each request has succeeded, in the order of the responses.
@@ -52,6 +55,7 @@ struct State {
     /// A caller's.
     in_flight: Option<Vec<Request>>,
     has_gatherer: bool,
+    has_fetch: bool,
     is_halted: bool,
 }
 
@@ -88,6 +92,13 @@ impl World {
         drop(self.responses.1.wait_while(self.responses.0.lock().unwrap(), is_open));
     }
 
+    fn fetch(&self) {
+        let mut is_left = false;
+        self.handover.visit(|state| (state.has_fetch, is_left) = (true, true), || self.wake());
+        let (is_fetched, changed) = &self.is_fetched;
+        drop(changed.wait_while(is_fetched.lock().unwrap(), |is_fetched| is_left && !*is_fetched));
+    }
+
     fn append_blocking(&self, request: Request) {
         self.send(request);
         self.handover.commit(
@@ -114,6 +125,10 @@ impl State {
     }
 
     fn turn(&mut self) {
+        if std::mem::take(&mut self.has_fetch) {
+            *self.world.is_fetched.0.lock().unwrap() = true;
+            self.world.is_fetched.1.notify_one();
+        }
         if self.in_flight.is_some()
             && let Some(result) = self.world.handover.take_result()
         {
@@ -155,7 +170,7 @@ impl Commit for State {
 
     fn needs_shard(&self) -> bool {
         let has_requests = !self.queue.is_empty() || !self.world.mailbox.lock().unwrap().is_empty();
-        !self.world.scenario.never_wakes_for_work && has_requests && !self.has_gatherer
+        !self.world.scenario.never_wakes_for_work && ((has_requests && !self.has_gatherer) || self.has_fetch)
     }
 }
 
@@ -165,6 +180,7 @@ fn run_shard(world: &Arc<World>) {
         queue: Vec::new(),
         in_flight: None,
         has_gatherer: false,
+        has_fetch: false,
         is_halted: false,
     };
     loop {
@@ -207,7 +223,10 @@ fn run(scenario: Scenario) {
             }
             world.append_blocking((1, 1));
         }),
-        spawn(|world| world.ring()),
+        spawn(|world| {
+            world.ring();
+            world.scenario.reads.then(|| world.fetch());
+        }),
     ];
     others.into_iter().for_each(|thread| thread.join().unwrap());
     world.is_closing.store(true, SeqCst);
@@ -242,6 +261,11 @@ fn no_request_is_left_behind_by_a_caller_that_waits_for_others_or_only_admits() 
     for admits in [false, true] {
         check(Scenario { gathers: true, admits, ..Scenario::default() });
     }
+}
+
+#[test]
+fn a_reader_that_uses_the_loan_loses_no_wake_up() {
+    check(Scenario { gathers: true, reads: true, ..Scenario::default() });
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! What a caller may do on its own thread while the shard sleeps.
+
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use thalweg_io::priority;
+
+use crate::mailbox::Mailbox;
+use crate::mailbox::fetch::{FetchRequest, ReadFrom};
+
+/// The steps of a shard that other threads can take while it lends its state.
+pub(crate) trait CallerCommit: Send + Sync {
+    /// Commits what is in the mailbox, or else wakes the shard. Without `may_write`, it only admits appends.
+    fn commit_here(&self, mailbox: &Mailbox, may_write: bool);
+
+    /// Serves a fetch, or else gives it back.
+    fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest>;
+}
+
+pub(crate) struct Callers {
+    pub commit: OnceLock<Arc<dyn CallerCommit>>,
+    /// Whether a caller has tried to commit since the shard last looked.
+    hint: AtomicBool,
+    shard_rank: AtomicI32,
+}
+
+impl Callers {
+    pub(super) fn new() -> Callers {
+        Callers {
+            commit: OnceLock::new(),
+            hint: AtomicBool::new(false),
+            shard_rank: AtomicI32::new(i32::MIN),
+        }
+    }
+
+    /// None if this thread has to leave the work to the shard.
+    fn steps(&self, mailbox: &Mailbox) -> Option<&dyn CallerCommit> {
+        let commit = self.commit.get().filter(|_| !mailbox.origin.is_inherited())?;
+        // The shard would wait for a weaker thread whenever that has lost its core.
+        let is_weaker = priority::rank().is_some_and(|rank| rank < self.shard_rank.load(Ordering::Relaxed));
+        (!is_weaker).then_some(commit.as_ref())
+    }
+
+    pub(super) fn commit_here(&self, mailbox: &Mailbox, may_write: bool) {
+        let Some(steps) = self.steps(mailbox) else { return mailbox.wake() };
+        self.hint.store(true, Ordering::Relaxed);
+        steps.commit_here(mailbox, may_write);
+    }
+
+    /// Serves a fetch that is likely to be near the end of its partition, or else gives it back.
+    pub(super) fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest> {
+        let is_catching_up = request.for_history || request.promise.is_some();
+        if is_catching_up || !matches!(request.from, ReadFrom::Offset(_)) {
+            return Some(request);
+        }
+        let Some(steps) = self.steps(mailbox) else { return Some(request) };
+        steps.fetch_here(mailbox, request)
+    }
+
+    /// Called on the shard's thread, whose priority may be changed at any time.
+    pub(crate) fn note_shard_priority(&self) {
+        self.shard_rank.store(priority::rank().unwrap_or(i32::MIN), Ordering::Relaxed);
+    }
+
+    /// Whether a caller has tried to commit since the last call.
+    pub(crate) fn take_hint(&self) -> bool {
+        self.hint.load(Ordering::Relaxed) && self.hint.swap(false, Ordering::Relaxed)
+    }
+}
