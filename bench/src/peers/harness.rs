@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use thalweg::Partition;
-
 use super::engines::{fill, maintained};
-use super::load::{Load, RECORD_BYTES, WRITERS};
+use super::load::{Load, WRITERS};
 use super::presets::{Case, Preset, Subjects};
-use super::styles::append_blocking;
-use super::trials::{Row, settle, trials};
-use super::{Peer, Result, figures, raft, subject};
+use super::styles::{Style, append_blocking};
+use super::trials::{settle, trials};
+use super::{Peer, Result, Subject, figures, raft, subject};
 use crate::append::kept;
 use crate::bench::Bench;
 
@@ -64,20 +62,49 @@ pub(crate) fn compare(
     time: Duration,
 ) -> Result<()> {
     selection.validate()?;
-    let cases = selection.cases(&preset.cases)?;
+    let (mut appends, mut saves) = (Vec::new(), Vec::new());
+    for case in selection.cases(&preset.cases)? {
+        match &case.subjects {
+            Subjects::WithPeers(styles) | Subjects::Alone(styles) => appends.push((case, &styles[..])),
+            Subjects::Raft { groups } => saves.push((case, *groups)),
+        }
+    }
+    compare_appends(bench, preset, &appends, time)?;
+    // The other logs are closed by now, so that Raft's shard gets the core that it would have in a program.
+    for (case, groups) in saves {
+        let rows = raft::saves(bench, groups, &Load::new(case.shape, time.min(RAFT_TRIAL_MAX)))?;
+        figures::report(bench, preset, case, rows);
+    }
+    Ok(())
+}
+
+fn compare_appends(
+    bench: &Bench<'_>,
+    preset: &Preset,
+    cases: &[(&Case, &[Style])],
+    time: Duration,
+) -> Result<()> {
+    let Some(record_bytes) = cases.iter().map(|(case, _)| case.shape.record_bytes).max() else {
+        return Ok(());
+    };
     (bench.progress)("opening and filling the engines to compare");
     let dir = bench.dir.join(preset.name);
     std::fs::create_dir(&dir)?;
     let engine = bench.engine(&format!("{}/thalweg", preset.name), |_| {})?;
     let log = engine.create("log", kept())?;
     fill(bench, |records| append_blocking(&log, records))?;
-    let record_bytes = cases.iter().map(|case| case.shape.record_bytes).max().unwrap_or(RECORD_BYTES);
     let peers = preset.peers.open(bench, &dir, record_bytes)?;
     settle(bench)?;
-    for case in cases {
+    for (case, styles) in cases {
         let scratch = format!("{}/{}", preset.name, case.id);
         std::fs::create_dir(bench.dir.join(&scratch))?;
-        let rows = measure(bench, case, time, &log, &peers, &scratch)?;
+        let mut subjects =
+            styles.iter().map(|it| it.open(bench, &log, &scratch)).collect::<Result<Vec<_>>>()?;
+        if matches!(case.subjects, Subjects::WithPeers(_)) {
+            subjects.extend(peers.iter().map(|peer| on_threads(peer.as_ref())));
+        }
+        let rows = trials(bench, &case.what, &mut subjects, &Load::new(case.shape, time))?;
+        drop(subjects);
         figures::report(bench, preset, case, rows);
         bench.clear(&scratch)?;
     }
@@ -86,28 +113,10 @@ pub(crate) fn compare(
     bench.clear(preset.name)
 }
 
-fn measure(
-    bench: &Bench<'_>,
-    case: &Case,
-    time: Duration,
-    log: &Partition,
-    peers: &[Box<dyn Peer>],
-    scratch: &str,
-) -> Result<Vec<Row>> {
-    let (styles, peers) = match &case.subjects {
-        Subjects::WithPeers(styles) => (styles, peers),
-        Subjects::Alone(styles) => (styles, &[][..]),
-        Subjects::Raft { groups } => {
-            return raft::saves(bench, *groups, &Load::new(case.shape, time.min(RAFT_TRIAL_MAX)));
-        }
+fn on_threads(peer: &dyn Peer) -> Box<dyn Subject + '_> {
+    let append = |writer, records: &[&[u8]]| match records {
+        [record] => peer.append(writer, record),
+        _ => peer.append_batch(writer, records),
     };
-    let mut subjects = styles.iter().map(|it| it.open(bench, log, scratch)).collect::<Result<Vec<_>>>()?;
-    subjects.extend(peers.iter().map(|peer| {
-        let append = |writer, records: &[&[u8]]| match records {
-            [record] => peer.append(writer, record),
-            _ => peer.append_batch(writer, records),
-        };
-        subject(peer.about(), move |load| maintained(peer.as_ref(), || load.on_threads(append)))
-    }));
-    trials(bench, &case.what, &mut subjects, &Load::new(case.shape, time))
+    subject(peer.about(), move |load| maintained(peer, || load.on_threads(append)))
 }
