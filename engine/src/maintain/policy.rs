@@ -121,6 +121,9 @@ impl<'a> Survey<'a> {
     }
 
     fn sparse(&self) -> Option<Job> {
+        if self.segments.is_partly_trimmed {
+            return None;
+        }
         self.rewrite(Queue::Wasteful, Reason::Reclaim, |segment| segment.is_sparse(&self.segments.sizes))
     }
 

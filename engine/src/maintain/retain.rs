@@ -107,7 +107,11 @@ pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
     for (id, run) in overdue.into_iter().take(TRIMS_MAX) {
         due.extend(find_unexpired(core, id, run).await.map(|start| (id, start)));
     }
+    core.state_mut().segments.is_partly_trimmed = due.len() > TRIMS_MAX;
     request_trims(core, &due).await;
+    if std::mem::take(&mut core.state_mut().segments.is_partly_trimmed) {
+        core.maintain.notify(usize::MAX);
+    }
 }
 
 /// Trims partitions, and waits until that is done or refused.

@@ -79,6 +79,8 @@ pub(crate) struct Segments {
     pub compaction_credit: i64,
     /// The file system has refused to punch a hole.
     pub lacks_holes: bool,
+    /// Retention is trimming partitions in several steps, so a segment that looks sparse may soon be empty.
+    pub is_partly_trimmed: bool,
     /// The wall clock as maintenance last saw it; the lowest value until then.
     now_ms: i64,
     purge_within_ms: u64,
@@ -96,6 +98,7 @@ impl Segments {
             largest_bytes: 0,
             compaction_credit: sizes.segment_bytes_max as i64,
             lacks_holes: false,
+            is_partly_trimmed: false,
             sizes,
             now_ms: i64::MIN,
             purge_within_ms: MaintenanceConfig::default().purge_within_ms,

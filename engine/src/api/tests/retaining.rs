@@ -4,6 +4,7 @@ use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 
 use super::{config, open};
 use crate::api::owned::OwnedShard;
+use crate::state::segments::Queue;
 use crate::{Offset, Partition, PartitionConfig, Retention};
 
 #[test]
@@ -32,6 +33,34 @@ fn retention_of_many_partitions_queues_some_trims_at_a_time() {
         most = most.max(shard.core.state().arrivals.len());
     }
     assert!((100..PARTITIONS / 2).contains(&most), "{most} at once");
+}
+
+#[test]
+fn a_segment_that_retention_is_about_to_empty_is_not_rewritten() {
+    let disk = SimDisk::with_options(5, SimOptions::kind());
+    let mut shard = OwnedShard::open_on(disk.backend(), config(), None).unwrap();
+    let retention = Retention { bytes_max: None, age_max_ms: Some(60_000) };
+    let settings = PartitionConfig { retention, ..PartitionConfig::default() };
+    let creating = Vec::from_iter((0..1000).map(|n| shard.log().start_create(&format!("p{n}"), settings)));
+    let partitions = Vec::from_iter(creating.into_iter().map(|it| shard.block_on(it).unwrap()));
+    while shard.block_on(shard.log().stats(0)).unwrap().files_sealed == 0 {
+        let tickets = Vec::from_iter(partitions.iter().map(|p| p.append(vec![7; 200])));
+        tickets.into_iter().for_each(|ticket| _ = shard.block_on(ticket).unwrap());
+    }
+    shard.close().unwrap();
+    disk.advance_us(61_000_000);
+    let ((mut shard, _log), mut was_sparse) = (open(&disk, |_| None), false);
+    while shard.core.state().partitions.iter().any(|(_, partition)| partition.log_start == Offset(0)) {
+        if !shard.turn() {
+            shard.park_unless(|| false);
+        }
+        let segments = &shard.core.state().segments;
+        for segment in segments.queue(Queue::Wasteful).filter(|it| it.live_runs > 0) {
+            was_sparse |= segment.is_sparse(&segments.sizes);
+            assert!(!segment.taken);
+        }
+    }
+    assert!(was_sparse);
 }
 
 const MIB: u64 = 1 << 20;
