@@ -68,7 +68,7 @@ fn a_fetch_beside_a_sleeping_shard_finds_new_and_evicted_records() {
     on_each_backend(1, |config| {
         let engine = Engine::open(config.clone()).unwrap();
         let p = engine.create("p", PartitionConfig::default()).unwrap();
-        let read = |offset| p.read(ReadFrom::Offset(offset)).to_end().next().unwrap().unwrap();
+        let read = |offset| p.read(ReadFrom::Offset(offset)).next().unwrap().unwrap();
         let large = vec![0; config.limits.batch_bytes_max as usize / 2];
         (0..=config.cache.bytes as usize / large.len())
             .for_each(|_| _ = p.append_blocking(&large[..]).unwrap());

@@ -50,7 +50,8 @@ impl Callers {
     /// Serves a fetch that is likely to be near the end of its partition, or else gives it back.
     pub(super) fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest> {
         let is_catching_up = request.for_history || request.promise.is_some();
-        if is_catching_up || !matches!(request.from, ReadFrom::Offset(_)) {
+        // A task that polls with fetches that do not wait must still yield to its executor.
+        if !request.wait || is_catching_up || !matches!(request.from, ReadFrom::Offset(_)) {
             return Some(request);
         }
         let Some(steps) = self.steps(mailbox) else { return Some(request) };
