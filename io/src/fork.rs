@@ -11,6 +11,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
+use crate::descriptors::reserve_stdio;
+
 /// Higher in a child than in its parent.
 static GENERATION: AtomicU32 = AtomicU32::new(0);
 /// The descriptors of every [`CloseOnFork`]. Locked only inside [`GATE`].
@@ -139,6 +141,7 @@ impl<T: AsRawFd> CloseOnFork<T> {
     pub(crate) fn open<E>(open: impl FnOnce() -> Result<T, E>) -> Result<CloseOnFork<T>, E> {
         install_handlers();
         let _no_fork = GATE.read();
+        reserve_stdio();
         let value = open()?;
         descriptors().push(value.as_raw_fd());
         Ok(CloseOnFork(ManuallyDrop::new(ProcessLocal::new(value))))

@@ -24,7 +24,10 @@ pub mod blocking;
 pub mod boot;
 mod buffer;
 mod copied;
+pub mod descriptors;
 pub mod device;
+#[doc(hidden)]
+pub mod exiting;
 pub mod extents;
 pub mod fork;
 #[cfg(feature = "glommio")]
@@ -78,5 +81,6 @@ pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
 pub use reactor::{Bell, Pending, Reactor};
 pub use real_files::{monotonic, wall_ms};
 pub use shared_file::SharedFile;
+pub use stat::DirIdentity;
 pub use uring::UringBackend;
 pub use wake::Wake;

@@ -18,6 +18,7 @@ use rustix::time::ClockId;
 use slab::Slab;
 
 use crate::backend::{Entry, FileId, Nanos, Op, OpenMode, Presence, Reply};
+use crate::descriptors::{move_above_stdio, reserve_stdio};
 use crate::owner::Owner;
 use crate::stat;
 use crate::wake::Wake;
@@ -40,6 +41,7 @@ impl RealFiles {
     /// Opens the data directory, which must exist.
     pub(crate) fn open_root(root: &Path) -> io::Result<RealFiles> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        reserve_stdio();
         let fd = retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?;
         let (root_path, owner) = (std::fs::canonicalize(root)?, Owner::of(fd.as_fd()));
         Ok(RealFiles { root: fd, root_path, owner, files: Slab::new() })
@@ -109,12 +111,14 @@ impl RealFiles {
     pub(crate) fn open(&mut self, path: &Path, mode: OpenMode) -> io::Result<(FileId, u64)> {
         let path = file_path(path)?;
         let flags = open_flags(mode);
+        reserve_stdio();
         let fd = retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, FILE_MODE))?;
         self.adopt(fd, mode)
     }
 
     /// Makes a file that was opened with [`open_flags`] one of the table's. Returns its length.
     pub(crate) fn adopt(&mut self, fd: OwnedFd, mode: OpenMode) -> io::Result<(FileId, u64)> {
+        let fd = move_above_stdio(fd)?;
         if mode == OpenMode::CreateNew {
             self.created(fd.as_fd());
         }
@@ -150,6 +154,7 @@ impl RealFiles {
     /// Frees a range of a file's blocks.
     pub(crate) fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
         let (path, flags) = (file_path(path)?, open_flags(OpenMode::ReadWrite));
+        reserve_stdio();
         let fd = retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, FILE_MODE))?;
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         Ok(retry_on_intr(|| rustix::fs::fallocate(&fd, flags, range.start, range.end - range.start))?)
@@ -196,6 +201,7 @@ impl RealFiles {
     pub(crate) fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
         let path = dir_path(path)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        reserve_stdio();
         Ok(retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, Mode::empty()))?)
     }
 
@@ -311,6 +317,7 @@ pub(crate) fn dir_path(path: &Path) -> io::Result<CString> {
 /// # Errors
 /// The host's: no permission, or something that is no directory is in the way.
 pub(crate) fn create_root(root: &Path) -> io::Result<()> {
+    reserve_stdio();
     let mut missing: Vec<&Path> = root.ancestors().take_while(|dir| !above(dir).is_dir()).collect();
     if missing.is_empty() {
         return sync_old_name(root);

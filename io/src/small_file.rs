@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
+use crate::descriptors::reserve_stdio;
 use crate::sim::Process;
 
 /// The contents of a file.
@@ -36,6 +37,7 @@ pub fn replace(data_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         return Ok(());
     }
     let (path, draft) = (data_dir.join(name), data_dir.join(name).with_extension("new"));
+    reserve_stdio();
     let mut file = File::create(&draft)?;
     file.write_all(bytes)?;
     file.sync_all()?;

@@ -1,12 +1,15 @@
 //! What other programs did to open files: removed them, replaced them, or copied them with holes.
 
+use std::io;
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{SeekFrom, Stat};
 use rustix::io::Errno;
 
 use crate::backend::{BLOCK, Presence};
+use crate::descriptors::{above_stdio, open_path};
 
 /// The unit of `st_blocks`, bytes.
 const STAT_BLOCK: u64 = 512;
@@ -22,6 +25,31 @@ pub(crate) fn presence(named: Result<Stat, Errno>, open: Option<BorrowedFd<'_>>)
         Some(Ok(open)) if (open.st_dev, open.st_ino) != (named.st_dev, named.st_ino) => Presence::Replaced,
         Some(Err(_)) => Presence::Unknown,
         Some(Ok(_)) | None => Presence::Present { len: named.st_size.unsigned_abs() },
+    }
+}
+
+/// The directory that a path once led to. It is kept open, so that no other gets its inode number.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct DirIdentity {
+    path: PathBuf,
+    fd: OwnedFd,
+}
+
+impl DirIdentity {
+    /// The directory at `path` now.
+    ///
+    /// # Errors
+    /// The host's.
+    pub fn of(path: &Path) -> io::Result<DirIdentity> {
+        Ok(DirIdentity { path: path.to_owned(), fd: above_stdio(|| open_path(path))? })
+    }
+
+    /// Whether the path now leads to something else, or to nothing.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        let presence = presence(rustix::fs::stat(&self.path), Some(self.fd.as_fd()));
+        matches!(presence, Presence::Missing | Presence::Replaced)
     }
 }
 

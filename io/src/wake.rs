@@ -7,6 +7,8 @@ use std::task::Waker;
 use atomic_waker::AtomicWaker;
 use rustix::event::{EventfdFlags, eventfd};
 
+use crate::descriptors::reserve_stdio;
+
 /// Ends a shard's sleep.
 ///
 /// The shard calls [`prepare`](Wake::prepare), checks its queues once more, parks, and calls
@@ -25,6 +27,7 @@ impl Wake {
     /// # Errors
     /// `eventfd2(2)` failed: too many open files, or out of memory.
     pub fn new() -> std::io::Result<Wake> {
+        reserve_stdio();
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         Ok(Wake { asleep: AtomicBool::new(false), eventfd, executor: AtomicWaker::new() })
     }

@@ -2,6 +2,7 @@
 
 mod backends;
 mod contract;
+mod descriptors;
 mod forbidden;
 #[cfg(feature = "glommio")]
 mod glommio;

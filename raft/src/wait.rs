@@ -1,31 +1,39 @@
 //! How this crate blocks: on a lock, or on a response of the engine.
 
 use std::cell::RefCell;
+use std::mem::ManuallyDrop;
 use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use thalweg::{OwnedShard, Ticket};
 
+type Driven = Option<Rc<RefCell<OwnedShard>>>;
+
 thread_local! {
-    static SHARD: RefCell<Option<Rc<RefCell<OwnedShard>>>> = const { RefCell::new(None) };
+    /// Without a destructor, so that it lasts while the thread exits. It is empty outside [`with_shard`].
+    static SHARD: ManuallyDrop<RefCell<Driven>> = const { ManuallyDrop::new(RefCell::new(None)) };
+}
+
+fn driven() -> Driven {
+    SHARD.with(|it| it.borrow().clone())
 }
 
 /// Runs `work`, and turns `shard` whenever a call of this crate has to wait on this thread. A program that
 /// drives an [`OwnedShard`] itself needs this, because no other thread would complete those calls.
 pub fn with_shard<T>(shard: &Rc<RefCell<OwnedShard>>, work: impl FnOnce() -> T) -> T {
     /// Also restores after a panic.
-    struct Restore(Option<Rc<RefCell<OwnedShard>>>);
+    struct Restore(Driven);
     impl Drop for Restore {
         fn drop(&mut self) {
-            SHARD.set(self.0.take());
+            SHARD.with(|it| it.replace(self.0.take()));
         }
     }
-    let _restore = Restore(SHARD.replace(Some(shard.clone())));
+    let _restore = Restore(SHARD.with(|it| it.replace(Some(shard.clone()))));
     work()
 }
 
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
-    match SHARD.with_borrow(Clone::clone) {
+    match driven() {
         Some(shard) => shard.borrow_mut().block_on(future),
         None => thalweg::block_on(future),
     }
@@ -33,7 +41,7 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
 
 /// As [`block_on`], but it spins first where the engine finds that worthwhile.
 pub(crate) fn wait<T>(ticket: Ticket<T>) -> T {
-    if SHARD.with_borrow(Option::is_some) { block_on(ticket) } else { ticket.wait() }
+    if driven().is_some() { block_on(ticket) } else { ticket.wait() }
 }
 
 /// A panic that poisons a lock is reported by its own thread.

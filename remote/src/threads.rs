@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use thalweg_io::descriptors::reserve_stdio;
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::signals;
 use thalweg_io::sim::Process;
@@ -15,6 +16,22 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
         return tokio::spawn(tokio::task::unconstrained(async { work() }));
     }
     tokio::task::spawn_blocking(work)
+}
+
+/// Runs `work` in the context of `runtime`. A thread that is exiting has lost tokio's thread-local state, so
+/// it has another thread do that.
+pub(crate) fn in_context<T: Send>(runtime: &Handle, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    let entered = || {
+        let _context = runtime.enter();
+        work()
+    };
+    if !Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+        return Ok(entered());
+    }
+    std::thread::scope(|scope| {
+        let thread = signals::blocked(|| std::thread::Builder::new().spawn_scoped(scope, entered))?;
+        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
 }
 
 /// A runtime that may be dropped anywhere. An interrupted upload leaves an unreferenced object.
@@ -30,6 +47,7 @@ impl Threads {
     }
 
     pub(crate) fn start(builder: &mut Builder) -> io::Result<(Handle, Threads)> {
+        reserve_stdio();
         if Process::current().is_some() {
             return Ok((Handle::current(), Threads(ProcessLocal::new(None))));
         }

@@ -1,6 +1,6 @@
 //! A place for one answer: filled by a shard, taken by whoever asked. Needs no runtime.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -142,8 +142,7 @@ impl Driver {
 
     /// Whether it polls with `waker` inside [`block_on`], where it would sleep for ever.
     pub(crate) fn would_sleep(self, waker: &Waker) -> bool {
-        PARKED.with_borrow(|parked| parked.as_ref().is_some_and(|it| it.data() == waker.data()))
-            && self.is_here()
+        BLOCKING_WITH.get() == Some(waker.data()) && self.is_here()
     }
 }
 
@@ -159,15 +158,28 @@ impl Wake for Parked {
     }
 }
 
-thread_local! {
-    static PARKED: RefCell<Option<Waker>> = const { RefCell::new(None) };
+fn unparker() -> Waker {
+    Waker::from(Arc::new(Parked(std::thread::current())))
 }
 
-/// Runs a future on this thread, which sleeps while there is nothing to do. No runtime is needed.
+thread_local! {
+    static UNPARKER: Waker = unparker();
+    /// The waker of the [`block_on`] in progress. Without a destructor, it lasts while the thread exits.
+    static BLOCKING_WITH: Cell<Option<*const ()>> = const { Cell::new(None) };
+}
+
+/// Runs a future on this thread, which sleeps while there is nothing to do. No runtime is needed. It also
+/// works in an exit handler and in the destructor of a thread-local value.
 pub fn block_on<F: Future>(future: F) -> F::Output {
-    let waker = PARKED.with_borrow_mut(|waker| {
-        waker.get_or_insert_with(|| Waker::from(Arc::new(Parked(std::thread::current())))).clone()
-    });
+    /// Also restores after a panic.
+    struct Restore(Option<*const ()>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            BLOCKING_WITH.set(self.0);
+        }
+    }
+    let waker = UNPARKER.try_with(Waker::clone).unwrap_or_else(|_| unparker());
+    let _restore = Restore(BLOCKING_WITH.replace(Some(waker.data())));
     let mut context = Context::from_waker(&waker);
     let mut future = std::pin::pin!(future);
     loop {

@@ -12,6 +12,7 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use crate::backend::{BLOCK, OpenMode, Reply};
+use crate::descriptors::reserve_stdio;
 use crate::memory::AlignedBuf;
 use crate::real_files::FILE_MODE;
 use crate::transfer::Transfer;
@@ -34,6 +35,7 @@ pub(super) enum File {
 impl File {
     /// Opens the file at an absolute path. `direct` as [`direct_io_works`] has found.
     pub(super) async fn open(path: &Path, mode: OpenMode, direct: bool) -> io::Result<File> {
+        reserve_stdio();
         let mut options = OpenOptions::new();
         options.read(true).write(mode != OpenMode::Read).mode(FILE_MODE.bits());
         options.create_new(mode == OpenMode::CreateNew);
@@ -162,6 +164,7 @@ pub(super) async fn direct_io_works(root: BorrowedFd<'_>) -> io::Result<()> {
     // opens there. An empty file answers yes for any device, and then every read from it fails. So
     // the first file is one with a block in it, and without a name.
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    reserve_stdio();
     let unnamed = rustix::fs::openat(root, ".", flags, FILE_MODE)?;
     rustix::io::pwrite(&unnamed, &[0; BLOCK], 0)?;
     let path = format!("/proc/self/fd/{}", unnamed.as_raw_fd());

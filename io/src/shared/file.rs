@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, FlockOperation, flock, getxattr};
 use rustix::io::retry_on_intr;
 
+use crate::descriptors::reserve_stdio;
 use crate::fork::CloseOnFork;
 use crate::owner::Owner;
 use crate::real_files::{FILE_MODE, random};
@@ -30,6 +31,7 @@ fn memory_path(name: &str) -> PathBuf {
 
 /// Follows no symbolic link, and does not wait for a FIFO.
 pub(super) fn open(path: &Path) -> io::Result<Option<File>> {
+    reserve_stdio();
     match OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         opened => opened.map(Some),
@@ -95,6 +97,7 @@ impl Files {
         let memory_name = format!("{}{:016x}", prefix(&pointer_path)?, random());
         let memory_path = memory_path(&memory_name);
         let new = |mode| OpenOptions::new().read(true).write(true).create_new(true).mode(mode).clone();
+        reserve_stdio();
         let mut pointer = new(FILE_MODE.bits()).open(&pointer_path)?;
         if let Some(owner) = Owner::of(File::open(root)?.as_fd()) {
             owner.give(pointer.as_fd());

@@ -11,6 +11,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::registered::Target;
 use super::setup::Supported;
 use crate::backend::{Buffer, CommitStrategy, Durability, FileId, Op, OpenMode, Tag};
+use crate::descriptors::reserve_stdio;
 use crate::real_files::{DIR_MODE, FILE_MODE, dir_path, file_path, open_flags};
 use crate::transfer::Transfer;
 
@@ -209,12 +210,14 @@ pub(super) fn sync_dir(dir: &OwnedFd) -> squeue::Entry {
 pub(super) fn open(root: BorrowedFd<'_>, path: &CString, mode: OpenMode) -> squeue::Entry {
     let root = types::Fd(root.as_raw_fd());
     let flags = open_flags(mode).bits().cast_signed();
+    reserve_stdio();
     opcode::OpenAt::new(root, path.as_ptr()).flags(flags).mode(FILE_MODE.bits()).build()
 }
 
 /// Opens a directory at once: its name is in memory as a rule, and only the sync takes time.
 pub(super) fn open_dir(root: BorrowedFd<'_>, path: &CString) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    reserve_stdio();
     Ok(rustix::io::retry_on_intr(|| rustix::fs::openat(root, path.as_c_str(), flags, Mode::empty()))?)
 }
 

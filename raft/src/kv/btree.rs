@@ -10,6 +10,7 @@ use redb::{
     Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, ReadableTableMetadata,
     TableDefinition, WriteTransaction,
 };
+use thalweg_io::descriptors::reserve_stdio;
 
 use crate::encoding::{decode, encode};
 use crate::kv::command::{Table, run_all};
@@ -42,6 +43,7 @@ impl RedbMachine {
     /// # Errors
     /// [`Error::Application`].
     pub fn open(path: impl AsRef<Path>) -> Result<RedbMachine> {
+        reserve_stdio();
         let opened = Database::builder().set_cache_size(CACHE_BYTES).create(path.as_ref());
         let named = |error| Error::application(format!("{}: {error}", path.as_ref().display()));
         RedbMachine::with_database(opened.map_err(named)?)

@@ -9,6 +9,7 @@
 #[cfg(feature = "raft-rs")]
 mod cluster;
 mod example;
+mod exit;
 mod frames;
 mod handles;
 mod hosts;

@@ -373,9 +373,13 @@ impl ObjectPartition {
         if self.runtime.origin.is_inherited() {
             return Pending::forked();
         }
+        let (wal, batch) = (&self.components.wal, batch.into());
         // A program's own backend may spawn tasks.
-        let _runtime = self.runtime.handle.enter();
-        self.run(self.components.wal.append(batch.into(), until))
+        let started = crate::threads::in_context(&self.runtime.handle, || self.run(wal.append(batch, until)));
+        started.unwrap_or_else(|error| {
+            let reason = format!("cannot start a thread to append for one that is exiting: {error}");
+            self.run(async { Err(WalError::Invalid(reason)) })
+        })
     }
 
     /// Resolves when the buffer has room, or when the store has stalled and appends fail at once.

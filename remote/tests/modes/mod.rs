@@ -1,6 +1,7 @@
 //! The storage modes: one conformance suite for each of their traits, and `ObjectLog`.
 
 mod conformance;
+mod exit;
 mod object_log;
 mod released;
 mod second_handles;

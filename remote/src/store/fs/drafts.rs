@@ -10,6 +10,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, RenameFlags};
 use rustix::fs::{flock, fstat, linkat, openat, renameat_with, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
+use thalweg_io::descriptors::reserve_stdio;
 
 use super::folders::FolderChain;
 
@@ -32,6 +33,7 @@ impl<'a> Draft<'a> {
         loop {
             let name = format!("{:016x}", fastrand::u64(..));
             let flags = DRAFT | OFlags::CREATE | OFlags::EXCL;
+            reserve_stdio();
             let file = match retry_on_intr(|| openat(drafts, &name, flags, Mode::from_raw_mode(0o666))) {
                 Err(Errno::EXIST) => continue,
                 file => File::from(file?),

@@ -5,11 +5,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{AtFlags, Mode, OFlags, fsync, mkdirat, openat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
+use thalweg_io::descriptors::reserve_stdio;
 
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Opens a folder right below another one. A link is not followed: it could lead out of the store.
 pub(super) fn open(above: BorrowedFd<'_>, part: &str) -> io::Result<OwnedFd> {
+    reserve_stdio();
     Ok(retry_on_intr(|| openat(above, part, FOLDER, Mode::empty()))?)
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use thalweg_io::descriptors::reserve_stdio;
 use thalweg_io::wall_ms;
 
 use super::super::{Created, ObjectInfo};
@@ -37,6 +38,7 @@ impl Journaled {
     /// Does `work` with the journal as it is now, and keeps other threads and processes out meanwhile.
     fn alone<T>(&self, work: impl FnOnce(&mut Journal) -> io::Result<T>) -> io::Result<T> {
         let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        reserve_stdio();
         let folder = File::open(&self.root)?;
         folder.lock()?;
         let done = journal.catch_up().and_then(|()| work(&mut journal));

@@ -9,6 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, statat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
+use thalweg_io::descriptors::reserve_stdio;
 
 use super::super::{Created, ObjectInfo};
 use super::drafts::{self, Draft};
@@ -28,6 +29,7 @@ pub(super) struct FileStore {
 impl FileStore {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
         make_durable(&std::path::absolute(root)?)?;
+        reserve_stdio();
         let root = OwnedFd::from(File::open(root)?);
         let way = FolderChain::make(&root, &[drafts::FOLDER])?;
         way.sync()?;
@@ -109,6 +111,7 @@ impl FileStore {
         let (parts, last) = split(name);
         let way = self.way(&parts)?.ok_or(ErrorKind::NotFound)?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        reserve_stdio();
         let file = File::from(retry_on_intr(|| openat(way.last(), last, flags, Mode::empty()))?);
         let metadata = file.metadata()?;
         if !metadata.is_file() {
