@@ -8,7 +8,10 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
 use thalweg::superblock::SUPERBLOCK_NAME;
-use thalweg::{Config, ControlError, Engine, Offset, OpenError, Partition, PartitionInfo};
+use thalweg::{
+    AttachError, Config, ControlError, Engine, Offset, OpenError, Partition, PartitionInfo, ReadFrom,
+    SharedReader,
+};
 
 use crate::Global;
 pub(crate) use crate::config::engine::for_data_dir as config;
@@ -60,8 +63,18 @@ pub(crate) fn open_or_make(config: Config) -> anyhow::Result<Engine> {
     open_with(config, Engine::open)
 }
 
-fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> anyhow::Result<Engine> {
-    let data_dir = config.data_dir.clone();
+/// A reader that takes no lock, and counts the records that it finds trimmed. None for a replica.
+pub(crate) fn reader(data_dir: &Path, name: &str, from: ReadFrom) -> anyhow::Result<Option<SharedReader>> {
+    require_data_dir(data_dir)?;
+    match with_spinner(data_dir, || SharedReader::open(data_dir, name, from)) {
+        Err(AttachError::Replica(_)) => Ok(None),
+        Err(AttachError::NoSuchPartition(_)) => Err(no_partition(name)),
+        Err(AttachError::Open(error)) => Err(explain(error, data_dir)),
+        opened => Ok(Some(opened?.skip_trimmed())),
+    }
+}
+
+fn with_spinner<T>(data_dir: &Path, open: impl FnOnce() -> T) -> T {
     let (opened_to, opened) = mpsc::channel::<()>();
     let message = format!("opening {}", data_dir.display());
     let spinner = std::thread::spawn(move || {
@@ -72,11 +85,16 @@ fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> a
             spinner.finish_and_clear();
         }
     });
-    let engine = open(config);
+    let result = open();
     drop(opened_to);
     // A spinner that panicked has nothing to say about the engine.
     let _ = spinner.join();
-    let engine = engine.map_err(|error| explain(error, &data_dir))?;
+    result
+}
+
+fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> anyhow::Result<Engine> {
+    let data_dir = config.data_dir.clone();
+    let engine = with_spinner(&data_dir, || open(config)).map_err(|error| explain(error, &data_dir))?;
     let (chosen, commit) = (engine.backend(), engine.commit());
     tracing::info!(
         backend = %chosen.kind, reason = chosen.reason, commit = %commit.strategy, polls = commit.polls,
@@ -90,7 +108,7 @@ fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     let hint = match &error {
         OpenError::Lock(thalweg::LockError::Held { .. }) => Some(
             "only one process at a time can open a data directory: stop the other process, or wait for it \
-             to exit; `log read` and `log tail` can run beside one that has --share-tail",
+             to exit; `log read`, `log tail` and `log export` can run beside it, except on a replica",
         ),
         OpenError::NoSpace { .. } => Some(
             "free some disk space, or create the directory with a smaller wal.file_bytes in the --config \
@@ -106,14 +124,16 @@ fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     }
 }
 
+fn no_partition(name: &str) -> anyhow::Error {
+    anyhow!("there is no partition {name:?}").context(crate::errors::Hint(
+        "`thalweg log list` shows the existing partitions; `thalweg log create` creates one".into(),
+    ))
+}
+
 /// The partition of that name, which must exist.
 pub(crate) fn partition(engine: &Engine, name: &str) -> anyhow::Result<Partition> {
     engine.partition(name).map_err(|error| match error {
-        ControlError::NoSuchPartition(_) => {
-            anyhow!("there is no partition {name:?}").context(crate::errors::Hint(
-                "`thalweg log list` shows the existing partitions; `thalweg log create` creates one".into(),
-            ))
-        }
+        ControlError::NoSuchPartition(_) => no_partition(name),
         other => anyhow!(other),
     })
 }

@@ -2,8 +2,10 @@
 
 mod callers;
 mod deadlines;
+mod exit;
 mod footprint;
 mod processes;
+mod restarts;
 mod shared;
 
 use std::time::Duration;

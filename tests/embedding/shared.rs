@@ -119,13 +119,13 @@ fn a_reader_learns_that_its_shard_has_halted() {
     assert!(matches!(error, AttachError::WriterStopped(_)), "{error}");
 }
 
-fn open_small_files(directory: &Directory) -> Engine {
+pub(super) fn open_small_files(directory: &Directory) -> Engine {
     Engine::open(Config { data_dir: directory.path(), ..thalweg_tests::small() }).unwrap()
 }
 
 /// Appends `records` to the partition `rare`, among many to `bulk`. Only a file without a live record is
 /// recycled, so `bulk` goes on alone until one is.
-fn write_and_recycle(engine: &Engine, records: u64) {
+pub(super) fn write_and_recycle(engine: &Engine, records: u64) {
     let [rare, bulk] = ["rare", "bulk"].map(|name| engine.open_or_create(name, Default::default()).unwrap());
     let recycled = || engine.stats(0).wait().unwrap().files_recycled;
     let (before, timeout) = (recycled(), Instant::now() + TIMEOUT);
@@ -185,10 +185,7 @@ fn a_reader_whose_files_a_later_writer_has_recycled_skips_nothing() {
         write_and_recycle(&engine, 100);
         let found: Result<Vec<_>, _> =
             reader.map(|batch| batch.map(|it| offset(Some(it)).unwrap())).collect();
-        match found {
-            Ok(offsets) => assert_eq!(offsets, Vec::from_iter(0..50)),
-            Err(error) => assert!(matches!(error, AttachError::WriterStopped(_)), "{error}"),
-        }
+        assert_eq!(found.unwrap(), Vec::from_iter(0..50));
     }
 }
 

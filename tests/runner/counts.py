@@ -19,7 +19,7 @@ THALWEG_CUT_EVERY        3       3       1       one operation in so many gets a
 THALWEG_PLANTED_FINDS    1       1       3       series of worlds that must find each planted bug
 THALWEG_FUZZ_SECONDS     0       1       10      seconds of fuzzing for each decoder
 THALWEG_KILLS            4       10      50      cycles of kill -9 on each backend
-THALWEG_READER_FAULTS    10      60      1000    kills and stops of a reader in another process
+THALWEG_READER_FAULTS    10      60      1000    kills of a reader in another process, and of its writer
 THALWEG_FUSE_STATES      1000    1000    3000    disk states after a power cut on FUSE
 THALWEG_BLOCK_IMAGES     60      60      500     images of ext4, and of XFS
 THALWEG_LIVE_CUTS        6       6       20      power cuts under a running engine

@@ -1,79 +1,50 @@
 //! `thalweg log tail -f`: follows a partition through any number of writers.
 
 use std::thread::sleep;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use thalweg::{AttachError, BatchView, Config, Offset, PartitionInfo, ReadFrom, SharedReader};
-use thalweg_io::lock::LOCK_FILE;
+use anyhow::{Context, ensure};
+use thalweg::{AttachError, Config, Offset, PartitionInfo, ReadFrom};
 
-use crate::log::origin::{self, Origin, warn_if_skipped};
+use crate::log::origin::warn_if_skipped;
 use crate::log::records::{Printer, Start};
+use crate::open;
 
-/// How often a running writer is polled.
-const RECORD_PAUSE: Duration = Duration::from_millis(2);
-/// How often the directory is polled for a writer.
-const WRITER_PAUSE: Duration = Duration::from_millis(200);
+/// The shortest pause between two polls that find nothing.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
 
 /// Prints the records from `next` on, until the printer has had enough.
 pub(super) fn follow(
     config: &Config,
     partition: &PartitionInfo,
-    mut next: Offset,
+    next: Offset,
     printer: &mut Printer,
 ) -> anyhow::Result<()> {
-    // Each writer writes the lock file as it starts. The directory is not kept open, which would lock it.
-    let last_start = || config.data_dir.join(LOCK_FILE).metadata().and_then(|it| it.modified()).ok();
     let name = &partition.name;
-    let check = |now: &PartitionInfo| {
-        anyhow::ensure!(now.id == partition.id, "{name:?} was deleted and created again");
-        Ok(())
+    let open = |from| {
+        let reader = open::reader(&config.data_dir, name, from)?;
+        let reader = reader.with_context(|| {
+            format!("cannot follow {name:?}: it is a replica, whose end may be truncated")
+        })?;
+        ensure!(reader.info().id == partition.id, "{name:?} was deleted and created again");
+        Ok(reader)
     };
-    let mut read_after: Option<SystemTime> = None;
-    while !printer.is_done() {
-        printer.flush()?;
-        let started = last_start();
-        // This also gives a writer that is starting the time to share its tail.
-        sleep(WRITER_PAUSE);
-        if let Some(reader) = origin::attach(config, name, ReadFrom::Offset(next))? {
-            check(reader.info())?;
-            (next, read_after) = (follow_writer(reader, printer)?, None);
-        } else if started != read_after {
-            let mut origin = match Origin::open(config.clone(), name) {
-                Err(_) if origin::attach(config, name, ReadFrom::Latest)?.is_some() => continue,
-                opened => opened?,
-            };
-            check(&origin.info)?;
-            let (batches, end) = (origin.batches(next)?, origin.info.flushed);
-            // Before printing, which may block: the open directory locks a writer out.
-            origin.close()?;
-            let mut start = Start::Offset(next);
-            for batch in &batches {
-                if start.visit_batch(batch, &mut |record| printer.record(record))?.is_break() {
-                    break;
-                }
-            }
-            next = batches.last().map_or(end, BatchView::end_offset);
-            read_after = started.filter(|_| next >= end);
-        }
-    }
-    printer.flush()
-}
-
-/// Returns where to go on when the writer has stopped.
-fn follow_writer(mut reader: SharedReader, printer: &mut Printer) -> anyhow::Result<Offset> {
+    let mut reader = open(ReadFrom::Offset(next))?;
     while !printer.is_done() {
         let (mut start, skipped) = (Start::Offset(reader.position()), reader.skipped());
         let next = reader.try_next();
-        warn_if_skipped(&reader.info().name, reader.skipped() - skipped);
-        match next {
-            Ok(Some(batch)) => _ = start.visit_batch(&batch, &mut |record| printer.record(record))?,
-            Ok(None) => {
+        warn_if_skipped(name, reader.skipped() - skipped);
+        if let Err(AttachError::NoSuchPartition(_)) = next {
+            // Its error says what has become of the name.
+            open(ReadFrom::Latest)?;
+        }
+        match next? {
+            Some(batch) => _ = start.visit_batch(&batch, &mut |record| printer.record(record))?,
+            None => {
                 printer.flush()?;
-                sleep(RECORD_PAUSE);
+                sleep(reader.poll_interval().max(PAUSE_MIN));
             }
-            Err(AttachError::WriterStopped(_)) => break,
-            Err(error) => return Err(error.into()),
         }
     }
-    Ok(reader.position())
+    printer.flush()
 }

@@ -15,9 +15,6 @@ use crate::values::number;
 
 /// Arguments of `thalweg log tail`.
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "A writer that runs at the same time must share its tail: start it with --share-tail."
-)]
 pub(crate) struct TailArgs {
     /// The partition's name
     name: String,

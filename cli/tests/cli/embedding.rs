@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 
 use thalweg::{Config, Engine, PartitionConfig};
 
-use crate::home::{Home, PATIENCE, Ran, signal, wait_for, wait_until};
+use crate::home::{Home, Ran, signal, wait_for, wait_until};
 
 fn sharing_writer(home: &Home, lines: &str) -> Child {
     let mut writer = home.command(["log", "append", "p", "--share-tail=8MiB"]);
@@ -57,12 +57,9 @@ fn a_tail_does_not_go_on_in_another_partition_of_the_same_name() {
     home.feed("log append p --create", b"old\n").quiet();
     let mut tail = home.spawn("log tail p -f --max 2", Stdio::null());
     assert_eq!(BufReader::new(tail.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap(), "old");
-    // It must not be stopped while it holds the lock.
-    let lock = thalweg_io::DirLock::acquire(&home.path("data"), PATIENCE).unwrap();
     signal(&tail, "STOP");
     let stat = format!("/proc/{}/stat", tail.id());
     wait_until("it has stopped", || std::fs::read_to_string(&stat).unwrap().contains(") T "));
-    drop(lock);
     let replaced = [home.run("log delete p --yes"), home.run("log append p --create new newer")];
     signal(&tail, "CONT");
     replaced.iter().for_each(|ran| _ = ran.succeeds());

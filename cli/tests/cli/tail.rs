@@ -1,4 +1,4 @@
-//! Tail: the last records. And the lock of a writer that does not share its tail.
+//! Tail: the last records. And the lock of a writer.
 
 use std::process::{Child, Stdio};
 
@@ -39,11 +39,14 @@ fn owner(home: &Home) -> Child {
 }
 
 #[test]
-fn a_directory_in_use_is_refused_with_the_name_of_its_owner() {
+fn a_directory_in_use_is_read_and_otherwise_refused_with_the_name_of_its_owner() {
     let home = five();
     let mut child = owner(&home);
     let owner = format!("locked by process {}", child.id());
-    home.run("log tail p").fails(1, &["cannot open", "data", &owner, "stop the other process, or wait"]);
+    for command in ["log read p", "log tail p", "log export p -"] {
+        assert_eq!(home.run(command).quiet(), "0\n1\n2\n3\n4\n");
+    }
+    home.run("log list").fails(1, &["cannot open", "data", &owner, "stop the other process, or wait"]);
     home.run("verify").fails(2, &[&owner]);
     signal(&child, "INT");
     assert_eq!(wait_for(&mut child), Some(130));

@@ -2,6 +2,7 @@
 
 mod accepting;
 mod closing;
+mod following;
 mod joints;
 mod reading;
 mod retaining;

@@ -1,10 +1,12 @@
 //! Step 2, from disk: reads what was planned, with concurrent requests if it lies in several places.
 
 use futures_util::future::join_all;
-use thalweg_io::{Backend, Reactor};
+use thalweg_io::{BLOCK, Backend, Reactor};
 
+use crate::files::reread;
 use crate::ids::{FileNumber, Offset};
 use crate::mailbox::fetch::{FetchRequest, Unchecked};
+use crate::manifest::SegmentKind;
 use crate::planted::{Planted, planted};
 use crate::read::extents::{Extent, Place, extents};
 use crate::read::locate::{Target, may_reach};
@@ -15,6 +17,7 @@ use crate::segment::{IndexEntry, ReadError, SegmentReader, read_trailer};
 use crate::state::Core;
 use crate::state::partitions::TailEntry;
 use crate::state::runs::RunRef;
+use crate::wal::file_header::FileHeader;
 
 /// What was read, and where to go on.
 pub(crate) struct Read {
@@ -79,7 +82,7 @@ pub(super) async fn read_runs<B: Backend>(
         let segment = core.files.open(core.path(run.file), run.file).await.map_err(failure)?;
         let reader = SegmentReader::new(&core.scheduler, request.class(), segment.id(), segment.len());
         let index = core.files.index(&segment, &reader, run.first_entry, run.entry_count).await;
-        if core.is_read_only && matches!(target, Target::Timestamp(..)) {
+        if core.is_read_only {
             check_not_recycled(core, run.file, &segment).await.map_err(failure)?;
         }
         Ok(((*run, index.map_err(failure)?, segment), (run.file, reader)))
@@ -98,15 +101,19 @@ pub(super) async fn read_runs<B: Backend>(
     }
 }
 
-/// A search by time trusts the index without reading the batches that it passes over. The index is another
-/// segment's if a writer has recycled the file.
+/// The index is another segment's if a writer has recycled the file, and the records that it lacks would pass
+/// for compacted. Only promoted segments are recycled, and their WAL header is overwritten before the index.
 async fn check_not_recycled<B: Backend>(
     core: &Core<B>,
     file: FileNumber,
     segment: &OpenSegment<B>,
 ) -> Result<(), ReadError> {
+    let meta = core.state().segments.get(file).map(|it| (it.meta.kind, it.meta.footer_crc));
+    let Some((SegmentKind::Promoted, footer_crc)) = meta else { return Ok(()) };
     let trailer = read_trailer(&core.reactor, segment.id(), segment.len()).await?;
-    match core.state().segments.get(file).is_some_and(|it| it.meta.footer_crc == trailer.footer_crc) {
+    let block = reread::read(&core.reactor, segment.id(), 0, BLOCK).await.unwrap_or_default();
+    let is_reused = FileHeader::read(&block).is_ok_and(|header| header.sequence.0 >= trailer.sequence_end);
+    match footer_crc == trailer.footer_crc && !is_reused {
         true => Ok(()),
         false => Err(ReadError::new(segment.len(), "the segment does not match its manifest entry")),
     }

@@ -1,5 +1,6 @@
 //! Finds a shard's runs: in index files where those are valid, and otherwise in the segments' footers.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
@@ -12,7 +13,12 @@ use crate::paging::format::{Header, IndexedSegment, RECORD_BYTES, index_number, 
 use crate::recovery::footer::read_footer;
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::replay::FoundSegment;
+use crate::recovery::truncations::Truncations;
 use crate::state::runs::{RunKind, RunRef};
+use crate::wal::scan::Scan;
+
+/// The footers that were read before, by file and checksum.
+pub(crate) type Footers = BTreeMap<(FileNumber, u32), FoundSegment>;
 
 /// The summary of a valid index file.
 pub(crate) struct FoundIndex {
@@ -35,10 +41,12 @@ impl FoundRuns {
         FoundRuns { footers, ..FoundRuns::default() }
     }
 
+    /// Takes footers out of `known` instead of reading them. After an error, it has those that were read.
     pub(super) async fn read<B: Backend>(
         reactor: &Reactor<B>,
         place: &ShardPlace,
         loaded: &StoredManifest,
+        known: &mut Footers,
     ) -> Result<FoundRuns, RecoverError> {
         let listed = reactor.list(&place.dir).await;
         let entries = listed.map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
@@ -66,10 +74,27 @@ impl FoundRuns {
             }
         }
         found.indexes.reverse();
-        for meta in loaded.manifest.segments.values().filter(|meta| !covered.contains(&meta.file)) {
-            found.footers.push(read_footer(reactor, place, meta).await?);
+        let uncovered = || loaded.manifest.segments.values().filter(|meta| !covered.contains(&meta.file));
+        for meta in uncovered() {
+            if let Entry::Vacant(new) = known.entry((meta.file, meta.footer_crc)) {
+                new.insert(read_footer(reactor, place, meta).await?);
+            }
         }
+        found.footers.extend(uncovered().filter_map(|meta| known.remove(&(meta.file, meta.footer_crc))));
         Ok(found)
+    }
+
+    /// Replaying a truncation needs the runs that it clips.
+    pub(super) async fn discard_truncated<B: Backend>(
+        &mut self,
+        reactor: &Reactor<B>,
+        place: &ShardPlace,
+        loaded: &StoredManifest,
+        scan: &Scan,
+    ) -> Result<(), RecoverError> {
+        let truncations = Truncations::collect(&scan.groups);
+        let is_truncated = |(id, page): &(PartitionId, RunRef)| truncations.reach_below(*id, page.end_offset);
+        self.discard(reactor, place, loaded, |index| index.pages.iter().any(is_truncated)).await
     }
 
     /// Reads footers in place of the index files that `is_unusable` names.

@@ -1,5 +1,7 @@
 //! Opening a data directory: creates a new one, or rebuilds each shard's state from its files.
 
+pub(crate) mod cursor;
+pub(crate) mod follow;
 mod footer;
 pub(crate) mod format;
 pub(crate) mod indexes;

@@ -12,29 +12,27 @@ use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor, Region};
 use crate::config::Config;
 use crate::config::sizes::Sizes;
 use crate::files::names::file_path;
-use crate::ids::{GroupNumber, PartitionId, ShardId};
+use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
 use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
 use crate::manifest::{Change, Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
 use crate::metrics::Metrics;
-use crate::recovery::indexes::FoundRuns;
+use crate::recovery::indexes::{Footers, FoundRuns};
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::quarantine::Quarantine;
-use crate::recovery::replay::{Found, FoundSegment, check_revision};
-use crate::recovery::truncations::Truncations;
+use crate::recovery::replay::{Found, check_revision};
 use crate::scheduler::{Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
 use crate::state::core::ManifestPair;
 use crate::state::polling::Polling;
-use crate::state::runs::RunRef;
 use crate::state::{Core, State, StateCell};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
 use crate::wal::lease::Leases;
 use crate::wal::life::{WalIdentity, strays};
-use crate::wal::scan::{Scan, scan, scan_closed};
+use crate::wal::scan::{FoundGroup, Scan, scan, scan_closed};
 
 /// Bounds on the files a ring may grow to.
 const WAL_FILES_RANGE: (u64, u64) = (3, 64);
@@ -151,7 +149,10 @@ pub(crate) struct FoundAtomic {
 
 /// The parts of joint appends in a WAL.
 pub(crate) fn atomics(scan: &Scan) -> Vec<FoundAtomic> {
-    let groups = scan.groups.iter();
+    atomics_in(scan.groups.iter())
+}
+
+pub(super) fn atomics_in<'a>(groups: impl Iterator<Item = &'a FoundGroup>) -> Vec<FoundAtomic> {
     let controls =
         groups.flat_map(|group| group.controls.iter().map(move |control| (group.header.number, control)));
     controls
@@ -226,7 +227,7 @@ impl<B: Backend> Recovering<B> {
     ) -> Result<Self, RecoverError> {
         let directory = place.superblock.directory;
         let loaded = load_stored(reactor, &place.dir, place.shard, directory, mode).await?;
-        let mut runs = FoundRuns::read(reactor, &place, &loaded).await?;
+        let mut runs = FoundRuns::read(reactor, &place, &loaded, &mut Footers::new()).await?;
         let scan = scan_wal(reactor, &place, &loaded, mode).await;
         let scan = scan.map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
         let decision = decide(&scan.tail);
@@ -238,10 +239,7 @@ impl<B: Backend> Recovering<B> {
             });
         }
         check_revision(&place, &loaded, &scan)?;
-        // Replaying a truncation needs the runs that it clips.
-        let truncations = Truncations::collect(&scan.groups);
-        let is_truncated = |(id, page): &(PartitionId, RunRef)| truncations.reach_below(*id, page.end_offset);
-        runs.discard(reactor, &place, &loaded, |index| index.pages.iter().any(is_truncated)).await?;
+        runs.discard_truncated(reactor, &place, &loaded, &scan).await?;
         let reactor = reactor.clone();
         Ok(Recovering { place, reactor, config, loaded, scan, mode, decision, runs, has_writer: false })
     }
@@ -253,10 +251,9 @@ impl<B: Backend> Recovering<B> {
         config: Arc<Config>,
         loaded: StoredManifest,
         scan: Scan,
-        footers: Vec<FoundSegment>,
+        runs: FoundRuns,
     ) -> Self {
         let (reactor, mode, decision) = (reactor.clone(), OpenMode::Read, Decision::End);
-        let runs = FoundRuns::of_footers(footers);
         Recovering { place, reactor, config, loaded, scan, mode, decision, runs, has_writer: true }
     }
 

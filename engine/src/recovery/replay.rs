@@ -76,8 +76,17 @@ pub(crate) fn check_files(
 /// # Errors
 /// [`RecoverError::Damaged`].
 pub(crate) fn check_revision(place: &ShardPlace, loaded: &Loaded, scan: &Scan) -> Result<(), RecoverError> {
+    check_witnessed(place, loaded, scan.revision)
+}
+
+/// As [`check_revision`], for one group.
+pub(super) fn check_witnessed(
+    place: &ShardPlace,
+    loaded: &Loaded,
+    witnessed: Option<Witnessed>,
+) -> Result<(), RecoverError> {
     let known = loaded.manifest.revision;
-    if let Some(witnessed) = scan.revision
+    if let Some(witnessed) = witnessed
         && witnessed.revision > known
     {
         let Witnessed { revision, said_by, file, position } = witnessed;

@@ -95,7 +95,7 @@ pub async fn scan<B: Backend>(
     mode: OpenMode,
 ) -> io::Result<Scan> {
     let found = find_files(reactor, dir, files, strays, identity, mode, Reach::Everything).await?;
-    Ok(walk_files(reactor, found, identity, outside_durable, Reach::Everything).await)
+    Ok(walk_files(reactor, found, identity, outside_durable, Reach::Everything, None).await)
 }
 
 /// How far after the last group a scan checks the mark of a clean close. An older release that opens the
@@ -113,7 +113,7 @@ pub(crate) async fn scan_closed<B: Backend>(
     mode: OpenMode,
 ) -> io::Result<Option<Scan>> {
     let found = find_files(reactor, dir, files, &[], identity, mode, Reach::Groups).await?;
-    let scan = walk_files(reactor, found, identity, last, Reach::Groups).await;
+    let scan = walk_files(reactor, found, identity, last, Reach::Groups, None).await;
     if scan.tail.missing == last.next() && scan.tail.later_durable.is_none() {
         return Ok(Some(scan));
     }
@@ -123,12 +123,25 @@ pub(crate) async fn scan_closed<B: Backend>(
     Ok(None)
 }
 
+/// Reads the groups up to `last`, and ignores what follows, which a writer may be changing.
+pub(crate) async fn scan_up_to<B: Backend>(
+    reactor: &Reactor<B>,
+    dir: &Path,
+    files: impl Iterator<Item = FileNumber>,
+    identity: &WalIdentity,
+    last: GroupNumber,
+) -> io::Result<Scan> {
+    let found = find_files(reactor, dir, files, &[], identity, OpenMode::Read, Reach::Groups).await?;
+    Ok(walk_files(reactor, found, identity, last, Reach::Groups, Some(last.next())).await)
+}
+
 async fn walk_files<B: Backend>(
     reactor: &Reactor<B>,
     found: Vec<FoundFile>,
     identity: &WalIdentity,
     outside_durable: GroupNumber,
     reach: Reach,
+    end: Option<GroupNumber>,
 ) -> Scan {
     let mut walk = Walk {
         identity,
@@ -153,7 +166,7 @@ async fn walk_files<B: Backend>(
             Life::Spare | Life::Headless(_) => None,
         });
         // A later life may start at a group that this file has too: the log was cut there.
-        let limit = later.min();
+        let limit = later.chain(end).min();
         walk.file(reactor, *index, file, header, limit).await;
     }
     let mut headerless = found.iter().filter(|file| !matches!(file.life, Life::Live(_)));
@@ -278,7 +291,7 @@ impl Walk<'_> {
         while limit.is_none_or(|limit| self.expected < limit) {
             let claimed = GroupHeader::read(bytes.from(at, BLOCK).await).map_or(0, |group| group.len);
             let rest = bytes.from(at, claimed as usize).await;
-            match self.group(index, header, previous, rest, at) {
+            match read_group(self.identity, self.expected, index, header, previous, rest, at) {
                 Ok(group) => {
                     at = group.end as usize;
                     previous = group.header.crc;
@@ -306,66 +319,6 @@ impl Walk<'_> {
             }
         }
         self.previous = Some(previous);
-    }
-
-    /// The group at `at`, whose file goes on with `rest`, if it is whole and the one that belongs there.
-    fn group(
-        &self,
-        index: usize,
-        file: &FileHeader,
-        previous: u32,
-        rest: &[u8],
-        at: usize,
-    ) -> Result<FoundGroup, TailState> {
-        if rest.len() < BLOCK {
-            return Err(TailState::Untouched); // the file is full
-        }
-        if rest[..BLOCK] == [0; BLOCK] {
-            return Err(TailState::Untouched);
-        }
-        let header = GroupHeader::read(rest).map_err(|error| TailState::Broken(error.to_string()))?;
-        if (header.sequence, header.salt) != (file.sequence, file.salt) && !planted(Planted::NoSalt) {
-            return Err(TailState::Untouched); // an earlier life of the file
-        }
-        let right = header.shard == self.identity.shard
-            && header.position == at as u64
-            && header.number == self.expected
-            && header.previous == previous;
-        if !right && !planted(Planted::NoSalt) && !planted(Planted::NoPositionCheck) {
-            let (number, position) = (header.number, header.position);
-            return Err(TailState::Broken(format!(
-                "holds group {number} of byte {position}, but group {} was expected",
-                self.expected
-            )));
-        }
-        let mut placed = Vec::new();
-        let (mut controls, mut replica_controls) = (Vec::new(), Vec::new());
-        let mut flaw = None;
-        let start = WalPosition::new(file.sequence, at as u64, stride(self.identity.file_bytes));
-        let checked = check_batches(&header, rest, |position, batch| {
-            if batch.kind == BatchKind::Control {
-                match AnyControl::decode(batch, &rest[position..position + batch.len as usize]) {
-                    Ok(AnyControl::Catalog(control)) => controls.push(control),
-                    Ok(AnyControl::Replica(control)) => replica_controls.push(control),
-                    Err(error) => flaw = Some(error),
-                }
-                return;
-            }
-            placed.push(Placed {
-                partition: batch.partition,
-                base_offset: batch.base_offset,
-                span: batch.offset_span,
-                epoch: batch.leader_epoch,
-                position: WalPosition(start.0 + position as u64),
-                len: batch.len,
-                max_timestamp_ms: batch.max_timestamp_ms,
-            });
-        });
-        if let Some(error) = checked.err().or(flaw).filter(|_| !planted(Planted::TornGroupKept)) {
-            return Err(TailState::Broken(error.to_string()));
-        }
-        let end = at + (header.len as usize).next_multiple_of(BLOCK);
-        Ok(FoundGroup { header, file: index, end: end as u64, placed, controls, replica_controls })
     }
 
     /// Looks at every block behind a missing group for headers of this life: each says how far the
@@ -417,4 +370,64 @@ impl Walk<'_> {
             self.revision = Some(Witnessed { revision, said_by, file, position });
         }
     }
+}
+
+/// The group at `at`, whose file goes on with `rest`, if it is whole and the one that belongs there.
+pub(crate) fn read_group(
+    identity: &WalIdentity,
+    expected: GroupNumber,
+    index: usize,
+    file: &FileHeader,
+    previous: u32,
+    rest: &[u8],
+    at: usize,
+) -> Result<FoundGroup, TailState> {
+    if rest.len() < BLOCK {
+        return Err(TailState::Untouched); // the file is full
+    }
+    if rest[..BLOCK] == [0; BLOCK] {
+        return Err(TailState::Untouched);
+    }
+    let header = GroupHeader::read(rest).map_err(|error| TailState::Broken(error.to_string()))?;
+    if (header.sequence, header.salt) != (file.sequence, file.salt) && !planted(Planted::NoSalt) {
+        return Err(TailState::Untouched); // an earlier life of the file
+    }
+    let right = header.shard == identity.shard
+        && header.position == at as u64
+        && header.number == expected
+        && header.previous == previous;
+    if !right && !planted(Planted::NoSalt) && !planted(Planted::NoPositionCheck) {
+        let (number, position) = (header.number, header.position);
+        return Err(TailState::Broken(format!(
+            "holds group {number} of byte {position}, but group {expected} was expected"
+        )));
+    }
+    let mut placed = Vec::new();
+    let (mut controls, mut replica_controls) = (Vec::new(), Vec::new());
+    let mut flaw = None;
+    let start = WalPosition::new(file.sequence, at as u64, stride(identity.file_bytes));
+    let checked = check_batches(&header, rest, |position, batch| {
+        if batch.kind == BatchKind::Control {
+            match AnyControl::decode(batch, &rest[position..position + batch.len as usize]) {
+                Ok(AnyControl::Catalog(control)) => controls.push(control),
+                Ok(AnyControl::Replica(control)) => replica_controls.push(control),
+                Err(error) => flaw = Some(error),
+            }
+            return;
+        }
+        placed.push(Placed {
+            partition: batch.partition,
+            base_offset: batch.base_offset,
+            span: batch.offset_span,
+            epoch: batch.leader_epoch,
+            position: WalPosition(start.0 + position as u64),
+            len: batch.len,
+            max_timestamp_ms: batch.max_timestamp_ms,
+        });
+    });
+    if let Some(error) = checked.err().or(flaw).filter(|_| !planted(Planted::TornGroupKept)) {
+        return Err(TailState::Broken(error.to_string()));
+    }
+    let end = at + (header.len as usize).next_multiple_of(BLOCK);
+    Ok(FoundGroup { header, file: index, end: end as u64, placed, controls, replica_controls })
 }

@@ -38,8 +38,8 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     let both = vec![(orders.clone(), Record::new("paid").into()), (audit, Record::new("seen").into())];
     engine.append_atomic(both).wait()?;
 
-    engine.share_tail(32 << 20)?; // in the writer
-    let mut reader = thalweg::SharedReader::attach(dir, "orders", ReadFrom::Latest)?; // in any process
+    engine.share_tail(32 << 20)?; // optional, in the writer
+    let mut reader = thalweg::SharedReader::open(dir, "orders", ReadFrom::Latest)?; // in any process
     orders.append("news").wait()?;
     if let Some(batch) = reader.spin_next() {
         println!("another process has read offset {}", batch?.base_offset());

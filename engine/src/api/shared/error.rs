@@ -13,8 +13,9 @@ pub enum AttachError {
     /// No running writer shares its tail.
     #[error("no running process shares the tail of {0}")]
     NotShared(PathBuf),
-    /// The writer has closed the log or died. The log may have more records: attach to the next writer, or
-    /// open the directory, and go on at [`position`](crate::SharedReader::position).
+    /// The writer has closed the log or died, and the reader has returned all its durable records. A reader
+    /// from [`open`](crate::SharedReader::open) gets this only if it has returned others too, at
+    /// [`ReadLevel::Accepted`](crate::ReadLevel::Accepted): the next writer may reuse their offsets.
     #[error("the writer of {0} has stopped")]
     WriterStopped(PathBuf),
     /// The partition does not exist, or was deleted.
@@ -29,4 +30,7 @@ pub enum AttachError {
     /// The offset is outside the log, or its records are corrupt.
     #[error(transparent)]
     Fetch(#[from] PartitionError<FetchError>),
+    /// The directory no longer holds the log that the reader has read, as after a restore from a backup.
+    #[error("{0} was removed, replaced or rolled back while it was being read")]
+    Replaced(PathBuf),
 }

@@ -1,9 +1,13 @@
-//! Readers in other processes: a ring in shared memory for the tail, and the files for the rest.
+//! Readers in other processes: a snapshot of the files, and then a ring in shared memory or the WAL.
 
+mod attachment;
+mod directory;
 mod error;
 mod reader;
+mod ring_tail;
 mod snapshot;
 mod tail;
+mod wal_tail;
 
 use std::io;
 use std::path::PathBuf;
@@ -43,8 +47,8 @@ impl Sharing {
 }
 
 impl Log {
-    /// Lets other processes read this log with a [`SharedReader`], until it is closed. A second call changes
-    /// nothing.
+    /// Lets the [`SharedReader`]s of other processes follow this log in memory instead of polling its files,
+    /// until it is closed. A second call changes nothing.
     ///
     /// Each shard copies its commits to a ring of `bytes` in `/dev/shm`, or of [`Config::cache_bytes_min`] if
     /// that is more. Any process that may read the data directory's files may attach.

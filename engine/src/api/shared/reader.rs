@@ -1,116 +1,41 @@
-//! A reader that catches up from a snapshot of the files, and then follows the ring.
+//! A reader that catches up from a snapshot of the files, and then follows the ring or the WAL.
 
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg_io::fork::ProcessLocal;
-use thalweg_io::shared::RingReader;
-use thalweg_io::{BlockingBackend, CommitStrategy, Nanos, Reactor, monotonic};
-
-use super::snapshot::Snapshot;
+use super::AttachError;
+use super::attachment::{Attachment, Files};
+use super::directory::{ShardDirectory, retry};
 use super::tail::{NeedsFiles, Tail};
-use super::{AttachError, ring_name};
-use crate::api::fetching::{FetchOptions, Fetched};
-use crate::api::partition::Partition;
-use crate::config::Config;
-use crate::ids::{GroupNumber, Offset, PartitionId, ShardId};
+use crate::api::fetching::Fetched;
+use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 use crate::mailbox::query::PartitionInfo;
 use crate::record::BatchView;
-use crate::recovery::live::Footers;
-use crate::recovery::open::{OpenError, existing_superblock};
-use crate::recovery::recover::ShardPlace;
 
-/// An error that this many snapshots in a row give is corruption, and not a race with the writer.
-const ATTEMPTS_MAX: u32 = 30;
-/// How often an idle reader asks whether the writer is alive, µs.
-const LIVENESS_US: u64 = 100_000;
-/// How long a reader waits for a writer that has only just begun to share.
-const START_US: u64 = 5_000_000;
-/// A blocking reader polls with pauses that double up to this.
+/// A blocking reader polls a ring with pauses that double up to this.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
+/// The pause for a caller that polls a ring itself.
+const RING_INTERVAL: Duration = Duration::from_micros(200);
 
-/// One shard of the writer's log.
-struct Attachment {
-    config: Arc<Config>,
-    place: ShardPlace,
-    ring: RingReader,
-    footers: Footers,
-}
-
-/// The partition in a snapshot.
-struct Files {
-    partition: Partition,
-    info: PartitionInfo,
-    /// Where the ring goes on after the snapshot.
-    position: u64,
-    /// How many files the writer had recycled before the snapshot.
-    generation: u64,
-    snapshot: ProcessLocal<Snapshot>,
-}
-
-impl Attachment {
-    fn stopped(&self) -> AttachError {
-        AttachError::WriterStopped(self.config.data_dir.clone())
-    }
-
-    /// Takes a snapshot. A partition with another id than `id` is a new one of the same name.
-    fn files(&mut self, name: &str, id: Option<PartitionId>) -> Result<Files, AttachError> {
-        let (timeout, generation) = (monotonic().plus_us(START_US), self.ring.generation());
-        let progress = loop {
-            let is_alive = !self.ring.is_closed() && self.ring.has_writer();
-            match self.ring.progress() {
-                Some(progress) if is_alive => break progress,
-                None if is_alive && monotonic() < timeout => std::thread::sleep(PAUSE_MAX),
-                _ => return Err(self.stopped()),
-            }
-        };
-        let durable = GroupNumber(progress.sequence);
-        let snapshot = Snapshot::take(&self.config, &self.place, durable, &mut self.footers)?;
-        let missing = || AttachError::NoSuchPartition(name.to_owned());
-        let partition = snapshot.log.partition(name).ok().filter(|it| id.is_none_or(|id| id == it.id()));
-        let partition = partition.ok_or_else(missing)?;
-        if partition.as_replica().is_some() {
-            return Err(AttachError::Replica(name.to_owned()));
-        }
-        let info = partition.describe().wait().ok_or_else(missing)?;
-        Ok(Files { partition, info, position: progress.committed, generation, snapshot })
-    }
-}
-
-/// Repeats `attempt` while its errors may come from files that the writer has changed.
-fn retry<T>(mut attempt: impl FnMut() -> Result<T, AttachError>) -> Result<T, AttachError> {
-    let mut attempts = 1;
-    loop {
-        let result = attempt();
-        let may_be_race = match &result {
-            Err(AttachError::Open(OpenError::Shard { .. })) => true,
-            Err(AttachError::Fetch(error)) => matches!(error.source, FetchError::Storage { .. }),
-            _ => false,
-        };
-        if !may_be_race || attempts == ATTEMPTS_MAX {
-            return result;
-        }
-        attempts += 1;
-    }
-}
-
-/// Reads a partition of a log that another process writes, and that has called
-/// [`share_tail`](crate::Log::share_tail). It gives checked batches in offset order, as a
-/// [`Reader`](crate::Reader) does.
+/// Reads a partition from any process, whether the log's writer runs, has stopped or restarts. It gives
+/// checked batches in offset order, as a [`Reader`](crate::Reader) does, and by default only those that
+/// recovery keeps. It takes no lock and writes nothing, so a writer never waits for it.
 ///
-/// At the end of the partition it reads shared memory, without a system call per record. When it starts, or
-/// falls behind by more than that memory holds, it reads the files. It takes no lock and writes nothing, so
-/// the writer never waits for it. It does not read tiered storage.
+/// It starts in a snapshot of the files. After that it follows the shared memory of a writer that has called
+/// [`share_tail`](crate::Log::share_tail), without a system call per record, and otherwise polls the WAL. If
+/// it falls behind either, it takes a new snapshot, which reads the shard's manifest and WAL.
 ///
-/// Each fallback to the files reads the shard's WAL once, so a reader may never catch up with a small ring. A
-/// reader that is suspended while it reads the files keeps their disk space in use.
+/// It does not read tiered storage. A reader that is suspended in a snapshot keeps the disk space of its open
+/// files in use.
 pub struct SharedReader {
     attachment: Attachment,
     info: PartitionInfo,
     next: Offset,
+    /// The highest offset up to which the partition has been seen to be durable.
+    durable_end: Offset,
     level: ReadLevel,
     to_end: bool,
     is_strict: bool,
@@ -118,28 +43,48 @@ pub struct SharedReader {
     files: Option<Files>,
     fetched: VecDeque<BatchView>,
     tail: Option<Tail>,
-    check_writer_at: Nanos,
     has_failed: bool,
 }
 
 impl SharedReader {
-    /// Attaches to the partition `name` of the log in `data_dir`, at `from`. A timestamp that the log has not
-    /// reached means its end. This reads the writer's manifest and WAL once, shard by shard.
+    /// Opens the partition `name` of the log in `data_dir`, at `from`. A timestamp that the log has not
+    /// reached means its end. The reader is [`strict`](Self::strict), and outlives any number of writers.
     ///
     /// # Errors
     /// [`AttachError`].
+    pub fn open(data_dir: impl AsRef<Path>, name: &str, from: ReadFrom) -> Result<Self, AttachError> {
+        Self::find(data_dir.as_ref(), name, from, false).map(SharedReader::strict)
+    }
+
+    /// As [`open`](Self::open), for one running writer that shares its tail: the reader ends with
+    /// [`AttachError::WriterStopped`] after that writer's last record. It is not strict.
+    ///
+    /// # Errors
+    /// [`AttachError`]; [`AttachError::NotShared`] if there is no such writer.
     pub fn attach(data_dir: impl AsRef<Path>, name: &str, from: ReadFrom) -> Result<Self, AttachError> {
-        let root = data_dir.as_ref();
-        let io = |source| OpenError::Io { path: root.to_owned(), source };
-        let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync).map_err(io)?);
-        let superblock = reactor.block_on(existing_superblock(&reactor, &Config::new(root)))?;
-        let config = Arc::new(Config::small(std::path::absolute(root).map_err(io)?));
-        for shard in (0..superblock.shards).map(ShardId) {
-            let ring = RingReader::open(root, &ring_name(shard)).map_err(io)?;
-            let ring = ring.ok_or_else(|| AttachError::NotShared(root.to_owned()))?;
-            let (config, place) = (config.clone(), ShardPlace::new(shard, superblock));
-            let mut attachment = Attachment { config, place, ring, footers: Footers::new() };
-            let files = match retry(|| attachment.files(name, None)) {
+        Self::find(data_dir.as_ref(), name, from, true)
+    }
+
+    /// The partitions of the log in `data_dir`, sorted by name. It takes a snapshot of each shard in turn,
+    /// and no lock. A replica's end includes records that may still be truncated.
+    ///
+    /// # Errors
+    /// [`AttachError`].
+    pub fn partitions(data_dir: impl AsRef<Path>) -> Result<Vec<PartitionInfo>, AttachError> {
+        let mut found = Vec::new();
+        for directory in ShardDirectory::all(data_dir.as_ref())? {
+            let mut directory = directory?;
+            let (snapshot, _) = directory.snapshot(directory.usable_ring().map(Arc::new))?;
+            found.extend(snapshot.log.partitions().iter().filter_map(|it| it.describe().wait()));
+        }
+        found.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(found)
+    }
+
+    fn find(root: &Path, name: &str, from: ReadFrom, is_for_one_writer: bool) -> Result<Self, AttachError> {
+        for directory in ShardDirectory::all(root)? {
+            let mut attachment = Attachment::new(directory?, is_for_one_writer)?;
+            let files = match attachment.files(name, None, Offset(0)) {
                 Err(AttachError::NoSuchPartition(_)) => continue,
                 files => files?,
             };
@@ -147,6 +92,7 @@ impl SharedReader {
                 attachment,
                 info: files.info.clone(),
                 next: Offset(0),
+                durable_end: files.info.flushed,
                 level: ReadLevel::Flushed,
                 to_end: false,
                 is_strict: false,
@@ -154,7 +100,6 @@ impl SharedReader {
                 files: Some(files),
                 fetched: VecDeque::new(),
                 tail: None,
-                check_writer_at: Nanos(0),
                 has_failed: false,
             };
             return reader.seek_in_files(from).map(|()| reader);
@@ -162,7 +107,7 @@ impl SharedReader {
         Err(AttachError::NoSuchPartition(name.to_owned()))
     }
 
-    /// Shows what `level` shows. By default, only durable records.
+    /// Shows what `level` shows. By default, and without a ring, only durable records.
     #[must_use]
     pub fn with_level(mut self, level: ReadLevel) -> SharedReader {
         self.level = level;
@@ -183,7 +128,23 @@ impl SharedReader {
         self
     }
 
-    /// The partition as it was when the reader attached.
+    /// The opposite of [`strict`](Self::strict): counts such records in [`skipped`](Self::skipped).
+    #[must_use]
+    pub fn skip_trimmed(mut self) -> SharedReader {
+        self.is_strict = false;
+        self
+    }
+
+    /// How long to sleep after [`try_next`](Self::try_next) has returned none.
+    #[must_use]
+    pub fn poll_interval(&self) -> Duration {
+        match &self.tail {
+            Some(Tail::Wal(tail)) => tail.until_next_poll(),
+            _ => RING_INTERVAL,
+        }
+    }
+
+    /// The partition as it was when the reader attached, with all that had been acknowledged.
     #[must_use]
     pub fn info(&self) -> &PartitionInfo {
         &self.info
@@ -212,7 +173,7 @@ impl SharedReader {
     }
 
     fn seek_in_files(&mut self, from: ReadFrom) -> Result<(), AttachError> {
-        self.next = self.with_files(|files, _| {
+        self.next = self.with_files(|files| {
             let PartitionInfo { id: partition, log_start, flushed: end, .. } = files.info;
             match from {
                 ReadFrom::Earliest => Ok(log_start),
@@ -234,44 +195,40 @@ impl SharedReader {
     /// Runs `read` on the current snapshot, and on new ones while it fails.
     fn with_files<T>(
         &mut self,
-        read: impl Fn(&Files, &RingReader) -> Result<T, FetchError>,
+        read: impl Fn(&mut Files) -> Result<T, FetchError>,
     ) -> Result<T, AttachError> {
-        retry(|| {
-            let files = match self.files.take().filter(|files| !files.snapshot.is_inherited()) {
+        let may_be_race = |error: &AttachError| match error {
+            AttachError::Fetch(error) => matches!(error.source, FetchError::Storage { .. }),
+            _ => false,
+        };
+        retry(may_be_race, || {
+            let mut files = match self.files.take().filter(|files| !files.snapshot.is_inherited()) {
                 Some(files) => files,
-                None => self.attachment.files(&self.info.name, Some(self.info.id))?,
+                None => self.attachment.files(&self.info.name, Some(self.info.id), self.durable_end)?,
             };
-            let found = read(&files, &self.attachment.ring).map_err(|error| files.partition.named(error))?;
+            self.durable_end = self.durable_end.max(files.info.flushed);
+            let found = read(&mut files).map_err(|error| files.partition.named(error))?;
             self.files = Some(files);
             Ok(found)
         })
     }
 
-    /// Reads on in the files, or changes to the ring at their end.
+    /// Reads on in the files, or changes to the tail at their end.
     fn catch_up(&mut self) -> Result<(), AttachError> {
         let (next, is_strict) = (self.next, self.is_strict);
-        let (fetched, is_stale) = self.with_files(|files, ring| {
+        let fetched = self.with_files(|files| {
             let from = if is_strict { next } else { next.max(files.info.log_start) };
             let fetched = match from < files.info.flushed {
-                true => files.partition.fetch(from, FetchOptions::default()).wait()?,
+                true => files.fetch(from)?,
                 false => Fetched { next: from, ..Fetched::default() },
             };
-            // A gap is compaction's, unless a segment's file has been recycled and holds other records now.
-            let follows = |at, batch: &BatchView| (batch.base_offset() <= at).then(|| batch.end_offset());
-            let has_gap = fetched.batches.iter().try_fold(from, follows) != Some(fetched.next);
-            // A later writer does not count its recycled files in this ring.
-            let may_be_recycled = || ring.generation() != files.generation || !ring.has_writer();
-            Ok((Fetched { log_start: from, ..fetched }, has_gap && may_be_recycled()))
+            Ok(Fetched { log_start: from, ..fetched })
         })?;
-        if is_stale {
-            self.files = None;
-            return Ok(());
-        }
         self.skipped += fetched.log_start.0 - next.0;
         self.next = if fetched.batches.is_empty() { fetched.next } else { fetched.log_start };
         self.fetched = fetched.batches.into();
         if self.fetched.is_empty() && !self.to_end {
-            self.tail = self.files.take().map(|files| Tail::new(self.info.id, files.position));
+            self.tail = self.files.take().map(|files| files.tail);
         }
         Ok(())
     }
@@ -280,12 +237,11 @@ impl SharedReader {
         self.to_end && self.next >= self.info.flushed
     }
 
-    /// The next batch, or none if there is none yet. It waits only for files, while the reader is behind.
+    /// The next batch, or none if there is none yet. It may wait for the disk, but not for an append.
     ///
     /// # Errors
-    /// [`AttachError`]; [`AttachError::WriterStopped`] at the end of a log whose writer has stopped.
+    /// [`AttachError`].
     pub fn try_next(&mut self) -> Result<Option<BatchView>, AttachError> {
-        let mut has_writer = true;
         let batch = loop {
             if self.is_at_end() {
                 return Ok(None);
@@ -293,36 +249,34 @@ impl SharedReader {
             if let Some(batch) = self.fetched.pop_front() {
                 break batch;
             }
-            let Some(tail) = &mut self.tail else {
-                self.catch_up()?;
-                continue;
+            let (attachment, id) = (&mut self.attachment, self.info.id);
+            let polled = match &mut self.tail {
+                None => {
+                    self.catch_up()?;
+                    continue;
+                }
+                Some(Tail::Ring(tail)) => tail.poll(id, self.next, self.level),
+                Some(Tail::Wal(_)) if attachment.is_for_one_writer => return Err(attachment.stopped()),
+                Some(Tail::Wal(tail)) => tail.poll(&attachment.directory, id, self.next),
             };
-            match tail.poll(&self.attachment.ring, self.next, self.level) {
+            match polled {
                 Ok(Some(batch)) => break batch,
+                Ok(None) => return Ok(None),
                 Err(NeedsFiles) => self.tail = None,
-                Ok(None) if !has_writer => return Err(self.attachment.stopped()),
-                Ok(None) if self.has_writer() => return Ok(None),
-                // Once more, for what the writer committed last.
-                Ok(None) => has_writer = false,
             }
         };
+        match &self.tail {
+            Some(Tail::Ring(tail)) if self.level == ReadLevel::Accepted => {
+                self.attachment.returned_to = tail.position()
+            }
+            _ => self.durable_end = self.durable_end.max(batch.end_offset()),
+        }
         let start = std::mem::replace(&mut self.next, batch.end_offset());
         Ok(Some(batch.starting_at(start)))
     }
 
-    fn has_writer(&mut self) -> bool {
-        let (ring, now) = (&self.attachment.ring, monotonic());
-        if now < self.check_writer_at {
-            return !ring.is_closed();
-        }
-        let has_writer = ring.has_writer();
-        if has_writer {
-            self.check_writer_at = now.plus_us(LIVENESS_US);
-        }
-        has_writer
-    }
-
-    /// Busy-waits for the next batch, and uses a whole core for it. None at the end, and after an error.
+    /// Waits for the next batch, and uses a whole core for it while there is a ring. None at the end, and
+    /// after an error.
     pub fn spin_next(&mut self) -> Option<Result<BatchView, AttachError>> {
         self.wait(std::hint::spin_loop)
     }
@@ -333,13 +287,16 @@ impl SharedReader {
                 self.has_failed = result.is_err();
                 return Some(result);
             }
-            pause();
+            match &self.tail {
+                Some(Tail::Wal(tail)) => std::thread::sleep(tail.until_next_poll()),
+                _ => pause(),
+            }
         }
         None
     }
 }
 
-/// The writer wakes no reader, so an idle one sleeps for up to 1 ms at a time.
+/// The writer wakes no reader, so an idle one sleeps for up to 1 ms at a time, or 100 ms without a ring.
 impl Iterator for SharedReader {
     type Item = Result<BatchView, AttachError>;
 

@@ -4,13 +4,15 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::{BlockingBackend, CommitStrategy, Reactor, signals};
+use thalweg_io::{BlockingBackend, signals};
 
+use super::directory::reactor;
 use crate::api::engine::make_log;
 use crate::api::log::Log;
 use crate::config::Config;
 use crate::ids::GroupNumber;
-use crate::recovery::live::{Footers, read_live};
+use crate::recovery::indexes::Footers;
+use crate::recovery::live::read_live;
 use crate::recovery::open::OpenError;
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::Device;
@@ -54,9 +56,7 @@ fn open(
     durable: GroupNumber,
     footers: &mut Footers,
 ) -> Result<(Shard<BlockingBackend>, Opened), OpenError> {
-    let (root, shard) = (&config.data_dir, place.shard);
-    let backend = BlockingBackend::open(root, CommitStrategy::Dsync);
-    let reactor = Reactor::new(backend.map_err(|source| OpenError::Io { path: root.clone(), source })?);
+    let (reactor, shard) = (reactor(&config.data_dir)?, place.shard);
     let opening = async {
         let recovering = read_live(&reactor, place, config.clone(), durable, footers).await?;
         finish_open(&reactor, recovering, None, Device::new(), config).await

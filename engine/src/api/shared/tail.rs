@@ -1,83 +1,12 @@
-//! Picks one partition's batches out of a shard's ring.
+//! Where a reader goes on after a snapshot.
 
-use thalweg_io::shared::RingReader;
+use super::ring_tail::RingTail;
+use super::wal_tail::WalTail;
 
-use crate::ids::{Offset, PartitionId};
-use crate::mailbox::fetch::ReadLevel;
-use crate::record::{BATCH_HEADER_BYTES, BatchKind, BatchView};
-use crate::wal::control::Control;
-use crate::wal::replica::AnyControl;
-
-/// The ring cannot give the next batch: the writer has overwritten it, or has changed the partition.
+/// A tail cannot give the next batch: it has fallen behind, or the partition or the writer has changed.
 pub(super) struct NeedsFiles;
 
-/// A reader's place in a ring.
-pub(super) struct Tail {
-    partition: PartitionId,
-    position: u64,
-    /// The batch before `position`. It is copied and checked while the writer syncs it.
-    held: Option<BatchView>,
-    buffer: Vec<u8>,
-}
-
-impl Tail {
-    pub(super) fn new(partition: PartitionId, position: u64) -> Tail {
-        Tail { partition, position, held: None, buffer: Vec::new() }
-    }
-
-    /// The batch that holds `next`, if the reader may see it yet.
-    pub(super) fn poll(
-        &mut self,
-        ring: &RingReader,
-        next: Offset,
-        level: ReadLevel,
-    ) -> Result<Option<BatchView>, NeedsFiles> {
-        loop {
-            if self.held.is_none() {
-                self.held = self.copy_next(ring)?;
-            }
-            let is_visible = |batch: &mut BatchView| {
-                (level == ReadLevel::Accepted && batch.header().kind != BatchKind::Control)
-                    || self.position <= ring.committed()
-            };
-            let Some(batch) = self.held.take_if(is_visible) else { return Ok(None) };
-            if batch.header().kind == BatchKind::Control {
-                match AnyControl::decode(batch.header(), batch.bytes()) {
-                    Ok(AnyControl::Catalog(Control::Delete { .. }) | AnyControl::Replica(_)) | Err(_) => {
-                        return Err(NeedsFiles);
-                    }
-                    Ok(AnyControl::Catalog(_)) => {}
-                }
-            } else if batch.base_offset() > next {
-                return Err(NeedsFiles);
-            } else if batch.end_offset() > next {
-                return Ok(Some(batch));
-            }
-        }
-    }
-
-    fn copy_next(&mut self, ring: &RingReader) -> Result<Option<BatchView>, NeedsFiles> {
-        let written = ring.written();
-        while self.position < written {
-            // A group that is larger than the ring can be read only from the files, once it is durable.
-            if written - self.position > ring.capacity() && self.position >= ring.committed() {
-                break;
-            }
-            // The checksum, the length, the partition and the leader epoch.
-            let mut start = [[0; 4]; 4];
-            ring.read(self.position, start.as_flattened_mut()).map_err(|_| NeedsFiles)?;
-            let [_, len, partition, _] = start.map(u32::from_le_bytes);
-            let (at, len, stride) = (self.position, len as usize, u64::from(len).next_multiple_of(8));
-            if len < BATCH_HEADER_BYTES || stride > ring.capacity().min(written - at) {
-                return Err(NeedsFiles);
-            }
-            self.position += stride;
-            if partition == self.partition.0 {
-                self.buffer.resize(stride as usize, 0);
-                ring.read(at, &mut self.buffer).map_err(|_| NeedsFiles)?;
-                return BatchView::read(&self.buffer[..len]).map(Some).map_err(|_| NeedsFiles);
-            }
-        }
-        Ok(None)
-    }
+pub(super) enum Tail {
+    Ring(Box<RingTail>),
+    Wal(Box<WalTail>),
 }

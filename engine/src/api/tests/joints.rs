@@ -16,17 +16,17 @@ use crate::shard::thread::finish_open;
 use crate::shard::turn::Shard;
 use crate::{AppendResult, Batch, Config, Log, Partition, PartitionConfig, Record, Ticket};
 
-const SHARDS: u16 = 3;
+pub(super) const SHARDS: u16 = 3;
 const PARTITIONS: usize = 6;
 
 /// A log of several shards on one thread.
-struct Threadless {
-    shards: Vec<Shard<SimBackend>>,
-    log: Log,
+pub(super) struct Threadless {
+    pub shards: Vec<Shard<SimBackend>>,
+    pub log: Log,
 }
 
 impl Threadless {
-    fn open(disk: &SimDisk) -> Threadless {
+    pub(super) fn open(disk: &SimDisk) -> Threadless {
         let config = Arc::new(Config { shards: Some(SHARDS), ..super::config() });
         let reactor = Reactor::new(disk.backend());
         let superblock = reactor.block_on(superblock(&reactor, &config)).unwrap();
@@ -54,7 +54,7 @@ impl Threadless {
     }
 
     /// Turns all shards until `future` resolves.
-    fn block_on<F: Future>(&mut self, disk: &SimDisk, future: F) -> F::Output {
+    pub(super) fn block_on<F: Future>(&mut self, disk: &SimDisk, future: F) -> F::Output {
         let mut future = pin!(future);
         for _ in 0..100_000 {
             if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

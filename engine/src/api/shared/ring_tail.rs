@@ -1,0 +1,120 @@
+//! Picks one partition's batches out of a shard's ring.
+
+use std::sync::Arc;
+
+use thalweg_io::shared::RingReader;
+use thalweg_io::{Nanos, monotonic};
+
+use super::tail::NeedsFiles;
+use crate::ids::{Offset, PartitionId};
+use crate::mailbox::fetch::ReadLevel;
+use crate::record::{BATCH_HEADER_BYTES, BatchKind, BatchView};
+use crate::wal::control::Control;
+use crate::wal::replica::AnyControl;
+
+/// How often an idle reader asks whether the writer is alive, µs.
+const LIVENESS_US: u64 = 100_000;
+
+/// A reader's place in a ring.
+pub(super) struct RingTail {
+    ring: Arc<RingReader>,
+    check_writer_at: Nanos,
+    position: u64,
+    /// The batch before `position`. It is copied and checked while the writer syncs it.
+    held: Option<BatchView>,
+    buffer: Vec<u8>,
+}
+
+impl RingTail {
+    pub(super) fn new(ring: Arc<RingReader>, position: u64) -> RingTail {
+        RingTail { ring, check_writer_at: Nanos(0), position, held: None, buffer: Vec::new() }
+    }
+
+    pub(super) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// The batch that holds `next`, if the reader may see it yet.
+    pub(super) fn poll(
+        &mut self,
+        partition: PartitionId,
+        next: Offset,
+        level: ReadLevel,
+    ) -> Result<Option<BatchView>, NeedsFiles> {
+        match self.next_batch(partition, next, level)? {
+            // Once more, for what the writer committed last.
+            None if !self.has_writer() => {
+                self.next_batch(partition, next, level)?.map(Some).ok_or(NeedsFiles)
+            }
+            batch => Ok(batch),
+        }
+    }
+
+    fn has_writer(&mut self) -> bool {
+        let now = monotonic();
+        if now < self.check_writer_at {
+            return !self.ring.is_closed();
+        }
+        let has_writer = self.ring.has_writer();
+        if has_writer {
+            self.check_writer_at = now.plus_us(LIVENESS_US);
+        }
+        has_writer
+    }
+
+    fn next_batch(
+        &mut self,
+        partition: PartitionId,
+        next: Offset,
+        level: ReadLevel,
+    ) -> Result<Option<BatchView>, NeedsFiles> {
+        loop {
+            if self.held.is_none() {
+                self.held = self.copy_next(partition)?;
+            }
+            let is_visible = |batch: &mut BatchView| {
+                (level == ReadLevel::Accepted && batch.header().kind != BatchKind::Control)
+                    || self.position <= self.ring.committed()
+            };
+            let Some(batch) = self.held.take_if(is_visible) else { return Ok(None) };
+            if batch.header().kind == BatchKind::Control {
+                match AnyControl::decode(batch.header(), batch.bytes()) {
+                    Ok(AnyControl::Catalog(Control::Delete { .. }) | AnyControl::Replica(_)) | Err(_) => {
+                        return Err(NeedsFiles);
+                    }
+                    Ok(AnyControl::Catalog(_)) => {}
+                }
+            } else if batch.base_offset() > next {
+                return Err(NeedsFiles);
+            } else if batch.end_offset() > next {
+                return Ok(Some(batch));
+            }
+        }
+    }
+
+    fn copy_next(&mut self, wanted: PartitionId) -> Result<Option<BatchView>, NeedsFiles> {
+        let ring = &*self.ring;
+        let written = ring.written();
+        while self.position < written {
+            // A group that is larger than the ring can be read only from the files, once it is durable.
+            if written - self.position > ring.capacity() && self.position >= ring.committed() {
+                break;
+            }
+            // The checksum, the length, the partition and the leader epoch.
+            let mut start = [[0; 4]; 4];
+            ring.read(self.position, start.as_flattened_mut()).map_err(|_| NeedsFiles)?;
+            let [_, len, partition, _] = start.map(u32::from_le_bytes);
+            let (at, len, stride) = (self.position, len as usize, u64::from(len).next_multiple_of(8));
+            if len < BATCH_HEADER_BYTES || stride > ring.capacity().min(written - at) {
+                return Err(NeedsFiles);
+            }
+            self.position += stride;
+            if partition == wanted.0 {
+                self.buffer.resize(stride as usize, 0);
+                ring.read(at, &mut self.buffer).map_err(|_| NeedsFiles)?;
+                return BatchView::read(&self.buffer[..len]).map(Some).map_err(|_| NeedsFiles);
+            }
+        }
+        Ok(None)
+    }
+}

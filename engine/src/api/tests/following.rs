@@ -1,0 +1,146 @@
+//! Followers read the WALs of shards that are killed, or lose power, in the middle of cross-shard appends.
+
+use std::collections::BTreeMap;
+
+use thalweg_io::Reactor;
+use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
+
+use super::joints::{SHARDS, Threadless};
+use crate::ids::ShardId;
+use crate::recovery::cursor::Interrupted;
+use crate::recovery::follow::Follower;
+use crate::recovery::recover::ShardPlace;
+use crate::wal::group::check_batches;
+use crate::{BatchView, FetchOptions, Offset, Partition, superblock};
+
+fn open_follower(disk: &SimDisk, shard: usize) -> Follower {
+    let reactor = Reactor::new(disk.backend());
+    let superblock = reactor.block_on(superblock::read(&reactor)).unwrap().unwrap();
+    let place = ShardPlace::new(ShardId(shard as u16), superblock);
+    reactor.block_on(Follower::open(&reactor, &place, false)).unwrap()
+}
+
+/// Opens a log with one partition on each shard.
+fn open_log(disk: &SimDisk) -> (Threadless, Vec<Partition>) {
+    let mut log = Threadless::open(disk);
+    for n in log.log.partitions().len()..SHARDS.into() {
+        let creating = log.log.start_create(&format!("p{n}"), Default::default());
+        log.block_on(disk, creating).unwrap();
+    }
+    let mut partitions = log.log.partitions();
+    partitions.sort_by_key(Partition::shard);
+    (log, partitions)
+}
+
+type Values = BTreeMap<Offset, Vec<u8>>;
+
+fn values(batch: &BatchView) -> Values {
+    batch.records().map(Result::unwrap).map(|it| (it.offset, it.value().unwrap().to_vec())).collect()
+}
+
+struct Observer {
+    shard: usize,
+    follower: Follower,
+    seen: Values,
+}
+
+impl Observer {
+    fn new(disk: &SimDisk, shard: usize) -> Observer {
+        Observer { shard, follower: open_follower(disk, shard), seen: Values::new() }
+    }
+
+    fn poll(&mut self, disk: &SimDisk) {
+        let reactor = Reactor::new(disk.backend());
+        let groups = match reactor.block_on(self.follower.poll(&reactor)) {
+            Err(Interrupted::Displaced) => return self.follower = open_follower(disk, self.shard),
+            polled => polled.unwrap().groups,
+        };
+        for group in groups {
+            let checked = check_batches(&group.found.header, &group.bytes, |at, header| {
+                for (offset, value) in
+                    values(&BatchView::read(&group.bytes[at..][..header.len as usize]).unwrap())
+                {
+                    assert!(self.seen.insert(offset, value).is_none(), "{offset} was returned twice");
+                }
+            });
+            checked.unwrap();
+        }
+    }
+
+    fn check(&self, disk: &SimDisk, log: &mut Threadless, partition: &Partition) {
+        for (offset, value) in &self.seen {
+            let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
+            let fetched = log.block_on(disk, partition.fetch(*offset, options)).unwrap();
+            let stored = fetched.batches.first().map(values).unwrap_or_default();
+            assert!(stored.get(offset) == Some(value), "recovery has dropped {offset} of {}", self.shard);
+        }
+    }
+}
+
+fn live(disk: &SimDisk, dice: &mut SimRandom, observers: &mut [Observer]) {
+    let (mut log, partitions) = open_log(disk);
+    // One follower sleeps through this writer, with whatever it has read of the last.
+    let (asleep, mut tickets) = (dice.below(SHARDS.into()) as usize, Vec::new());
+    for _ in 0..20 + dice.below(200) {
+        let n = dice.below(SHARDS.into()) as usize;
+        let value = dice.below(u64::MAX).to_le_bytes().repeat(1 + dice.below(1500) as usize);
+        match dice.below(12) {
+            0 => drop(partitions[n].append(value)),
+            1 => {
+                let part = |n: usize| (partitions[n % partitions.len()].clone(), value.clone().into());
+                tickets.push(log.log.append_atomic(vec![part(n), part(n + 1)]));
+            }
+            2 => disk.advance_us(if dice.chance(0.2) { 250_000 } else { 50 }),
+            3..=4 if n != asleep => observers[n].poll(disk),
+            _ => drop(log.shards[n].turn()),
+        }
+    }
+    disk.kill();
+}
+
+#[test]
+fn recovery_keeps_all_that_a_follower_has_returned() {
+    let mut returned = 0;
+    for seed in 0..25 {
+        println!("seed {seed}");
+        let (disk, mut dice) =
+            (SimDisk::with_options(seed, SimOptions::random()), SimRandom::new(seed, "follow"));
+        drop(open_log(&disk));
+        let mut observers = Vec::from_iter((0..SHARDS.into()).map(|shard| Observer::new(&disk, shard)));
+        for _ in 0..5 {
+            live(&disk, &mut dice, &mut observers);
+            disk.advance_us(dice.below(2) * 250_000);
+            observers.iter_mut().for_each(|observer| observer.poll(&disk));
+            if dice.chance(0.5) {
+                disk.crash();
+            }
+        }
+        let (mut log, partitions) = open_log(&disk);
+        for (observer, partition) in observers.iter().zip(&partitions) {
+            observer.check(&disk, &mut log, partition);
+            returned += observer.seen.len();
+        }
+    }
+    assert!(returned > 500, "the followers have returned only {returned} records");
+}
+
+#[test]
+fn a_follower_crosses_files_by_itself_and_an_idle_poll_reads_a_few_blocks() {
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let (mut log, partitions) = open_log(&disk);
+    let mut observer = Observer::new(&disk, 0);
+    for _ in 0..200 {
+        log.block_on(&disk, partitions[0].append(vec![7; 20_000])).unwrap();
+        observer.poll(&disk);
+    }
+    // Nothing proves the last one durable, until the follower syncs it.
+    assert_eq!(observer.seen.len(), 199);
+    disk.kill();
+    disk.advance_us(250_000);
+    observer.poll(&disk);
+    assert_eq!(observer.seen.len(), 200);
+    let count = || [OpKind::Read, OpKind::List, OpKind::Sync].map(|kind| disk.count(kind));
+    let before = count();
+    observer.poll(&disk);
+    assert!(count()[0] - before[0] <= 10 && count()[1..] == before[1..], "{before:?}, then {:?}", count());
+}

@@ -1,0 +1,47 @@
+//! A thread uses the log while it exits.
+
+use thalweg::{AppendError, Config, Engine, Offset, OwnedShard, ReadFrom, SharedReader, block_on, burst};
+use thalweg_io::exiting::run_then_at_exit;
+use thalweg_tests::Directory;
+
+#[test]
+fn an_exiting_thread_appends_reads_trims_and_closes() {
+    let directory = Directory::new();
+    let path = directory.path();
+    run_then_at_exit(move || {
+        let engine = Engine::open(Config::small(&path)).unwrap();
+        let p = engine.create("p", Default::default()).unwrap();
+        let work = move || {
+            p.append_blocking("blocking").unwrap();
+            block_on(p.append("awaited")).unwrap();
+            burst(|| p.append("burst")).wait().unwrap();
+            p.trim(Offset(1)).wait().unwrap();
+            p.read(ReadFrom::Earliest).next().unwrap().unwrap();
+            SharedReader::open(&path, "p", ReadFrom::Earliest).unwrap().next().unwrap().unwrap();
+            drop(p.append("left to the close"));
+        };
+        work();
+        move || {
+            work();
+            engine.close().unwrap();
+        }
+    });
+    assert_eq!(SharedReader::partitions(directory.path()).unwrap()[0].flushed, Offset(8));
+}
+
+#[test]
+fn an_exiting_thread_drives_its_own_shard_and_does_not_wait_for_itself() {
+    let directory = Directory::new();
+    let config = Config::small(directory.path());
+    run_then_at_exit(move || {
+        let mut shard = OwnedShard::open(config).unwrap();
+        let p = shard.block_on(shard.log().start_create("p", Default::default())).unwrap();
+        let append = move || assert_eq!(block_on(p.append("x")), Err(AppendError::WouldWaitForItself));
+        append();
+        move || {
+            append();
+            shard.close().unwrap();
+        }
+    });
+    assert_eq!(SharedReader::partitions(directory.path()).unwrap()[0].flushed, Offset(2));
+}
