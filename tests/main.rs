@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod afterwards;
+mod backup;
 mod contract;
 mod crash;
 mod embedding;

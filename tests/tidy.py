@@ -32,13 +32,14 @@ MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend o
 }
 ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import only those before it
     "ids", "wire", "planted", "record", "files", "scheduler", "config", "superblock", "manifest", "segment", "wal",
-    "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "probe", "inspect", "shard", "api",
-    "stages",
+    "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "probe", "inspect", "backup",
+    "shard", "api", "stages",
 ]
 BROKER_LAYERS = [  # the same for broker/src
     "fixture", "planted", "clock", "mutex", "session", "batch", "protocol", "config", "metrics", "producers", "settings",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
-    "fetch_sessions", "groups", "catalog", "transactions", "services", "requests", "server", "admin", "recovery", "node",
+    "fetch_sessions", "groups", "catalog", "transactions", "backups", "services", "requests", "server", "admin",
+    "recovery", "node",
 ]
 UNSAFE = ("io/", "bindings/c/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
@@ -50,6 +51,7 @@ ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's seco
 ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/api/engine.rs": (
         "std::thread::Builder::new std::thread::JoinHandle std::thread::scope", "the pinned threads"),
+    "engine/src/api/backup.rs": ("std::thread::Builder::new", "a slow target must not block a shard"),
     "engine/src/inspect/mod.rs": (".exists()", "no lock file may be made in a folder that is not ours"),
     "engine/src/maintain/keys.rs": ("RandomState", "no producer may predict a hash, and no result depends on one"),
     "engine/src/probe/measure.rs": ("std::thread::scope", "measuring where a shard would run"),

@@ -59,6 +59,7 @@
 
 mod api;
 mod append;
+mod backup;
 pub mod config;
 mod files;
 mod ids;
@@ -88,6 +89,7 @@ pub mod superblock;
 pub mod wal;
 pub mod wire;
 
+pub use api::backup::Backup;
 pub use api::deadline::DeadlineError;
 pub use api::engine::Engine;
 pub use api::feed::Feed;
@@ -102,6 +104,7 @@ pub use api::replica::{OpeningReplica, Replica};
 pub use api::shared::{AttachError, SharedReader};
 pub use api::ticket::Ticket;
 pub use api::write::ReplicaWrite;
+pub use backup::{BackupError, BackupProgress};
 pub use bytes::Bytes;
 pub use config::trigger::CompactionTrigger;
 pub use config::{Config, ConfigError, MaintenanceConfig, PartitionConfig, Retention};

@@ -204,6 +204,18 @@ bugs! {
     /// Epoch tables do not get into the manifest.
     EpochsNotInManifest,
 
+    // Backups.
+    /// A segment is recycled, truncated or punched although a backup has a link to it.
+    BackupLinksIgnored,
+    /// A sealed WAL file is recycled before a backup has copied it.
+    BackupWalRecycled,
+    /// A backup shows each shard at another moment.
+    BackupShardsCutApart,
+    /// A backup takes any file of the right name from the previous one.
+    BackupReusesByName,
+    /// The names of a backup's files are not made durable.
+    BackupNamesNotSynced,
+
     // Ageing. No record is lost, so only the simulated year finds these.
     /// Appends may fill the disk to its last byte, and no hole is punched.
     NoReserve,

@@ -13,6 +13,8 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
 
+use rustix::fs::{AtFlags, RenameFlags};
+
 use crate::backend::{
     Backend, Buffer, CommitStrategy, Completion, Durability, FileId, Nanos, Op, Presence, Reply, Tag,
 };
@@ -20,6 +22,7 @@ use crate::memory::{AlignedBuf, Region};
 use crate::pwrite;
 use crate::real_files::{self, RealFiles};
 use crate::shared_file::SharedFile;
+use crate::staging::StagingBackend;
 use crate::transfer::Transfer;
 use crate::wake::Wake;
 
@@ -161,6 +164,10 @@ impl Backend for BlockingBackend {
         self.files.free_bytes()
     }
 
+    fn has_other_links(&self, path: &Path) -> bool {
+        self.files.has_other_links(path)
+    }
+
     fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
         self.files.punch_hole(path, range)
     }
@@ -175,5 +182,21 @@ impl Backend for BlockingBackend {
 
     fn holes(&self, file: FileId) -> Vec<Range<u64>> {
         self.files.get(file).map(crate::stat::holes).unwrap_or_default()
+    }
+}
+
+impl StagingBackend for BlockingBackend {
+    fn link(&self, source: Option<&Self>, from: &Path, to: &Path) -> io::Result<()> {
+        let source = source.unwrap_or(self).files.root();
+        Ok(rustix::fs::linkat(source, from, self.files.root(), to, AtFlags::SYMLINK_FOLLOW)?)
+    }
+
+    fn exchange(&self, first: &Path, second: &Path) -> io::Result<()> {
+        let root = self.files.root();
+        Ok(rustix::fs::renameat_with(root, first, root, second, RenameFlags::EXCHANGE)?)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        Ok(rustix::fs::unlinkat(self.files.root(), path, AtFlags::REMOVEDIR)?)
     }
 }

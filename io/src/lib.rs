@@ -54,6 +54,8 @@ pub mod sim;
 pub mod slow_disk;
 pub mod small_file;
 pub mod spin;
+#[doc(hidden)]
+pub mod staging;
 mod stat;
 pub mod time_sync;
 #[cfg(feature = "tokio-uring")]

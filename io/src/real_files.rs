@@ -147,6 +147,11 @@ impl RealFiles {
         }
     }
 
+    /// True also if the host does not say.
+    pub(crate) fn has_other_links(&self, path: &Path) -> bool {
+        !rustix::fs::statat(&self.root, path, AtFlags::empty()).is_ok_and(|stat| stat.st_nlink <= 1)
+    }
+
     /// Frees a range of a file's blocks.
     pub(crate) fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
         let (path, flags) = (file_path(path)?, open_flags(OpenMode::ReadWrite));

@@ -115,6 +115,10 @@ impl Backend for TokioUringBackend {
         self.ring.free_bytes()
     }
 
+    fn has_other_links(&self, path: &Path) -> bool {
+        self.ring.has_other_links(path)
+    }
+
     fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
         self.ring.punch_hole(path, range)
     }

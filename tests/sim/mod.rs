@@ -9,6 +9,7 @@
 //! |---|---|---|
 //! | `THALWEG_SIM_SEEDS` | worlds; `from..to` for others than the first | 1,000 |
 //! | `THALWEG_SIM_TRUNCATING` | the same for worlds of replicas (`replicas/`) | 1,000 |
+//! | `THALWEG_SIM_BACKUPS` | the same for worlds of backups (`backups/`) | 1,000 |
 //! | `THALWEG_SIM_SAME` | worlds that are lived twice, and compared | 200 |
 //! | `THALWEG_SIM_THREADS` | threads | 2 |
 //! | `THALWEG_SIM_SECONDS` | the longest a world may take; more where others have the processor | 120 |
@@ -20,6 +21,8 @@
 //! Planted bugs: `cargo test -p thalweg-tests --features planted sim::planted`.
 //! With `THALWEG_SCOREBOARD` naming a file, a line of what was counted is added to it.
 
+#[cfg(feature = "planted")]
+mod backups;
 mod copy;
 mod counted;
 mod damage;
@@ -56,12 +59,21 @@ fn every_promise_is_kept_in_every_world() {
 
 #[test]
 fn replicas_keep_their_promises_in_every_world() {
+    worlds_of(Kind::Replicas, "replicas", "THALWEG_SIM_TRUNCATING");
+}
+
+#[cfg(feature = "planted")]
+#[test]
+fn backups_keep_their_promises_in_every_world() {
+    worlds_of(Kind::Backups, "backups", "THALWEG_SIM_BACKUPS");
+}
+
+fn worlds_of(kind: Kind, name: &str, variable: &str) {
     let asked = shrink::asked_for();
-    let seeds =
-        asked.as_ref().map_or_else(|| run::seeds("THALWEG_SIM_TRUNCATING", 1000), |it| it.seed..it.seed + 1);
-    run::worlds("replicas", &seeds, |seed| {
+    let seeds = asked.as_ref().map_or_else(|| run::seeds(variable, 1000), |it| it.seed..it.seed + 1);
+    run::worlds(name, &seeds, |seed| {
         let swarm = asked.clone().unwrap_or_else(|| Swarm::draw(seed));
-        shrink::live(&swarm.with(Kind::Replicas)).map(|lived| lived.counted)
+        shrink::live(&swarm.with(kind)).map(|lived| lived.counted)
     });
 }
 

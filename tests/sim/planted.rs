@@ -152,6 +152,8 @@ impl Bug {
             MergeIgnoresTruncation | TruncationOvertakesMerge | MergeIgnoresClip => {
                 &[Kind::Replicas, Kind::Cuts, Kind::SmallWal, Kind::Merges]
             }
+            BackupLinksIgnored | BackupWalRecycled | BackupReusesByName => &[Kind::Backups, Kind::SmallWal],
+            BackupShardsCutApart | BackupNamesNotSynced => &[Kind::Backups, Kind::Shards, Kind::Lost],
             RetentionPastWatermark => &[Kind::Replicas, Kind::Retention, Kind::SmallWal],
             _ => &[],
         }

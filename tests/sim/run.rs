@@ -58,6 +58,7 @@ pub(crate) fn worlds(
     println!("{method}: {total:?}, {rate:.1} seeds/s");
     let mut counts = total.named();
     counts.retain(|(name, _)| method != "replicas" || REPLICA_COUNTS.contains(name));
+    counts.retain(|(name, _)| method != "backups" || ["seeds", "restarts", "copies", "acked"].contains(name));
     scoreboard::count(method, &counts);
     assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
 }

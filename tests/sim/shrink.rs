@@ -58,6 +58,8 @@ pub(crate) fn live(swarm: &Swarm) -> Result<Lived, Box<Failure>> {
     let mut events = Events::default();
     let lived = catch_unwind(AssertUnwindSafe(|| match swarm.has(Kind::Replicas) {
         true => replicas::World::new(swarm, &mut events).live(),
+        #[cfg(feature = "planted")]
+        false if swarm.has(Kind::Backups) => super::backups::World::new(swarm, &mut events).live(),
         false => World::new(swarm, &mut events).live(),
     }));
     match lived {
@@ -81,7 +83,7 @@ pub(crate) fn two_worlds(swarm: &Swarm, first: &Lived, second: &Lived) -> Box<Fa
 pub(crate) fn shrink(mut failure: Box<Failure>) -> Box<Failure> {
     loop {
         let swarm = &failure.swarm;
-        let kinds = swarm.on.iter().filter(|kind| **kind != Kind::Replicas).map(|kind| swarm.without(*kind));
+        let kinds = swarm.on.iter().filter(|kind| **kind < Kind::Replicas).map(|kind| swarm.without(*kind));
         let shorter = [swarm.steps / 2, swarm.steps * 9 / 10].map(|steps| swarm.shorter(steps));
         let smaller: Vec<Swarm> =
             shorter.into_iter().filter(|less| less.steps < swarm.steps).chain(kinds).collect();
@@ -97,8 +99,12 @@ impl Failure {
     pub(crate) fn tell(&self, small: &Failure) -> String {
         let mut text = String::new();
         let seed = self.swarm.seed;
-        let test = if self.swarm.has(Kind::Replicas) { "replicas_keep" } else { "every_promise" };
-        let command = format!("cargo test -p thalweg-tests -- {test} --nocapture");
+        let test = match self.swarm.on.last() {
+            Some(Kind::Replicas) => "-- replicas_keep",
+            Some(Kind::Backups) => "--features planted -- backups_keep",
+            _ => "-- every_promise",
+        };
+        let command = format!("cargo test -p thalweg-tests {test} --nocapture");
         let _ = writeln!(text, "seed {seed} failed at event {}: {}", self.event, self.why);
         let _ = writeln!(text, "again: THALWEG_SIM_SEED={seed} {command}");
         let without: Vec<_> =

@@ -74,13 +74,15 @@ pub(crate) enum Kind {
     Callers,
     /// It is a world of replicas. No seed draws this.
     Replicas,
+    /// It is a world of backups, which needs the feature `planted`. No seed draws this.
+    Backups,
 }
 
 /// How many worlds have several shards, whose lives take longer than those of one.
 const WITH_SHARDS: f64 = 0.15;
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 32] = [
+    pub(crate) const ALL: [Kind; 33] = [
         Kind::Lost,
         Kind::Torn,
         Kind::Reordered,
@@ -113,6 +115,7 @@ impl Kind {
         Kind::Shards,
         Kind::Callers,
         Kind::Replicas,
+        Kind::Backups,
     ];
 
     /// The kind of this name.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::{pin, priority};
 
+use crate::api::backup::BackupSource;
 use crate::api::feed::Feed;
 use crate::api::partition::{Partition, ShardLink};
 use crate::api::replica::OpeningReplica;
@@ -50,6 +51,7 @@ pub(super) struct Inner {
     /// Joint appends reach every mailbox in one order, which recovery relies on.
     pub joint: Mutex<()>,
     pub next_joint: AtomicU64,
+    pub backups: OnceLock<Arc<BackupSource>>,
     /// Held by [`Log::open_or_create`] while it creates.
     creating: Mutex<()>,
     extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
@@ -80,6 +82,7 @@ impl Log {
             format,
             joint: Mutex::new(()),
             next_joint: AtomicU64::new(next_joint),
+            backups: OnceLock::new(),
             creating: Mutex::new(()),
             extensions: Mutex::default(),
             sharing: OnceLock::new(),
@@ -96,6 +99,7 @@ impl Log {
     /// The log has locked its data directory for writing.
     pub(crate) fn owns_directory(&self, config: &Arc<Config>) {
         self.inner.sharing.get_or_init(|| Sharing::new(config));
+        self.inner.backups.get_or_init(|| BackupSource::new(config));
     }
 
     pub(super) fn sharing(&self) -> Option<&Sharing> {

@@ -1,6 +1,7 @@
 //! The handles that programs hold. They send requests to a shard's mailbox and wait for the responses.
 
 mod atomic;
+pub(crate) mod backup;
 pub(crate) mod deadline;
 mod debug;
 mod derived;

@@ -77,6 +77,7 @@ impl Pipeline {
         stamp: Stamp,
         now_ms: i64,
     ) -> GroupWrite {
+        state.backup.save_wal(&state.wal);
         let wal = &mut state.wal;
         let Some(active) = &wal.active else { unreachable!("space was reserved for the group") };
         let (file, position) = (active.id, active.position);

@@ -4,6 +4,7 @@
 pub(crate) mod ahead;
 pub(crate) mod append;
 pub(crate) mod atomic;
+pub(crate) mod backup;
 pub(crate) mod burst;
 pub(crate) mod directory;
 pub(crate) mod feed;

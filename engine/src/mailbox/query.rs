@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
-use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
+use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
+use crate::mailbox::backup::{Pins, ShardImage};
 use crate::mailbox::feed::FeedSender;
 use crate::mailbox::remote::{RemoteRange, UploadBacklog};
 use crate::mailbox::slot::Slot;
@@ -33,6 +34,9 @@ pub(crate) enum QueryRequest {
     DescribeReplica(PartitionId, Arc<Slot<Option<ReplicaInfo>>>),
     /// Raises a replica's high watermark. The response is where it is now.
     HighWatermark(PartitionId, Offset, Arc<Slot<Option<Offset>>>),
+    /// The two steps of a backup.
+    Pin(Arc<Pins>, Arc<Slot<Option<GroupNumber>>>),
+    Image(Arc<Pins>, Arc<Slot<Option<ShardImage>>>),
     Feed(FeedSender, Arc<Slot<Option<()>>>),
     /// Faults the tail cache in.
     Prefault(Arc<Slot<Option<()>>>),
@@ -62,6 +66,8 @@ impl QueryRequest {
             QueryRequest::UploadBacklog(slot) => slot.fill(None),
             QueryRequest::Check(_, slot) => slot.fill(None),
             QueryRequest::DescribeReplica(_, slot) => slot.fill(None),
+            QueryRequest::Pin(_, slot) => slot.fill(None),
+            QueryRequest::Image(_, slot) => slot.fill(None),
             QueryRequest::HighWatermark(_, _, slot) => slot.fill(None),
             QueryRequest::Feed(_, slot) | QueryRequest::Prefault(slot) => slot.fill(None),
             QueryRequest::Share(_) => {}

@@ -41,7 +41,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
-use crate::maintain::remove::remove_left_over;
+use crate::maintain::remove::{remove_left_over, remove_unpinned};
 use crate::maintain::retain::{drop_dead_segments, enforce_retention, recycle};
 use crate::maintain::rewrite::keep_rewriting;
 use crate::maintain::schedule::keep_schedule;
@@ -255,6 +255,7 @@ async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
 async fn keep_removed<B: Backend>(core: Rc<Core<B>>) {
     while !core.is_stopping() {
         remove_left_over(&core).await;
+        remove_unpinned(&core).await;
         let removed = drop_dead_segments(&core).await;
         match &removed {
             Ok(_) => core.state_mut().failures.succeeded(Job::Retain),
@@ -266,6 +267,7 @@ async fn keep_removed<B: Backend>(core: Rc<Core<B>>) {
             wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
         }
     }
+    remove_unpinned(&core).await;
     core.task_ended();
 }
 

@@ -42,6 +42,13 @@ async fn punch_taken<B: Backend>(core: &Rc<Core<B>>, meta: &SegmentMeta) -> Resu
     let read = core.files.footer(&core.scheduler, path.clone(), meta).await;
     let (open, footer) = read.map_err(|source| MaintainError::Segment { file, partition: None, source })?;
     let (live, _) = footer.in_file_order(|id, end| core.state().is_removed(id, end));
+    // On a full disk the log goes before a backup in progress.
+    if core.state().backup.is_pinned(file) {
+        core.state_mut().backup.release();
+    }
+    if core.is_shared(file) {
+        return Ok(());
+    }
     // The removals are durable in the WAL. `verify` knows only those in the manifest, which may have no
     // space.
     let is_recorded = core.state().catalog.is_empty() || record_removals(core).await?;

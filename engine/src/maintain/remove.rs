@@ -6,6 +6,7 @@ use thalweg_io::{Backend, FileId, Op, OpenMode};
 
 use crate::ids::FileNumber;
 use crate::maintain::cause_of;
+use crate::maintain::space::Space;
 use crate::scheduler::Class;
 use crate::state::failures::Job;
 use crate::state::{Core, StateCell};
@@ -22,7 +23,10 @@ const STEP_COST_BYTES: usize = 16 << 10;
 /// reader gets a short read and retries. Otherwise its readers continue, and the kernel frees its blocks when
 /// the last one closes it.
 pub(super) async fn remove_segment<B: Backend>(core: &Core<B>, file: FileNumber, unread: bool) {
-    let steps = unread && core.reactor.truncates_aside();
+    if defer_if_pinned(&core.state, file, unread) {
+        return;
+    }
+    let steps = unread && core.reactor.truncates_aside() && !core.is_shared(file);
     let open = async { core.reactor.open(core.path(file), OpenMode::ReadWrite).await.ok() };
     let opened = if steps { open.await } else { None };
     let removed = remove_file(core, file).await;
@@ -49,6 +53,9 @@ async fn shrink_file<B: Backend>(core: &Core<B>, file: FileId, mut len: u64) -> 
 
 /// Removes a file that is in no manifest and will not be again. Returns whether it is gone.
 pub(super) async fn remove_file<B: Backend>(core: &Core<B>, file: FileNumber) -> bool {
+    if defer_if_pinned(&core.state, file, false) {
+        return false;
+    }
     let removed = try_remove(core, file).await;
     if let Err(error) = &removed {
         tracing::warn!(
@@ -60,6 +67,26 @@ pub(super) async fn remove_file<B: Backend>(core: &Core<B>, file: FileNumber) ->
         defer_removal(&core.state, file, error);
     }
     removed.is_ok()
+}
+
+fn defer_if_pinned(state: &StateCell, file: FileNumber, unread: bool) -> bool {
+    let backup = &mut state.borrow_mut().backup;
+    let is_pinned = backup.is_pinned(file);
+    backup.deferred.extend(is_pinned.then_some((file, unread)));
+    is_pinned
+}
+
+/// Removes the files that were kept only for a backup, once it has them. If the log closes or needs their
+/// space, the backup fails instead.
+pub(super) async fn remove_unpinned<B: Backend>(core: &Core<B>) {
+    let deferred = std::mem::take(&mut core.state_mut().backup.deferred);
+    let holds_space = deferred.iter().any(|(file, _)| core.state().backup.is_pinned(*file));
+    if core.is_stopping() || holds_space && Space::measure(core).is_short {
+        core.state_mut().backup.release();
+    }
+    for (file, unread) in deferred {
+        remove_segment(core, file, unread).await;
+    }
 }
 
 /// Tries those again that could not be removed.

@@ -182,7 +182,7 @@ pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) 
     let committed = core.commit_manifest(vec![Change::SegmentRemoved(number)]).await;
     committed.inspect_err(|_| core.state_mut().segments.give_back(number))?;
     core.state_mut().remove_segment(number);
-    if !unread {
+    if !unread || core.is_shared(number) {
         // Its readers continue; the kernel frees its blocks when the last one closes it.
         core.metrics.borrow_mut().segments_removed += 1;
         remove_file(core, number).await;

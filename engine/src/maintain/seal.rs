@@ -120,11 +120,8 @@ pub(super) async fn seal_due<B: Backend>(
     } else {
         build_segments(core, &job, memory).await?
     };
-    // Sealing may use the reserve, but then returns the space of its files.
-    let is_short = !promoted && require_space(core, 0).is_err();
-    for file in &mut job.files {
-        file.leaves |= promoted || is_short || core.state().wal.retiring.contains(&file.number);
-    }
+    let _sealing = core.sealing.lock().await;
+    mark_leaving(core, &mut job, promoted);
     let (sequence, group) = job.floor;
     let mut changes: Vec<_> = Vec::new();
     changes.extend(job.files.iter().filter(|it| it.leaves).map(|it| Change::WalFileRemoved(it.number)));
@@ -162,6 +159,17 @@ pub(super) async fn seal_due<B: Backend>(
         }
     }
     Ok(true)
+}
+
+/// Decides which of the sealed files leave the ring instead of being recycled.
+fn mark_leaving<B: Backend>(core: &Core<B>, job: &mut Job, promoted: bool) {
+    // Sealing may use the reserve, but then returns the space of its files.
+    let is_short = !promoted && require_space(core, 0).is_err();
+    let state = core.state();
+    for file in &mut job.files {
+        let is_pinned = state.backup.is_pinned(file.number) && !planted(Planted::BackupWalRecycled);
+        file.leaves |= promoted || is_short || is_pinned || state.wal.retiring.contains(&file.number);
+    }
 }
 
 /// Whether a file that so many partitions share becomes a segment where it lies.

@@ -150,7 +150,7 @@ pub fn encode_edit(edit: &Edit, shard: ShardId, directory: u128, previous: u32) 
 }
 
 /// As [`encode_edit`]; of version 2 if there are replica changes.
-pub(super) fn encode_any_edit(
+pub(crate) fn encode_any_edit(
     edit: &Edit,
     replicas: &[ReplicaChange],
     shard: ShardId,

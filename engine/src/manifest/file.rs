@@ -319,6 +319,10 @@ impl<B: Backend> ManifestFile<B> {
         self.end > self.snapshot_bytes
     }
 
+    pub(crate) fn replicas(&self) -> &Replicas {
+        &self.replicas
+    }
+
     pub(crate) fn id(&self) -> FileId {
         self.file
     }

@@ -13,8 +13,8 @@ mod replicas;
 mod snapshot;
 mod state;
 
-pub(crate) use codec::decode_any_edit;
 pub use codec::{EDIT_HEADER_BYTES, decode_edit, encode_edit};
+pub(crate) use codec::{decode_any_edit, encode_any_edit};
 pub use edit::{Change, Edit, SegmentKind, SegmentMeta};
 pub(crate) use epochs::EpochTable;
 pub use file::{ManifestError, ManifestFile, manifest_name};

@@ -449,6 +449,7 @@ impl<B: Backend> Recovering<B> {
             manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.loaded.manifest, file }),
             scheduler,
             paging: async_lock::Mutex::new(()),
+            sealing: async_lock::Mutex::new(()),
             leases: Leases::default(),
             files: SegmentFiles::new(reactor.clone(), files_max),
             metrics: Metrics::default().into(),

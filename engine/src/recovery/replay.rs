@@ -17,6 +17,7 @@ use crate::recovery::segments::add_segments;
 use crate::recovery::truncations::Truncations;
 use crate::segment::Run;
 use crate::state::State;
+use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::Failures;
@@ -177,6 +178,7 @@ impl Found<'_> {
             next_file: manifest.next_file,
             lingering: Vec::new(),
             left_over: Vec::new(),
+            backup: BackupState::default(),
             halted: None,
             out_of_space: false,
             lacks_headroom: false,

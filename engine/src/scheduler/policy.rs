@@ -19,16 +19,18 @@ pub(crate) enum Class {
     Maintenance,
     /// A read for an upload to tiered storage.
     Upload,
+    /// Linking or copying a file for a backup.
+    Backup,
 }
 
 impl Class {
-    pub(super) const ALL: [Class; 3] = [Class::Read, Class::Maintenance, Class::Upload];
+    pub(super) const ALL: [Class; 4] = [Class::Read, Class::Maintenance, Class::Upload, Class::Backup];
 
     /// The guaranteed rate, as a multiple of the ingest rate. Maintenance gets more because it writes each
     /// byte and reads it back, and an upload because it does not read while it sends.
     pub(super) fn ingest_multiple(self) -> u64 {
         match self {
-            Class::Read => 3,
+            Class::Read | Class::Backup => 3,
             Class::Maintenance | Class::Upload => 4,
         }
     }
@@ -66,6 +68,7 @@ impl IoPolicy {
             (IoPolicy::Balanced, Class::Read) => (80, 256),
             (IoPolicy::Balanced, Class::Upload) => (20, 256),
             (IoPolicy::Balanced, Class::Maintenance) => (10, 64),
+            (IoPolicy::Balanced, Class::Backup) => (20, 64),
             (IoPolicy::Throughput, _) => (100, REQUEST_BYTES_MAX >> 10),
         };
         let depth = if self == IoPolicy::Throughput { 4 } else { 1 };

@@ -1,5 +1,6 @@
 //! A shard: one thread, one ring, one WAL, a set of partitions.
 
+mod backup;
 mod open;
 mod query;
 mod remote;

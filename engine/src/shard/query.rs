@@ -7,12 +7,13 @@ use thalweg_io::Backend;
 use crate::append::committer::Committer;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::query::{PartitionInfo, QueryRequest};
+use crate::mailbox::query::{PartitionInfo, QueryRequest, ReplyGuard};
 use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::metrics::ShardStats;
 use crate::read::wait::wake_readers;
 use crate::scheduler::Class;
+use crate::shard::backup::{pin_files, send_image};
 use crate::shard::remote::{list_upload_backlog, set_remote_range};
 use crate::state::partitions::Partition;
 use crate::state::segments::Queue;
@@ -47,6 +48,8 @@ pub(crate) fn serve_query<B: Backend>(
             slot.fill(state.derived.get(id).cloned());
         }
         QueryRequest::UploadBacklog(slot) => list_upload_backlog(core, slot),
+        QueryRequest::Pin(pins, slot) => pin_files(core, committer, pins, ReplyGuard(slot)),
+        QueryRequest::Image(pins, slot) => send_image(core, pins, ReplyGuard(slot)),
         QueryRequest::Check(from, slot) => scrub_next(core, from, slot),
         QueryRequest::DescribeReplica(id, slot) => {
             slot.fill(core.state().partitions.get(id).and_then(Partition::replica_info));

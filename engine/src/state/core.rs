@@ -16,6 +16,7 @@ use crate::mailbox::Mailbox;
 use crate::mailbox::append::AppendError;
 use crate::manifest::{Change, Manifest, ManifestError, ManifestFile};
 use crate::metrics::Metrics;
+use crate::planted::{Planted, planted};
 use crate::scheduler::Scheduler;
 use crate::segment::files::SegmentFiles;
 use crate::state::polling::Polling;
@@ -46,6 +47,8 @@ pub(crate) struct Core<B: Backend> {
     pub scheduler: Rc<Scheduler<B>>,
     /// Held while an index file is written or loaded whole.
     pub paging: Mutex<()>,
+    /// Held from the decision to recycle sealed WAL files until they are spares: too late to pin them.
+    pub sealing: Mutex<()>,
     /// Who reads from WAL files.
     pub leases: Leases,
     pub files: SegmentFiles<B>,
@@ -84,12 +87,29 @@ impl<B: Backend> Core<B> {
         self.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX)
     }
 
+    /// Whether a backup needs a segment's bytes, or another directory has a hard link to them. The segment
+    /// must then not be recycled, truncated or punched.
+    pub(crate) fn is_shared(&self, file: FileNumber) -> bool {
+        let is_linked = || self.reactor.with_backend(|backend| backend.has_other_links(&self.path(file)));
+        // In this order, because a backup links a file before it unpins it.
+        self.state().backup.is_pinned(file) || is_linked() && !planted(Planted::BackupLinksIgnored)
+    }
+
+    /// Saves the manifest and the WAL's end, if a backup has made its cut since they last changed.
+    pub(crate) fn save_for_backup(&self, pair: &ManifestPair<B>) {
+        let state = &mut *self.state_mut();
+        if let Some(file) = &pair.file {
+            state.backup.save_all(&state.wal, &pair.manifest, file.replicas());
+        }
+    }
+
     /// Commits `changes`, with the catalog's own changes so far.
     ///
     /// # Errors
     /// As [`ManifestFile::commit`]. The catalog's changes are kept for the next edit.
     pub(crate) async fn commit_manifest(self: &Rc<Self>, changes: Vec<Change>) -> Result<(), ManifestError> {
         let mut pair = self.manifest.lock().await;
+        self.save_for_backup(&pair);
         let (catalog, replicas, next_file) = {
             let mut state = self.state_mut();
             (std::mem::take(&mut state.catalog), std::mem::take(&mut state.replica_changes), state.next_file)

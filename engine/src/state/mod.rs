@@ -1,5 +1,6 @@
 //! A shard's state in memory, which appends, reads and background tasks share on the shard's thread.
 
+pub(crate) mod backup;
 pub(crate) mod cache;
 mod cell;
 pub(crate) mod core;

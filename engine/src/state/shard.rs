@@ -17,6 +17,7 @@ use crate::mailbox::remote::RemoteRange;
 use crate::mailbox::request::{Arrival, Queued};
 use crate::manifest::{Change, ReplicaChange};
 use crate::record::BatchView;
+use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::{Failures, Job};
@@ -76,6 +77,7 @@ pub(crate) struct State {
     pub lingering: Vec<PartitionId>,
     /// Files that are in no manifest any more and could not be removed.
     pub left_over: Vec<FileNumber>,
+    pub backup: BackupState,
     /// Why the shard stopped: the first reason.
     pub halted: Option<Arc<str>>,
     /// The disk was full when the shard last needed room.

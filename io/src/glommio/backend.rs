@@ -318,6 +318,10 @@ impl Backend for GlommioBackend {
         self.shared.names.free_bytes()
     }
 
+    fn has_other_links(&self, path: &Path) -> bool {
+        self.shared.names.has_other_links(path)
+    }
+
     fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
         self.shared.names.punch_hole(path, range)
     }

@@ -11,9 +11,11 @@ use std::task::Poll;
 
 use crate::backend::{Backend, Completion, Nanos, Op, Tag};
 use crate::memory::Region;
+use crate::staging::StagingBackend;
 use crate::wake::Wake;
 
 use super::client::ClientKey;
+use super::fault::{Effect, OpKind};
 use super::state::State;
 
 /// Virtual time that one `poll` takes, ns: a loop that never parks still gets on.
@@ -35,6 +37,17 @@ impl SimBackend {
         let client = state.borrow_mut().connect();
         let wake = Wake::new().expect("an event descriptor for the simulated shard");
         SimBackend { state, client, wake: Arc::new(wake) }
+    }
+
+    /// Changes a name at once, with the next number in the order of changes.
+    fn change(&self, path: &Path, change: impl FnOnce(&mut State, u64) -> io::Result<()>) -> io::Result<()> {
+        let mut state = self.state.borrow_mut();
+        if !state.is_connected(self.client) {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        let seq = state.next_seq();
+        state.touched(path, seq);
+        change(&mut state, seq)
     }
 }
 
@@ -101,8 +114,40 @@ impl Backend for SimBackend {
         Some(self.state.borrow().free_bytes())
     }
 
+    fn has_other_links(&self, path: &Path) -> bool {
+        let state = self.state.borrow();
+        state.names.file(path).is_ok_and(|file| state.file(file).links > 1)
+    }
+
     /// The hole is durable at once, which is the worst that a power cut can make of it.
     fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
         self.state.borrow_mut().punch_hole(self.client, path, range)
+    }
+}
+
+impl StagingBackend for SimBackend {
+    fn link(&self, source: Option<&Self>, from: &Path, to: &Path) -> io::Result<()> {
+        if source.is_some_and(|source| !Rc::ptr_eq(&source.state, &self.state)) {
+            return Err(io::ErrorKind::CrossesDevices.into());
+        }
+        self.change(to, |state, seq| {
+            let file = state.names.file(from)?;
+            state.names.create(seq, to, file)?;
+            state.file_mut(file).links += 1;
+            Ok(())
+        })
+    }
+
+    /// A planned error of a rename hits it too.
+    fn exchange(&self, first: &Path, second: &Path) -> io::Result<()> {
+        let op = Op::Rename { from: first.into(), to: second.into() };
+        self.change(first, |state, seq| match state.planned(OpKind::Rename, &op, None) {
+            Some(Effect::Error(errno)) => Err(io::Error::from_raw_os_error(errno)),
+            _ => state.names.exchange(seq, first, second),
+        })
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.change(path, |state, seq| state.names.remove_dir(seq, path))
     }
 }

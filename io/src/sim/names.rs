@@ -196,6 +196,23 @@ impl Names {
         Ok(file)
     }
 
+    /// Removes an empty directory.
+    pub(super) fn remove_dir(&mut self, seq: u64, path: &Path) -> io::Result<()> {
+        if self.list(path)?.next().is_some() {
+            return Err(Errno::NOTEMPTY.into());
+        }
+        self.record(seq, vec![(self.place(path)?, None)], false);
+        Ok(())
+    }
+
+    /// Swaps two names atomically.
+    pub(super) fn exchange(&mut self, seq: u64, first: &Path, second: &Path) -> io::Result<()> {
+        let edit = |name, target| io::Result::Ok((self.place(name)?, Some(self.lookup(target)?)));
+        let edits = vec![edit(first, second)?, edit(second, first)?];
+        self.record(seq, edits, false);
+        Ok(())
+    }
+
     /// Renames a file or directory. Returns the file whose name it took.
     pub(super) fn rename(&mut self, seq: u64, from: &Path, to: &Path) -> io::Result<Option<FileKey>> {
         parts(to)?;

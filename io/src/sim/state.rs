@@ -234,7 +234,7 @@ impl State {
     }
 
     /// What a planned fault does to this operation.
-    fn planned(&mut self, kind: OpKind, op: &Op, handle: Option<Handle>) -> Option<Effect> {
+    pub(super) fn planned(&mut self, kind: OpKind, op: &Op, handle: Option<Handle>) -> Option<Effect> {
         if !self.rules.iter().any(|rule| rule.looks_at(kind)) {
             return None;
         }

@@ -385,6 +385,10 @@ impl Backend for UringBackend {
         self.files.free_bytes()
     }
 
+    fn has_other_links(&self, path: &Path) -> bool {
+        self.files.has_other_links(path)
+    }
+
     fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
         self.files.punch_hole(path, range)
     }

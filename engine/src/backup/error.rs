@@ -1,0 +1,42 @@
+//! Why a backup fails.
+
+use std::io;
+use std::path::PathBuf;
+
+use thalweg_io::lock::LockError;
+
+use crate::mailbox::append::AppendError;
+
+/// Why a backup did not complete. The target still has a complete backup if it had one.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The target holds something that a backup must not replace.
+    #[error("cannot back up to {path}: {reason}")]
+    Target {
+        /// The target.
+        path: PathBuf,
+        /// What it holds.
+        reason: String,
+    },
+    /// A log has the target open, or another backup is writing to it.
+    #[error(transparent)]
+    Lock(#[from] LockError),
+    /// Reading the log or writing the backup failed, for example because the target is full.
+    #[error("{path}: {source}")]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The log has closed or stopped, or it needed the space of files that were not copied yet.
+    #[error("the backup was interrupted: {0}")]
+    Log(#[from] AppendError),
+    /// The log is read-only, in memory, or on a backend that the program has supplied.
+    #[error("only a log that has a data directory open for writing can be backed up")]
+    Unsupported,
+    /// [`Backup::cancel`](crate::Backup::cancel) was called.
+    #[error("the backup was cancelled")]
+    Cancelled,
+}

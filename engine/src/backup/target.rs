@@ -1,0 +1,162 @@
+//! The target directory: what a backup may replace, and how it does so atomically.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use thalweg_io::lock::LOCK_FILE;
+use thalweg_io::staging::StagingBackend;
+use thalweg_io::{BLOCK, Op, OpenMode};
+
+use crate::backup::{BackupError, Tree};
+use crate::files::names::file_number;
+use crate::ids::ShardId;
+use crate::manifest::{load_stored, manifest_name};
+use crate::recovery::recover::ShardPlace;
+use crate::scheduler::{Class, Scheduler};
+use crate::superblock::{SUPERBLOCK_NAME, Superblock};
+
+/// An empty file that keeps a backup, and a log that was restored from it, off the original's object store.
+pub(crate) const MARKER_NAME: &str = "BACKUP";
+/// That of a backup's manifests. No log has it: a new one starts at 1, and opening for writing adds 1.
+pub(super) const GENERATION: u64 = 0;
+
+const STAGING_SUFFIX: &str = ".thalweg-partial";
+const PREVIOUS_SUFFIX: &str = ".thalweg-previous";
+
+/// Whether a backup of another name would remove a directory of this name.
+pub(super) fn is_reserved(name: &Path) -> bool {
+    [STAGING_SUFFIX, PREVIOUS_SUFFIX].iter().any(|suffix| name.to_string_lossy().ends_with(suffix))
+}
+
+/// Where the backup `name` is built.
+pub(super) fn staging_name(name: &Path) -> PathBuf {
+    with_suffix(name, STAGING_SUFFIX)
+}
+
+fn with_suffix(name: &Path, suffix: &str) -> PathBuf {
+    let mut name = name.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+pub(super) struct Target<'a, B: StagingBackend> {
+    pub tree: &'a Tree<B>,
+    scheduler: &'a Scheduler<B>,
+    pub name: &'a Path,
+    pub staging: PathBuf,
+    /// Where the previous backup is for a moment, on a file system that cannot swap two names.
+    previous: PathBuf,
+}
+
+impl<'a, B: StagingBackend> Target<'a, B> {
+    pub(super) fn new(tree: &'a Tree<B>, scheduler: &'a Scheduler<B>, name: &'a Path) -> Self {
+        let (staging, previous) = (staging_name(name), with_suffix(name, PREVIOUS_SUFFIX));
+        Target { tree, scheduler, name, staging, previous }
+    }
+
+    /// Cleans up after an interrupted backup, and leaves an empty staging directory.
+    pub(super) async fn prepare(&self) -> Result<(), BackupError> {
+        let tree = self.tree;
+        let has_previous = tree.list(&self.previous).await?.iter().any(|it| it.name == SUPERBLOCK_NAME);
+        if has_previous && tree.list(self.name).await?.is_empty() {
+            tree.rename(&self.previous, self.name).await?;
+        }
+        tree.create_dir(&self.staging).await?;
+        // A power cut could otherwise undo a killed process's swap, after the old backup has been emptied.
+        tree.sync_dir(Path::new("")).await?;
+        self.remove(&self.previous).await?;
+        self.clear(&self.staging).await
+    }
+
+    /// Refuses anything but an unused backup of the log `identity`. Returns whether there is one.
+    pub(super) async fn check(&self, identity: u128) -> Result<bool, BackupError> {
+        let tree = self.tree;
+        let refuse = |why: &str| BackupError::Target {
+            path: tree.root.join(self.name),
+            reason: format!("{why}; choose another directory"),
+        };
+        let mut entries = tree.list(self.name).await?;
+        if entries.is_empty() {
+            return Ok(false);
+        }
+        if !entries.iter().any(|entry| entry.name == MARKER_NAME) {
+            return Err(refuse("it is neither empty nor a backup"));
+        }
+        let superblock = Superblock::decode(&tree.last_block(&self.name.join(SUPERBLOCK_NAME)).await?);
+        let superblock = superblock.map_err(|error| refuse(&error.to_string()))?;
+        if superblock.directory != identity {
+            return Err(refuse("it is a backup of another log"));
+        }
+        for place in (0..superblock.shards).map(|shard| ShardPlace::new(ShardId(shard), superblock)) {
+            let dir = self.name.join(&place.dir);
+            let loaded = load_stored(&tree.reactor, &dir, place.shard, identity, OpenMode::Read).await;
+            let loaded = loaded.map_err(|error| refuse(&error.to_string()))?;
+            if loaded.generation != GENERATION || loaded.last_edit > 0 {
+                return Err(refuse("it has been opened for writing, and may have records of its own"));
+            }
+            entries.retain(|entry| Path::new(&entry.name) != place.dir);
+            entries.extend(tree.list(&dir).await?.into_iter().filter(|it| file_number(&it.name).is_none()));
+        }
+        let known = [SUPERBLOCK_NAME, MARKER_NAME, LOCK_FILE, &manifest_name(GENERATION)];
+        match entries.iter().find(|entry| !known.contains(&entry.name.as_str())) {
+            Some(other) => Err(refuse(&format!("it has {:?}, which is no part of a backup", other.name))),
+            None => Ok(true),
+        }
+    }
+
+    /// Puts the complete staging directory in the target's place.
+    pub(super) async fn publish(&self, replaces: bool) -> Result<(), BackupError> {
+        let (tree, parent) = (self.tree, Path::new(""));
+        if !replaces {
+            tree.rename(&self.staging, self.name).await?;
+            return tree.sync_dir(parent).await;
+        }
+        let old = match tree.reactor.with_backend(|backend| backend.exchange(&self.staging, self.name)) {
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
+                tree.rename(self.name, &self.previous).await?;
+                if let Err(error) = tree.rename(&self.staging, self.name).await {
+                    return tree.rename(&self.previous, self.name).await.and(Err(error));
+                }
+                &self.previous
+            }
+            exchanged => exchanged.map(|()| &self.staging).map_err(tree.error(self.name))?,
+        };
+        tree.sync_dir(parent).await?;
+        self.discard(old).await;
+        Ok(())
+    }
+
+    /// Removes an incomplete or replaced backup.
+    pub(super) async fn discard(&self, dir: &Path) {
+        if let Err(error) = self.remove(dir).await {
+            tracing::warn!(%error, "could not remove a backup's unused files; the next backup will retry");
+        }
+    }
+
+    /// Removes a file or a directory, if it exists. It follows no symbolic link.
+    async fn remove(&self, path: &Path) -> Result<(), BackupError> {
+        let (reactor, permit) = (&self.tree.reactor, self.scheduler.permit(Class::Backup, BLOCK).await);
+        let removed = reactor.run(Op::Remove { path: path.into() }).await;
+        drop(permit);
+        match removed {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(error) if error.kind() == ErrorKind::IsADirectory => {
+                Box::pin(self.clear(path)).await?;
+                Box::pin(self.remove(&path.join(LOCK_FILE))).await?;
+                reactor.with_backend(|backend| backend.remove_dir(path))
+            }
+            removed => removed,
+        }
+        .map_err(self.tree.error(path))
+    }
+
+    /// Removes all but the lock file. The superblock goes first, so that what is left never opens.
+    async fn clear(&self, dir: &Path) -> Result<(), BackupError> {
+        self.remove(&dir.join(SUPERBLOCK_NAME)).await?;
+        self.tree.sync_dir(dir).await?;
+        for entry in self.tree.list(dir).await?.iter().filter(|entry| entry.name != LOCK_FILE) {
+            self.remove(&dir.join(&entry.name)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! A shard's two steps in a backup. `backup/snapshot.rs` describes the protocol.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use thalweg_io::Backend;
+
+use crate::append::committer::Committer;
+use crate::ids::GroupNumber;
+use crate::mailbox::backup::{Pins, ShardImage};
+use crate::mailbox::query::ReplyGuard;
+use crate::state::Core;
+
+/// How often a step checks whether the commits that it waits for have ended, µs.
+const RECHECK_US: u64 = 500;
+
+/// Pins all files, and responds with a group that no recovery of the backup will drop.
+pub(super) fn pin_files<B: Backend>(
+    core: &Rc<Core<B>>,
+    committer: &Committer<B>,
+    pins: Arc<Pins>,
+    reply: ReplyGuard<GroupNumber>,
+) {
+    let (wal, task_core) = (&core.state().wal, core.clone());
+    let published = committer.durable.front().map_or(wal.durable, |first| GroupNumber(first.number.0 - 1));
+    // The appends in the open group have their offsets already, so the cut must come after it.
+    let end = if committer.has_open_group() { wal.next_group.next() } else { wal.next_group };
+    core.reactor.spawn(async move {
+        wait_until_durable(&task_core, &pins, end).await;
+        let _between_seals = task_core.sealing.lock().await;
+        if !pins.is_released() {
+            task_core.state_mut().backup.begin(pins);
+            reply.0.fill(Some(published));
+        }
+    });
+}
+
+/// Responds with the shard as it was at the cut.
+pub(super) fn send_image<B: Backend>(core: &Rc<Core<B>>, pins: Arc<Pins>, reply: ReplyGuard<ShardImage>) {
+    let task_core = core.clone();
+    core.reactor.spawn(async move { reply.0.fill(take_image(&task_core, &pins).await) });
+}
+
+async fn take_image<B: Backend>(core: &Core<B>, pins: &Pins) -> Option<ShardImage> {
+    let capture = {
+        let pair = core.manifest.lock().await;
+        if pins.is_released() {
+            return None;
+        }
+        core.save_for_backup(&pair);
+        core.state_mut().backup.capture.take()?
+    };
+    let (wal, (manifest, replicas)) = capture.wal.zip(capture.manifest)?;
+    wait_until_durable(core, pins, wal.next_group).await;
+    (!pins.is_released()).then_some(ShardImage { manifest, replicas, wal: wal.files })
+}
+
+/// Waits for the groups before `end`, or until the backup gives up, as it does when the shard stops.
+async fn wait_until_durable<B: Backend>(core: &Core<B>, pins: &Pins, end: GroupNumber) {
+    while core.state().wal.durable.next() < end && !pins.is_released() {
+        core.reactor.sleep_us(RECHECK_US).await;
+    }
+}

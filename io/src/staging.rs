@@ -1,0 +1,68 @@
+//! What it takes to build a directory beside another, and then put it in that one's place.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use crate::backend::Backend;
+use crate::boot::device_of;
+use crate::real_files::create_root;
+
+/// Operations on names that no shard needs. Each blocks, and is durable after
+/// [`Op::SyncDir`](crate::Op::SyncDir).
+pub trait StagingBackend: Backend {
+    /// Makes `to` a hard link to the file `from`, which is relative to `source` if one is given.
+    ///
+    /// # Errors
+    /// The host's, as across file systems.
+    fn link(&self, source: Option<&Self>, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Swaps two names atomically.
+    ///
+    /// # Errors
+    /// The host's; `InvalidInput` or `Unsupported` where the file system cannot do it.
+    fn exchange(&self, first: &Path, second: &Path) -> io::Result<()>;
+
+    /// Removes an empty directory.
+    ///
+    /// # Errors
+    /// The host's.
+    fn remove_dir(&self, path: &Path) -> io::Result<()>;
+}
+
+/// Splits the absolute path of a directory that is to be created or replaced into its parent and its name.
+/// It follows symbolic links, and creates the parent.
+///
+/// # Errors
+/// The host's; `InvalidInput` for a mount point, which cannot be renamed.
+pub fn resolve(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
+    let path = match fs::canonicalize(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => path.to_owned(),
+        found => found?,
+    };
+    let invalid = |reason| io::Error::new(ErrorKind::InvalidInput, reason);
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or_else(|| invalid("it ends in no name"))?;
+    create_root(parent)?;
+    if path.exists() && !path.is_dir() {
+        return Err(invalid("it is not a directory"));
+    }
+    if path.exists() && device_of(&path)? != device_of(parent)? {
+        return Err(invalid("it is a mount point; choose a directory inside it"));
+    }
+    Ok((parent.to_owned(), name.into()))
+}
+
+/// Creates the directory `path` unless it exists, and gives it the permissions of `model` if that exists.
+///
+/// # Errors
+/// The host's; `AlreadyExists` if `path` is a symbolic link, whose target the caller must not empty.
+pub fn create_like(path: &Path, model: &Path) -> io::Result<()> {
+    if path.is_symlink() {
+        return Err(io::Error::new(ErrorKind::AlreadyExists, "it is a symbolic link"));
+    }
+    create_root(path)?;
+    match fs::metadata(model).map(|model| model.permissions()) {
+        Ok(wanted) if wanted != fs::metadata(path)?.permissions() => fs::set_permissions(path, wanted),
+        _ => Ok(()),
+    }
+}
