@@ -141,6 +141,10 @@ impl ObjectLog {
         let ObjectLogConfig { data_dir, engine, requests, tier, limits, timeout, components } = config;
         let disk = data_dir.map(|data_dir| Engine::open(Config { data_dir, ..engine.clone() })).transpose();
         let disk = disk.map_err(|error| WalError::Invalid(error.to_string()))?;
+        if disk.as_ref().is_some_and(|engine| engine.is_from_backup()) {
+            let reason = "data_dir comes from a backup, and would fence the original; open it with `Engine`";
+            return Err(WalError::Invalid(reason.to_owned()));
+        }
         let storage = Arc::new(Storage::new(StorageConfig {
             folders: FOLDERS.map(str::to_owned),
             disk: disk.as_ref().map(|engine| engine.log().clone()),

@@ -31,6 +31,7 @@ mod panics;
 mod ranges;
 mod read;
 mod recovery;
+mod restored;
 mod roles;
 mod state;
 mod status;

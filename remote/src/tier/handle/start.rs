@@ -25,6 +25,7 @@ use crate::tier::names::Names;
 use crate::tier::ranges::{Publisher, Ranges};
 use crate::tier::read::limit::ReadLimit;
 use crate::tier::read::reader::Reader;
+use crate::tier::restored::check_restored;
 use crate::tier::roles::Roles;
 use crate::tier::state::Archive;
 use crate::tier::status::Shared;
@@ -196,6 +197,7 @@ impl Tier {
             Ownership::Leased(terms) => (log.identity(), false, Some(terms), None),
             Ownership::Shared(owner, roles) => (owner, false, None, Some(roles)),
         };
+        check_restored(&log, &*store, copy.as_ref(), takes_over).await.map_err(TierError::from)?;
         let node = roles.is_some().then(|| log.clone());
         let mut manifest = ManifestLog::open_for(store.clone(), copy, owner, takes_over, node).await?;
         manifest.check_store_early().await.map_err(TierError::from)?;

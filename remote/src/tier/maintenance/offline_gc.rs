@@ -17,6 +17,7 @@ use crate::tier::manifest::file_set::epoch_of;
 use crate::tier::manifest::index::live_pages;
 use crate::tier::manifest::log::ManifestLog;
 use crate::tier::manifest::op::{Garbage, Op};
+use crate::tier::restored::check_restored;
 
 /// An object that no partition refers to: replaced, trimmed, or left by an upload that ended in the middle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +84,7 @@ pub async fn delete_unused(
     unused: &[UnusedObject],
     mut progress: impl FnMut(u64),
 ) -> Result<u64, TierError> {
+    check_restored(log, &*store, Some(&copy), false).await?;
     let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), false).await?;
     // A commit from the previous process may still be in flight and refer to one of them. A new epoch fences
     // it.
