@@ -15,12 +15,12 @@ use crate::{Result, clock, kafka, partitions, sustained};
 
 const NAME: &str = "catch-up";
 /// Bytes that a reader has to catch up on, and the same in a quick run.
-const BACKLOG_BYTES: u64 = 1 << 30;
-const BACKLOG_BYTES_QUICK: u64 = 64 << 20;
+pub(crate) const BACKLOG_BYTES: u64 = 1 << 30;
+pub(crate) const BACKLOG_BYTES_QUICK: u64 = 64 << 20;
 /// Records of an append that writes the backlog.
-const FILL_RECORDS: usize = 64;
+pub(crate) const FILL_RECORDS: usize = 64;
 /// The two ingest rates, MB/s.
-const INGEST_MB_PER_S: [u32; 2] = [20, 100];
+pub(crate) const INGEST_MB_PER_S: [u32; 2] = [20, 100];
 /// Partitions that are read one after the other.
 const PARTITIONS: usize = 1000;
 /// A load's duration is divided among at most so many trials.

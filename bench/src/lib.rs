@@ -9,6 +9,7 @@
 
 pub mod aging;
 pub mod append;
+mod backup;
 pub mod bench;
 pub mod bound;
 mod catch_up;

@@ -12,8 +12,8 @@ use crate::machine::{Machine, stolen_s};
 use crate::report::Recorded;
 use crate::result::{Effort, Report, Unit};
 use crate::{
-    Result, aging, append, catch_up, embed, kafka, mixed, partitions, peers, read, recover, strategies,
-    sustained, tail, tier,
+    Result, aging, append, backup, catch_up, embed, kafka, mixed, partitions, peers, read, recover,
+    strategies, sustained, tail, tier,
 };
 
 /// A benchmark.
@@ -159,6 +159,8 @@ pub enum Task {
     SideBySide,
     /// The memory and CPU that a log of terabytes costs; not among [`Task::all`].
     Aging,
+    /// Appends during a backup to `/dev/shm`; not among [`Task::all`].
+    Backup,
 }
 
 impl Task {
@@ -171,7 +173,11 @@ impl Task {
 
     /// All tasks that can be named.
     pub fn known() -> impl Iterator<Item = Task> {
-        Benchmark::known().map(Task::Benchmark).chain(Task::OWN).chain([Task::SideBySide, Task::Aging])
+        Benchmark::known().map(Task::Benchmark).chain(Task::OWN).chain([
+            Task::SideBySide,
+            Task::Aging,
+            Task::Backup,
+        ])
     }
 
     /// Its name on the command line.
@@ -200,6 +206,7 @@ impl Task {
             }
             Task::Raft => ("raft", "Raft storage: synced saves to 1, 100 and 10,000 groups, and reopening"),
             Task::Embed => ("embed", "Readers in other processes, deadlines, the C API and tokio-uring"),
+            Task::Backup => ("backup", "Appends during a backup that copies the log to /dev/shm"),
             Task::Aging => ("aging", "Opening, idling and scraping with the index of 0.4 TB and of 4 TB"),
             Task::SideBySide => {
                 ("side-by-side", "Sustained load, beside okaywal and raft-engine in a build with `peers`")
@@ -215,6 +222,7 @@ impl Task {
             Task::Waiting => peers::waiting::run(bench),
             Task::Raft => peers::raft::run(bench),
             Task::Embed => embed::run(bench),
+            Task::Backup => backup::run(bench),
             Task::Aging => aging::run(bench),
             Task::SideBySide => peers::side_by_side::run(bench, duration),
         }

@@ -1,0 +1,96 @@
+//! What a backup that copies costs the appends.
+
+use std::path::Path;
+use std::slice;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use thalweg::{BackupError, Log, PartitionConfig, Retention};
+
+use crate::append::us;
+use crate::bench::{Bench, Place, run_at};
+use crate::catch_up::{BACKLOG_BYTES, BACKLOG_BYTES_QUICK, FILL_RECORDS, INGEST_MB_PER_S};
+use crate::load::{self, RECORD_BYTES};
+use crate::meter::space_limit;
+use crate::result::{Target, Unit, over};
+use crate::suite::Folder;
+use crate::{Result, clock};
+
+const NAME: &str = "backup";
+/// Another file system, so that nothing is linked. It is fast, so only the scheduler slows the backup.
+const TARGET: &str = "/dev/shm";
+
+pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
+    let target = Folder::below(Path::new(TARGET))?;
+    let bytes = bench.if_quick(BACKLOG_BYTES_QUICK, BACKLOG_BYTES / 4).min(space_limit(target.path())? / 2);
+    (bench.progress)("writing the log");
+    let engine = bench.engine(NAME, |_| {})?;
+    load::fill(&engine.create("backlog", PartitionConfig::default())?, bytes, RECORD_BYTES, FILL_RECORDS)?;
+    let retention = Retention { bytes_max: Some(bytes), ..Retention::default() };
+    let ingest = engine.create("ingest", PartitionConfig { retention, ..PartitionConfig::default() })?;
+    for mb_per_s in INGEST_MB_PER_S {
+        let per_s = f64::from(mb_per_s) * 1e6 / RECORD_BYTES as f64;
+        let p99 =
+            || clock::open(slice::from_ref(&ingest), per_s, bench.time()).map(|it| us(&it.latency, 0.99));
+        let (id, what) = (format!("backup.{mb_per_s}"), format!("{mb_per_s} MB/s of appends"));
+        let (mut alone, mut together, mut speeds) = (Vec::new(), Vec::new(), Vec::new());
+        bench.settle(&engine)?;
+        for _ in bench.rounds(&what) {
+            alone.push(p99()?);
+            let (latency, speed) = beside_backups(&engine, &target.path().join(NAME), p99)?;
+            together.push(latency);
+            speeds.push(speed);
+        }
+        let mut report = bench.report.borrow_mut();
+        report.figure(&format!("{id}.speed"), &format!("backup during {what}"), Unit::BytesPerS, &speeds);
+        report.figure(&format!("{id}.p99.alone"), &format!("{what}: p99 alone"), Unit::Us, &alone);
+        let (id, what) = (format!("{id}.p99"), format!("{what}: p99 with a backup"));
+        report.figure(&format!("{id}.backup"), &what, Unit::Us, &together);
+        report.goal(
+            &id,
+            &format!("{what} / alone"),
+            Unit::Ratio,
+            Target::AtMost(2.0),
+            &over(&together, &alone),
+        );
+    }
+    engine.close()?;
+    bench.clear(NAME)
+}
+
+/// Returns the result of `work`, and the bytes per second that backups have copied meanwhile.
+fn beside_backups<T>(log: &Log, path: &Path, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+    let (is_done, begin) = (AtomicBool::new(false), Instant::now());
+    std::thread::scope(|scope| {
+        let copying = scope.spawn(|| back_up_until(log, path, &is_done));
+        let (result, seconds) = (work(), begin.elapsed().as_secs_f64());
+        is_done.store(true, Ordering::Relaxed);
+        let bytes = copying.join().map_err(|_| "the backups' thread panicked")??;
+        Ok((result?, bytes as f64 / seconds))
+    })
+}
+
+/// Takes one full backup after another. Returns the bytes copied.
+fn back_up_until(log: &Log, path: &Path, is_done: &AtomicBool) -> Result<u64> {
+    run_at(Place::Anywhere);
+    log.deprioritize_current_thread();
+    let mut bytes = 0;
+    while !is_done.load(Ordering::Relaxed) {
+        let backup = log.backup(path);
+        while !backup.is_ready() && !is_done.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        let progress = backup.progress();
+        backup.cancel();
+        match backup.wait() {
+            Ok(_) => std::fs::remove_dir_all(path)?,
+            Err(BackupError::Cancelled) => {}
+            Err(error) => return Err(error.into()),
+        }
+        if progress.linked_bytes > 0 {
+            return Err(format!("the log must be on another file system than {TARGET}").into());
+        }
+        bytes += progress.copied_bytes;
+    }
+    Ok(bytes)
+}
