@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+mod backups;
 pub mod batch;
 mod catalog;
 pub mod client;
@@ -44,6 +45,11 @@ mod tiering;
 mod topology;
 pub mod transactions;
 mod transport;
+
+/// How a client starts and follows a backup.
+pub mod backup {
+    pub use crate::backups::{BackupStatus, RESOURCE_TYPE};
+}
 
 /// Starts, serves and stops a broker.
 pub mod broker {

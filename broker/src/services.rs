@@ -6,6 +6,7 @@ use thalweg::Log;
 use thalweg_cluster::node::Monitor;
 use tokio::sync::{Mutex, Semaphore};
 
+use crate::backups::Backups;
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicError};
 use crate::config::BrokerConfig;
@@ -57,6 +58,7 @@ pub struct Broker {
     pub(crate) modes: Option<Arc<Modes>>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) fetch_sessions: FetchSessions,
+    pub(crate) backups: Backups,
     pub(crate) aliases: Aliases,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) monitor: Arc<Monitor>,

@@ -6,6 +6,7 @@
 mod acl;
 mod arguments;
 mod ask;
+mod backup;
 mod bench;
 mod broker;
 mod cluster;
@@ -151,6 +152,8 @@ enum Command {
         #[command(subcommand)]
         command: tier::TierCommand,
     },
+    /// Back up a running broker's data directory, on the broker's host
+    Backup(backup::BackupArgs),
     /// Rebuild a lost data directory from its tiered storage in an object store
     Recover(recover::RecoverArgs),
     /// Print the contents of the files in a data directory that is not in use
@@ -195,6 +198,7 @@ fn main() -> ExitCode {
         Command::Soak(args) => soak::run(&global, &args),
         Command::Meta { command } => command.run(&global),
         Command::Tier { command } => command.run(&global),
+        Command::Backup(args) => backup::run(&global, &args),
         Command::Recover(args) => recover::run(&global, &args),
         Command::Dump(args) => dump::run(&global, &args),
         Command::Verify(args) => verify::run(&global, &args),

@@ -70,6 +70,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         topic_defaults,
         io_policy,
         prefault_cache,
+        backup_dir,
         maintenance,
         cluster,
         consumer_groups,
@@ -78,11 +79,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         ..
     } = load(global, &settings)?;
     if args.stateless {
-        ensure!(
-            !cluster.is_enabled(),
-            "--stateless is for a single broker: the nodes of a cluster keep its metadata on disk"
-        );
-        ensure!(config.store.url.is_some(), "--stateless needs an object store: set store.url");
+        check_stateless(&config, &cluster)?;
     }
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
@@ -116,6 +113,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
             }
         }
         args.share.apply(running.engine())?;
+        running.configure_backups(backup_dir);
         running.configure_consumer_groups(consumer_groups)?;
         running.configure_transactions(transactions)?;
         running.configure_authentication(&authentication)?;
@@ -128,6 +126,15 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         anyhow::Ok(())
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn check_stateless(config: &BrokerConfig, cluster: &ClusterConfig) -> anyhow::Result<()> {
+    ensure!(
+        !cluster.is_enabled(),
+        "--stateless is for a single broker: the nodes of a cluster keep its metadata on disk"
+    );
+    ensure!(config.store.url.is_some(), "--stateless needs an object store: set store.url");
+    Ok(())
 }
 
 /// Only a warning, because a configuration may be checked on another machine, or by another user.

@@ -59,6 +59,7 @@ acl add alice --allow read --topic orders
 acl list
 quota set --for-user alice --client-id app --producer-byte-rate 1MB --consumer-byte-rate 2MB
 quota list
+backup nightly
 """
 
 CLEANUP_COMMANDS = """
@@ -155,7 +156,7 @@ def admin_facts(admin: str) -> Iterator[Fact]:
 def broker_facts(sandbox: Sandbox) -> Iterator[Fact]:
     serve = f"""serve --json --data-dir broker --listen 127.0.0.1:0 --set admin.address=127.0.0.1:0
         --set store.url=file://{sandbox.folder}/bucket --set tier.upload_age_max_ms=200
-        --set engine.threads.pin=false
+        --set engine.threads.pin=false --set backup_dir=backups
         --set security.authorization=true --set security.super_users=["User:ANONYMOUS"]"""
     with sandbox.background(sandbox.thalweg, *serve.split()) as broker:
         assert broker.stdout

@@ -72,6 +72,7 @@ impl Parts {
             answers: Outgoing::new(answers_bytes.max(1)),
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             fetch_sessions: Default::default(),
+            backups: Default::default(),
             measuring: Mutex::default(),
             config,
             cluster_id,

@@ -113,6 +113,11 @@ impl Running {
         config.validate().map(|()| self.broker.groups.configure(config))
     }
 
+    /// Sets the directory in which administrators may create backups. Without one, they cannot.
+    pub fn configure_backups(&self, directory: Option<std::path::PathBuf>) {
+        self.broker.backups.set_directory(directory);
+    }
+
     /// The node, if the broker is in a cluster.
     #[must_use]
     pub fn node(&self) -> Option<&Node> {

@@ -6,11 +6,12 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
 
+use crate::backups;
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::config_resource::ConfigResource;
 use crate::requests::mirroring::{ignores_tiering, is_strict};
 use crate::requests::parts::run_all;
-use crate::requests::{Call, cluster_operations};
+use crate::requests::{Call, backup, cluster_operations};
 use crate::security::Operation;
 use crate::settings::{Definition, Edit, Edits, SettingsError, broker_settings};
 use crate::topology::{OPERATION_KEY, RESOURCE_TYPE};
@@ -113,9 +114,12 @@ fn invalid_request(why: impl Into<String>) -> Refusal {
 
 async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Result<(), Refusal> {
     let Alteration { resource_type, name, replaces, edits } = alteration;
-    if *resource_type == RESOURCE_TYPE && !only_check {
+    if matches!(*resource_type, RESOURCE_TYPE | backups::RESOURCE_TYPE) && !only_check {
         let operation = edits.iter().find(|edit| edit.key == OPERATION_KEY).and_then(|edit| edit.value);
-        return cluster_operations::operate(call, operation.unwrap_or_default()).await;
+        return match *resource_type {
+            RESOURCE_TYPE => cluster_operations::operate(call, operation.unwrap_or_default()).await,
+            _ => backup::operate(call, name, operation.unwrap_or_default()),
+        };
     }
     let resource = ConfigResource::authorized(call, Operation::AlterConfigs, *resource_type, name)?;
     if let Some(edit) = edits.iter().find(|edit| edit.operation != Edit::DELETE && edit.value.is_none()) {

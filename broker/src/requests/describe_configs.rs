@@ -9,11 +9,12 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
+use crate::backups;
 use crate::catalog::Scope;
 use crate::refusal::Refusal;
 use crate::requests::config_resource::ConfigResource;
 use crate::requests::mirroring::is_portable;
-use crate::requests::{Call, cluster_operations};
+use crate::requests::{Call, backup, cluster_operations};
 use crate::security::Operation;
 use crate::settings::{DEFINITIONS, Definition, Kind, Settings, Source, broker_settings, check_name};
 use crate::topology::RESOURCE_TYPE;
@@ -35,6 +36,7 @@ pub(crate) async fn answer(call: &Call, request: &DescribeConfigsRequest) -> Des
             .with_resource_name(resource.resource_name.clone());
         let described = match resource.resource_type {
             RESOURCE_TYPE => cluster_operations::describe(call, &resource.resource_name).await,
+            backups::RESOURCE_TYPE => backup::describe(call, &resource.resource_name),
             _ => describe(call, request, resource),
         };
         results.push(match described {

@@ -3,6 +3,7 @@
 
 mod alter_configs;
 mod authorized;
+mod backup;
 mod client;
 mod cluster_changes;
 mod cluster_operations;

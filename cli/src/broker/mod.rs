@@ -4,6 +4,7 @@ mod args;
 mod hints;
 mod offsets;
 mod password;
+mod resource;
 mod retry;
 mod topics;
 
@@ -11,6 +12,7 @@ pub(crate) use args::{BrokerArgs, Connector};
 pub(crate) use hints::Checked;
 pub(crate) use offsets::{At, Place, offsets};
 pub(crate) use password::Asked;
+pub(crate) use resource::Resource;
 pub(crate) use retry::retry_moves;
 pub(crate) use topics::{partitions, topics};
 

@@ -12,8 +12,8 @@ use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
 use crate::config::{
-    authentication, cluster, consumer_groups, env, io_policy, maintenance, placeholders, prefault, stored,
-    topic_defaults, transactions,
+    authentication, backup, cluster, consumer_groups, env, io_policy, maintenance, placeholders, prefault,
+    stored, topic_defaults, transactions,
 };
 use crate::values::address::{HostPort, KAFKA_PORT};
 
@@ -36,6 +36,7 @@ pub(crate) struct Effective {
     pub(crate) topic_defaults: Settings,
     pub(crate) io_policy: thalweg::IoPolicy,
     pub(crate) prefault_cache: bool,
+    pub(crate) backup_dir: Option<std::path::PathBuf>,
     pub(crate) maintenance: thalweg::MaintenanceConfig,
     pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
     pub(crate) consumer_groups: thalweg_broker::groups::ConsumerGroupsConfig,
@@ -100,6 +101,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
     let io_policy = io_policy::take(&mut layers)?;
     let prefault_cache = prefault::take(&mut layers)?;
+    let backup_dir = backup::take(&mut layers)?;
     let maintenance = maintenance::take(&mut layers)?;
     let cluster = cluster::take(&mut layers)?;
     let consumer_groups = consumer_groups::take(&mut layers)?;
@@ -113,6 +115,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree[topic_defaults::TABLE] = shown_defaults;
     layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
     layers.tree[prefault::KEY] = prefault_cache.into();
+    layers.tree[backup::KEY] = serde_json::to_value(&backup_dir)?;
     layers.tree[maintenance::TABLE] = maintenance::shown(maintenance);
     layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
     layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
@@ -123,6 +126,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
         topic_defaults,
         io_policy,
         prefault_cache,
+        backup_dir,
         maintenance,
         cluster,
         consumer_groups,

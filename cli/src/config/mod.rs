@@ -2,6 +2,7 @@
 //! environment, then the command line. What comes later wins, and each value keeps where it is from.
 
 mod authentication;
+mod backup;
 mod cluster;
 mod consumer_groups;
 pub(crate) mod engine;

@@ -41,7 +41,7 @@ impl Served {
     }
 
     /// Runs a command; `secrets` are variables of its environment.
-    fn run_with(&self, args: &str, secrets: &[(&str, &str)]) -> Ran {
+    pub(crate) fn run_with(&self, args: &str, secrets: &[(&str, &str)]) -> Ran {
         let mut command = self.home.command(args.split(' '));
         command.env("THALWEG_BROKER", &self.address).envs(secrets.iter().copied());
         Ran::from(command.output().unwrap())
