@@ -9,10 +9,10 @@
 // Settings for tests: a few MiB of memory and disk.
 #define THALWEG_SMALL 1
 
-// Opens an existing log for reading, while no writer has it open.
+// Opens an existing log for reading. It takes no lock, so a writer may run, stop or start at any time.
 #define THALWEG_READ_ONLY 2
 
-// Lets other processes read the log with `thalweg_attach`.
+// Passes new records to readers in other processes through shared memory, which is faster than the files.
 #define THALWEG_SHARE_TAIL 4
 
 // In place of an offset: the partition's first record.
@@ -50,6 +50,14 @@ typedef enum {
   // The append would miss its deadline. Nothing was stored.
   THALWEG_STATUS_TOO_SLOW = -10,
 } ThalwegStatus;
+
+// How serious a message of the engine is. The values are those of syslog.
+typedef enum {
+  // Data is corrupt, or a shard has stopped.
+  THALWEG_SEVERITY_ERROR = 3,
+  // The log goes on, but may need attention.
+  THALWEG_SEVERITY_WARNING = 4,
+} ThalwegSeverity;
 
 // An open data directory. Threads may share it.
 typedef struct ThalwegLog ThalwegLog;
@@ -96,6 +104,21 @@ typedef struct {
   const uint64_t *expected_offset;
 } ThalwegBatch;
 
+// How far a backup has got. Once it is complete, the other fields add up to `total_bytes`.
+typedef struct {
+  // 0 until it is known.
+  uint64_t total_bytes;
+  // Written to the target.
+  uint64_t copied_bytes;
+  // Shared with the log through hard links.
+  uint64_t linked_bytes;
+  // Kept from the previous backup.
+  uint64_t reused_bytes;
+} ThalwegBackupProgress;
+
+// Returns 0 to go on, or anything else to cancel the backup. It must not throw, jump or close the log.
+typedef int (*ThalwegBackupCallback)(void *context, const ThalwegBackupProgress *progress);
+
 // Receives a text, which is valid until it returns. It must not throw, jump or close the log.
 typedef void (*ThalwegTextCallback)(void *context, const char *text);
 
@@ -121,6 +144,10 @@ typedef struct {
   // If it is an error, `thalweg_error_message` describes it.
   ThalwegStatus status;
 } ThalwegCompletion;
+
+// Receives a message, which is valid until it returns. It runs on any thread, one call at a time, and delays
+// appends while it runs. It must not throw, jump, exit or call this library.
+typedef void (*ThalwegWarningCallback)(void *context, ThalwegSeverity severity, const char *message);
 
 #ifdef __cplusplus
 extern "C" {
@@ -155,13 +182,29 @@ ThalwegStatus thalweg_append_atomic(const ThalwegLog *log,
                                     size_t count,
                                     uint64_t *offsets);
 
+// Backs the log up while appends continue, and waits until the backup is durable. `directory` must be
+// absent, empty or an earlier backup of this log, which stays intact until the new one is complete.
+//
+// `callback` may be null. It runs on the calling thread: at the start, every 50 ms, and on success with the
+// totals. A backup that it cancels in time returns `THALWEG_STATUS_INVALID`.
+//
+// # Safety
+// `directory` is a C string.
+ThalwegStatus thalweg_backup(const ThalwegLog *log,
+                             const char *directory,
+                             ThalwegBackupCallback callback,
+                             void *context);
+
+// The message of this thread's last error. It is valid until the thread's next call.
+const char *thalweg_error_message(void);
+
 // Opens a data directory, and creates it if necessary. `flags` is 0, or some of the flags above.
 //
 // # Safety
 // `directory` is a C string.
 ThalwegStatus thalweg_open(const char *directory, uint32_t flags, ThalwegLog **log);
 
-// As `thalweg_open`, with settings such as `"shards=2 threads.pin=false"`.
+// As `thalweg_open`, with settings such as `"shards=2 cores=[4,5] prefault_cache=true"`.
 //
 // # Safety
 // `directory` and `settings` are C strings.
@@ -217,6 +260,9 @@ ThalwegStatus thalweg_trim(const ThalwegPartition *partition, uint64_t offset);
 
 // The number of the log's shards; 0 for null.
 size_t thalweg_shards(const ThalwegLog *log);
+
+// The core that a shard is pinned to; -1 if it is not pinned, or if there is no such shard.
+int thalweg_core(const ThalwegLog *log, size_t shard);
 
 // Calls `callback` with each metric of a shard, such as `records` and `device.p99_ns`.
 ThalwegStatus thalweg_metrics(const ThalwegLog *log,
@@ -283,7 +329,18 @@ ThalwegStatus thalweg_read(const ThalwegPartition *partition, int64_t from, Thal
 // Creates a reader that starts at the offset `from`, and waits for more at the partition's end.
 ThalwegStatus thalweg_tail(const ThalwegPartition *partition, int64_t from, ThalwegReader **reader);
 
-// As `thalweg_tail`, for a log that another process has opened with `THALWEG_SHARE_TAIL`.
+// As `thalweg_tail`, from any process and without opening the log. It takes no lock, and goes on whether a
+// writer runs, stops or restarts.
+//
+// # Safety
+// `directory` and `name` are C strings.
+ThalwegStatus thalweg_reader_open(const char *directory,
+                                  const char *name,
+                                  int64_t from,
+                                  ThalwegReader **reader);
+
+// As `thalweg_reader_open`, for one run of a writer that has `THALWEG_SHARE_TAIL`. When that writer has
+// stopped, the reader returns `THALWEG_STATUS_CLOSED` after the last record.
 //
 // # Safety
 // `directory` and `name` are C strings.
@@ -294,7 +351,7 @@ ThalwegStatus thalweg_attach(const char *directory, const char *name, int64_t fr
 ThalwegStatus thalweg_next(ThalwegReader *reader, int timeout_ms, ThalwegRecord *record);
 
 // Gets a descriptor that becomes readable when there may be records. Only poll it: then call `thalweg_next`
-// until that returns `THALWEG_STATUS_AGAIN`. A reader from `thalweg_attach` has none.
+// until that returns `THALWEG_STATUS_AGAIN`. For another process's log, it is a timer.
 ThalwegStatus thalweg_reader_fd(ThalwegReader *reader, int *fd);
 
 // Gets the offset of the first record with this timestamp or a later one, or else the partition's end.
@@ -303,8 +360,9 @@ ThalwegStatus thalweg_offset_at(const ThalwegPartition *partition, int64_t times
 // Frees the reader. Null is ignored.
 void thalweg_reader_free(ThalwegReader *reader);
 
-// The message of this thread's last error. It is valid until the thread's next call.
-const char *thalweg_error_message(void);
+// Sets the callback for the warnings and errors of all logs in this process, such as a full disk. Null
+// discards them, which is the default. When this returns, the previous callback is no longer running.
+ThalwegStatus thalweg_on_warning(ThalwegWarningCallback callback, void *context);
 
 #ifdef __cplusplus
 }  // extern "C"

@@ -29,7 +29,7 @@ unsafe fn append(
     offset: Out<'_, u64>,
 ) -> Status {
     guard(|| {
-        let partition = &required(partition, "partition")?.0;
+        let partition = required(partition, "partition")?.0.writer()?;
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
         let options = AppendOptions { expected_offset, ..AppendOptions::default() };
@@ -84,12 +84,12 @@ pub(crate) unsafe fn start_atomic(
     // SAFETY: as the caller promises.
     unsafe {
         for batch in required(slice(batches, count)?, "batches")? {
-            let partition = required(batch.partition.as_ref(), "a batch's partition")?.0.clone();
+            let partition = required(batch.partition.as_ref(), "a batch's partition")?.0.writer()?.clone();
             let expected = batch.expected_offset.as_ref().copied().map(Offset);
             parts.push((partition, expected, copy_batch(batch.records, batch.count)?));
         }
     }
-    Ok(log.0.append_atomic_if(parts))
+    Ok(log.0.handle.writer()?.append_atomic_if(parts))
 }
 
 /// Appends to several partitions of `log`, all or nothing even across a crash, and waits until that is

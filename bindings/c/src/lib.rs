@@ -6,6 +6,8 @@
 #![allow(unreachable_pub, reason = "the items are exported to C, and not to Rust")]
 
 mod append;
+mod backup;
+mod last_error;
 mod log;
 mod manage;
 mod pointers;
@@ -14,10 +16,20 @@ mod reader;
 mod record;
 #[doc(hidden)]
 pub mod round_trip;
+mod timer;
+mod warnings;
 
 // The Python module shares these. They are no stable API.
 #[doc(hidden)]
+pub mod events;
+#[doc(hidden)]
+pub mod handles;
+#[doc(hidden)]
+pub mod open;
+#[doc(hidden)]
 pub mod operations;
+#[doc(hidden)]
+pub mod read_only;
 #[doc(hidden)]
 pub mod settings;
 #[doc(hidden)]

@@ -3,24 +3,23 @@
 use std::ffi::c_char;
 use std::mem::MaybeUninit;
 
-use thalweg::{Engine, Partition, PartitionConfig};
-
-use crate::operations;
+use crate::handles::PartitionHandle;
+use crate::open::OpenLog;
 use crate::pointers::{self, create, free, required};
 use crate::status::{Status, guard};
 
 /// Settings for tests: a few MiB of memory and disk.
 pub const THALWEG_SMALL: u32 = 1;
-/// Opens an existing log for reading, while no writer has it open.
+/// Opens an existing log for reading. It takes no lock, so a writer may run, stop or start at any time.
 pub const THALWEG_READ_ONLY: u32 = 2;
-/// Lets other processes read the log with `thalweg_attach`.
+/// Passes new records to readers in other processes through shared memory, which is faster than the files.
 pub const THALWEG_SHARE_TAIL: u32 = 4;
 
 /// An open data directory. Threads may share it.
-pub struct ThalwegLog(pub(crate) Engine);
+pub struct ThalwegLog(pub(crate) OpenLog);
 
 /// A partition. Threads may share it. After its log is closed, calls on it fail.
-pub struct ThalwegPartition(pub(crate) Partition);
+pub struct ThalwegPartition(pub(crate) PartitionHandle);
 
 /// Opens a data directory, and creates it if necessary. `flags` is 0, or some of the flags above.
 ///
@@ -36,7 +35,7 @@ pub unsafe extern "C" fn thalweg_open(
     unsafe { thalweg_open_with(directory, flags, c"".as_ptr(), log) }
 }
 
-/// As `thalweg_open`, with settings such as `"shards=2 threads.pin=false"`.
+/// As `thalweg_open`, with settings such as `"shards=2 cores=[4,5] prefault_cache=true"`.
 ///
 /// # Safety
 /// `directory` and `settings` are C strings.
@@ -52,14 +51,14 @@ pub unsafe extern "C" fn thalweg_open_with(
         let directory = unsafe { pointers::path(directory, "directory") }?;
         // SAFETY: as the caller promises.
         let settings = unsafe { pointers::text(settings, "settings") }?;
-        operations::open(directory, flags, settings).map(ThalwegLog)
+        OpenLog::open(directory, flags, settings).map(ThalwegLog)
     })
 }
 
 /// Finishes the queued appends, and frees the log whatever the result. Null is ignored.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_close(log: Option<Box<ThalwegLog>>) -> Status {
-    guard(|| Ok(log.map_or(Ok(()), |log| log.0.close()).map(|()| Status::Ok)?))
+    guard(|| log.map_or(Ok(()), |log| log.0.close()).map(|()| Status::Ok))
 }
 
 /// Opens a partition, and creates it if it does not exist.
@@ -75,7 +74,7 @@ pub unsafe extern "C" fn thalweg_create(
     create(partition, || {
         // SAFETY: as the caller promises.
         let name = unsafe { pointers::name(name) }?;
-        Ok(ThalwegPartition(required(log, "log")?.0.open_or_create(name, PartitionConfig::default())?))
+        Ok(ThalwegPartition(required(log, "log")?.0.handle.partition(name, true)?))
     })
 }
 
@@ -92,7 +91,7 @@ pub unsafe extern "C" fn thalweg_partition_open(
     create(partition, || {
         // SAFETY: as the caller promises.
         let name = unsafe { pointers::name(name) }?;
-        Ok(ThalwegPartition(required(log, "log")?.0.partition(name)?))
+        Ok(ThalwegPartition(required(log, "log")?.0.handle.partition(name, false)?))
     })
 }
 

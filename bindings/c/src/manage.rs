@@ -1,6 +1,6 @@
 //! Looking after a log: listing, retention, trimming, deletion and metrics.
 
-use std::ffi::{CString, c_char, c_void};
+use std::ffi::{CString, c_char, c_int, c_void};
 use std::mem::MaybeUninit;
 
 use thalweg::block_on;
@@ -40,8 +40,8 @@ pub extern "C" fn thalweg_list(
 ) -> Status {
     guard(|| {
         let (log, callback) = (required(log, "log")?, required(callback, "callback")?);
-        for partition in operations::partitions(&log.0)? {
-            callback(context, c_string(partition.name())?.as_ptr());
+        for name in log.0.handle.partition_names()? {
+            callback(context, c_string(&name)?.as_ptr());
         }
         Ok(Status::Ok)
     })
@@ -56,7 +56,7 @@ pub unsafe extern "C" fn thalweg_delete(log: Option<&ThalwegLog>, name: *const c
     guard(|| {
         // SAFETY: as the caller promises.
         let name = unsafe { pointers::name(name) }?;
-        required(log, "log")?.0.delete(name)?;
+        required(log, "log")?.0.handle.writer()?.delete(name)?;
         Ok(Status::Ok)
     })
 }
@@ -69,7 +69,7 @@ pub extern "C" fn thalweg_describe(
 ) -> Status {
     guard(|| {
         let (partition, out) = (required(partition, "partition")?, required(info, "info")?);
-        let info = block_on(operations::describe(&partition.0))?;
+        let info = block_on(partition.0.describe())?;
         let (start_offset, end_offset) = (info.log_start.0, info.flushed.0);
         out.write(ThalwegPartitionInfo { start_offset, end_offset, bytes: info.bytes });
         Ok(Status::Ok)
@@ -89,7 +89,8 @@ pub unsafe extern "C" fn thalweg_configure(
     guard(|| {
         // SAFETY: as the caller promises.
         let settings = unsafe { pointers::text(settings, "settings") }?;
-        block_on(operations::configure(&required(partition, "partition")?.0, settings)).map(|()| Status::Ok)
+        block_on(operations::configure(required(partition, "partition")?.0.writer()?, settings))
+            .map(|()| Status::Ok)
     })
 }
 
@@ -102,7 +103,7 @@ pub extern "C" fn thalweg_settings(
 ) -> Status {
     guard(|| {
         let (partition, callback) = (required(partition, "partition")?, required(callback, "callback")?);
-        for (name, value) in settings::flatten(&block_on(operations::describe(&partition.0))?.config)? {
+        for (name, value) in settings::flatten(&block_on(partition.0.describe())?.config)? {
             callback(context, c_string(&format!("{name}={value}"))?.as_ptr());
         }
         Ok(Status::Ok)
@@ -112,13 +113,21 @@ pub extern "C" fn thalweg_settings(
 /// Durably removes the records before `offset`. Their disk space is freed in the background.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_trim(partition: Option<&ThalwegPartition>, offset: u64) -> Status {
-    guard(|| block_on(operations::trim(&required(partition, "partition")?.0, offset)).map(|()| Status::Ok))
+    guard(|| {
+        block_on(operations::trim(required(partition, "partition")?.0.writer()?, offset)).map(|()| Status::Ok)
+    })
 }
 
 /// The number of the log's shards; 0 for null.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_shards(log: Option<&ThalwegLog>) -> usize {
-    log.map_or(0, |log| log.0.shards())
+    log.map_or(0, |log| log.0.handle.shards())
+}
+
+/// The core that a shard is pinned to; -1 if it is not pinned, or if there is no such shard.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_core(log: Option<&ThalwegLog>, shard: usize) -> c_int {
+    log.and_then(|log| c_int::try_from(*log.0.handle.cores().get(shard)?).ok()).unwrap_or(-1)
 }
 
 /// Calls `callback` with each metric of a shard, such as `records` and `device.p99_ns`.
@@ -131,7 +140,7 @@ pub extern "C" fn thalweg_metrics(
 ) -> Status {
     guard(|| {
         let (log, callback) = (required(log, "log")?, required(callback, "callback")?);
-        for (name, value) in block_on(operations::metrics(&log.0, shard))? {
+        for (name, value) in block_on(log.0.handle.metrics(shard))? {
             if let Some(value) = value.as_u64() {
                 callback(context, c_string(&name)?.as_ptr(), value);
             }

@@ -1,39 +1,21 @@
 //! What the C API and the Python module both compose of the engine's calls.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+use std::task::Poll;
+use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use serde_json::Value;
-use thalweg::{
-    Config, ControlError, Engine, Log, MaintenanceConfig, Offset, Partition, PartitionInfo, ReadFrom,
-};
+use thalweg::{BackupProgress, ControlError, Engine, Log, Offset, Partition, PartitionInfo, ReadFrom};
 
-use crate::log::{THALWEG_READ_ONLY, THALWEG_SHARE_TAIL, THALWEG_SMALL};
+use crate::open::Request;
 use crate::settings;
 use crate::status::{Failure, Status};
+use crate::wait::poll_for;
 
+/// The engine locks the directory, also if it is read-only.
 pub fn open(directory: &Path, flags: u32, settings: &str) -> Result<Engine, Failure> {
-    if flags & !(THALWEG_SMALL | THALWEG_READ_ONLY | THALWEG_SHARE_TAIL) != 0 {
-        return Err(Failure::new(Status::Invalid, format!("unknown flags in {flags:#x}")));
-    }
-    let has = |flag| flags & flag != 0;
-    let preset = if has(THALWEG_SMALL) { Config::small("") } else { Config::new("") };
-    let (maintenance, settings): (Vec<_>, Vec<_>) =
-        settings.split_whitespace().partition(|setting| setting.starts_with("maintenance."));
-    let tables = BTreeMap::from([("maintenance".to_owned(), MaintenanceConfig::default())]);
-    let maintenance = settings::apply(tables, &maintenance.join(" "))?["maintenance"];
-    let invalid = |error| Failure::new(Status::Invalid, error);
-    maintenance.validate().map_err(invalid)?;
-    // The path comes last, because it need not be UTF-8.
-    let config = Config { data_dir: directory.into(), ..settings::apply(preset, &settings.join(" "))? };
-    let shared_bytes = config.cache.bytes / 4;
-    let engine = if has(THALWEG_READ_ONLY) { Engine::open_read_only(config) } else { Engine::open(config) }?;
-    engine.configure_maintenance(maintenance).map_err(invalid)?;
-    if has(THALWEG_SHARE_TAIL) {
-        engine.share_tail(shared_bytes).map_err(|error| Failure::new(Status::Storage, error))?;
-    }
-    Ok(engine)
+    Request::parse(directory, flags, settings)?.start_engine()
 }
 
 pub fn partitions(log: &Log) -> Result<Vec<Partition>, Failure> {
@@ -80,4 +62,23 @@ pub async fn offset_at(partition: &Partition, timestamp_ms: i64) -> Result<Offse
     let mut records = partition.read(ReadFrom::Timestamp(timestamp_ms)).to_end().records().stream();
     let first = records.next().await.transpose().map_err(|error| partition.named(error))?;
     Ok(first.map_or(end, |(offset, _)| offset))
+}
+
+/// Waits for a backup, and reports its progress on this thread. If `report` returns false, it is not called
+/// again, and the backup is cancelled.
+pub fn backup(
+    log: &Log,
+    directory: &Path,
+    mut report: impl FnMut(BackupProgress) -> bool,
+) -> Result<BackupProgress, Failure> {
+    const INTERVAL: Duration = Duration::from_millis(50);
+    let mut backup = log.backup(directory);
+    while report(backup.progress()) {
+        if let Poll::Ready(totals) = poll_for(INTERVAL, INTERVAL, |context| backup.poll_unpin(context))? {
+            report(totals);
+            return Ok(totals);
+        }
+    }
+    backup.cancel();
+    Ok(backup.wait()?)
 }

@@ -101,7 +101,8 @@ pub unsafe extern "C" fn thalweg_submit(
     user_data: u64,
 ) -> Status {
     guard(|| {
-        let (queue, partition) = (ThalwegQueue::of(queue)?, required(partition, "partition")?.0.clone());
+        let queue = ThalwegQueue::of(queue)?;
+        let partition = required(partition, "partition")?.0.writer()?.clone();
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
         let ticket = partition.try_append(batch, AppendOptions::default()).map_err(|error| match error {
@@ -128,7 +129,8 @@ pub unsafe extern "C" fn thalweg_submit_within(
     user_data: u64,
 ) -> Status {
     guard(|| {
-        let (queue, partition) = (ThalwegQueue::of(queue)?, required(partition, "partition")?.0.clone());
+        let queue = ThalwegQueue::of(queue)?;
+        let partition = required(partition, "partition")?.0.writer()?.clone();
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
         let ticket = partition.append_within(Duration::from_micros(deadline_us), batch)?;
@@ -169,7 +171,7 @@ pub extern "C" fn thalweg_submit_trim(
 ) -> Status {
     guard(|| {
         let queue = ThalwegQueue::of(queue)?;
-        let trimming = operations::trim(&required(partition, "partition")?.0, offset);
+        let trimming = operations::trim(required(partition, "partition")?.0.writer()?, offset);
         queue.add(user_data, async move { trimming.await.map(|()| offset) });
         Ok(Status::Ok)
     })

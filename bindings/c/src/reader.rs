@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use thalweg::{Offset, ReadFrom, Record, SharedReader, block_on};
+use thalweg::{Offset, ReadFrom, Record, SharedReader};
 
 use crate::log::ThalwegPartition;
-use crate::operations;
 use crate::pointers::{self, create, free, required};
 use crate::record::{ThalwegHeader, ThalwegRecord};
 use crate::status::{Failure, Status, guard};
 use crate::stream::RecordStream;
-use crate::wait::{Signal, poll_for};
+use crate::timer::Timer;
+use crate::wait::{Signal, poll_paced};
 
 /// In place of an offset: the partition's first record.
 pub const THALWEG_EARLIEST: i64 = -1;
@@ -26,28 +26,50 @@ pub struct ThalwegReader {
     stream: RecordStream,
     /// What the last record that C got points into.
     lent: (Record, Vec<ThalwegHeader>),
-    signal: Option<Arc<Signal>>,
+    descriptor: Option<Descriptor>,
+}
+
+/// What the host's event loop polls.
+enum Descriptor {
+    Signal(Arc<Signal>),
+    Timer(Timer),
+}
+
+impl Descriptor {
+    fn of(stream: &RecordStream) -> Result<Descriptor, Failure> {
+        match stream.is_shared() {
+            true => Timer::new().map(Descriptor::Timer),
+            // Readable at first, because the reader has not asked to be woken yet.
+            false => Signal::new().inspect(|signal| signal.notify()).map(Descriptor::Signal),
+        }
+    }
 }
 
 impl ThalwegReader {
     fn new(stream: RecordStream) -> ThalwegReader {
-        ThalwegReader { stream, lent: Default::default(), signal: None }
+        ThalwegReader { stream, lent: Default::default(), descriptor: None }
     }
 
     fn of(partition: Option<&ThalwegPartition>, from: i64, follows: bool) -> Result<Self, Failure> {
-        let partition = &required(partition, "partition")?.0;
-        Ok(ThalwegReader::new(RecordStream::own(partition, partition.read(start(from)?), follows)))
+        required(partition, "partition")?.0.read(start(from)?, follows).map(ThalwegReader::new)
     }
 
     fn wait(&mut self, timeout: Duration) -> Poll<Result<Option<(Offset, Record)>, Failure>> {
         // Most records are there already, and need no waker or clock.
         let mut next = self.stream.poll(&mut Context::from_waker(Waker::noop()));
         if next.is_pending() && !timeout.is_zero() {
-            next = poll_for(timeout, self.stream.pause(), |context| self.stream.poll(context));
+            next = poll_paced(timeout, |context| (self.stream.poll(context), self.stream.pause()));
         }
-        let Some(signal) = self.signal.as_ref().filter(|_| next.is_pending()) else { return next };
-        signal.reset()?;
-        self.stream.poll(&mut Context::from_waker(&Waker::from(signal.clone())))
+        match self.descriptor.as_ref().filter(|_| next.is_pending()) {
+            Some(Descriptor::Signal(signal)) => {
+                signal.reset()?;
+                let waker = Waker::from(signal.clone());
+                next = self.stream.poll(&mut Context::from_waker(&waker));
+            }
+            Some(Descriptor::Timer(timer)) => timer.restart(self.stream.pause())?,
+            None => {}
+        }
+        next
     }
 }
 
@@ -80,7 +102,27 @@ pub extern "C" fn thalweg_tail(
     create(reader, || ThalwegReader::of(partition, from, true))
 }
 
-/// As `thalweg_tail`, for a log that another process has opened with `THALWEG_SHARE_TAIL`.
+/// As `thalweg_tail`, from any process and without opening the log. It takes no lock, and goes on whether a
+/// writer runs, stops or restarts.
+///
+/// # Safety
+/// `directory` and `name` are C strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_reader_open(
+    directory: *const c_char,
+    name: *const c_char,
+    from: i64,
+    reader: Option<&mut MaybeUninit<*mut ThalwegReader>>,
+) -> Status {
+    create(reader, || {
+        // SAFETY: as the caller promises.
+        let (directory, name) = unsafe { (pointers::path(directory, "directory")?, pointers::name(name)?) };
+        Ok(ThalwegReader::new(RecordStream::shared(SharedReader::open(directory, name, start(from)?)?, true)))
+    })
+}
+
+/// As `thalweg_reader_open`, for one run of a writer that has `THALWEG_SHARE_TAIL`. When that writer has
+/// stopped, the reader returns `THALWEG_STATUS_CLOSED` after the last record.
 ///
 /// # Safety
 /// `directory` and `name` are C strings.
@@ -119,7 +161,7 @@ pub extern "C" fn thalweg_next(
 }
 
 /// Gets a descriptor that becomes readable when there may be records. Only poll it: then call `thalweg_next`
-/// until that returns `THALWEG_STATUS_AGAIN`. A reader from `thalweg_attach` has none.
+/// until that returns `THALWEG_STATUS_AGAIN`. For another process's log, it is a timer.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_reader_fd(
     reader: Option<&mut ThalwegReader>,
@@ -127,13 +169,11 @@ pub extern "C" fn thalweg_reader_fd(
 ) -> Status {
     guard(|| {
         let (reader, fd) = (required(reader, "reader")?, required(fd, "fd")?);
-        if reader.stream.is_shared() {
-            return Err(Failure::new(Status::Invalid, "an attached reader has no descriptor: use a timer"));
-        }
-        // Readable at first, because the reader has not asked to be woken yet.
-        let new = || Signal::new().inspect(|signal| signal.notify());
-        let signal = reader.signal.take().map_or_else(new, Ok)?;
-        fd.write(reader.signal.insert(signal).fd());
+        let descriptor = reader.descriptor.take().map_or_else(|| Descriptor::of(&reader.stream), Ok)?;
+        fd.write(match reader.descriptor.insert(descriptor) {
+            Descriptor::Signal(signal) => signal.fd(),
+            Descriptor::Timer(timer) => timer.fd(),
+        });
         Ok(Status::Ok)
     })
 }
@@ -147,7 +187,7 @@ pub extern "C" fn thalweg_offset_at(
 ) -> Status {
     guard(|| {
         let (partition, offset) = (required(partition, "partition")?, required(offset, "offset")?);
-        offset.write(block_on(operations::offset_at(&partition.0, timestamp_ms))?.0);
+        offset.write(partition.0.offset_at(timestamp_ms)?.0);
         Ok(Status::Ok)
     })
 }

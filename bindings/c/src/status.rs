@@ -1,10 +1,16 @@
 //! Status codes, their messages, and the guard against panics.
 
-use std::cell::RefCell;
-use std::ffi::{CString, c_char};
+use std::cell::Cell;
+use std::ffi::CString;
+use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use thalweg::{AppendError, AttachError, ControlError, DeadlineError, FetchError, LockError, OpenError};
+use thalweg::{
+    AppendError, AttachError, BackupError, ControlError, DeadlineError, FetchError, LockError, OpenError,
+};
+
+use crate::last_error;
+pub use crate::last_error::thalweg_error_message;
 
 /// The outcome of a call. Errors are negative, and `thalweg_error_message` describes them.
 #[repr(C)]
@@ -51,30 +57,42 @@ impl Failure {
 
     /// Keeps the message for `thalweg_error_message`.
     pub(crate) fn report(self) -> Status {
-        let message = CString::new(self.message.replace('\0', "\\0")).unwrap_or_default();
-        // The thread may be exiting.
-        let _ = MESSAGE.try_with(|last| last.replace(message));
+        last_error::set(&to_c_string(&self.message));
         self.status
     }
 }
 
-thread_local! {
-    static MESSAGE: RefCell<CString> = RefCell::default();
+pub fn to_c_string(message: &str) -> CString {
+    CString::new(message.replace('\0', "\\0")).unwrap_or_default()
 }
 
-/// The message of this thread's last error. It is valid until the thread's next call.
-#[unsafe(no_mangle)]
-pub extern "C" fn thalweg_error_message() -> *const c_char {
-    MESSAGE.try_with(|last| last.borrow().as_ptr()).unwrap_or(c"".as_ptr())
+thread_local! {
+    /// It has no destructor, so it also works while its thread exits.
+    static REFUSES_CALLS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs the warning callback. A call from it could wait for the shard on whose thread it runs.
+pub(crate) fn refusing_calls(callback: impl FnOnce()) {
+    REFUSES_CALLS.set(true);
+    callback();
+    REFUSES_CALLS.set(false);
 }
 
 /// Runs the body of a function of the API.
 pub(crate) fn guard(body: impl FnOnce() -> Result<Status, Failure>) -> Status {
-    let result = catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|panic| {
+    if REFUSES_CALLS.get() {
+        // It may own a handle, and dropping a log waits for its shards.
+        std::mem::forget(body);
+        return Failure::new(Status::Invalid, "the warning callback must not call Thalweg").report();
+    }
+    catch_panic(body).unwrap_or_else(Failure::report)
+}
+
+pub fn catch_panic<T>(body: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
         Err(Failure::new(Status::Internal, format!("internal error: {}", text.unwrap_or("a panic"))))
-    });
-    result.unwrap_or_else(Failure::report)
+    })
 }
 
 /// An error of the engine.
@@ -152,11 +170,27 @@ impl Coded for OpenError {
     }
 }
 
+impl Coded for BackupError {
+    fn status(&self) -> Status {
+        match self {
+            BackupError::Target { .. } | BackupError::Unsupported | BackupError::Cancelled => Status::Invalid,
+            BackupError::Lock(LockError::Held { .. }) => Status::Locked,
+            BackupError::Log(error) => error.status(),
+            BackupError::Io { source, .. } => match source.kind() {
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Status::Full,
+                _ => Status::Storage,
+            },
+            _ => Status::Storage,
+        }
+    }
+}
+
 impl Coded for AttachError {
     fn status(&self) -> Status {
         match self {
             AttachError::NotShared(_) | AttachError::NoSuchPartition(_) => Status::NotFound,
             AttachError::WriterStopped(_) => Status::Closed,
+            AttachError::Replaced(_) => Status::Storage,
             AttachError::Open(error) => error.status(),
             AttachError::Fetch(error) => error.status(),
             _ => Status::Invalid,

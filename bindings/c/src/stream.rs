@@ -1,66 +1,100 @@
-//! Records one by one, from the writer's process or from another.
+//! The records of a partition, from the writer's process or from another.
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use thalweg::{BatchView, Offset, Partition, Reader, Record, SharedReader};
+use thalweg::{BatchView, Offset, Partition, Reader, Record, RecordView, SharedReader};
 
+use crate::read_only::ReadOnlyLog;
 use crate::status::{Failure, Status};
-
-/// How long a reader in another process sleeps between two polls.
-const SHARED_PAUSE: Duration = Duration::from_micros(200);
 
 enum Source {
     Own(Partition, Box<Reader>),
-    Shared { reader: Box<SharedReader>, follows: bool },
+    Shared(Box<SharedReader>),
 }
 
 /// It never skips trimmed records.
 pub struct RecordStream {
     source: Source,
+    follows: bool,
+    /// The rest of the batch that [`poll`](Self::poll) has begun.
     records: VecDeque<(Offset, Record)>,
+    log: Option<Arc<ReadOnlyLog>>,
     /// Every later call repeats it, so that an error is never followed by the end or by a gap.
     failure: Option<Failure>,
 }
 
 impl RecordStream {
-    fn new(source: Source) -> RecordStream {
-        RecordStream { source, records: VecDeque::new(), failure: None }
+    fn new(source: Source, follows: bool) -> RecordStream {
+        RecordStream { source, follows, records: VecDeque::new(), log: None, failure: None }
     }
 
-    /// If it `follows`, it waits for more at the partition's end.
     pub fn own(partition: &Partition, reader: Reader, follows: bool) -> RecordStream {
         let reader = if follows { reader } else { reader.to_end() };
-        RecordStream::new(Source::Own(partition.clone(), Box::new(reader.strict())))
+        RecordStream::new(Source::Own(partition.clone(), Box::new(reader.strict())), follows)
     }
 
     pub fn shared(reader: SharedReader, follows: bool) -> RecordStream {
         let reader = if follows { reader } else { reader.to_end() };
-        RecordStream::new(Source::Shared { reader: Box::new(reader.strict()), follows })
+        RecordStream::new(Source::Shared(Box::new(reader.strict())), follows)
+    }
+
+    /// Makes the stream fail once `log` is closed.
+    pub(crate) fn closing_with(self, log: Arc<ReadOnlyLog>) -> RecordStream {
+        RecordStream { log: Some(log), ..self }
+    }
+
+    /// Whether it waits for more at the partition's end.
+    pub fn follows(&self) -> bool {
+        self.follows
     }
 
     /// Whether the writer is another process, which wakes nobody.
     pub fn is_shared(&self) -> bool {
-        matches!(self.source, Source::Shared { .. })
+        matches!(self.source, Source::Shared(_))
     }
 
-    /// The longest sleep between two polls.
+    /// The longest sleep before the next poll.
     pub fn pause(&self) -> Duration {
-        if self.is_shared() { SHARED_PAUSE } else { Duration::MAX }
+        match &self.source {
+            Source::Own(..) => Duration::MAX,
+            Source::Shared(reader) => reader.poll_interval(),
+        }
     }
 
-    /// None at the end.
+    /// The next record; none at the end.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<(Offset, Record)>, Failure>> {
-        loop {
-            self.failure.clone().map_or(Ok(()), Err)?;
-            if let Some(record) = self.records.pop_front() {
-                return Poll::Ready(Ok(Some(record)));
+        while self.records.is_empty() {
+            let mut records = std::mem::take(&mut self.records);
+            let polled = self.poll_each(context, |it| records.push_back((it.offset, it.to_owned())));
+            self.records = records;
+            if !ready!(polled)? {
+                break;
             }
-            let Some(batch) = ready!(self.poll_batch(context)) else { return Poll::Ready(Ok(None)) };
-            self.failure = batch.and_then(|batch| self.unpack(&batch)).err();
         }
+        Poll::Ready(Ok(self.records.pop_front()))
+    }
+
+    /// Calls `visit` with each record of the next batch, which may have none. Returns false at the end.
+    pub fn poll_each(
+        &mut self,
+        context: &mut Context<'_>,
+        mut visit: impl FnMut(&RecordView<'_>),
+    ) -> Poll<Result<bool, Failure>> {
+        assert!(self.records.is_empty(), "a stream is read by records or by batches");
+        self.failure.clone().map_or(Ok(()), Err)?;
+        self.log.as_deref().map_or(Ok(()), ReadOnlyLog::check_open)?;
+        let Some(batch) = ready!(self.poll_batch(context)) else { return Poll::Ready(Ok(false)) };
+        let visited = batch.and_then(|batch| {
+            let visited = batch.records().try_for_each(|record| record.map(|record| visit(&record)));
+            visited.map_err(|error| Failure::new(Status::Storage, error))
+        });
+        // The next call returns it, after the caller has used the records before it.
+        self.failure = visited.err();
+        Poll::Ready(Ok(true))
     }
 
     fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, Failure>>> {
@@ -68,18 +102,10 @@ impl RecordStream {
             Source::Own(partition, reader) => {
                 pin!(reader.next_batch()).poll(context).map_err(|error| partition.named(error).into())
             }
-            Source::Shared { reader, follows } => match reader.try_next() {
-                Ok(None) if *follows => Poll::Pending,
+            Source::Shared(reader) => match reader.try_next() {
+                Ok(None) if self.follows => Poll::Pending,
                 next => Poll::Ready(next.map_err(Failure::from).transpose()),
             },
         }
-    }
-
-    fn unpack(&mut self, batch: &BatchView) -> Result<(), Failure> {
-        for record in batch.records() {
-            let record = record.map_err(|error| Failure::new(Status::Storage, error))?;
-            self.records.push_back((record.offset, record.to_owned()));
-        }
-        Ok(())
     }
 }

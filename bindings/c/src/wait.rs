@@ -64,9 +64,17 @@ pub fn poll_for<T>(
     pause: Duration,
     mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Poll<T> {
+    poll_paced(timeout, |context| (poll(context), pause))
+}
+
+/// As [`poll_for`], with the pause that each poll returns.
+pub fn poll_paced<T>(
+    timeout: Duration,
+    mut poll: impl FnMut(&mut Context<'_>) -> (Poll<T>, Duration),
+) -> Poll<T> {
     let (start, waker) = (Instant::now(), Waker::from(Arc::new(Unpark(std::thread::current()))));
     loop {
-        let polled = poll(&mut Context::from_waker(&waker));
+        let (polled, pause) = poll(&mut Context::from_waker(&waker));
         let left = timeout.saturating_sub(start.elapsed());
         if polled.is_ready() || left.is_zero() {
             return polled;

@@ -33,7 +33,7 @@ int main(int argc, char **argv) {
     IS(thalweg_attach(argv[1], "orders", THALWEG_EARLIEST, &attached), OK);
     IS(thalweg_next(reader, 10, &found), AGAIN);
     IS(thalweg_next(attached, 10, &found), AGAIN);
-    FAILS(thalweg_reader_fd(attached, &(int){0}), INVALID, "no descriptor");
+    IS(thalweg_reader_fd(attached, &(int){0}), OK);
     ThalwegHeader header = {{"h", 1}, {NULL, 0}};
     ThalwegRecord two[] = {{.key = {"k", 1}, .headers = &header, .header_count = 1, .timestamp_ms = 7}, {.value = {"", 0}}};
     uint64_t offset = 9;

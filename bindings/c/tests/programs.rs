@@ -36,7 +36,8 @@ fn run_under(sanitizers: &str, program: &str, is_static: bool) -> String {
     let mut compiler = Command::new("cc");
     compiler.args(strict.split(' ')).arg(source(program)).args(flags.split_whitespace());
     output(compiler.arg("-o").arg(&binary));
-    output(Command::new(binary).arg(prefix.join("data")).env("LD_LIBRARY_PATH", prefix.join("lib")))
+    let mut program = Command::new(binary);
+    output(program.current_dir(prefix).arg(prefix.join("data")).env("LD_LIBRARY_PATH", prefix.join("lib")))
 }
 
 #[test]
@@ -57,6 +58,18 @@ fn the_guide_opens_with_a_program_that_runs() {
     let (guide, program) = (read("../../docs/c-api.md"), read("examples/hello.c"));
     assert_eq!(guide.split("```").nth(1), Some(&*format!("c\n{program}")));
     assert_eq!(run("examples/hello.c", false), "0: hello\n");
+}
+
+#[test]
+fn the_guides_program_restores_a_backup() {
+    let read = |name| std::fs::read_to_string(source(name)).unwrap();
+    assert!(read("../../docs/c-api.md").contains(&format!("```c\n{}```", read("examples/backup.c"))));
+    assert_eq!(run("examples/backup.c", false), "the restored log continues at offset 1\n");
+}
+
+#[test]
+fn a_service_gets_warnings_readers_and_backups_and_appends_while_it_exits() {
+    assert_eq!(run("tests/service.c", false), "thread\ndestructor\nmain\natexit\n");
 }
 
 #[test]

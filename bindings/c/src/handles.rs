@@ -1,0 +1,123 @@
+//! Logs and partitions as the C API and the Python module use them: those of a writer, or read-only ones.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use thalweg::{
+    AppendError, Log, Offset, Partition, PartitionConfig, PartitionInfo, ReadFrom, ShardStats, SharedReader,
+    block_on,
+};
+
+use crate::read_only::ReadOnlyLog;
+use crate::status::{Failure, Status};
+use crate::stream::RecordStream;
+use crate::{operations, settings};
+
+/// The calls on a read-only log read files on the caller's thread, also the `async` ones.
+#[derive(Clone)]
+#[non_exhaustive]
+pub enum LogHandle {
+    Writer(Log),
+    ReadOnly(Arc<ReadOnlyLog>),
+}
+
+impl LogHandle {
+    pub fn writer(&self) -> Result<&Log, Failure> {
+        match self {
+            LogHandle::Writer(log) => Ok(log),
+            LogHandle::ReadOnly(_) => Err(AppendError::ReadOnly.into()),
+        }
+    }
+
+    pub fn shards(&self) -> usize {
+        match self {
+            LogHandle::Writer(log) => log.shards(),
+            LogHandle::ReadOnly(log) => log.shards,
+        }
+    }
+
+    /// The core of each shard; empty if they are not pinned.
+    pub fn cores(&self) -> &[usize] {
+        self.writer().map_or(&[], Log::cores)
+    }
+
+    pub fn partition(&self, name: &str, creates: bool) -> Result<PartitionHandle, Failure> {
+        match self {
+            LogHandle::Writer(log) if creates => {
+                Ok(PartitionHandle::Writer(log.open_or_create(name, PartitionConfig::default())?))
+            }
+            LogHandle::Writer(log) => Ok(PartitionHandle::Writer(log.partition(name)?)),
+            LogHandle::ReadOnly(log) => match log.check_exists(name) {
+                Err(Failure { status: Status::NotFound, .. }) if creates => Err(AppendError::ReadOnly.into()),
+                found => found.map(|()| PartitionHandle::ReadOnly(log.clone(), name.into())),
+            },
+        }
+    }
+
+    pub fn partition_names(&self) -> Result<Vec<String>, Failure> {
+        match self {
+            LogHandle::Writer(log) => {
+                Ok(operations::partitions(log)?.iter().map(|it| it.name().to_owned()).collect())
+            }
+            LogHandle::ReadOnly(log) => Ok(log.partitions()?.into_iter().map(|info| info.name).collect()),
+        }
+    }
+
+    /// A read-only log runs no shard, so its metrics stay at 0.
+    pub async fn metrics(&self, shard: usize) -> Result<Vec<(String, Value)>, Failure> {
+        match self {
+            LogHandle::Writer(log) => operations::metrics(log, shard).await,
+            LogHandle::ReadOnly(log) if shard < log.shards => {
+                log.check_open().and_then(|()| settings::flatten(&ShardStats::default()))
+            }
+            LogHandle::ReadOnly(_) => {
+                Err(Failure::new(Status::Invalid, format!("there is no shard {shard}")))
+            }
+        }
+    }
+}
+
+#[derive(Clone)]
+#[non_exhaustive]
+pub enum PartitionHandle {
+    Writer(Partition),
+    ReadOnly(Arc<ReadOnlyLog>, Arc<str>),
+}
+
+impl PartitionHandle {
+    pub fn writer(&self) -> Result<&Partition, Failure> {
+        match self {
+            PartitionHandle::Writer(partition) => Ok(partition),
+            PartitionHandle::ReadOnly(..) => Err(AppendError::ReadOnly.into()),
+        }
+    }
+
+    /// If it `follows`, the stream waits for more at the partition's end.
+    pub fn read(&self, from: ReadFrom, follows: bool) -> Result<RecordStream, Failure> {
+        match self {
+            PartitionHandle::Writer(partition) => {
+                Ok(RecordStream::own(partition, partition.read(from), follows))
+            }
+            PartitionHandle::ReadOnly(log, name) => {
+                let reader = SharedReader::open(log.directory()?, name, from)?;
+                Ok(RecordStream::shared(reader, follows).closing_with(log.clone()))
+            }
+        }
+    }
+
+    pub async fn describe(&self) -> Result<PartitionInfo, Failure> {
+        match self {
+            PartitionHandle::Writer(partition) => operations::describe(partition).await,
+            PartitionHandle::ReadOnly(log, name) => log.describe(name),
+        }
+    }
+
+    pub(crate) fn offset_at(&self, timestamp_ms: i64) -> Result<Offset, Failure> {
+        match self {
+            PartitionHandle::Writer(partition) => block_on(operations::offset_at(partition, timestamp_ms)),
+            PartitionHandle::ReadOnly(log, name) => {
+                Ok(SharedReader::open(log.directory()?, name, ReadFrom::Timestamp(timestamp_ms))?.position())
+            }
+        }
+    }
+}
