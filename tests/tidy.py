@@ -41,7 +41,7 @@ BROKER_LAYERS = [  # the same for broker/src
     "fetch_sessions", "groups", "catalog", "transactions", "backups", "services", "requests", "server", "admin",
     "recovery", "node",
 ]
-UNSAFE = ("io/", "bindings/c/")  # the folders that may have it
+UNSAFE = ("io/", "bindings/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
     r"\b(?:Instant|SystemTime|UNIX_EPOCH)\b(?:::\w+)?", r"\bHash(?:Map|Set)\b|\bRandomState\b",

@@ -38,7 +38,7 @@ AT_ONCE = 3
 HOURS_MAX = {"quick": 2, "default": 2, "full": 24}
 RESULTS = TARGET / "test-results"
 #: Needs that the run prepares itself, with the tools that this takes.
-PREPARED = {"thalweg": [], "stores": ["npm", "venv"], "clients": ["npm", "venv", "kcat"]}
+PREPARED = {"thalweg": [], "arrow": ["venv"], "stores": ["npm", "venv"], "clients": ["npm", "venv", "kcat"]}
 
 
 def set_environment(tier: str) -> None:

@@ -22,7 +22,7 @@ class Step:
     areas: Sequence[str] = ()
     #: The smallest tier that runs it.
     tier: str = "default"
-    #: What it cannot run without: a tool of tests/tools, or "thalweg", "clients" or "stores".
+    #: What it cannot run without: a tool of tests/tools, or "thalweg", "arrow", "clients" or "stores".
     needs: Sequence[str] = ()
     #: The JUnit report that it writes.
     report: Path | None = None

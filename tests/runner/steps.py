@@ -54,6 +54,7 @@ class Steps:
 
     def installs(self) -> dict[str, Step]:
         return {
+            "arrow": Step("install Arrow libraries", ["bindings/python/tests/install", TARGET / "arrow"]),
             "clients": Step("install clients", ["tests/clients/install", TARGET / "clients", *self.full]),
             "stores": Step("install object stores", ["tests/stores/install", TARGET / "stores"]),
         }
@@ -71,8 +72,8 @@ class Steps:
         yield from self.benchmarks()
         yield self.contract_on_xfs()
         yield from self.compatibility()
-        module_tests = [*WITH_MODULE, "bindings/python/tests/run", f"{TARGET}/debug"]
-        yield Step("the Python module", module_tests, ["bindings"])
+        module_tests = [f"{TARGET}/arrow/bin/python3", "bindings/python/tests/run", f"{TARGET}/debug"]
+        yield Step("the Python module", [*WITH_MODULE, *module_tests], ["bindings"], needs=["arrow"])
         yield from self.documentation()
         # It runs for a fixed time, and gets through more seeds once the client suites have ended.
         seeds = self.nextest("seeds of whole brokers", "seeds", BROKER_SEEDS)

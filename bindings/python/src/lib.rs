@@ -3,13 +3,20 @@
 //! The engine's threads never run Python or wait for the GIL. Whatever takes time is an `Operation`, which
 //! Python waits for in short steps, or polls when a descriptor tells its event loop to.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
+#[allow(unsafe_code, reason = "it implements a C interface")]
+mod arrow;
+mod columns;
 mod log;
 mod operation;
+mod owner;
 mod partition;
+mod read_ahead;
+mod reader;
 mod subscription;
 mod values;
+mod warnings;
 
 use pyo3::prelude::*;
 
@@ -20,6 +27,12 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<operation::Notifier>()?;
     module.add_class::<operation::Operation>()?;
     module.add_class::<partition::Partition>()?;
+    module.add_class::<reader::Batch>()?;
+    module.add_class::<reader::Reader>()?;
     module.add_class::<subscription::Subscription>()?;
-    module.add_function(wrap_pyfunction!(partition::attach, module)?)
+    module.add_function(wrap_pyfunction!(arrow::schema_capsule, module)?)?;
+    module.add_function(wrap_pyfunction!(reader::open_reader, module)?)?;
+    module.add_function(wrap_pyfunction!(warnings::take_warnings, module)?)?;
+    thalweg_c::events::forward_to(warnings::enqueue).map_err(values::raise)?;
+    owner::close_all_at_exit(module.py())
 }

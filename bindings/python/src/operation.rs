@@ -1,23 +1,18 @@
 //! Results on their way to Python: one of a request, or the many of a reader.
 
-use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use thalweg::AppendError;
 use thalweg_c::status::Failure;
-use thalweg_c::stream::RecordStream;
-use thalweg_c::wait::{Signal, poll_for};
+use thalweg_c::wait::{Signal, poll_paced};
 use thalweg_io::fork::ProcessLocal;
 
-use crate::values::{Value, raise, record_value, value};
-
-/// A reader takes about this much each time it has released the GIL, which is slow to get back.
-const READ_BYTES: usize = 1 << 20;
-/// What a record counts besides its data.
-const RECORD_BYTES: usize = 256;
+use crate::values::raise;
 
 /// No thread asks for the GIL while it holds one of the module's locks.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -25,40 +20,49 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Fails in a forked child, where a lock may be held for ever.
-pub(crate) fn own<T>(value: &ProcessLocal<T>) -> PyResult<&T> {
+fn own<T>(value: &ProcessLocal<T>) -> PyResult<&T> {
     if value.is_inherited() { Err(raise(AppendError::Forked)) } else { Ok(value) }
 }
 
-/// Returns the new results, or none if it is pending.
-type Source = Box<dyn FnMut(&mut Context<'_>) -> Vec<Value> + Send>;
+/// Results stay in their source until they are taken, so an interrupted or cancelled wait loses none.
+pub(crate) trait Source: Send + Sync + 'static {
+    /// Ready when there is a result to take. Also returns the longest sleep before the next poll.
+    fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration);
 
-struct State {
-    source: Mutex<Source>,
-    /// Results stay here until they are taken, so an interrupted or cancelled wait loses none.
-    results: Mutex<VecDeque<Value>>,
-    pause: Duration,
+    fn take(&self, py: Python<'_>) -> Poll<PyResult<Py<PyAny>>>;
 }
 
-impl State {
-    fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut source = lock(&self.source);
-        if lock(&self.results).is_empty() {
-            let new = source(context);
-            if new.is_empty() {
-                return Poll::Pending;
-            }
-            lock(&self.results).extend(new);
+struct Request<F: Future> {
+    /// None once it has finished.
+    future: Mutex<Option<Pin<Box<F>>>>,
+    result: Mutex<Option<F::Output>>,
+}
+
+impl<F, T> Source for Request<F>
+where
+    F: Future<Output = Result<T, Failure>> + Send + 'static,
+    T: for<'py> IntoPyObject<'py> + Send + 'static,
+{
+    fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration) {
+        let mut future = lock(&self.future);
+        if let Some(Poll::Ready(result)) = future.as_mut().map(|future| future.as_mut().poll(context)) {
+            (*future, *lock(&self.result)) = (None, Some(result));
         }
-        Poll::Ready(())
+        (if future.is_some() { Poll::Pending } else { Poll::Ready(()) }, Duration::MAX)
+    }
+
+    fn take(&self, py: Python<'_>) -> Poll<PyResult<Py<PyAny>>> {
+        let Some(result) = lock(&self.result).take() else { return Poll::Pending };
+        Poll::Ready(result.map_err(raise)?.into_py_any(py))
     }
 }
 
 #[pyclass(frozen)]
-pub(crate) struct Operation(ProcessLocal<State>);
+pub(crate) struct Operation(ProcessLocal<Box<dyn Source>>);
 
 impl Operation {
-    fn new(pause: Duration, source: Source) -> Operation {
-        Operation(ProcessLocal::new(State { source: Mutex::new(source), results: Mutex::default(), pause }))
+    pub(crate) fn new(source: impl Source) -> Operation {
+        Operation(ProcessLocal::new(Box::new(source)))
     }
 
     /// Polls `request` once, which sends it or finds its result.
@@ -66,56 +70,32 @@ impl Operation {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let mut request = Box::pin(request);
-        let source: Source = Box::new(move |context| match request.as_mut().poll(context) {
-            Poll::Ready(result) => vec![value(result)],
-            Poll::Pending => Vec::new(),
-        });
-        let operation = Operation::new(Duration::MAX, source);
-        let _ = operation.0.poll(&mut Context::from_waker(Waker::noop()));
-        operation
+        let request = Request { future: Mutex::new(Some(Box::pin(request))), result: Mutex::default() };
+        let _ = request.poll(&mut Context::from_waker(Waker::noop()));
+        Operation::new(request)
     }
-
-    pub(crate) fn reading(mut stream: RecordStream) -> Operation {
-        Operation::new(stream.pause(), Box::new(move |context| read(&mut stream, context)))
-    }
-}
-
-fn read(stream: &mut RecordStream, context: &mut Context<'_>) -> Vec<Value> {
-    let (mut values, mut bytes) = (Vec::new(), 0);
-    while bytes < READ_BYTES
-        && let Poll::Ready(next) = stream.poll(context)
-    {
-        let Ok(Some((offset, record))) = next else {
-            values.push(value(next.map(|_| None::<u64>)));
-            break;
-        };
-        let headers = record.headers.iter().flat_map(|header| header.value.iter().chain([&header.name]));
-        let data = record.key.iter().chain(&record.value).chain(headers);
-        bytes += RECORD_BYTES + data.map(|data| data.len()).sum::<usize>();
-        values.push(record_value(offset, record));
-    }
-    values
 }
 
 #[pymethods]
 impl Operation {
     /// The next result, or `...` if there is none yet.
     fn take(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let next = lock(&own(&self.0)?.results).pop_front();
-        next.map_or_else(|| Ok(py.Ellipsis()), |value| value(py))
+        match own(&self.0)?.take(py) {
+            Poll::Ready(result) => result,
+            Poll::Pending => Ok(py.Ellipsis()),
+        }
     }
 
     /// Whether there is a result within so many seconds.
     fn wait(&self, py: Python<'_>, seconds: f64) -> PyResult<bool> {
-        let (state, timeout) = (own(&self.0)?, Duration::try_from_secs_f64(seconds).unwrap_or_default());
-        Ok(py.detach(|| poll_for(timeout, state.pause, |context| state.poll(context)).is_ready()))
+        let (source, timeout) = (own(&self.0)?, Duration::try_from_secs_f64(seconds).unwrap_or_default());
+        Ok(py.detach(|| poll_paced(timeout, |context| source.poll(context)).is_ready()))
     }
 
     /// Whether there is a result. If not, `notifier` gets `token` when there may be one.
     fn poll(&self, notifier: &Notifier, token: u64) -> PyResult<bool> {
         let waker = Waker::from(Arc::new(TokenWaker(notifier.0.clone(), token)));
-        Ok(own(&self.0)?.poll(&mut Context::from_waker(&waker)).is_ready())
+        Ok(own(&self.0)?.poll(&mut Context::from_waker(&waker)).0.is_ready())
     }
 }
 

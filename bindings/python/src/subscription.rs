@@ -1,18 +1,25 @@
 //! A named, durable cursor.
 
+use std::sync::Arc;
+
 use pyo3::prelude::*;
 use thalweg::{Log, Offset};
+use thalweg_c::handles::PartitionHandle;
+use thalweg_c::read_only::ReadOnlyLog;
 use thalweg_c::status::{Failure, Status};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_remote::subscriptions::{self, LogError};
 
 use crate::operation::Operation;
+use crate::owner::{Owner, open_cursors};
+
+enum Cursor {
+    Writer(ProcessLocal<subscriptions::Subscription>, Log),
+    ReadOnly { log: Arc<ReadOnlyLog>, partition: Arc<str>, name: String },
+}
 
 #[pyclass(frozen)]
-pub(crate) struct Subscription {
-    pub(crate) cursor: ProcessLocal<subscriptions::Subscription>,
-    pub(crate) log: Log,
-}
+pub(crate) struct Subscription(Cursor);
 
 fn failure(log: &Log, error: LogError) -> Failure {
     match (error, log.ended()) {
@@ -26,34 +33,60 @@ fn failure(log: &Log, error: LogError) -> Failure {
 }
 
 impl Subscription {
-    fn start<T: 'static, U>(&self, request: subscriptions::Operation<T>, convert: fn(T) -> U) -> Operation
+    pub(crate) fn open(owner: &Owner, partition: &PartitionHandle, name: &str) -> Result<Self, Failure> {
+        if let PartitionHandle::ReadOnly(log, partition) = partition.clone() {
+            return Ok(Subscription(Cursor::ReadOnly { log, partition, name: name.into() }));
+        }
+        let (cursors, log) = owner.cursors()?;
+        let cursor = ProcessLocal::new(cursors.subscription(name, partition.writer()?));
+        Ok(Subscription(Cursor::Writer(cursor, log)))
+    }
+
+    fn start<T: 'static, U>(
+        &self,
+        py: Python<'_>,
+        request: impl FnOnce(&subscriptions::Subscription) -> subscriptions::Operation<T> + Send,
+        convert: fn(T) -> U,
+    ) -> Operation
     where
         U: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let log = self.log.clone();
-        Operation::start(async move { request.await.map(convert).map_err(|error| failure(&log, error)) })
+        match &self.0 {
+            Cursor::Writer(cursor, log) => {
+                let (request, log) = (request(cursor), log.clone());
+                Operation::start(async move { request.await.map(convert).map_err(|it| failure(&log, it)) })
+            }
+            // Cursors need an engine, which locks the writer out. So it is open for one request only.
+            Cursor::ReadOnly { log, partition, name } => {
+                Operation::start(std::future::ready(py.detach(|| {
+                    let engine = log.open_engine()?;
+                    let cursor = open_cursors(&engine)?.subscription(name, &engine.partition(partition)?);
+                    request(&cursor).wait().map(convert).map_err(|error| failure(&engine, error))
+                })))
+            }
+        }
     }
 }
 
 #[pymethods]
 impl Subscription {
-    fn position(&self) -> Operation {
-        self.start(self.cursor.position(), |position| position.map(|offset| offset.0))
+    fn position(&self, py: Python<'_>) -> Operation {
+        self.start(py, |cursor| cursor.position(), |position| position.map(|offset| offset.0))
     }
 
-    fn lag(&self) -> Operation {
-        self.start(self.cursor.lag(), |lag| lag)
+    fn lag(&self, py: Python<'_>) -> Operation {
+        self.start(py, |cursor| cursor.lag(), |lag| lag)
     }
 
-    fn checkpoint(&self, offset: u64) -> Operation {
-        self.start(self.cursor.checkpoint(Offset(offset)), |position| position.0)
+    fn checkpoint(&self, py: Python<'_>, offset: u64) -> Operation {
+        self.start(py, |cursor| cursor.checkpoint(Offset(offset)), |position| position.0)
     }
 
-    fn seek(&self, offset: u64) -> Operation {
-        self.start(self.cursor.seek(Offset(offset)), drop)
+    fn seek(&self, py: Python<'_>, offset: u64) -> Operation {
+        self.start(py, |cursor| cursor.seek(Offset(offset)), drop)
     }
 
-    fn delete(&self) -> Operation {
-        self.start(self.cursor.delete(), drop)
+    fn delete(&self, py: Python<'_>) -> Operation {
+        self.start(py, |cursor| cursor.delete(), drop)
     }
 }

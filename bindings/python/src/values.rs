@@ -1,9 +1,8 @@
 //! Conversions between the engine's values and Python's.
 
-use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use thalweg::{Bytes, Header, Offset, Record};
+use thalweg::{Bytes, Header, Record};
 use thalweg_c::status::Failure;
 
 /// The exception in `thalweg.errors` that is named after the failure's status.
@@ -29,22 +28,6 @@ pub(crate) fn to_record((value, key, headers, timestamp_ms): Fields<'_>) -> Reco
     let headers =
         headers.into_iter().map(|(name, value)| Header { name: copy(name), value: value.map(copy) });
     Record { key: key.map(copy), value: value.map(copy), headers: headers.collect(), timestamp_ms }
-}
-
-/// A result that was found without the GIL, and becomes a Python object with it.
-pub(crate) type Value = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
-
-pub(crate) fn value<T: for<'py> IntoPyObject<'py> + Send + 'static>(result: Result<T, Failure>) -> Value {
-    Box::new(|py| result.map_err(raise)?.into_py_any(py))
-}
-
-/// The fields of `thalweg.Record`.
-pub(crate) fn record_value(offset: Offset, record: Record) -> Value {
-    Box::new(move |py| {
-        let headers = Vec::from_iter(record.headers.iter().map(|it| (&it.name[..], it.value.as_deref())));
-        (offset.0, record.timestamp_ms, record.key.as_deref(), record.value.as_deref(), headers)
-            .into_py_any(py)
-    })
 }
 
 /// Names, with their values as JSON.

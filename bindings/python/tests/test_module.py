@@ -4,47 +4,19 @@ import ast
 import asyncio
 import gc
 import os
-import re
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
-import unittest
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 from pathlib import Path
 from subprocess import PIPE
 
 import thalweg
+from case import CRATE, EXAMPLES, Case, guide, values
 from thalweg import NewRecord, Record
-
-CRATE = Path(__file__).resolve().parents[1]
-EXAMPLES = Path(os.environ["THALWEG_EXAMPLES"])
-
-
-def values(reader):
-    return [record.value for record in reader]
-
-
-class Case(unittest.TestCase):
-    def setUp(self):
-        # Only for a test that hangs.
-        signal.alarm(600)
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        self.folder, self.data = Path(folder.name), Path(folder.name, "data")
-
-    def open(self, **options):
-        log = thalweg.open(self.data, small=True, **options)
-        self.addCleanup(log.close)
-        return log.partition("events", create=True)
-
-    def python(self, program, code=0):
-        command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
-        ran = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
-        self.assertEqual((ran.returncode, ran.stderr), (code, ""))
-        return ran.stdout
 
 
 class Blocking(Case):
@@ -205,6 +177,21 @@ class Host(Case):
 
 
 class Asyncio(Case):
+    def test_a_backlog_lets_other_tasks_run_and_cancelling_it_loses_no_record(self):
+        async def replay(reader, seen):
+            async for record in reader:
+                seen.append(record.offset)
+                asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+                time.sleep(0.001)
+
+        events = self.open()
+        events.append(*["a"] * 100)
+        for reader in events.read(), thalweg.open_reader(self.data, "events", follow=False):
+            seen = []
+            self.assertRaises(asyncio.CancelledError, asyncio.run, replay(reader, seen))
+            self.assertLess(len(seen), 5)
+            self.assertEqual(seen + [record.offset for record in reader], list(range(100)))
+
     def test_appends_keep_their_order_and_loops_leave_no_descriptors(self):
         events = self.open()
         billing = events.subscription("billing")
@@ -245,9 +232,9 @@ class Asyncio(Case):
 
 class Package(Case):
     def test_the_guides_programs_run(self):
-        blocks = re.findall(r"```python\n(.*?)```", (CRATE / "../../docs/python.md").read_text(), re.S)
-        self.assertEqual(self.python(blocks[0]), "0 b'hello'\n")
-        self.assertIn("billed", self.python("\n".join(["import thalweg", *blocks[1:]])))
+        self.assertEqual(self.python(guide("Python")), "0 b'hello'\n")
+        blocks = map(guide, ["Append and read", "Read from another process", "Subscriptions and asyncio"])
+        self.assertIn("billed", self.python("\n".join(["import thalweg", *blocks])))
 
     def test_the_benchmark_runs(self):
         command = [sys.executable, CRATE / "examples/lone_append.py", EXAMPLES / "lone_append"]

@@ -1,8 +1,8 @@
-"""A durable log: `open` a data directory, or `attach` to one that another process writes."""
+"""A durable log: `open` a data directory, or read one from any process with `open_reader`."""
 
-from ._log import Log, Partition, PartitionInfo, Subscription, open
+from ._log import BackupProgress, Log, Partition, PartitionInfo, Subscription, open
 from ._native import __version__
-from ._reader import Reader, attach
+from ._reader import Batch, Reader, attach, open_reader
 from ._records import NewRecord, Record
 from .errors import (
     ClosedError,
@@ -18,6 +18,8 @@ from .errors import (
 )
 
 __all__ = [
+    "BackupProgress",
+    "Batch",
     "ClosedError",
     "ConflictError",
     "Error",
@@ -38,4 +40,5 @@ __all__ = [
     "__version__",
     "attach",
     "open",
+    "open_reader",
 ]

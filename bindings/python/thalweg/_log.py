@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 import json
-import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from os import PathLike
 from typing import NamedTuple
 
-from . import _native
+from . import _native, _warnings
 from ._reader import Reader, Start, to_start
 from ._records import Appendable, to_fields
 from ._wait import wait, wait_async
 
-Settings = Mapping[str, int | bool | str | None]
+Settings = Mapping[str, int | bool | str | list[int] | None]
 #: The flags of the C API.
 SMALL, READ_ONLY, SHARE_TAIL = 1, 2, 4
 
 
 def _to_text(settings: Settings) -> str:
-    return " ".join(f"{name}={json.dumps(value)}" for name, value in settings.items())
+    return " ".join(f"{name}={json.dumps(value, separators=(',', ':'))}" for name, value in settings.items())
 
 
 def open(
@@ -32,11 +31,29 @@ def open(
 ) -> Log:
     """Opens a data directory, and creates it if necessary.
 
-    `small` takes a few MiB of memory and disk. `read_only` needs a log that no writer has open.
-    `share_tail` lets other processes `attach`.
+    `small` takes a few MiB of memory and disk. `read_only` needs no settings and takes no lock, so a writer
+    may run, stop or start meanwhile. `share_tail` gets new records to readers in other processes sooner.
     """
     flags = (SMALL if small else 0) | (READ_ONLY if read_only else 0) | (SHARE_TAIL if share_tail else 0)
-    return Log(_native.Log(directory, flags, _to_text(settings or {})))
+    try:
+        return Log(_native.Log(directory, flags, _to_text(settings or {})))
+    finally:
+        _warnings.flush()
+        _warnings.start()
+
+
+class BackupProgress(NamedTuple):
+    """A backup's size, and how much of it was written, hard-linked, or kept from the previous backup."""
+
+    total_bytes: int
+    copied_bytes: int
+    linked_bytes: int
+    reused_bytes: int
+
+    @property
+    def done_bytes(self) -> int:
+        """It reaches `total_bytes`."""
+        return self.copied_bytes + self.linked_bytes + self.reused_bytes
 
 
 class Log:
@@ -44,7 +61,6 @@ class Log:
 
     def __init__(self, native: _native.Log) -> None:
         self._native = native
-        weakref.finalize(self, native.close)
 
     def __enter__(self) -> Log:
         return self
@@ -54,7 +70,10 @@ class Log:
 
     def close(self) -> None:
         """Finishes the queued appends and unlocks the directory. A second call does nothing."""
-        self._native.close()
+        try:
+            self._native.close()
+        finally:
+            _warnings.flush()
 
     def partition(self, name: str, *, create: bool = False) -> Partition:
         """The partition of that name. With `create`, it need not exist yet."""
@@ -67,6 +86,26 @@ class Log:
     def delete(self, name: str) -> None:
         """Durably deletes a partition with its records."""
         wait(self._native.delete(name))
+
+    def backup(
+        self, directory: str | PathLike[str], *, progress: Callable[[BackupProgress], object] | None = None
+    ) -> BackupProgress:
+        """Backs the log up while appends continue, and returns the totals when the backup is durable.
+
+        `directory` must be absent, empty or an earlier backup of this log, which stays intact until the new
+        one is complete. Once the size is known, `progress` runs on this thread every 50 ms, and at the end.
+        An exception from it cancels the backup, and so does Ctrl-C.
+        """
+
+        def report(fields: list[int]) -> None:
+            if progress is not None and (now := BackupProgress._make(fields)).total_bytes:
+                progress(now)
+
+        return BackupProgress._make(self._native.backup(directory, report))
+
+    def cores(self) -> list[int]:
+        """The core of each shard; empty if they are not pinned. The setting `cores` chooses them."""
+        return self._native.cores()
 
     def metrics(self, shard: int = 0) -> dict[str, int]:
         """A shard's counters and latencies."""
@@ -101,11 +140,18 @@ class Partition:
 
     def read(self, start: Start = "earliest") -> Reader:
         """Reads to the partition's end."""
-        return Reader(self._native.read(to_start(start), False), self.log)
+        return Reader(self._native.read(to_start(start), False))
 
     def tail(self, start: Start = "latest") -> Reader:
         """Reads, and waits for more at the partition's end."""
-        return Reader(self._native.read(to_start(start), True), self.log)
+        return Reader(self._native.read(to_start(start), True))
+
+    def __arrow_c_schema__(self) -> object:
+        return _native.schema_capsule()
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """All records, for pyarrow, polars, pandas or DuckDB. Each call starts at the earliest."""
+        return self.read().__arrow_c_stream__(requested_schema)
 
     def describe(self) -> PartitionInfo:
         """The partition's offsets, size and settings."""
@@ -122,7 +168,7 @@ class Partition:
 
     def subscription(self, name: str) -> Subscription:
         """The subscription of that name. It has no position before its first checkpoint."""
-        return Subscription(self, self.log._native.subscription(self._native, name))
+        return Subscription(self, self._native.subscription(name))
 
 
 class Subscription:

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import operator
+import time
 from datetime import datetime
 from os import PathLike
 from typing import Literal
 
-from . import _native
+from . import _native, _warnings
 from ._records import Record
-from ._wait import poll_async, wait, wait_async
+from ._wait import T, poll_async, wait, wait_async
 from .errors import InvalidError
 
 Start = int | datetime | Literal["earliest", "latest"]
+#: With records at hand no wait suspends, so a reader yields to the event loop this often.
+YIELD_SECONDS = 0.002
 
 
 def to_start(start: Start) -> tuple[str, int]:
@@ -26,17 +30,59 @@ def to_start(start: Start) -> tuple[str, int]:
     return start, 0
 
 
-class Reader:
-    """Durable records in offset order, for `for` or `async for`. One thread at a time may use it."""
+class Batch:
+    """One or more records as Arrow columns, for pyarrow, polars, pandas or DuckDB. It outlives its log."""
 
-    def __init__(self, reading: _native._Reading, log: object | None) -> None:
-        # The reference keeps the log open. An attached reader has none.
-        self._reading, self._log = reading, log
+    def __init__(self, native: _native.Batch) -> None:
+        self._native = native
+
+    def __len__(self) -> int:
+        return len(self._native)
+
+    @property
+    def end_offset(self) -> int:
+        """The offset after the last record, from which to resume."""
+        return self._native.end_offset()
+
+    def __arrow_c_schema__(self) -> object:
+        return _native.schema_capsule()
+
+    def __arrow_c_array__(self, requested_schema: object | None = None) -> tuple[object, object]:
+        return _native.schema_capsule(), self._native.array_capsule()
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        return self._native.stream_capsule()
+
+
+class Reader:
+    """Durable records in offset order, for `for`, `async for` or Arrow. One thread at a time may use it."""
+
+    def __init__(self, native: _native.Reader) -> None:
+        self._native, self._yield_at = native, 0.0
+        self._reading, self._batches = native.operations()
+        self._wait_async = poll_async if native.is_shared else wait_async
 
     def next(self, timeout: float | None = None) -> Record | None:
         """The next record, or None at the end. Raises TimeoutError after `timeout` seconds."""
         fields = wait(self._reading, math.inf if timeout is None else timeout)
         return None if fields is None else Record._make(fields)
+
+    def next_batch(self, timeout: float | None = None) -> Batch | None:
+        """As `next`, for all the records that are at hand, up to about 1 MiB."""
+        batch = wait(self._batches, math.inf if timeout is None else timeout)
+        return None if batch is None else Batch(batch)
+
+    async def next_batch_async(self) -> Batch | None:
+        """As `next_batch`."""
+        batch = await self._take_async(self._batches)
+        return None if batch is None else Batch(batch)
+
+    def __arrow_c_schema__(self) -> object:
+        return _native.schema_capsule()
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """The remaining records, for pyarrow, polars, pandas or DuckDB. The reader must have an end."""
+        return self._native.stream_capsule()
 
     def __iter__(self) -> Reader:
         return self
@@ -50,14 +96,33 @@ class Reader:
         return self
 
     async def __anext__(self) -> Record:
-        fields = await (poll_async(self._reading) if self._log is None else wait_async(self._reading))
+        fields = await self._take_async(self._reading)
         if fields is None:
             raise StopAsyncIteration
         return Record._make(fields)
+
+    async def _take_async(self, operation: _native.Operation[T]) -> T:
+        # Before a record is taken, so that a cancellation loses none.
+        if time.monotonic() >= self._yield_at:
+            await asyncio.sleep(0)
+            self._yield_at = time.monotonic() + YIELD_SECONDS
+        return await self._wait_async(operation)
+
+
+def open_reader(
+    directory: str | PathLike[str], partition: str, start: Start = "earliest", *, follow: bool = True
+) -> Reader:
+    """Reads a log from any process, without a lock, whether its writer runs, stops or restarts.
+
+    Without `follow`, it ends at the partition's present end.
+    """
+    _warnings.start()
+    return Reader(_native.open_reader(directory, partition, to_start(start), follow, ends_with_writer=False))
 
 
 def attach(
     directory: str | PathLike[str], partition: str, start: Start = "earliest", *, follow: bool = True
 ) -> Reader:
-    """Reads a log whose writer shares its tail. Without `follow`, it ends at the partition's present end."""
-    return Reader(_native.attach(directory, partition, to_start(start), follow), None)
+    """As `open_reader`, for one run of a writer that shares its tail. ClosedError follows its last record."""
+    _warnings.start()
+    return Reader(_native.open_reader(directory, partition, to_start(start), follow, ends_with_writer=True))

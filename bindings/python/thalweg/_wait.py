@@ -66,7 +66,7 @@ async def wait_async(operation: Operation[T]) -> T:
 
 
 async def poll_async(operation: Operation[T]) -> T:
-    """For an attached reader: its writer wakes nobody, and a poll may read files."""
+    """For another process's log: its writer wakes nobody, and a poll may read files."""
     pause, pause_max = PAUSE_SECONDS
     while (result := operation.take()) is ...:
         if not await asyncio.to_thread(operation.wait, 0):

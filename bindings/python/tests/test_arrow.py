@@ -1,0 +1,135 @@
+"""Bulk reads, with the libraries that consume them."""
+
+import asyncio
+import contextlib
+import gc
+import io
+import random
+import runpy
+import sys
+import tracemalloc
+from unittest import mock
+
+import duckdb
+import pandas
+import polars
+import pyarrow
+import thalweg
+from case import CRATE, Case, guide
+from thalweg import NewRecord, Record
+
+CONSUMERS = {
+    "pyarrow": pyarrow.table,
+    "polars": polars.DataFrame,
+    "pandas": pandas.DataFrame.from_arrow,
+    "DuckDB": lambda source: pyarrow.table(duckdb.sql("FROM source")),
+}
+
+
+def records_of(source):
+    table = pyarrow.table(source)
+    table.validate(full=True)
+    # DuckDB converts them to microseconds.
+    timestamps = table["timestamp"].cast(pyarrow.timestamp("ms", "UTC")).cast("int64")
+    rows = table.set_column(1, "timestamp_ms", timestamps).to_pylist()
+    return [Record(**row | {"headers": [(it["name"], it["value"]) for it in row["headers"]]}) for row in rows]
+
+
+def fill(events):
+    """Appends several read batches of records with null, empty and repeated fields, and returns them."""
+    rng = random.Random(1)
+
+    def data(size):
+        return rng.choice([None, b"", rng.randbytes(rng.randrange(size))])
+
+    def headers():
+        return [(rng.choice([b"", b"a", b"\xff"]), data(30)) for _ in range(rng.randrange(4))]
+
+    records = [Record(n, rng.randrange(1 << 41), data(30), data(20_000), headers()) for n in range(700)]
+    for start in range(0, len(records), 13):
+        events.append(*records[start:start + 13])
+    return records
+
+
+class Arrow(Case):
+    def test_each_library_gets_every_field(self):
+        events = self.open()
+        records = fill(events)
+        batch = events.read().next_batch()
+        self.assertLess(len(batch), len(records))
+        for name, consume in CONSUMERS.items():
+            for source, expected in [
+                (events, records),
+                (events.read(5), records[5:]),
+                (thalweg.open_reader(self.data, "events", 600, follow=False), records[600:]),
+                (batch, records[:batch.end_offset]),
+                (events.read("latest"), []),
+            ]:
+                self.assertTrue(records_of(consume(source)) == expected, (name, source))
+        self.assertEqual(pyarrow.record_batch(batch).schema, pyarrow.schema(events))
+
+    def test_records_batches_and_streams_share_a_position(self):
+        events = self.open()
+        records, reader = fill(events), events.read()
+        reader.__arrow_c_stream__()
+        found = [next(reader), *records_of(reader.next_batch()), next(reader), *records_of(reader)]
+        self.assertTrue(found == records)
+        self.assertEqual((reader.next(), reader.next_batch()), (None, None))
+
+    def test_an_error_is_not_taken_for_the_end(self):
+        events = self.open()
+        events.append("a", "b")
+        events.trim(1)
+        for consume in CONSUMERS.values():
+            self.assertRaisesRegex(Exception, '"events"', consume, events.read(0))
+        self.assertRaises(thalweg.OutOfRangeError, events.read(0).next_batch)
+        self.assertRaisesRegex(thalweg.InvalidError, "no end", pyarrow.table, events.tail())
+
+    def test_a_tail_gives_batches_and_a_cancelled_wait_loses_none(self):
+        async def follow(reader):
+            self.assertRaises(TimeoutError, reader.next_batch, 0)
+            with self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(reader.next_batch_async(), 0.01)
+            batch, first = await asyncio.gather(reader.next_batch_async(), events.append_async("a", "b"))
+            self.assertEqual((len(batch), batch.end_offset), (2, first + 2))
+
+        events = self.open()
+        asyncio.run(follow(events.tail()))
+        asyncio.run(follow(thalweg.open_reader(self.data, "events", "latest")))
+
+    def test_a_stream_keeps_its_log_open_and_a_column_outlives_both(self):
+        events = thalweg.open(self.data, small=True).partition("events", create=True)
+        events.append(NewRecord("a", "k"))
+        events.__arrow_c_stream__()
+        stream = pyarrow.RecordBatchReader.from_stream(events)
+        del events
+        gc.collect()
+        keys = stream.read_all()["key"]
+        del stream
+        self.assertEqual((self.open().append("b"), keys.to_pylist()), (1, [b"k"]))
+
+    def test_no_python_object_is_made_for_a_record(self):
+        events, count = self.open(), 20_000
+        events.append(*[b"ab"] * (count // 4))
+        pyarrow.table(events)
+        for _ in range(3):
+            events.append(*[b"ab"] * (count // 4))
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        self.assertEqual(len(pyarrow.table(events)), count)
+        self.assertLess(tracemalloc.get_traced_memory()[1], count)
+
+    def test_the_module_imports_none_of_the_libraries(self):
+        program = """if True:
+            import sys, thalweg
+            thalweg.open("data", small=True).partition("events", create=True).__arrow_c_stream__()
+            print({"duckdb", "numpy", "pandas", "polars", "pyarrow"} & set(sys.modules))"""
+        self.assertEqual(self.python(program), "set()\n")
+
+    def test_the_guides_program_and_the_benchmark_run(self):
+        # In this process, because the libraries take seconds to import.
+        with contextlib.chdir(self.folder), contextlib.redirect_stdout(io.StringIO()) as output:
+            exec(guide("Data frames"), {})
+            with mock.patch.object(sys, "argv", ["", "--records=25", "--trials=1", "--batches=10"]):
+                runpy.run_path(str(CRATE / "examples/data_frame.py"), run_name="__main__")
+        self.assertRegex(output.getvalue(), r"(?s)^1000 100 1000\n\[\(10,\)\]\n.*polars .*appends of 10: \d")

@@ -1,0 +1,113 @@
+"""Reading a log that another process writes."""
+
+import os
+import random
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import thalweg
+from case import QUIET, Case, values
+
+#: For each line of its input, it forks a writer, which prints its process id and every acknowledgement.
+WRITERS = r"""if True:
+    import os, sys, thalweg
+    for run, line in enumerate(sys.stdin):
+        if os.fork() == 0:
+            log = thalweg.open("data", small=True, share_tail=line == "True\n")
+            events = log.partition("events")
+            os.write(1, b"%d\n" % os.getpid())
+            for n in range(100):
+                name = b"%d.%d" % (run, n)
+                os.write(1, b"%d %s\n" % (events.append(thalweg.NewRecord(name * 3000, name)), name))
+            sys.stdin.read()
+            os._exit(1)
+        assert os.wait()[1] == 9
+        os.write(1, b"killed\n")"""
+
+
+class Kills(Case):
+    def kill_writers(self, choices):
+        """Returns the key of each acknowledged offset."""
+        rng, lines = random.Random(1), []
+        command, pipe = [sys.executable, "-c", QUIET + WRITERS], subprocess.PIPE
+        with subprocess.Popen(command, cwd=self.folder, stdin=pipe, stdout=pipe, text=True) as writers:
+            for _ in range(20):
+                print(rng.choice(choices), file=writers.stdin, flush=True)
+                pid = int(next(writers.stdout))
+                lines += [next(writers.stdout) for _ in range(rng.randrange(30))]
+                os.kill(pid, 9)
+                lines += iter(writers.stdout.__next__, "killed\n")
+        return [(int(offset), key.encode()) for offset, key in map(str.split, lines)]
+
+    def check(self, *shares_tail):
+        def follow():
+            seen = []
+            while (record := reader.next(120)).value != b"end":
+                seen.append(record)
+            return [*seen, record]
+
+        self.open().log.close()
+        reader = thalweg.open_reader(self.data, "events")
+        with ThreadPoolExecutor() as pool:
+            following = pool.submit(follow)
+            acknowledged = self.kill_writers(shares_tail)
+            events = self.open()
+            events.append("end")
+            seen = following.result()
+        self.assertEqual([record.offset for record in seen], [*range(len(seen))])
+        self.assertEqual([(offset, seen[offset].key) for offset, _ in acknowledged], acknowledged)
+        self.assertTrue(seen == [*events.read()], "the reader returned a record that recovery dropped")
+
+    def test_a_tail_gets_each_record_once_from_the_files(self):
+        self.check(False)
+
+    def test_a_tail_gets_each_record_once_from_a_shared_tail(self):
+        self.check(True)
+
+    def test_a_tail_gets_each_record_once_if_only_some_writers_share(self):
+        self.check(False, True)
+
+
+class Readers(Case):
+    def test_a_writer_restarts_beside_a_read_only_log_without_its_settings(self):
+        writer = """if True:
+            import os, thalweg
+            events = thalweg.open("data", small=True).partition("events", create=True)
+            events.append("started")
+            os._exit(0)"""
+        self.python(writer)
+        with thalweg.open(self.data, read_only=True) as log:
+            events = log.partition("events")
+            before, tail = events.read(), events.tail()
+            self.python(writer)
+            self.assertEqual((values(before), next(tail).offset), ([b"started"], 1))
+            self.open().log.partition("new", create=True).append("a")
+            self.assertEqual((log.partitions(), events.describe().end_offset), (["events", "new"], 2))
+            self.assertEqual((values(log.partition("new").read()), log.metrics()["records"]), ([b"a"], 0))
+            self.assertRaises(thalweg.NotFoundError, log.partition, "other")
+            for call in lambda: events.trim(1), lambda: log.delete("new"), lambda: events.configure({}):
+                self.assertRaisesRegex(thalweg.InvalidError, "read-only", call)
+        for call in tail.next, events.read, events.describe, log.partitions:
+            self.assertRaises(thalweg.ClosedError, call)
+
+    def test_a_read_only_log_shows_subscriptions_and_keeps_no_lock_for_them(self):
+        events = self.open()
+        events.append("a", "b")
+        events.subscription("billing").checkpoint(1)
+        events.log.close()
+        billing = thalweg.open(self.data, read_only=True).partition("events").subscription("billing")
+        self.assertEqual((billing.lag(), values(billing.read())), (1, [b"b"]))
+        self.assertEqual(self.open().append("c"), 2)
+
+    def test_a_reader_that_lags_behind_the_ring_gets_the_last_records(self):
+        events = self.open(share_tail=True)
+        attached, opened = thalweg.attach(self.data, "events"), thalweg.open_reader(self.data, "events")
+        events.append("started")
+        self.assertEqual(next(attached), next(opened))
+        offsets = [events.append(bytes(100_000)) for _ in range(40)]
+        events.log.close()
+        for reader in attached, opened:
+            self.assertEqual([next(reader).offset for _ in offsets], offsets)
+        self.assertRaises(thalweg.ClosedError, attached.next)
+        self.assertRaises(TimeoutError, opened.next, 0.01)

@@ -1,0 +1,161 @@
+"""What surrounds a writer: its exit, its warnings, its cores and its backups."""
+
+import itertools
+import logging
+import logging.handlers
+import os
+import queue
+import tempfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import thalweg
+from case import Case, guide, values
+
+
+def stored(directory):
+    with thalweg.open(directory, small=True) as log:
+        return values(log.partition("events").read())
+
+
+class Exit(Case):
+    def test_logging_exit_handlers_and_destructors_can_append(self):
+        self.python("""if True:
+            import atexit, logging.handlers
+            atexit.register(lambda: events.append("atexit"))
+            import thalweg
+            events = thalweg.open("data", small=True).partition("events", create=True)
+
+            class Handler(logging.Handler):
+                def emit(self, record):
+                    events.append(self.format(record))
+
+            logger = logging.getLogger("service")
+            logger.addHandler(logging.handlers.MemoryHandler(2, target=Handler()))
+            for n in range(3):
+                logger.warning(n)""")
+        self.python("""if True:
+            import thalweg
+
+            class Service:
+                def __del__(self):
+                    self.events.append("destructor")
+
+            service = Service()
+            service.events, service.cycle = thalweg.open("data", small=True).partition("events"), service""")
+        self.assertEqual(stored(self.data), [b"0", b"1", b"atexit", b"2", b"destructor"])
+
+    def test_queued_appends_finish_although_a_daemon_thread_holds_the_log(self):
+        self.python("""if True:
+            import asyncio, atexit, threading, thalweg
+            events = thalweg.open("data", small=True).partition("events", create=True)
+            events.subscription("billing").checkpoint(0)
+            threading.Thread(target=list, args=[events.tail()], daemon=True).start()
+
+            async def abandon():
+                for _ in range(500):
+                    asyncio.create_task(events.append_async(bytes(4000)))
+                await asyncio.sleep(0)
+
+            atexit.register(asyncio.run, abandon())""")
+        self.assertEqual(len(stored(self.data)), 500)
+
+    def test_output_to_closed_standard_streams_spares_the_log(self):
+        # On a disk, direct I/O would refuse the stray writes.
+        with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+            self.python(f"""if True:
+                import contextlib, os, thalweg
+                with thalweg.open({directory!r}, small=True) as log:
+                    events = log.partition("events", create=True)
+                    os.closerange(0, 3)
+                    for _ in range(300):
+                        events.append(bytes(20_000))
+                        for stream in 1, 2:
+                            with contextlib.suppress(OSError):
+                                os.write(stream, b"stray output " * 15)
+                os._exit(0)""")
+            self.assertEqual(len(stored(directory)), 300)
+
+
+class Engine(Case):
+    def test_the_warnings_of_recovery_are_logged(self):
+        self.open().log.close()
+        (self.data / "shard-0/0000000000001000.log").touch()
+        program = """if True:
+            import logging, sys, thalweg
+            logging.basicConfig(stream=sys.stdout)
+            thalweg.open("data", small=True)"""
+        self.assertRegex(self.python(program), r"WARNING:thalweg:.*quarantine file=.*1000\.log\n")
+
+    def test_a_background_error_is_logged_on_a_python_thread(self):
+        events = self.open(settings={"maintenance.scrub_period_ms": 100, "segment.check_interval_ms": 10})
+        handler, logger = logging.handlers.QueueHandler(queue.Queue()), logging.getLogger("thalweg")
+        handler.setLevel(logging.ERROR)
+        logger.addHandler(handler)
+        self.addCleanup(logger.removeHandler, handler)
+        events.append(b"to be damaged")
+        while not events.log.metrics()["scrubbed_bytes"]:
+            events.append(bytes(100_000))
+        for path in self.data.glob("shard-0/*.log"):
+            with path.open("r+b") as file:
+                if (at := file.read().find(b"to be damaged")) >= 0:
+                    os.pwrite(file.fileno(), b"X", at)
+        record = handler.queue.get()
+        self.assertEqual((record.threadName, "corrupt" in record.message), ("thalweg-warnings", True))
+
+    def test_cores_and_prefaulting(self):
+        def resident():
+            return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
+
+        for name, value in ("cores", []), ("cores", [99999]), ("prefault_cache", 2), ("io_policy", "fast"):
+            self.assertRaisesRegex(thalweg.InvalidError, name, self.open, settings={name: value})
+        allowed, settings = os.sched_getaffinity(0), {"shards": 2, "cache.bytes": 32 << 20}
+        cores = [max(allowed), min(allowed)]
+        for more, expected in ({}, ([], False)), ({"cores": cores, "prefault_cache": True}, (cores, True)):
+            before = resident()
+            log = self.open(settings=settings | more).log
+            self.assertEqual((log.cores(), resident() - before > 30 << 20), expected)
+            log.close()
+
+
+class Backup(Case):
+    def test_a_backup_beside_appends_has_all_that_was_acknowledged(self):
+        def value(offset):
+            return str(offset).encode().ljust(50_000)
+
+        def append():
+            for offset in itertools.takewhile(lambda _: not done.is_set(), range(60, 300)):
+                events.append(value(offset))
+
+        events, done, target = self.open(), threading.Event(), self.folder / "backup"
+        for offset in range(60):
+            events.append(value(offset))
+        with ThreadPoolExecutor() as pool:
+            appending = pool.submit(append)
+            for _ in range(2):
+                acknowledged, reports = events.describe().end_offset, []
+                totals = events.log.backup(target, progress=reports.append)
+                self.assertEqual((reports[-1], totals.done_bytes), (totals, totals.total_bytes))
+                # Reading it does not keep the next backup from replacing it.
+                found = values(thalweg.open(target, read_only=True).partition("events").read())
+                self.assertTrue(found == [*map(value, range(max(acknowledged, len(found))))])
+            done.set()
+            appending.result()
+        self.assertTrue(stored(target) == found)
+
+    def test_errors_leave_the_previous_backup(self):
+        events, target = self.open(), self.folder / "backup"
+        events.append("a")
+        events.log.backup(target)
+        self.assertRaises(ZeroDivisionError, events.log.backup, target, progress=lambda _: 1 / 0)
+        self.assertRaises(thalweg.LockedError, events.log.backup, self.data)
+        (self.folder / "photos/2020").mkdir(parents=True)
+        with self.assertRaisesRegex(thalweg.InvalidError, "cannot back up"):
+            events.log.backup(self.folder / "photos")
+        events.log.close()
+        self.assertRaises(thalweg.ClosedError, events.log.backup, target)
+        self.assertEqual(stored(target), [b"a"])
+
+    def test_the_guides_program_restores_a_backup(self):
+        self.assertRegex(self.python(guide("Back up and restore")), r"100%\n\[b'before', b'restored'\]\n$")
