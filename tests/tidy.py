@@ -32,15 +32,16 @@ MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend o
 }
 ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import only those before it
     "ids", "wire", "planted", "record", "files", "scheduler", "config", "superblock", "manifest", "segment", "wal",
-    "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "probe", "inspect", "shard", "api",
-    "stages",
+    "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "probe", "inspect", "backup",
+    "shard", "api", "stages",
 ]
 BROKER_LAYERS = [  # the same for broker/src
     "fixture", "planted", "clock", "mutex", "session", "batch", "protocol", "config", "metrics", "producers", "settings",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
-    "fetch_sessions", "groups", "catalog", "transactions", "services", "requests", "server", "admin", "recovery", "node",
+    "fetch_sessions", "groups", "catalog", "transactions", "backups", "services", "requests", "server", "admin",
+    "recovery", "node",
 ]
-UNSAFE = ("io/", "bindings/c/")  # the folders that may have it
+UNSAFE = ("io/", "bindings/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
     r"\b(?:Instant|SystemTime|UNIX_EPOCH)\b(?:::\w+)?", r"\bHash(?:Map|Set)\b|\bRandomState\b",
@@ -50,6 +51,7 @@ ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's seco
 ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/api/engine.rs": (
         "std::thread::Builder::new std::thread::JoinHandle std::thread::scope", "the pinned threads"),
+    "engine/src/api/backup.rs": ("std::thread::Builder::new", "a slow target must not block a shard"),
     "engine/src/inspect/mod.rs": (".exists()", "no lock file may be made in a folder that is not ours"),
     "engine/src/maintain/keys.rs": ("RandomState", "no producer may predict a hash, and no result depends on one"),
     "engine/src/probe/measure.rs": ("std::thread::scope", "measuring where a shard would run"),
@@ -60,6 +62,8 @@ ENGINE_MAY = {  # file: what it may use, and why
         "std::thread::Thread std::thread::ThreadId std::thread::current std::thread::park", "a caller waits"),
     "engine/src/api/shared/snapshot.rs": ("std::thread::Builder::new std::thread::JoinHandle", "it reads files"),
     "engine/src/api/shared/reader.rs": ("std::thread::sleep", "the writer wakes nobody"),
+    "engine/src/api/shared/attachment.rs": ("std::thread::sleep", "it waits for a ring to start"),
+    "engine/src/api/shared/directory.rs": ("std::thread::sleep", "it retries after a race with the writer"),
     "engine/src/api/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
     "engine/src/api/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
 }

@@ -13,8 +13,8 @@ use crate::peers::{Preset, Selection};
 use crate::report::Recorded;
 use crate::result::{Effort, Report, Unit};
 use crate::{
-    Result, aging, append, catch_up, embed, kafka, mixed, partitions, peers, read, recover, strategies,
-    sustained, tail, tier,
+    Result, aging, append, backup, catch_up, embed, kafka, mixed, partitions, peers, read, recover,
+    strategies, sustained, tail, tier,
 };
 
 /// A benchmark.
@@ -162,6 +162,8 @@ pub enum Task {
     Aging,
     /// Throughput and latency against the number of callers; not among [`Task::all`].
     Threads,
+    /// Appends during a backup to `/dev/shm`; not among [`Task::all`].
+    Backup,
 }
 
 impl Task {
@@ -178,6 +180,7 @@ impl Task {
             Task::SideBySide,
             Task::Threads,
             Task::Aging,
+            Task::Backup,
         ])
     }
 
@@ -207,6 +210,7 @@ impl Task {
             }
             Task::Raft => ("raft", "Raft storage: synced saves to 1, 100 and 10,000 groups, and reopening"),
             Task::Embed => ("embed", "Readers in other processes, deadlines, the C API and tokio-uring"),
+            Task::Backup => ("backup", "Appends during a backup that copies the log to /dev/shm"),
             Task::Aging => ("aging", "Opening, idling and scraping with the index of 0.4 TB and of 4 TB"),
             Task::Threads => ("threads", "1 to 64 threads or tokio tasks, with and without a tailing reader"),
             Task::SideBySide => {
@@ -228,6 +232,7 @@ impl Task {
             Task::Waiting => peers::waiting(bench, selection),
             Task::Raft => peers::raft::run(bench),
             Task::Embed => embed::run(bench),
+            Task::Backup => backup::run(bench),
             Task::Aging => aging::run(bench),
             Task::SideBySide => peers::compare(bench, &Preset::side_by_side(), selection, duration),
             Task::Threads => peers::compare(bench, &Preset::threads(selection), selection, duration),

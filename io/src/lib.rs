@@ -24,7 +24,10 @@ pub mod blocking;
 pub mod boot;
 mod buffer;
 mod copied;
+pub mod descriptors;
 pub mod device;
+#[doc(hidden)]
+pub mod exiting;
 pub mod extents;
 pub mod fork;
 #[cfg(feature = "glommio")]
@@ -54,6 +57,8 @@ pub mod sim;
 pub mod slow_disk;
 pub mod small_file;
 pub mod spin;
+#[doc(hidden)]
+pub mod staging;
 mod stat;
 pub mod time_sync;
 #[cfg(feature = "tokio-uring")]
@@ -78,5 +83,6 @@ pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
 pub use reactor::{Bell, Pending, Reactor};
 pub use real_files::{monotonic, wall_ms};
 pub use shared_file::SharedFile;
+pub use stat::DirIdentity;
 pub use uring::UringBackend;
 pub use wake::Wake;

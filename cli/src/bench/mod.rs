@@ -41,7 +41,7 @@ pub(crate) struct BenchArgs {
     /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
     what: Vec<Task>,
-    /// Run all benchmarks except `peers`, `side-by-side`, `threads` and `aging`
+    /// Run all benchmarks except `peers`, `side-by-side`, `threads`, `aging` and `backup`
     #[arg(long, conflicts_with = "what")]
     all: bool,
     /// Run fewer and shorter trials: good for an overview, too noisy to quote

@@ -17,6 +17,7 @@ use crate::recovery::segments::add_segments;
 use crate::recovery::truncations::Truncations;
 use crate::segment::Run;
 use crate::state::State;
+use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::Failures;
@@ -76,8 +77,17 @@ pub(crate) fn check_files(
 /// # Errors
 /// [`RecoverError::Damaged`].
 pub(crate) fn check_revision(place: &ShardPlace, loaded: &Loaded, scan: &Scan) -> Result<(), RecoverError> {
+    check_witnessed(place, loaded, scan.revision)
+}
+
+/// As [`check_revision`], for one group.
+pub(super) fn check_witnessed(
+    place: &ShardPlace,
+    loaded: &Loaded,
+    witnessed: Option<Witnessed>,
+) -> Result<(), RecoverError> {
     let known = loaded.manifest.revision;
-    if let Some(witnessed) = scan.revision
+    if let Some(witnessed) = witnessed
         && witnessed.revision > known
     {
         let Witnessed { revision, said_by, file, position } = witnessed;
@@ -177,6 +187,7 @@ impl Found<'_> {
             next_file: manifest.next_file,
             lingering: Vec::new(),
             left_over: Vec::new(),
+            backup: BackupState::default(),
             halted: None,
             out_of_space: false,
             lacks_headroom: false,
