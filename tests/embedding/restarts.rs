@@ -29,7 +29,7 @@ fn values(batch: &BatchView) -> Vec<Vec<u8>> {
 
 fn read_to(reader: &mut SharedReader, end: u64) -> Result<Vec<Vec<u8>>, AttachError> {
     let (mut read, timeout) = (Vec::new(), Instant::now() + Duration::from_secs(60));
-    while reader.position() < Offset(end) {
+    while SharedReader::position(reader) < Offset(end) {
         assert!(Instant::now() < timeout, "{reader:?} does not reach {end}");
         match reader.try_next()? {
             Some(batch) => read.extend(values(&batch)),
