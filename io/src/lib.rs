@@ -37,6 +37,8 @@ mod lazy_map;
 pub mod lock;
 pub mod memory;
 mod owner;
+#[doc(hidden)]
+pub mod parker;
 pub mod pin;
 #[cfg(not(feature = "planted"))]
 mod planted;

@@ -3,11 +3,11 @@
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use thalweg::AppendError;
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::parker::Parker;
 
 use crate::status::{Failure, Status};
 
@@ -50,14 +50,6 @@ impl Wake for Signal {
     }
 }
 
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
 /// Polls until `timeout`, and sleeps in between: until it is woken, or for at most `pause`.
 pub fn poll_for<T>(
     timeout: Duration,
@@ -72,13 +64,14 @@ pub fn poll_paced<T>(
     timeout: Duration,
     mut poll: impl FnMut(&mut Context<'_>) -> (Poll<T>, Duration),
 ) -> Poll<T> {
-    let (start, waker) = (Instant::now(), Waker::from(Arc::new(Unpark(std::thread::current()))));
+    let (start, parker) = (Instant::now(), Arc::new(Parker::default()));
+    let waker = Waker::from(parker.clone());
     loop {
         let (polled, pause) = poll(&mut Context::from_waker(&waker));
         let left = timeout.saturating_sub(start.elapsed());
         if polled.is_ready() || left.is_zero() {
             return polled;
         }
-        std::thread::park_timeout(left.min(pause));
+        parker.park(Some(left.min(pause)));
     }
 }

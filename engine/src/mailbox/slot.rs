@@ -5,11 +5,11 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::Thread;
+use std::task::{Context, Poll, Waker};
 use std::thread::ThreadId;
 
 use crossbeam_queue::ArrayQueue;
+use thalweg_io::parker::Parker;
 use thalweg_io::sim::Process;
 use thalweg_io::spin::SpinWait;
 
@@ -146,24 +146,8 @@ impl Driver {
     }
 }
 
-struct Parked(Thread);
-
-impl Wake for Parked {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-fn unparker() -> Waker {
-    Waker::from(Arc::new(Parked(std::thread::current())))
-}
-
 thread_local! {
-    static UNPARKER: Waker = unparker();
+    static PARKER: Arc<Parker> = Arc::default();
     /// The waker of the [`block_on`] in progress. Without a destructor, it lasts while the thread exits.
     static BLOCKING_WITH: Cell<Option<*const ()>> = const { Cell::new(None) };
 }
@@ -178,7 +162,8 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
             BLOCKING_WITH.set(self.0);
         }
     }
-    let waker = UNPARKER.try_with(Waker::clone).unwrap_or_else(|_| unparker());
+    let parker = PARKER.try_with(Arc::clone).unwrap_or_default();
+    let waker = Waker::from(parker.clone());
     let _restore = Restore(BLOCKING_WITH.replace(Some(waker.data())));
     let mut context = Context::from_waker(&waker);
     let mut future = std::pin::pin!(future);
@@ -187,7 +172,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
             Poll::Ready(value) => return value,
             Poll::Pending => {
                 burst::flush();
-                Process::current().map_or_else(std::thread::park, |process| process.block());
+                Process::current().map_or_else(|| parker.park(None), |process| process.block());
             }
         }
     }
