@@ -252,3 +252,16 @@ fn a_corrupt_group_is_not_taken_for_the_end() {
     let error = SharedReader::open(directory.path(), "p", ReadFrom::Earliest).unwrap_err();
     assert!(error.to_string().contains("is corrupt"), "{error}");
 }
+
+#[test]
+fn a_missing_wal_file_is_not_taken_for_the_end() {
+    let directory = Directory::new();
+    abandon(&directory);
+    for path in std::fs::read_dir(directory.path().join("shard-0")).unwrap().map(|it| it.unwrap().path()) {
+        if std::fs::read(&path).unwrap().windows(6).any(|it| it == b"second") {
+            std::fs::remove_file(path).unwrap();
+        }
+    }
+    let error = SharedReader::partitions(directory.path()).unwrap_err();
+    assert!(error.to_string().contains("shard-0"), "{error}");
+}

@@ -136,7 +136,10 @@ pub(crate) async fn load_index<B: Backend>(core: &Core<B>, index: FileNumber) ->
     if let Err(error) = loaded {
         let (shard, file) = (core.shard.0, index_path(&core.dir, index));
         let file = file.display();
-        tracing::warn!(shard, %file, %error, "an index file is unreadable; reading the segments instead");
+        // The writer may have replaced a file of another process's snapshot.
+        if !core.is_read_only {
+            tracing::warn!(shard, %file, %error, "an index file is unreadable; reading the segments instead");
+        }
         let runs = read_indexed_footers(core, index).await?;
         install_all(core, index, &runs).await.map_err(|source| PageError { file: index, source })?;
     }

@@ -27,8 +27,9 @@ pub(crate) async fn read_live<B: Backend>(
     let directory = place.superblock.directory;
     let loaded = load_stored(reactor, &place.dir, place.shard, directory, OpenMode::Read).await?;
     let (manifest, identity) = (&loaded.manifest, wal_identity(&place, &loaded.manifest));
-    // The WAL comes first, because it changes soonest. It is not needed once `durable` is sealed.
-    let files = manifest.wal_files.iter().copied().filter(|_| manifest.floor_group <= durable);
+    // The WAL comes first, because it changes soonest. It is not needed once a later group is sealed.
+    // Until then a missing file must not pass for the end of the log.
+    let files = manifest.wal_files.iter().copied().filter(|_| manifest.floor_group <= durable.next());
     let scanned = scan_up_to(reactor, &place.dir, files, &identity, durable).await;
     let scan = scanned.map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
     if let Some((file, reason)) = scan.files.iter().find_map(|it| Some((it.number, it.flaw.clone()?))) {

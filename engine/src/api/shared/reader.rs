@@ -57,7 +57,8 @@ impl SharedReader {
     }
 
     /// As [`open`](Self::open), for one running writer that shares its tail: the reader ends with
-    /// [`AttachError::WriterStopped`] after that writer's last record. It is not strict.
+    /// [`AttachError::WriterStopped`] after that writer's last record, and any that a later writer had added
+    /// when the reader noticed. It is not strict.
     ///
     /// # Errors
     /// [`AttachError`]; [`AttachError::NotShared`] if there is no such writer.
@@ -107,7 +108,8 @@ impl SharedReader {
         Err(AttachError::NoSuchPartition(name.to_owned()))
     }
 
-    /// Shows what `level` shows. By default, and without a ring, only durable records.
+    /// Shows what `level` shows. By default, and without a ring, only durable records. If a writer stops
+    /// before a returned record is durable, the reader fails for good, and must be opened again.
     #[must_use]
     pub fn with_level(mut self, level: ReadLevel) -> SharedReader {
         self.level = level;
