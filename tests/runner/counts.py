@@ -5,7 +5,7 @@ TIERS = ("quick", "default", "full")
 COUNTS = """
 THALWEG_SIM_SEEDS        30      60      +1000   simulated worlds
 THALWEG_SIM_TRUNCATING   10      60      +1000   simulated worlds of replicas
-THALWEG_SIM_BACKUPS      10      40      +1000   simulated worlds of backups
+THALWEG_SIM_BACKUPS      10      20      +1000   simulated worlds of backups
 THALWEG_YEAR_SEEDS       1       2       +8      simulated logs that age
 THALWEG_YEAR_DAYS        10      20      365     days of each
 THALWEG_RAFT_SEEDS       5       30      +1000   simulated Raft clusters

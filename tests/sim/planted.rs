@@ -43,6 +43,7 @@ const SERIES: usize = 5;
 const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("AckBeforeSync", 200),
     ("AnswersSwapped", 800),
+    ("BackupShardsCutApart", 9),
     ("BatchUnchecked", 402),
     ("CallerIgnoresFailedWrite", 229),
     ("ClipBeforeDurable", 200),
@@ -152,7 +153,9 @@ impl Bug {
             MergeIgnoresTruncation | TruncationOvertakesMerge | MergeIgnoresClip => {
                 &[Kind::Replicas, Kind::Cuts, Kind::SmallWal, Kind::Merges]
             }
-            BackupLinksIgnored | BackupWalRecycled | BackupReusesByName => &[Kind::Backups, Kind::SmallWal],
+            // These need promoted segments, which small WAL files never become.
+            BackupLinksIgnored | BackupReusesByName => &[Kind::Backups],
+            BackupWalRecycled => &[Kind::Backups, Kind::SmallWal],
             BackupShardsCutApart | BackupNamesNotSynced => &[Kind::Backups, Kind::Shards, Kind::Lost],
             RetentionPastWatermark => &[Kind::Replicas, Kind::Retention, Kind::SmallWal],
             _ => &[],

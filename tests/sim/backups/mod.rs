@@ -35,6 +35,18 @@ fn poll<T>(future: &mut Pending<T>) -> Poll<T> {
     future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
 }
 
+/// Half of the worlds favour promoting WAL files and recycling them, which is rare otherwise.
+fn config(swarm: &Swarm) -> Config {
+    let mut config = swarm.config();
+    if swarm.seed.is_multiple_of(2) {
+        let segment = &mut config.segment;
+        (segment.promote_partitions_max, segment.seal_age_max_ms) = (8, 600_000);
+        (segment.run_bytes_min, segment.merge_fan_in) = (1, 64);
+        config.wal.witness_after_us = 20_000;
+    }
+    config
+}
+
 struct Running {
     result: Pending<Result<BackupProgress, BackupError>>,
     reactors: [Reactor<SimBackend>; 2],
@@ -65,7 +77,7 @@ pub(crate) struct World<'a> {
 impl<'a> World<'a> {
     pub(crate) fn new(swarm: &'a Swarm, events: &'a mut Events) -> World<'a> {
         let disks = [swarm.seed, !swarm.seed].map(|seed| SimDisk::with_options(seed, swarm.disk()));
-        let config = swarm.config();
+        let config = config(swarm);
         let mut shard = simulated::open(&disks[0], &config).expect("a new log opens");
         shard.log().configure_maintenance(swarm.maintenance()).expect("the settings are valid");
         let zeros = vec![0; shard.log().shards() + (swarm.seed % 3) as usize];
@@ -97,7 +109,10 @@ impl<'a> World<'a> {
         for _ in 0..2 * self.swarm.steps {
             match self.random.below(100) {
                 0..6 => self.trim(),
-                6..16 if self.running.is_none() => self.start_backup(),
+                6..16 if self.running.is_none() => {
+                    let target = self.random.below(2) as usize;
+                    self.start_backup(target);
+                }
                 16..24 => pace = [0, 1, 4, 16][self.random.below(4) as usize],
                 24..26 if self.swarm.has(Kind::Cuts) || self.swarm.has(Kind::Kills) => self.crash(),
                 _ => self.append(),
@@ -106,10 +121,27 @@ impl<'a> World<'a> {
             self.turn_until(pace, |world| world.in_flight.len() < IN_FLIGHT_MAX);
         }
         self.turn_until(4, |world| world.running.is_none());
+        self.move_on();
         self.events.word(self.disks[0].trace_hash() ^ self.disks[1].trace_hash());
         self.crash();
         (0..2).for_each(|target| self.check_backup(target));
         self.counted
+    }
+
+    /// Seals the WAL files that the last backups have copied, and then removes all that they have linked.
+    fn move_on(&mut self) {
+        let rest = |world: &mut Self| (0..1500).for_each(|_| world.turn(0));
+        for target in [1, 1, 0] {
+            for _ in 0..self.shard.log().shards() as u64 * self.config.wal.file_bytes / 7000 {
+                self.append();
+                self.turn_until(0, |world| world.in_flight.is_empty());
+            }
+            rest(self);
+            self.start_backup(target);
+            self.turn_until(16, |world| world.running.is_none());
+        }
+        (0..self.sent.len()).for_each(|index| self.trim_to(index, self.flushed[index]));
+        rest(self);
     }
 
     fn append(&mut self) {
@@ -141,12 +173,18 @@ impl<'a> World<'a> {
 
     fn trim(&mut self) {
         let index = self.random.below(self.sent.len() as u64) as usize;
-        self.trimmed[index] += self.random.below(self.flushed[index] - self.trimmed[index] + 1);
-        drop(self.shard.log().partitions()[index].trim(Offset(self.trimmed[index])));
+        // Most trims spare the WAL, because a file with trimmed records is not promoted.
+        let kept = if self.random.chance(0.1) { 0 } else { 30 };
+        let count = self.random.below((self.flushed[index] - self.trimmed[index]).saturating_sub(kept) + 1);
+        self.trim_to(index, self.trimmed[index] + count);
     }
 
-    fn start_backup(&mut self) {
-        let target = self.random.below(2) as usize;
+    fn trim_to(&mut self, index: usize, start: u64) {
+        self.trimmed[index] = start;
+        drop(self.shard.log().partitions()[index].trim(Offset(start)));
+    }
+
+    fn start_backup(&mut self, target: usize) {
         self.check_backup(target);
         let (disk, may_fail) = (&self.disks[target], self.swarm.has(Kind::Full) && self.random.chance(0.3));
         if may_fail {
