@@ -192,6 +192,10 @@ fn another_file_system_gets_only_new_segments_and_keeps_its_backup_when_it_is_fu
     let end = fill(&engine);
     engine.backup(&target).wait().unwrap();
     check(&target, end - RECORDS..end);
+
+    let restored = Directory::new();
+    engine.backup(restored.path()).wait().unwrap();
+    assert_eq!(open(&restored.path()).backup(&target).wait().unwrap().reused_bytes, 0);
 }
 
 #[test]
@@ -286,6 +290,8 @@ fn only_an_empty_directory_or_an_unused_backup_of_the_same_log_is_replaced() {
     fill(&open(&at("used")));
     ["foreign", "empty"].into_iter().for_each(|name| fs::create_dir(at(name)).unwrap());
     ["foreign/notes", "annotated/notes"].into_iter().for_each(|name| fs::write(at(name), "mine").unwrap());
+    engine.backup(at("moved")).wait().unwrap();
+    fs::rename(at("moved"), at("foreign.thalweg-previous")).unwrap();
     for (name, reason) in [
         ("other", "neither empty nor a backup"),
         ("foreign", "neither empty nor a backup"),
@@ -297,7 +303,8 @@ fn only_an_empty_directory_or_an_unused_backup_of_the_same_log_is_replaced() {
         assert!(error.to_string().contains(reason), "{error}");
         assert!(files(&at(name)) == before && !at(name).with_extension("thalweg-partial").exists(), "{name}");
     }
-    for name in ["foreign/notes", "used.thalweg-partial"] {
+    assert!(at("foreign.thalweg-previous/SUPERBLOCK").exists(), "it may be the only backup");
+    for name in ["foreign/notes", "used.thalweg-partial", "log/FORMATTING"] {
         assert!(matches!(engine.backup(at(name)).wait(), Err(BackupError::Target { .. })));
     }
 

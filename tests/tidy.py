@@ -59,7 +59,7 @@ ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/shard/turn.rs": ("std::thread::panicking", "who waits hears why the shard is gone"),
     "engine/src/append/handover.rs": ("std::thread::panicking", "the shard fails a dead caller's requests"),
     "engine/src/mailbox/slot.rs": (
-        "std::thread::Thread std::thread::ThreadId std::thread::current std::thread::park", "a caller waits"),
+        "std::thread::ThreadId std::thread::current", "a caller waits"),
     "engine/src/api/shared/snapshot.rs": ("std::thread::Builder::new std::thread::JoinHandle", "it reads files"),
     "engine/src/api/shared/reader.rs": ("std::thread::sleep", "the writer wakes nobody"),
     "engine/src/api/shared/attachment.rs": ("std::thread::sleep", "it waits for a ring to start"),

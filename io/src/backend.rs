@@ -389,11 +389,11 @@ pub trait Backend: 'static {
         Vec::new()
     }
 
-    /// Whether a file has another name too, as a backup's segments do. It is then never changed in place, so
-    /// a backend on real files must implement this. Costs a `stat` call on this thread.
+    /// Whether a file has another name too, as a backup's segments do. It is then never changed in place, nor
+    /// expected to free space. The default assumes that it has. Costs a `stat` call on this thread.
     fn has_other_links(&self, path: &Path) -> bool {
         let _ = path;
-        false
+        true
     }
 
     /// Frees the blocks of a file in `range`, which then read as zeros. The file keeps its length. It blocks

@@ -198,6 +198,10 @@ impl MemoryBackend {
 impl Backend for MemoryBackend {
     const NAME: &'static str = "memory";
 
+    fn has_other_links(&self, _: &Path) -> bool {
+        false
+    }
+
     fn submit(&mut self, op: Op, tag: Tag) {
         self.queue.push_back((op, tag));
     }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::backend::Backend;
@@ -65,4 +66,13 @@ pub fn create_like(path: &Path, model: &Path) -> io::Result<()> {
         Ok(wanted) if wanted != fs::metadata(path)?.permissions() => fs::set_permissions(path, wanted),
         _ => Ok(()),
     }
+}
+
+/// Tells an unchanged file from each copy of it.
+///
+/// # Errors
+/// The host's.
+pub fn fingerprint(path: &Path) -> io::Result<String> {
+    let found = fs::metadata(path)?;
+    Ok(format!("{} {}.{:09}\n", found.ino(), found.ctime(), found.ctime_nsec()))
 }

@@ -61,7 +61,14 @@ impl Log {
     /// log must not use the original's object store, which cannot tell the two apart.
     #[must_use]
     pub fn is_from_backup(&self) -> bool {
-        self.inner.backups.get().is_some_and(|source| small_file::exists(&source.root, MARKER_NAME))
+        self.restored_directory().is_some()
+    }
+
+    /// The data directory, if it comes from a backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restored_directory(&self) -> Option<&Path> {
+        Some(self.inner.backups.get()?.root.as_path()).filter(|root| small_file::exists(root, MARKER_NAME))
     }
 
     /// As [`backup`](Self::backup), on simulated disks. The caller polls both reactors.
@@ -75,7 +82,7 @@ impl Log {
         let [data, parent] =
             source_and_parent.map(|reactor| crate::backup::Tree { reactor, root: "".into() });
         let scheduler = crate::scheduler::Scheduler::offline(data.reactor.clone());
-        self.backup_job(Arc::default()).run(&data, &parent, name.as_ref(), &scheduler).await
+        self.backup_job(Arc::default()).run(&data, &parent, name.as_ref(), &scheduler, "simulated").await
     }
 
     fn backup_job(&self, status: Arc<Status>) -> Job {

@@ -25,6 +25,7 @@ const OVERLAP_WAKERS_MIN: usize = 4;
 /// Lets new fetches see a durable group's records, and queues its changes to replicas for the manifest.
 pub(super) fn make_visible(state: &mut State, formed: &mut Formed) {
     publish_shared(state, formed);
+    state.backup.published = formed.number;
     for placed in &formed.placed {
         let Some(partition) = state.partitions.get_mut(placed.partition) else { continue };
         partition.flushed = placed.base_offset.plus(u64::from(placed.span));

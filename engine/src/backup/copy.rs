@@ -28,7 +28,12 @@ pub(super) struct Copier<'a, B: StagingBackend> {
 
 impl<B: StagingBackend> Copier<'_, B> {
     /// Leaves a complete and durable data directory.
-    pub(super) async fn stage(&self, images: &[ShardImage], identity: u128) -> Result<(), BackupError> {
+    pub(super) async fn stage(
+        &self,
+        images: &[ShardImage],
+        identity: u128,
+        origin: &str,
+    ) -> Result<(), BackupError> {
         let (tree, staging) = (self.target.tree, &self.target.staging);
         let wal_bytes = images.iter().flat_map(|image| &image.wal).map(|prefix| prefix.len);
         let segment_bytes =
@@ -50,9 +55,12 @@ impl<B: StagingBackend> Copier<'_, B> {
                 pins.unpin(prefix.file);
             }
         }
+        // Another copy of the log may have punched out records that are live in this one.
+        let marker = tree.last_block(&self.target.name.join(MARKER_NAME)).await;
+        let may_reuse = marker.is_ok_and(|marker| marker.starts_with(origin.as_bytes()));
         for ((place, ShardImage { manifest, replicas, .. }), pins) in shards {
             for meta in manifest.segments.values() {
-                self.add_segment(&file_path(&place.dir, meta.file), meta.file_bytes).await?;
+                self.add_segment(&file_path(&place.dir, meta.file), meta.file_bytes, may_reuse).await?;
                 pins.unpin(meta.file);
             }
             let (bytes, _) =
@@ -64,7 +72,7 @@ impl<B: StagingBackend> Copier<'_, B> {
             }
         }
         self.snapshot.check()?;
-        tree.with_file(&staging.join(MARKER_NAME), OpenMode::CreateNew, async |_, _| Ok(())).await?;
+        tree.write(&staging.join(MARKER_NAME), origin.as_bytes()).await?;
         // Without a superblock the directory does not open, so that comes last.
         tree.sync_dir(staging).await?;
         tree.write(&staging.join(SUPERBLOCK_NAME), &block).await?;
@@ -72,7 +80,7 @@ impl<B: StagingBackend> Copier<'_, B> {
     }
 
     /// Links a segment from the log or from the previous backup, or else copies it.
-    async fn add_segment(&self, path: &Path, len: u64) -> Result<(), BackupError> {
+    async fn add_segment(&self, path: &Path, len: u64, may_reuse: bool) -> Result<(), BackupError> {
         self.snapshot.check()?;
         let (Target { tree, name, staging, .. }, status) = (self.target, self.snapshot.status);
         let (previous, to) = (name.join(path), staging.join(path));
@@ -84,7 +92,8 @@ impl<B: StagingBackend> Copier<'_, B> {
             return Ok(());
         }
         // A recycled file keeps its name, so only the trailer identifies a segment.
-        if let Ok(trailer) = tree.last_block(&previous).await
+        if may_reuse
+            && let Ok(trailer) = tree.last_block(&previous).await
             && (trailer == self.source.last_block(path).await? || planted(Planted::BackupReusesByName))
             && link(None, &previous).is_ok()
         {

@@ -33,7 +33,7 @@ pub enum BackupError {
     /// The log has closed or stopped, or it needed the space of files that were not copied yet.
     #[error("the backup was interrupted: {0}")]
     Log(#[from] AppendError),
-    /// The log is read-only, in memory, or on a backend that the program has supplied.
+    /// The log is read-only, in memory, or was opened without the lock of a data directory.
     #[error("only a log that has a data directory open for writing can be backed up")]
     Unsupported,
     /// [`Backup::cancel`](crate::Backup::cancel) was called.

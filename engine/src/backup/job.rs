@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use thalweg_io::lock::LockError;
 use thalweg_io::staging::{self, StagingBackend};
-use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, Reactor, boot};
+use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, Reactor, boot, small_file};
 
 use crate::backup::copy::Copier;
 use crate::backup::snapshot::Snapshot;
@@ -15,6 +15,7 @@ use crate::backup::target::{Target, is_reserved, staging_name};
 use crate::backup::{BackupError, BackupProgress, Status, Tree};
 use crate::mailbox::Mailbox;
 use crate::scheduler::{Device, Limits, Scheduler};
+use crate::superblock::SUPERBLOCK_NAME;
 
 pub(crate) struct Job {
     pub mailboxes: Vec<Arc<Mailbox>>,
@@ -50,6 +51,12 @@ impl Job {
             let reason = "the end of its name is reserved for temporary directories".to_owned();
             return Err(BackupError::Target { path: path.to_owned(), reason });
         }
+        // The log may come to need any name there.
+        if small_file::exists(&parent, SUPERBLOCK_NAME) {
+            let reason = "it is directly inside a data directory".to_owned();
+            return Err(BackupError::Target { path: path.to_owned(), reason });
+        }
+        let origin = staging::fingerprint(&root.join(SUPERBLOCK_NAME)).map_err(error_at(root))?;
         let (source, tree) = (open_tree(root)?, open_tree(&parent)?);
         let device = Device::of_host(boot::device_of(root).map_err(error_at(root))?);
         let policy = self.mailboxes[0].io_policy.clone();
@@ -62,7 +69,7 @@ impl Job {
         let staged = parent.join(staging_name(&name));
         staging::create_like(&staged, path).map_err(error_at(&staged))?;
         let _staging_lock = DirLock::acquire(&staged, Duration::ZERO)?;
-        let mut running = std::pin::pin!(self.run(&source, &tree, &name, &scheduler));
+        let mut running = std::pin::pin!(self.run(&source, &tree, &name, &scheduler, &origin));
         source.reactor.block_on(std::future::poll_fn(|context| {
             let polled = running.as_mut().poll(context);
             tree.reactor.poll_io();
@@ -70,20 +77,24 @@ impl Job {
         }))
     }
 
-    /// Backs `source` up to `name` in `tree`. The caller drives the reactors of both.
+    /// Backs `source` up to `name` in `tree`. The caller drives the reactors of both. `origin` tells the
+    /// data directory from its restored copies.
     pub(crate) async fn run<B: StagingBackend>(
         &self,
         source: &Tree<B>,
         tree: &Tree<B>,
         name: &Path,
         scheduler: &Scheduler<B>,
+        origin: &str,
     ) -> Result<BackupProgress, BackupError> {
         let target = &Target::new(tree, scheduler, name);
         target.prepare().await?;
         let staged = async {
             let replaces = target.check(self.identity).await?;
+            target.remove_previous().await?;
             let (snapshot, images) = &Snapshot::take(&source.reactor, &self.mailboxes, &self.status).await?;
-            let staged = Copier { source, target, scheduler, snapshot }.stage(images, self.identity).await;
+            let staged =
+                Copier { source, target, scheduler, snapshot }.stage(images, self.identity, origin).await;
             // If the shard has taken its files back, that is why one is missing.
             staged.map(|()| replaces).map_err(|error| snapshot.check().err().unwrap_or(error))
         };

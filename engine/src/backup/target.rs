@@ -15,7 +15,7 @@ use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{Class, Scheduler};
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 
-/// An empty file that keeps a backup, and a log that was restored from it, off the original's object store.
+/// A file that keeps a backup, and a log that was restored from it, off the original's object store.
 pub(crate) const MARKER_NAME: &str = "BACKUP";
 /// That of a backup's manifests. No log has it: a new one starts at 1, and opening for writing adds 1.
 pub(super) const GENERATION: u64 = 0;
@@ -64,8 +64,12 @@ impl<'a, B: StagingBackend> Target<'a, B> {
         tree.create_dir(&self.staging).await?;
         // A power cut could otherwise undo a killed process's swap, after the old backup has been emptied.
         tree.sync_dir(Path::new("")).await?;
-        self.remove(&self.previous).await?;
         self.clear(&self.staging).await
+    }
+
+    /// Call it after [`check`](Self::check): until then, the previous backup may be the only one.
+    pub(super) async fn remove_previous(&self) -> Result<(), BackupError> {
+        self.remove(&self.previous).await
     }
 
     /// Refuses anything but an unused backup of the log `identity`. Returns whether there is one.

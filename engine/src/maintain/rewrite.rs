@@ -19,6 +19,8 @@ use crate::state::{Core, State};
 
 /// A segment whose rewrite has failed waits this long, ms, and twice as long after each further failure.
 const BACKOFF_MS: (i64, i64) = (1000, 3_600_000);
+/// How often a full disk checks whether a linked backup has been removed, ms.
+const LINKED_RECHECK_MS: i64 = 5000;
 
 pub(super) async fn keep_rewriting<B: Backend>(core: Rc<Core<B>>) {
     let (mut last_compaction_ms, mut retry_until_ms) = (core.reactor.wall_ms(), i64::MIN);
@@ -31,6 +33,10 @@ pub(super) async fn keep_rewriting<B: Backend>(core: Rc<Core<B>>) {
             wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
             continue;
         };
+        if defer_if_linked(&core, &job) {
+            core.reactor.yield_now().await;
+            continue;
+        }
         let (done, inputs) = match job {
             policy::Job::Punch(file) => (punch_segment(&core, file).await, Vec::new()),
             policy::Job::Rewrite(inputs, reason) => {
@@ -79,6 +85,22 @@ async fn choose<B: Backend>(core: &Core<B>, last_compaction_ms: i64) -> Option<p
     let regrouping = propose_regrouping(&state, core.reactor.now(), now_ms);
     let compaction = compaction.job(&state, now_ms);
     next_job(&Survey { segments: &state.segments, space, now_ms, compaction, regrouping })
+}
+
+/// Rewriting a segment that a backup links to frees nothing, so it must not use the reserve.
+fn defer_if_linked<B: Backend>(core: &Core<B>, job: &policy::Job) -> bool {
+    let policy::Job::Rewrite(inputs, Reason::Reclaim | Reason::Purge) = job else { return false };
+    let bytes = inputs.iter().filter_map(|file| Some(core.state().segments.get(*file)?.copy_bytes())).sum();
+    // A backup in progress gives its files up when space is short.
+    let is_linked = |file: &FileNumber| !core.state().backup.is_pinned(*file) && core.is_shared(*file);
+    if Space::measure(core).has_room_for(bytes) || !inputs.iter().any(is_linked) {
+        return false;
+    }
+    let backoff = Some(Backoff { since_ms: core.reactor.wall_ms(), delay_ms: LINKED_RECHECK_MS });
+    for file in inputs {
+        core.state_mut().segments.update(*file, |segment| segment.backoff = backoff);
+    }
+    true
 }
 
 /// Delays the segment that is at fault, or else all `inputs`. Returns when the last of them is tried again,

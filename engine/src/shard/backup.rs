@@ -26,7 +26,10 @@ pub(super) fn pin_files<B: Backend>(
     // The appends in the open group have their offsets already, so the cut must come after it.
     let end = if committer.has_open_group() { wal.next_group.next() } else { wal.next_group };
     core.reactor.spawn(async move {
-        wait_until_durable(&task_core, &pins, end).await;
+        // A durable group is not enough: recovery drops those that follow half of an atomic append.
+        while published.max(task_core.state().backup.published).next() < end && !pins.is_released() {
+            task_core.reactor.sleep_us(RECHECK_US).await;
+        }
         let _between_seals = task_core.sealing.lock().await;
         if !pins.is_released() {
             task_core.state_mut().backup.begin(pins);

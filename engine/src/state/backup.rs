@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::ids::FileNumber;
+use crate::ids::{FileNumber, GroupNumber};
 use crate::mailbox::backup::{Pins, WalImage, WalPrefix};
 use crate::manifest::{Manifest, Replicas};
 use crate::planted::{Planted, planted};
@@ -18,6 +18,8 @@ pub(crate) struct Capture {
 #[derive(Default)]
 pub(crate) struct BackupState {
     pins: Option<Arc<Pins>>,
+    /// The last group that was published since the shard opened.
+    pub published: GroupNumber,
     /// Present from the start of a backup until it takes the image.
     pub capture: Option<Capture>,
     /// Pinned files that have left the manifest, and whether each has no readers.

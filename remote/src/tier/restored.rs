@@ -1,38 +1,38 @@
 //! Keeps a log that comes from a backup off the original's store. Both have the same identity, so the
 //! manifest's fencing cannot tell them apart.
 
-use std::sync::Arc;
-
 use thalweg::Log;
+use thalweg_io::small_file;
 
-use super::manifest::local_copy::CatalogCopy;
 use super::manifest::versions::{VERSIONS, last_number};
 use crate::store::{Failure, ObjectStore, Operation, StoreError};
 
-/// Lets such a log only take over an empty store, and return to that store. It writes nothing.
+/// Holds the URL of the store that a restored directory has been given. No backup has this file.
+const OWN_STORE_NAME: &str = "BACKUP-STORE";
+
+/// Lets such a log only take over an empty store, and return to that store. It writes nothing there.
 pub(crate) async fn check_restored(
     log: &Log,
     store: &dyn ObjectStore,
-    copy: Option<&Arc<dyn ObjectStore>>,
     takes_over: bool,
 ) -> Result<(), StoreError> {
-    if !log.is_from_backup() || takes_over && last_number(store).await?.is_none() {
-        return Ok(());
-    }
-    // A backup has no copy of the manifest, so this one is from after the restore.
-    if let Some(copy) = copy
-        && CatalogCopy::open(copy.clone()).await?.is_of(store.url()).await?
-    {
-        return Ok(());
-    }
-    Err(StoreError {
-        store: store.url().to_owned(),
+    let (Some(directory), url) = (log.restored_directory(), store.url()) else { return Ok(()) };
+    let refuse = |reason| StoreError {
+        store: url.to_owned(),
         operation: Operation::Create,
         name: VERSIONS.to_owned(),
         failure: Failure::Refused,
-        reason: "the data directory comes from a backup, and this may be the original's store. Give it an \
-                 empty store with `thalweg tier begin`, or rebuild a directory from this one with `thalweg \
-                 recover`"
-            .to_owned(),
-    })
+        reason,
+    };
+    if takes_over && last_number(store).await?.is_none() {
+        return small_file::replace(directory, OWN_STORE_NAME, url.as_bytes())
+            .map_err(|error| refuse(format!("{}: {error}", directory.join(OWN_STORE_NAME).display())));
+    }
+    if small_file::read(directory, OWN_STORE_NAME).is_ok_and(|own| own == url.as_bytes()) {
+        return Ok(());
+    }
+    let reason = "the data directory comes from a backup, and this may be the original's store. Give it an \
+                  empty store with `thalweg tier begin`, or rebuild a directory from this one with `thalweg \
+                  recover`";
+    Err(refuse(reason.to_owned()))
 }

@@ -197,7 +197,7 @@ impl Tier {
             Ownership::Leased(terms) => (log.identity(), false, Some(terms), None),
             Ownership::Shared(owner, roles) => (owner, false, None, Some(roles)),
         };
-        check_restored(&log, &*store, copy.as_ref(), takes_over).await.map_err(TierError::from)?;
+        check_restored(&log, &*store, takes_over).await.map_err(TierError::from)?;
         let node = roles.is_some().then(|| log.clone());
         let mut manifest = ManifestLog::open_for(store.clone(), copy, owner, takes_over, node).await?;
         manifest.check_store_early().await.map_err(TierError::from)?;

@@ -84,7 +84,7 @@ pub async fn delete_unused(
     unused: &[UnusedObject],
     mut progress: impl FnMut(u64),
 ) -> Result<u64, TierError> {
-    check_restored(log, &*store, Some(&copy), false).await?;
+    check_restored(log, &*store, false).await?;
     let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), false).await?;
     // A commit from the previous process may still be in flight and refer to one of them. A new epoch fences
     // it.
