@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use thalweg::{
-    AppendError, Log, Offset, Partition, PartitionConfig, PartitionInfo, ReadFrom, ShardStats, SharedReader,
+    AppendError, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo, ReadFrom, ShardStats,
     block_on,
 };
 
-use crate::read_only::ReadOnlyLog;
+use crate::read_only::{Access, ReadOnlyLog};
 use crate::status::{Failure, Status};
 use crate::stream::RecordStream;
 use crate::{operations, settings};
@@ -47,9 +47,9 @@ impl LogHandle {
                 Ok(PartitionHandle::Writer(log.open_or_create(name, PartitionConfig::default())?))
             }
             LogHandle::Writer(log) => Ok(PartitionHandle::Writer(log.partition(name)?)),
-            LogHandle::ReadOnly(log) => match log.check_exists(name) {
+            LogHandle::ReadOnly(log) => match log.id_of(name) {
                 Err(Failure { status: Status::NotFound, .. }) if creates => Err(AppendError::ReadOnly.into()),
-                found => found.map(|()| PartitionHandle::ReadOnly(log.clone(), name.into())),
+                found => found.map(|id| PartitionHandle::ReadOnly(log.clone(), name.into(), id)),
             },
         }
     }
@@ -81,7 +81,7 @@ impl LogHandle {
 #[non_exhaustive]
 pub enum PartitionHandle {
     Writer(Partition),
-    ReadOnly(Arc<ReadOnlyLog>, Arc<str>),
+    ReadOnly(Arc<ReadOnlyLog>, Arc<str>, PartitionId),
 }
 
 impl PartitionHandle {
@@ -98,25 +98,30 @@ impl PartitionHandle {
             PartitionHandle::Writer(partition) => {
                 Ok(RecordStream::own(partition, partition.read(from), follows))
             }
-            PartitionHandle::ReadOnly(log, name) => {
-                let reader = SharedReader::open(log.directory()?, name, from)?;
-                Ok(RecordStream::shared(reader, follows).closing_with(log.clone()))
-            }
+            PartitionHandle::ReadOnly(log, name, id) => match log.access(name, *id, from)? {
+                Access::Shared(reader) => {
+                    Ok(RecordStream::shared(*reader, follows).closing_with(log.clone()))
+                }
+                Access::Replica(replica) => Ok(RecordStream::own(&replica, replica.read(from), follows)),
+            },
         }
     }
 
     pub async fn describe(&self) -> Result<PartitionInfo, Failure> {
         match self {
             PartitionHandle::Writer(partition) => operations::describe(partition).await,
-            PartitionHandle::ReadOnly(log, name) => log.describe(name),
+            PartitionHandle::ReadOnly(log, name, id) => log.describe(name, *id),
         }
     }
 
     pub(crate) fn offset_at(&self, timestamp_ms: i64) -> Result<Offset, Failure> {
         match self {
             PartitionHandle::Writer(partition) => block_on(operations::offset_at(partition, timestamp_ms)),
-            PartitionHandle::ReadOnly(log, name) => {
-                Ok(SharedReader::open(log.directory()?, name, ReadFrom::Timestamp(timestamp_ms))?.position())
+            PartitionHandle::ReadOnly(log, name, id) => {
+                match log.access(name, *id, ReadFrom::Timestamp(timestamp_ms))? {
+                    Access::Shared(reader) => Ok(reader.position()),
+                    Access::Replica(replica) => block_on(operations::offset_at(&replica, timestamp_ms)),
+                }
             }
         }
     }

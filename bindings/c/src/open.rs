@@ -99,7 +99,7 @@ impl OpenLog {
 
     pub fn close(self) -> Result<(), Failure> {
         if let LogHandle::ReadOnly(log) = &self.handle {
-            log.close();
+            log.close()?;
         }
         Ok(self.engine.map_or(Ok(()), Engine::close)?)
     }

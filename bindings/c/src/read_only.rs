@@ -1,10 +1,15 @@
-//! A log that is open for reading. It holds no lock and no file, so a writer can start or stop at any time.
+//! A log that is open for reading. Unless a replica is read, it holds no lock, so a writer can start or stop.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use thalweg::{AppendError, AttachError, Engine, OpenError, PartitionInfo, SharedReader, superblock};
+use thalweg::{
+    AppendError, AttachError, Engine, OpenError, Partition, PartitionId, PartitionInfo, ReadFrom,
+    SharedReader, superblock,
+};
+use thalweg_io::fork::ProcessLocal;
 use thalweg_io::{BlockingBackend, CommitStrategy, Reactor};
 
 use crate::log::{THALWEG_READ_ONLY, THALWEG_SMALL};
@@ -16,32 +21,63 @@ pub struct ReadOnlyLog {
     /// Absolute, because the host may change its working directory.
     directory: PathBuf,
     pub(crate) shards: usize,
-    /// The partitions at opening. A listing reads the WAL, which is too slow for each lookup of a name.
-    names: BTreeSet<String>,
+    state: ProcessLocal<Mutex<State>>,
     is_closed: AtomicBool,
+}
+
+struct State {
+    /// From the last listing. A listing reads the WAL, which is too slow for each lookup of a name.
+    ids: BTreeMap<String, PartitionId>,
+    /// Only an engine can read replicas. It is opened for the first one.
+    engine: Option<Engine>,
+}
+
+/// How a partition is read.
+pub(crate) enum Access {
+    Shared(Box<SharedReader>),
+    Replica(Partition),
+}
+
+fn ids_of(partitions: &[PartitionInfo]) -> BTreeMap<String, PartitionId> {
+    partitions.iter().map(|info| (info.name.clone(), info.id)).collect()
+}
+
+fn missing(name: &str) -> Failure {
+    AttachError::NoSuchPartition(name.to_owned()).into()
 }
 
 impl ReadOnlyLog {
     pub(crate) fn open(path: &Path) -> Result<ReadOnlyLog, Failure> {
         let io = |source| OpenError::Io { path: path.to_owned(), source };
         let directory = std::path::absolute(path).map_err(io)?;
-        let names = SharedReader::partitions(path)?.into_iter().map(|info| info.name).collect();
+        let ids = ids_of(&SharedReader::partitions(path)?);
+        let state = ProcessLocal::new(Mutex::new(State { ids, engine: None }));
         let reactor = Reactor::new(BlockingBackend::open(path, CommitStrategy::Dsync).map_err(io)?);
         let superblock = reactor.block_on(superblock::read(&reactor)).map_err(io)?;
         let shards = superblock.ok_or_else(|| AttachError::Replaced(path.to_owned()))?.shards.into();
-        Ok(ReadOnlyLog { directory, shards, names, is_closed: AtomicBool::new(false) })
+        Ok(ReadOnlyLog { directory, shards, state, is_closed: AtomicBool::new(false) })
     }
 
-    pub(crate) fn close(&self) {
+    fn state(&self) -> Result<MutexGuard<'_, State>, Failure> {
+        self.check_open()?;
+        Ok(self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn close(&self) -> Result<(), Failure> {
+        let mut state = self.state()?;
         self.is_closed.store(true, Ordering::Relaxed);
+        Ok(state.engine.take().map_or(Ok(()), Engine::close)?)
     }
 
     pub(crate) fn check_open(&self) -> Result<(), Failure> {
+        if self.state.is_inherited() {
+            return Err(AppendError::Forked.into());
+        }
         if self.is_closed.load(Ordering::Relaxed) { Err(AppendError::Closed.into()) } else { Ok(()) }
     }
 
     /// Fails once the log is closed.
-    pub(crate) fn directory(&self) -> Result<&Path, Failure> {
+    fn directory(&self) -> Result<&Path, Failure> {
         self.check_open().map(|()| &*self.directory)
     }
 
@@ -51,15 +87,35 @@ impl ReadOnlyLog {
     }
 
     pub(crate) fn partitions(&self) -> Result<Vec<PartitionInfo>, Failure> {
-        Ok(SharedReader::partitions(self.directory()?)?)
+        let partitions = SharedReader::partitions(self.directory()?)?;
+        self.state()?.ids = ids_of(&partitions);
+        Ok(partitions)
     }
 
-    pub(crate) fn describe(&self, name: &str) -> Result<PartitionInfo, Failure> {
-        let found = self.partitions()?.into_iter().find(|info| info.name == name);
-        found.ok_or_else(|| AttachError::NoSuchPartition(name.to_owned()).into())
+    pub(crate) fn id_of(&self, name: &str) -> Result<PartitionId, Failure> {
+        if !self.state()?.ids.contains_key(name) {
+            self.partitions()?;
+        }
+        self.state()?.ids.get(name).copied().ok_or_else(|| missing(name))
     }
 
-    pub(crate) fn check_exists(&self, name: &str) -> Result<(), Failure> {
-        if self.names.contains(name) { self.check_open() } else { self.describe(name).map(drop) }
+    pub(crate) fn describe(&self, name: &str, id: PartitionId) -> Result<PartitionInfo, Failure> {
+        self.partitions()?.into_iter().find(|info| info.id == id).ok_or_else(|| missing(name))
+    }
+
+    /// A partition with another id than `id` is a new one of the same name, whose offsets mean other records.
+    pub(crate) fn access(&self, name: &str, id: PartitionId, from: ReadFrom) -> Result<Access, Failure> {
+        let (found, access) = match SharedReader::open(self.directory()?, name, from) {
+            Ok(reader) => (reader.info().id, Access::Shared(Box::new(reader))),
+            Err(AttachError::Replica(_)) => {
+                let mut state = self.state()?;
+                let engine = state.engine.take().map_or_else(|| self.open_engine(), Ok)?;
+                let partition = state.engine.insert(engine).partition(name)?;
+                (partition.id(), Access::Replica(partition))
+            }
+            Err(error) => return Err(error.into()),
+        };
+        self.state()?.ids.insert(name.to_owned(), found);
+        if found == id { Ok(access) } else { Err(missing(name)) }
     }
 }

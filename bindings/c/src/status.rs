@@ -44,7 +44,7 @@ pub enum Status {
     TooSlow = -10,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Failure {
     pub status: Status,
     pub message: String,

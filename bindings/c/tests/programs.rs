@@ -5,6 +5,9 @@ mod host;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use thalweg::{Config, Engine, ReadFrom, block_on};
+use thalweg_c::open::OpenLog;
+
 fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
 }
@@ -78,6 +81,24 @@ fn a_program_looks_after_its_log() {
     for sanitizers in ["address", "undefined"] {
         assert_eq!(run_under(sanitizers, "tests/upkeep.c", false), "");
     }
+}
+
+/// In Rust, because C cannot make a replica.
+#[test]
+fn a_read_only_log_reads_a_replica_and_unlocks_when_it_closes() {
+    const READ_ONLY: u32 = 2;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open(Config::small(dir.path())).unwrap();
+    let events = engine.create("events", Default::default()).unwrap();
+    events.append_blocking("a").unwrap();
+    events.to_replica().wait().unwrap();
+    engine.close().unwrap();
+    let log = OpenLog::open(dir.path(), READ_ONLY, "").unwrap();
+    let mut stream = log.handle.partition("events", false).unwrap().read(ReadFrom::Earliest, false).unwrap();
+    let (_, record) = block_on(std::future::poll_fn(|context| stream.poll(context))).unwrap().unwrap();
+    assert_eq!(record.value.unwrap(), "a");
+    log.close().unwrap();
+    Engine::open(Config::small(dir.path())).unwrap();
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn failure(log: &Log, error: LogError) -> Failure {
 
 impl Subscription {
     pub(crate) fn open(owner: &Owner, partition: &PartitionHandle, name: &str) -> Result<Self, Failure> {
-        if let PartitionHandle::ReadOnly(log, partition) = partition.clone() {
+        if let PartitionHandle::ReadOnly(log, partition, _) = partition.clone() {
             return Ok(Subscription(Cursor::ReadOnly { log, partition, name: name.into() }));
         }
         let (cursors, log) = owner.cursors()?;

@@ -91,6 +91,15 @@ class Readers(Case):
         for call in tail.next, events.read, events.describe, log.partitions:
             self.assertRaises(thalweg.ClosedError, call)
 
+    def test_a_read_only_handle_does_not_move_to_a_new_partition_of_its_name(self):
+        writer, log = self.open().log, thalweg.open(self.data, read_only=True)
+        old = log.partition("events")
+        writer.delete("events")
+        writer.partition("events", create=True).append("new")
+        self.assertRaises(thalweg.NotFoundError, old.read)
+        self.assertEqual(values(log.partition("events").read()), [b"new"])
+        self.assertRaises(thalweg.NotFoundError, old.describe)
+
     def test_a_read_only_log_shows_subscriptions_and_keeps_no_lock_for_them(self):
         events = self.open()
         events.append("a", "b")

@@ -79,14 +79,21 @@ class Exit(Case):
 
 
 class Engine(Case):
-    def test_the_warnings_of_recovery_are_logged(self):
+    def test_a_handler_that_opens_the_log_gets_the_warnings_of_its_recovery(self):
         self.open().log.close()
         (self.data / "shard-0/0000000000001000.log").touch()
-        program = """if True:
-            import logging, sys, thalweg
-            logging.basicConfig(stream=sys.stdout)
-            thalweg.open("data", small=True)"""
-        self.assertRegex(self.python(program), r"WARNING:thalweg:.*quarantine file=.*1000\.log\n")
+        self.python("""if True:
+            import functools, logging, thalweg
+            events = functools.cache(lambda: thalweg.open("data", small=True).partition("events"))
+
+            class Handler(logging.Handler):
+                def emit(self, record):
+                    events().append(self.format(record))
+
+            logging.basicConfig(handlers=[Handler()])
+            logging.error("first")""")
+        expected = rb"^ERROR:root:first.*WARNING:thalweg:[^:]*quarantine file=.*1000\.log"
+        self.assertRegex(b" ".join(stored(self.data)), expected)
 
     def test_a_background_error_is_logged_on_a_python_thread(self):
         events = self.open(settings={"maintenance.scrub_period_ms": 100, "segment.check_interval_ms": 10})

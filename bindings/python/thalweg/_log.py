@@ -38,8 +38,7 @@ def open(
     try:
         return Log(_native.Log(directory, flags, _to_text(settings or {})))
     finally:
-        _warnings.flush()
-        _warnings.start()
+        _warnings.forward()
 
 
 class BackupProgress(NamedTuple):
@@ -73,7 +72,7 @@ class Log:
         try:
             self._native.close()
         finally:
-            _warnings.flush()
+            _warnings.forward()
 
     def partition(self, name: str, *, create: bool = False) -> Partition:
         """The partition of that name. With `create`, it need not exist yet."""

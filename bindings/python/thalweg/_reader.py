@@ -116,7 +116,7 @@ def open_reader(
 
     Without `follow`, it ends at the partition's present end.
     """
-    _warnings.start()
+    _warnings.forward()
     return Reader(_native.open_reader(directory, partition, to_start(start), follow, ends_with_writer=False))
 
 
@@ -124,5 +124,5 @@ def attach(
     directory: str | PathLike[str], partition: str, start: Start = "earliest", *, follow: bool = True
 ) -> Reader:
     """As `open_reader`, for one run of a writer that shares its tail. ClosedError follows its last record."""
-    _warnings.start()
+    _warnings.forward()
     return Reader(_native.open_reader(directory, partition, to_start(start), follow, ends_with_writer=True))

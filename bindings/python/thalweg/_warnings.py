@@ -1,7 +1,6 @@
 """Passes the engine's warnings from their queue to the logger `thalweg`."""
 
 import atexit
-import contextlib
 import logging
 import os
 import signal
@@ -18,7 +17,7 @@ EXIT_SECONDS = 5
 _logger = logging.getLogger("thalweg")
 
 
-def flush() -> None:
+def _flush() -> None:
     for level, message in _native.take_warnings():
         try:
             _logger.log(level, message)
@@ -34,24 +33,34 @@ class _Forwarder(threading.Thread):
 
     def run(self) -> None:
         while not self.exiting.wait(INTERVAL_SECONDS):
-            flush()
+            _flush()
 
 
 #: By process id, because a forked child needs its own.
 _forwarders: dict[int, _Forwarder] = {}
 
 
-def start() -> None:
-    """Starts this process's forwarder, unless it has one."""
-    new = _Forwarder()
-    if _forwarders.setdefault(os.getpid(), new) is not new:
-        return
+def forward() -> None:
+    """Makes sure that warnings reach the logger.
+
+    The caller may be a handler that opens or closes its log, so it delivers them only if no thread can.
+    """
+    if (forwarder := _forwarders.get(os.getpid())) is None:
+        new = _Forwarder()
+        if (forwarder := _forwarders.setdefault(os.getpid(), new)) is new:
+            _start(new)
+    if forwarder.exiting.is_set():
+        _flush()
+
+
+def _start(forwarder: _Forwarder) -> None:
     # The thread inherits the mask, so it takes no signal that the host blocks later.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
-        # An interpreter that is exiting starts no thread. Opening and closing still flush.
-        with contextlib.suppress(RuntimeError):
-            new.start()
+        forwarder.start()
+    except RuntimeError:
+        # An interpreter that is exiting starts no thread.
+        forwarder.exiting.set()
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
@@ -59,7 +68,8 @@ def start() -> None:
 @atexit.register
 def _finish() -> None:
     """It runs before `logging.shutdown`, which was registered earlier."""
-    if (forwarder := _forwarders.get(os.getpid())) and forwarder.is_alive():
-        forwarder.exiting.set()
+    forwarder = _forwarders.setdefault(os.getpid(), _Forwarder())
+    forwarder.exiting.set()
+    if forwarder.is_alive():
         forwarder.join(EXIT_SECONDS)
-    flush()
+    _flush()
