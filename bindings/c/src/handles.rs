@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use thalweg::{
     AppendError, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo, ReadFrom, ShardStats,
-    block_on,
+    SharedReader, block_on,
 };
 
 use crate::read_only::{Access, ReadOnlyLog};
@@ -119,7 +119,7 @@ impl PartitionHandle {
             PartitionHandle::Writer(partition) => block_on(operations::offset_at(partition, timestamp_ms)),
             PartitionHandle::ReadOnly(log, name, id) => {
                 match log.access(name, *id, ReadFrom::Timestamp(timestamp_ms))? {
-                    Access::Shared(reader) => Ok(reader.position()),
+                    Access::Shared(reader) => Ok(SharedReader::position(&reader)),
                     Access::Replica(replica) => block_on(operations::offset_at(&replica, timestamp_ms)),
                 }
             }
