@@ -34,16 +34,20 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
             || clock::open(slice::from_ref(&ingest), per_s, bench.time()).map(|it| us(&it.latency, 0.99));
         let (id, what) = (format!("backup.{mb_per_s}"), format!("{mb_per_s} MB/s of appends"));
         let (mut alone, mut together, mut speeds) = (Vec::new(), Vec::new(), Vec::new());
-        bench.settle(&engine)?;
+        let mut after = Vec::new();
         for _ in bench.rounds(&what) {
+            bench.settle(&engine)?;
             alone.push(p99()?);
             let (latency, speed) = beside_backups(&engine, &target.path().join(NAME), p99)?;
             together.push(latency);
             speeds.push(speed);
+            // The log now removes the files that it has kept for the backup.
+            after.push(p99()?);
         }
         let mut report = bench.report.borrow_mut();
         report.figure(&format!("{id}.speed"), &format!("backup during {what}"), Unit::BytesPerS, &speeds);
         report.figure(&format!("{id}.p99.alone"), &format!("{what}: p99 alone"), Unit::Us, &alone);
+        report.figure(&format!("{id}.p99.after"), &format!("{what}: p99 after a backup"), Unit::Us, &after);
         let (id, what) = (format!("{id}.p99"), format!("{what}: p99 with a backup"));
         report.figure(&format!("{id}.backup"), &what, Unit::Us, &together);
         report.goal(

@@ -189,7 +189,7 @@ pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) 
     if !unread || core.is_shared(number) {
         // Its readers continue; the kernel frees its blocks when the last one closes it.
         core.metrics.borrow_mut().segments_removed += 1;
-        remove_file(core, number).await;
+        remove_segment(core, number, unread).await;
         return Ok(());
     }
     let (id, len) = match core.reactor.open(core.path(number), OpenMode::ReadWrite).await {
