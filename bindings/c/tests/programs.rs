@@ -85,7 +85,7 @@ fn a_program_looks_after_its_log() {
 
 /// In Rust, because C cannot make a replica.
 #[test]
-fn a_read_only_log_reads_a_replica_and_unlocks_when_it_closes() {
+fn a_read_only_log_opens_a_replica_and_unlocks_when_it_closes() {
     const READ_ONLY: u32 = 2;
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(Config::small(dir.path())).unwrap();
@@ -95,8 +95,8 @@ fn a_read_only_log_reads_a_replica_and_unlocks_when_it_closes() {
     engine.close().unwrap();
     let log = OpenLog::open(dir.path(), READ_ONLY, "").unwrap();
     let mut stream = log.handle.partition("events", false).unwrap().read(ReadFrom::Earliest, false).unwrap();
-    let (_, record) = block_on(std::future::poll_fn(|context| stream.poll(context))).unwrap().unwrap();
-    assert_eq!(record.value.unwrap(), "a");
+    // The high watermark is not stored, so no record is known to be committed.
+    assert!(block_on(std::future::poll_fn(|context| stream.poll(context))).unwrap().is_none());
     log.close().unwrap();
     Engine::open(Config::small(dir.path())).unwrap();
 }
