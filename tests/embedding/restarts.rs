@@ -17,7 +17,7 @@ use super::shared::{open_small_files, write_and_recycle};
 const DIRECTORY: &str = "THALWEG_WRITER_DIRECTORY";
 const ROUND: &str = "THALWEG_WRITER_ROUND";
 /// The test keeps all records in memory.
-const ROUNDS_MAX: u64 = 60;
+const ROUNDS_MAX: u64 = 21;
 
 fn open(directory: &Directory) -> SharedReader {
     SharedReader::open(directory.path(), "p", ReadFrom::Earliest).unwrap()

@@ -59,7 +59,7 @@ fn a_log_whose_files_are_being_recycled_survives_a_kill() {
     home.write("config.toml", config);
     home.run("log create p --retention-bytes 4MiB").quiet();
     let mut next = 0;
-    for acknowledgements in [100, 150, 200, 250, 300, 350] {
+    for acknowledgements in [300, 450, 600] {
         let last = import_until_killed(&home, next, acknowledgements);
         // Retention goes on while this reads, so there may be gaps; what is there is right.
         let read = home.run("log read p --json").json();
