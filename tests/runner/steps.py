@@ -164,8 +164,8 @@ class Steps:
             area = "remote" if name == "diskless" else "engine"
             yield Step(f"the {name} example", command, [area], "quick")
         script = '"$0/backup" "$1" && "$0/restore" "$1"'
-        command = ["sh", "-c", script, TARGET / "debug/examples", self.scratch / "backup"]
-        yield Step("the backup and restore examples", command, ["engine"], "quick")
+        folders = TARGET / "debug/examples", self.scratch / "backup"
+        yield Step("the backup and restore examples", ["sh", "-c", script, *folders], ["engine"], "quick")
         tidy = ["python3", "tests/tidy.py"]
         if not Path(".git").exists():
             tidy = ["echo", "!! NOT RUN: tidy (this is not a git checkout)"]
