@@ -41,6 +41,10 @@ BROKER_LAYERS = [  # the same for broker/src
     "fetch_sessions", "groups", "catalog", "transactions", "backups", "services", "requests", "server", "admin",
     "recovery", "node",
 ]
+CLUSTER_LAYERS = [  # the same for cluster/src
+    "golden", "planted", "net", "image", "ids", "error", "controller", "replication", "config", "records", "messages",
+    "peer", "quorum", "local", "health", "calls", "metadata_log", "membership", "node",
+]
 UNSAFE = ("io/", "bindings/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
@@ -215,9 +219,9 @@ def broker_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
     """So do the broker's."""
     return layers(tree, "broker/src/", BROKER_LAYERS)
 
-def engine_impls(tree: Tree) -> Iterator[tuple[str, int, str]]:
+def impls(tree: Tree, root: str) -> Iterator[tuple[str, int, str]]:
     """A type's methods are in the module that defines it; other modules write functions that take it."""
-    files = list(shipped(tree, "engine/src/"))
+    files = list(shipped(tree, root))
     defined = {(path.split("/")[2].removesuffix(".rs"), match.group(1))
                for path, _, _, match in find(files, r"(?:\b(?:struct|enum) |^number!\(\s*)(\w+)")}
     for path, line, _, match in find(files, r"^impl(?:<[^{]*?>)? (?:\w+::)*(\w+)(?:<[^{]*>)? \{"):
@@ -285,7 +289,9 @@ RULES = {  # each gives path, line, and what is wrong and what to do
     "engine_bans": engine_bans,
     "engine_layers": engine_layers,
     "broker_layers": broker_layers,
-    "engine_impls": engine_impls,
+    "cluster_layers": lambda tree: layers(tree, "cluster/src/", CLUSTER_LAYERS),
+    "engine_impls": lambda tree: impls(tree, "engine/src/"),
+    "cluster_impls": lambda tree: impls(tree, "cluster/src/"),
     "leftovers": lambda tree: find(tree.of("", but=SELF), r"\b(?:TODO|FIXME|XXX)\b|\b(?:todo|unimplemented|dbg)!",
                                    "`{}`: do it, or leave it out"),
     "unwraps": lambda tree: find(shipped(tree, "io/src/", "engine/src/", "cli/src/"), r"\.\s*unwrap\s*\(\s*\)",
@@ -318,6 +324,8 @@ dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == cli/src/main.rs: // #![forbid(unsafe_code)] ~unsafe_forbidden
 == cli/src/utils.rs: // ~names
 == broker/src/metadata/view.rs: use crate::refusal::Refusal; use crate::node::Running; // ~broker_layers
+== cluster/src/health/peers.rs: use crate::local::Local; use crate::node::Node; // ~cluster_layers
+impl Node {} // ~cluster_impls
 == engine/src/v2/offsets.rs: // ~names ~engine_layers
 == engine/src/wal/ring.rs: use crate::ids::Offset; use super::group::Placed; pub struct Ring;
 use crate::shard::Shard; use super::super::api::Log; // ~engine_layers*2

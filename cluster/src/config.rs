@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::{FEATURE_LEVEL_MAX, Member, NodeError};
+use crate::error::NodeError;
+use crate::ids::{FEATURE_LEVEL_MAX, Member};
 use crate::replication::ReplicationConfig;
 
 /// The partition that has the checkpoints of the metadata log.

@@ -7,11 +7,19 @@
 
 #![forbid(unsafe_code)]
 
+mod calls;
 pub mod config;
 pub mod controller;
+mod error;
 #[cfg(test)]
 mod golden;
+mod health;
+mod ids;
 pub mod image;
+mod local;
+mod membership;
+mod messages;
+mod metadata_log;
 #[doc(hidden)]
 pub mod net;
 pub mod node;
@@ -21,6 +29,7 @@ pub mod planted;
 #[cfg(not(feature = "planted"))]
 mod planted;
 mod quorum;
+mod records;
 pub mod replication;
 
 // Renamed enums are re-exports rather than type aliases: variants cannot be imported through an alias.

@@ -4,42 +4,35 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use thalweg::{Log, Offset};
+use thalweg::Log;
 use thalweg_remote::threads::Threads;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::config::ClusterConfig;
-use crate::controller::Request;
+use crate::error::NodeError;
+use crate::ids::Member;
 use crate::image::{NodeId, Registration};
+use crate::local::Local;
+use crate::membership::announcing::{announce, announcement};
+use crate::membership::bootstrap::Bootstrap;
+use crate::membership::campaigning::defer_to_longest_log;
+use crate::membership::directory::{Found, become_member, prepare};
+use crate::membership::identity::unusable;
+use crate::membership::leaving::HANDOVER_TIMEOUT;
+use crate::membership::readiness::{Waiting, warn_of_lost_majority};
+use crate::membership::{links, raft_leader, rebuild};
+use crate::metadata_log::{Driver, Event, Host, read_metadata};
 use crate::net::TcpListener;
-use crate::node::announcing::{announce, announcement};
-use crate::node::bootstrap::{Bootstrap, Bootstrapped};
-use crate::node::campaigning::defer_to_longest_log;
-use crate::node::driver::{Driver, Event, read_metadata};
-use crate::node::founding::{delete_partitions, forget_quorum};
-use crate::node::handle::Shared;
-use crate::node::health::{Health, Lease, Peers, TICK};
-use crate::node::identity::{Identity, Stage, unusable};
-use crate::node::readiness::{Waiting, warn_of_lost_majority};
-use crate::node::{ChangeError, Host, Member, Node, NodeError, Proposal, duties, rebuild, server};
+use crate::node::handle::Parts;
+use crate::node::{Node, server};
 use crate::peer::discovery::Announcement;
 use crate::peer::tls::Tls;
 use crate::peer::transport::{Dialer, Process, Transport};
 use crate::quorum::Quorum;
-use crate::quorum::state::Command;
-
-/// Frames and requests that may wait for the driver. Their senders' windows bound their bytes.
-const EVENTS_MAX: usize = 1024;
-/// The longest that each step of a controlled shutdown may take.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
-
-type Found = Box<dyn FnOnce(BTreeMap<NodeId, Member>) -> Result<(), String> + Send>;
 
 /// The program's part in the start of a node.
 #[non_exhaustive]
@@ -136,39 +129,13 @@ impl RunningNode {
         let quorum =
             run_on(&control.0, Quorum::start(log.clone(), dialer.clone(), config.failure_timeout())).await?;
         become_member(identity, data_dir, &quorum, directory, process).await?;
-        let (events, queued) = mpsc::channel(EVENTS_MAX);
-        let node = Node(Arc::new(Shared {
-            id,
-            data_dir: data_dir.to_owned(),
-            log: log.clone(),
-            registration: Registration {
-                listeners,
-                ..Registration::new(directory, incarnation, config.rack.clone())
-            },
-            dialer,
-            quorum,
-            peers: Peers::new(config.failure_timeout()),
-            config,
-            events,
-            metadata: Default::default(),
-            applied: watch::Sender::new(Offset(0)),
-            settled: watch::Sender::new(Offset(0)),
-            is_registered: watch::Sender::new(false),
-            is_isolated: watch::Sender::new(false),
-            checkup: Default::default(),
-            rebuilds: Default::default(),
-            lease: Lease::new(),
-            is_metadata_proven: watch::Sender::new(false),
-            is_stopping: false.into(),
-            feature_level: 1.into(),
-            failure: watch::Sender::new(None),
-            sessions: Default::default(),
-            settling: Default::default(),
-            service: Default::default(),
-        }));
+        let registration =
+            Registration { listeners, ..Registration::new(directory, incarnation, config.rack.clone()) };
+        let (node, queued) =
+            Node::new(Local::new(config, data_dir, log.clone(), registration, dialer, quorum));
         let (events, tasks) = (Some(queued), JoinSet::new());
         let mut running = RunningNode { node: node.clone(), events, tasks, control, waiting, announcement };
-        running.spawn(rebuild::follow(node.clone()));
+        running.spawn(rebuild::follow(node.0.membership.clone()));
         running.spawn(server::listen(node.clone(), wal, false));
         running.spawn_control(server::listen(node, raft, true));
         Ok(running)
@@ -198,157 +165,37 @@ impl RunningNode {
     /// [`NodeError`].
     pub async fn join(&mut self, host: Arc<dyn Host>) -> Result<(), NodeError> {
         let node = self.node.clone();
+        let Parts { health, metadata_log, membership, .. } = &*node.0;
         if let Some(events) = self.events.take() {
-            let driver = Driver::new(node.clone(), host, events);
-            self.tasks.spawn(driver.run());
-            self.spawn(read_metadata(node.clone()));
-            self.spawn(duties::follow_quorum(node.clone()));
-            self.spawn_control(duties::tick(node.clone()));
-            self.spawn(defer_to_longest_log(node.clone()));
-            self.spawn_control(duties::watch_controller(node.clone()));
-            self.spawn(duties::adjust_membership(node.clone()));
+            self.tasks.spawn(Driver::new(metadata_log.clone(), host, events).run());
+            self.spawn(read_metadata(metadata_log.clone()));
+            self.spawn(links::follow_quorum(membership.clone()));
+            let driver = metadata_log.events.clone();
+            self.spawn_control(health.clone().run(move |count| drop(driver.try_send(Event::Tick(count)))));
+            self.spawn(defer_to_longest_log(health.clone()));
+            self.spawn_control(raft_leader::watch_controller(health.clone()));
+            self.spawn(raft_leader::adjust_membership(health.clone()));
         }
         if let Some(own) = self.announcement.take() {
-            self.spawn(announce(node.clone(), own));
+            self.spawn(announce(membership.clone(), own));
         }
-        let joined = async {
-            let _ = node.0.is_registered.subscribe().wait_for(|is_registered| *is_registered).await;
-            node.formed().await;
-            rebuild::confirm_join(&node).await;
-        };
-        let (mut joined, began) = (std::pin::pin!(joined), tokio::time::Instant::now());
-        loop {
-            tokio::select! {
-                () = &mut joined => break,
-                error = node.failed() => return Err(error),
-                () = sleep(5 * TICK) => self.waiting.set_joining(node.why_not_joined(), began.elapsed()),
-            }
-        }
-        self.spawn(warn_of_lost_majority(node.clone()));
+        membership.joined(&self.waiting).await?;
+        self.spawn(warn_of_lost_majority(membership.clone()));
         Ok(())
     }
 
     /// The first half of a controlled shutdown: other nodes take over this one's partitions and roles.
     pub async fn hand_over(&self) {
-        let (node, id) = (&self.node, self.node.id());
-        let is_fit =
-            |other| other != id && matches!(node.health(other), Health::Alive(beat, _) if !beat.is_leaving);
-        // Without a majority nothing can be committed, and a lone node has no successor.
-        let is_possible = || {
-            let voters = node.0.quorum.voters();
-            let fit = voters.iter().filter(|voter| is_fit(**voter)).count();
-            fit > 0 && 2 * (fit + usize::from(voters.contains(&id))) > voters.len()
-        };
-        // The other nodes may be shutting down too.
-        let impossible = async {
-            while is_possible() {
-                sleep(TICK).await;
-            }
-        };
-        node.0.is_stopping.store(true, Ordering::Relaxed);
-        tokio::select! {
-            biased;
-            () = impossible => {}
-            () = self.resign(is_fit) => {}
-        }
-    }
-
-    async fn resign(&self, is_fit: impl Fn(NodeId) -> bool) {
-        let (node, id) = (&self.node, self.node.id());
-        let fence = || Ok::<_, ChangeError>((Proposal::of_requests(vec![Request::Fence(id)]), ()));
-        let fenced = node.change(HANDOVER_TIMEOUT, fence).await.map(drop);
-        let resigned =
-            node.command(Command::Decide(Request::Fence(id)), Instant::now() + HANDOVER_TIMEOUT).await;
-        if let Err(error) = fenced.and(resigned) {
-            tracing::warn!(%error, "could not hand over the leadership before shutting down");
-        }
-        node.0.quorum.hand_over(is_fit).await;
-        let _ = timeout(10 * TICK, async {
-            while node.0.quorum.leader().is_none_or(|leader| leader == id) {
-                sleep(TICK / 10).await;
-            }
-        })
-        .await;
+        self.node.0.membership.hand_over().await;
     }
 
     /// Stores the high watermarks, and stops replication and Raft.
     pub async fn stop(mut self) {
         if self.events.is_none() {
-            let _ = timeout(HANDOVER_TIMEOUT, self.node.ask(Event::Close)).await;
+            let _ = timeout(HANDOVER_TIMEOUT, self.node.0.metadata_log.ask(Event::Close)).await;
         }
         self.tasks.shutdown().await;
-        self.node.0.peers.disconnect();
-        self.node.0.quorum.stop().await;
-    }
-}
-
-/// Founds the quorum if that is due, and records that the directory needs no more preparation.
-async fn become_member(
-    identity: Identity,
-    data_dir: &Path,
-    quorum: &Quorum,
-    directory: u128,
-    process: Process,
-) -> Result<(), NodeError> {
-    if let Stage::Founder(seed) = identity.stage.clone() {
-        let is_alone = seed.members.len() == 1;
-        quorum.found(identity.node, directory, seed).await?;
-        if is_alone {
-            quorum.raise_feature_level(process.feature_level_max).await?;
-        }
-    }
-    if identity.stage != Stage::Member {
-        Identity { stage: Stage::Member, ..identity }.save(data_dir)?;
-    }
-    Ok(())
-}
-
-/// Loads the directory's identity. An empty directory first has to get one.
-async fn prepare(
-    log: &Log,
-    data_dir: &Path,
-    bootstrap: Bootstrap<'_>,
-    found: Found,
-) -> Result<Identity, NodeError> {
-    let (transport, mut identity) = (bootstrap.transport, Identity::load(data_dir)?);
-    let refuse = |reason: &str| Err(unusable(data_dir, reason));
-    if identity.take_if(|it| it.stage == Stage::Bootstrapping).is_some() {
-        delete_partitions(log, |_| true).await?;
-    }
-    if identity.is_none() && log.partitions().is_empty() {
-        match bootstrap.run().await {
-            Bootstrapped::Greeted(cluster) => {
-                Identity { node: transport.node, cluster, stage: Stage::Member }.save(data_dir)?
-            }
-            Bootstrapped::Founder(seeds) => {
-                tracing::info!(nodes = ?seeds.keys(), "all seeds are empty; founding a cluster");
-                let founded = thalweg_remote::threads::spawn_blocking(move || found(seeds)).await;
-                let founded = founded.unwrap_or_else(|error| Err(error.to_string()));
-                founded.map_err(|reason| unusable(data_dir, format!("cannot found a cluster: {reason}")))?;
-            }
-        }
-        identity = Identity::load(data_dir)?;
-    }
-    let Some(identity) = identity else {
-        return refuse(
-            "it has the data of a single broker; run `thalweg cluster init` to make it the first node of a \
-             cluster, or give a joining node an empty directory",
-        );
-    };
-    match identity.stage {
-        Stage::Incomplete | Stage::Bootstrapping => {
-            refuse("it is not a complete node yet; run `thalweg cluster init`")
-        }
-        _ if identity.node != transport.node => {
-            refuse(&format!("it belongs to node {}, but node_id is {}", identity.node, transport.node))
-        }
-        Stage::Repaired => refuse(
-            "it was repaired, or the cluster has refused its rebuilt quorum. It may lack acknowledged \
-             records, so it cannot rejoin its cluster; empty it to copy everything from the other nodes, or \
-             run `thalweg cluster recover-quorum` if it is the last",
-        ),
-        Stage::Founder(_) => forget_quorum(log, false).await.map(|()| identity),
-        Stage::Superseded => forget_quorum(log, true).await.map(|()| identity),
-        Stage::Member => Ok(identity),
+        self.node.0.health.peers.disconnect();
+        self.node.local().quorum.stop().await;
     }
 }

@@ -13,14 +13,15 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::calls;
+use crate::error::NodeError;
 use crate::image::NodeId;
+use crate::membership::links::check_greeting;
+use crate::messages::{Call, Lane, REQUEST_BYTES_MAX, Reply, Report};
+use crate::metadata_log::Event;
 use crate::net::{TcpListener, TcpStream};
-use crate::node::driver::Event;
-use crate::node::feature_level::unsupported;
-use crate::node::handle::SETTLE_TIMEOUT;
-use crate::node::messages::{Call, Lane, REQUEST_BYTES_MAX, Reply, Report};
-use crate::node::{Node, NodeError, rebuild};
-use crate::peer::transport::{Greeting, Purpose, Rejection};
+use crate::node::Node;
+use crate::peer::transport::{Greeting, Purpose};
 use crate::peer::wire::{self, malformed, within};
 use crate::replication::Frame;
 
@@ -73,55 +74,35 @@ async fn serve(
     let mut unrecorded = None;
     let respond = |caller| {
         let response;
-        (response, unrecorded) = node.hear(caller)?;
+        (response, unrecorded) = node.0.membership.hear(caller)?;
         Ok(response)
     };
     let accepted = node
-        .0
+        .local()
         .dialer
         .transport
-        .accept(stream, |greeting| judge(node, greeting, is_for_raft), respond)
+        .accept(stream, |greeting| check_greeting(&node.0.membership, greeting, is_for_raft), respond)
         .await?;
     drop(place);
     if let Some((id, member)) = unrecorded {
-        node.record_member(id, member).await;
+        node.0.membership.record_member(id, member).await;
     }
     let Some((stream, greeting)) = accepted else { return Ok(()) };
     match greeting.purpose {
         Purpose::Requests | Purpose::Heartbeat => respond_to_all(node, stream, &greeting).await,
         Purpose::Frames => receive_frames(node, stream, greeting.from).await,
         Purpose::Raft => {
-            node.0.quorum.server().connection(stream, from).await;
+            node.local().quorum.server().connection(stream, from).await;
             Ok(())
         }
     }
 }
 
-fn judge(node: &Node, greeting: &Greeting, is_for_raft: bool) -> Result<(), Rejection> {
-    let (own, other, id) = (&node.0.dialer.cluster, &greeting.cluster, node.id());
-    let reject = |reason: String| Err(Rejection::Other(reason));
-    if (&own.id, own.founder) != (&other.id, other.founder) {
-        reject(format!("node {id} belongs to cluster {}, and its peer to another one, {}", own.id, other.id))
-    } else if other.generation < own.generation {
-        reject(rebuild::outdated(greeting.from))
-    } else if other.generation > own.generation {
-        rebuild::respond(node, greeting)
-    } else if node.0.quorum.state().retired.contains(&greeting.directory) {
-        Err(Rejection::Removed)
-    } else if greeting.feature_level_max() < node.feature_level() {
-        reject(unsupported(greeting.from, greeting.feature_level_max(), node.feature_level()))
-    } else if is_for_raft != matches!(greeting.purpose, Purpose::Raft | Purpose::Heartbeat) {
-        reject(format!("the addresses of node {id} are swapped: check --wal and --raft"))
-    } else {
-        Ok(())
-    }
-}
-
 async fn receive_frames(node: &Node, stream: Box<dyn Stream>, peer: NodeId) -> io::Result<()> {
     // A part of a frame ends with the batch that fills it.
-    let bytes_max = node.0.log.limits().batch_bytes_max as usize + REQUEST_BYTES_MAX;
+    let bytes_max = node.local().log.limits().batch_bytes_max as usize + REQUEST_BYTES_MAX;
     let (mut input, mut event) = (BufReader::new(stream), Event::Reconnected(peer));
-    while node.0.events.send(event).await.is_ok() {
+    while node.0.metadata_log.events.send(event).await.is_ok() {
         let payload = within(IDLE_MAX, wire::receive(&mut input, bytes_max)).await?;
         let (lane, frame) = match payload.split_first() {
             Some((0, frame)) => (Lane::Metadata, frame),
@@ -142,13 +123,13 @@ async fn respond_to_all(node: &Node, stream: Box<dyn Stream>, greeting: &Greetin
     let receiving = async {
         let mut input = BufReader::new(input);
         // A removed or outdated node reconnects, and is then told why.
-        while !node.0.quorum.state().retired.contains(&greeting.directory)
+        while !node.local().quorum.state().retired.contains(&greeting.directory)
             && greeting.feature_level_max() >= node.feature_level()
         {
             let payload = within(IDLE_MAX, wire::receive(&mut input, REQUEST_BYTES_MAX)).await?;
             let (id, call) = wire::decode::<(u64, Call)>(&payload)?;
             if matches!(call, Call::Heartbeat) {
-                node.0.peers.called(greeting);
+                node.0.health.peers.called(greeting);
             }
             let _ = calls.send((id, call)).await;
         }
@@ -163,8 +144,8 @@ async fn respond_to_all(node: &Node, stream: Box<dyn Stream>, greeting: &Greetin
                     let has_room = running.len() < CALLS_MAX;
                     running.push(async move {
                         let reply = match call {
-                            Call::Heartbeat => Ok(heartbeat(node, greeting, connected_at)),
-                            _ if has_room => timeout(CALL_TIMEOUT, node.respond(greeting.from, call)).await,
+                            Call::Heartbeat => Ok(node.0.health.respond(greeting, connected_at)),
+                            _ if has_room => timeout(CALL_TIMEOUT, node.respond(call)).await,
                             _ => Ok(Reply::Unavailable),
                         };
                         wire::encode(&(id, reply.unwrap_or(Reply::Unknown)))
@@ -179,45 +160,27 @@ async fn respond_to_all(node: &Node, stream: Box<dyn Stream>, greeting: &Greetin
     }
 }
 
-/// A node id is not enough to judge a caller: its successor may be running beside it.
-fn heartbeat(node: &Node, caller: &Greeting, connected_at: Instant) -> Reply {
-    let is_other = |incarnation: u64| caller.process.is_some_and(|it| it.incarnation != incarnation);
-    // Only a caller that names its process knows this response.
-    if node.0.peers.incarnation_since(caller.from, connected_at).is_some_and(is_other) {
-        return Reply::Replaced;
-    }
-    let mut heartbeat = node.heartbeat(caller.from);
-    if let Some(known) = node.metadata().image.nodes.get(&caller.from).map(|it| &it.registration) {
-        heartbeat.has_fenced_caller |= known.directory != caller.directory || is_other(known.incarnation);
-    }
-    node.with_vitals(heartbeat)
-}
-
 impl Node {
-    pub(super) async fn respond(&self, caller: NodeId, call: Call) -> Reply {
+    /// Sends a request to a node, which may be this one. It has no timeout.
+    pub(super) async fn call(&self, node: NodeId, call: Call) -> Reply {
+        match node == self.id() {
+            true => self.respond(call).await,
+            false => calls::call_peer(&self.0.health, node, call).await,
+        }
+    }
+
+    async fn respond(&self, call: Call) -> Reply {
         match call {
-            Call::Heartbeat => Reply::Heartbeat(self.heartbeat(caller)),
-            Call::Propose(proposal) => {
-                self.ask(|reply| Event::Propose(proposal, reply)).await.unwrap_or(Reply::Unknown)
-            }
-            Call::Execute(submission) => {
-                self.ask(|reply| Event::Execute(submission, reply)).await.unwrap_or(Reply::Unknown)
-            }
-            Call::Quorum(command) => match self.0.quorum.write(&command).await {
-                Ok(outcome) => outcome.map_or_else(Reply::Refused, |()| Reply::Done),
-                Err(_) => Reply::Unknown,
-            },
-            Call::Settle(end) => {
-                let mut settled = self.0.settled.subscribe();
-                let _ = timeout(SETTLE_TIMEOUT, settled.wait_for(|settled| *settled >= end)).await;
-                Reply::Done
-            }
+            // The response depends on the caller's connection.
+            Call::Heartbeat => Reply::Unavailable,
+            Call::Propose(_) | Call::Execute(_) | Call::Settle(_) => self.0.metadata_log.respond(call).await,
+            Call::Quorum(command) => calls::respond_to_command(&self.local().quorum, &command).await,
             Call::Host(request) => match self.0.service.get() {
                 Some(service) => service(request).await.map_or(Reply::Unavailable, Reply::Host),
                 None => Reply::Unavailable,
             },
             Call::LastRaftEntry => {
-                let (term, index) = self.0.quorum.last_entry();
+                let (term, index) = self.local().quorum.last_entry();
                 Reply::LastRaftEntry { term, index }
             }
             Call::Report => {

@@ -7,11 +7,12 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use crate::health::Liveness;
+use crate::ids::Member;
 use crate::image::{NodeId, PartitionKey};
-use crate::node::driver::Event;
-use crate::node::health::Health;
-use crate::node::messages::{Call, Reply};
-use crate::node::{Member, Node};
+use crate::messages::{Call, Reply};
+use crate::metadata_log::Event;
+use crate::node::Node;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -115,19 +116,22 @@ fn first_feature_level() -> u32 {
 impl Node {
     /// The records that each follower lacks of the partitions that this node leads.
     pub async fn lag(&self) -> BTreeMap<NodeId, u64> {
-        self.ask(Event::Lag).await.unwrap_or_default()
+        self.0.metadata_log.ask(Event::Lag).await.unwrap_or_default()
     }
 
     /// What this node knows without asking others: no lag, offsets or digests.
     #[must_use]
     pub fn local_status(&self) -> ClusterStatus {
-        let (state, voters) = (self.0.quorum.state(), self.0.quorum.voters());
-        let is_dead: BTreeMap<_, _> =
-            state.members.keys().map(|id| (*id, matches!(self.health(*id), Health::Dead))).collect();
+        let (state, voters) = (self.local().quorum.state(), self.local().quorum.voters());
+        let is_dead: BTreeMap<_, _> = state
+            .members
+            .keys()
+            .map(|id| (*id, matches!(self.0.health.liveness(*id), Liveness::Dead)))
+            .collect();
         let mut status = ClusterStatus {
             cluster_id: self.cluster_id().to_owned(),
             controller: state.controller(),
-            raft_leader: self.0.quorum.leader(),
+            raft_leader: self.local().quorum.leader(),
             leaving: state.leaving.keys().copied().collect(),
             feature_level: self.feature_level(),
             ..ClusterStatus::default()
@@ -170,8 +174,8 @@ impl Node {
                 lag_records: 0,
                 metadata_offset: None,
                 metadata_digest: None,
-                error: self.0.peers.trouble(*id),
-                feature_level_max: self.supported_feature_level(*id),
+                error: self.0.health.peers.trouble(*id),
+                feature_level_max: self.0.health.supported_feature_level(*id),
                 problems: self.problems(*id),
                 is_demoted: state.image.demotion(*id).is_some(),
             });
@@ -186,7 +190,7 @@ impl Node {
             .nodes
             .iter()
             .map(|it| it.id)
-            .filter(|id| !matches!(self.health(*id), Health::Dead))
+            .filter(|id| !matches!(self.0.health.liveness(*id), Liveness::Dead))
             .collect();
         let replies =
             join_all(asked.iter().map(|id| timeout(REPORT_TIMEOUT, self.call(*id, Call::Report)))).await;

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::{ClusterId, Member};
 use crate::image::NodeId;
-use crate::node::{ClusterId, Member};
 
 /// Who a node is, and where others reach it.
 #[derive(Clone, Debug, Serialize, Deserialize)]

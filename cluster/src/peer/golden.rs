@@ -8,12 +8,12 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::controller::{Refusal, Request};
+use crate::messages::Command;
+use crate::messages::{Call, Reply};
 use crate::net::{TcpListener, TcpStream};
-use crate::node::messages::{Call, Reply};
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
 use crate::peer::wire;
-use crate::quorum::state::Command;
 
 /// The frames of one kind, each with its meaning.
 pub(crate) fn frames(kind: &str) -> impl Iterator<Item = (Vec<u8>, &'static str)> {

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use crate::image::NodeId;
-use crate::node::messages::{Call, Lane, REQUEST_BYTES_MAX, Reply};
+use crate::messages::{Call, Lane, REQUEST_BYTES_MAX, Reply};
 use crate::peer::transport::{Dialer, Purpose};
 use crate::peer::wire::{self, HEADER_BYTES};
 use crate::replication::Frame;

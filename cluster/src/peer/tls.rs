@@ -17,8 +17,8 @@ use tokio_rustls::rustls::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::config::PeerTlsConfig;
+use crate::error::NodeError;
 use crate::image::NodeId;
-use crate::node::NodeError;
 use crate::peer::Reloading;
 
 pub(crate) struct Tls {
@@ -163,8 +163,8 @@ impl ServerCertVerifier for AnyNode {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::{ClusterId, Member};
     use crate::net::TcpListener;
-    use crate::node::{ClusterId, Member};
     use crate::peer::Authority;
     use crate::peer::discovery::{Announcement, Discovered};
     use crate::peer::transport::{Dialer, Purpose, Transport};

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use thalweg_raft::openraft::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::ids::ClusterId;
 use crate::image::NodeId;
 use crate::net::{TcpStream, resolve};
-use crate::node::ClusterId;
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::tls::{Tls, dns_name, names_node};
 use crate::peer::wire::{self, HEADER_BYTES, malformed, within};

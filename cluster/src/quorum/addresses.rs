@@ -13,8 +13,8 @@ use thalweg_raft::openraft::upstream::type_config::alias::WatchReceiverOf;
 use thalweg_raft::openraft::{self, Stream, TypeConfig};
 use tokio::sync::Notify;
 
+use crate::ids::Member;
 use crate::image::NodeId;
-use crate::node::Member;
 use crate::peer::transport::{Dialer, Purpose};
 use crate::quorum::node_of;
 

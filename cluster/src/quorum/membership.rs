@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use thalweg_raft::openraft::upstream::{BasicNode, ChangeMembers, Membership};
 
 use crate::image::NodeId;
-use crate::quorum::state::{Command, QuorumState};
+use crate::messages::Command;
+use crate::quorum::state::QuorumState;
 use crate::quorum::voters::Step;
 use crate::quorum::{Quorum, node_of, raft_id};
 

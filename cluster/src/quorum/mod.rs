@@ -18,11 +18,12 @@ use thalweg_raft::openraft::{self, Network, Raft, Server, TypeConfig};
 use thalweg_raft::{GroupLog, RaftStore, Storage};
 use tokio::sync::watch;
 
+use crate::error::NodeError;
 use crate::image::NodeId;
-use crate::node::NodeError;
+use crate::messages::{Command, Seed};
 use crate::peer::transport::Dialer;
 use crate::quorum::addresses::{Addresses, RaftDialer};
-use crate::quorum::state::{Command, Machine, QuorumState, Seed};
+use crate::quorum::state::{Machine, QuorumState};
 
 /// Further nodes are learners.
 pub(crate) const VOTERS_MAX: usize = 5;

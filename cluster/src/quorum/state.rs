@@ -11,39 +11,11 @@ use thalweg_raft::{Application, Applied, Entry, Error, SnapshotSource};
 use tokio::sync::watch;
 
 use crate::controller::{Controller, Request};
+use crate::ids::{METADATA, Member};
 use crate::image::{Assignment, FEATURE_LEVEL_2, Image, Node, NodeId, Registration};
-use crate::node::{METADATA, Member};
+use crate::messages::Command;
 
 const EPOCHS_SKIPPED_MAX: u32 = 1024;
-
-/// What a cluster's first node starts the quorum with.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seed {
-    pub members: BTreeMap<NodeId, Member>,
-    /// Above every epoch in the metadata log.
-    pub epoch: LeaderEpoch,
-}
-
-/// An entry of the Raft log, in JSON.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Command {
-    /// Has no effect after the first.
-    Found {
-        node: NodeId,
-        directory: u128,
-        seed: Seed,
-    },
-    /// Adds a member, or changes its addresses.
-    AddMember(NodeId, Member),
-    RemoveMember(NodeId),
-    /// Raft no longer counts on a removed member, so the other nodes may refuse it.
-    Retire(NodeId),
-    /// A request about the metadata log.
-    Decide(Request),
-    /// Every member supports this feature level.
-    RaiseFeatureLevel(u32),
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuorumState {
@@ -214,6 +186,7 @@ impl Application for Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::messages::Seed;
 
     fn join(state: &mut QuorumState, node: NodeId) {
         state.apply(Command::AddMember(node, Member::new("k:1", "w:1", "r:1"))).unwrap();

@@ -71,7 +71,7 @@ impl QuorumState {
 mod tests {
     use super::*;
     use crate::image::{Node, Registration};
-    use crate::quorum::state::Command;
+    use crate::messages::Command;
 
     /// Adds a node for each letter, which is its rack. Returns the racks of the voters.
     fn voters_of(racks: &str) -> String {

@@ -85,7 +85,7 @@ mod tests {
 
     use super::*;
     use crate::image::PartitionKey;
-    use crate::node::messages::Lane;
+    use crate::messages::Lane;
     use crate::peer::{golden, wire};
     use crate::replication::frame::{Body, Handshake};
 

@@ -16,14 +16,18 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use crate::config::ClusterConfig;
+use crate::error::ChangeError;
+use crate::health::TICK;
+use crate::ids::{ClusterId, Member};
 use crate::image::{NodeId, PartitionKey};
+use crate::membership::Membership;
+use crate::membership::announcing::{ANNOUNCE_EVERY, announce_to};
+use crate::membership::readiness::Waiting;
+use crate::messages::Proposal;
 use crate::net::TcpListener;
-use crate::node::announcing::{ANNOUNCE_EVERY, announce_to};
-use crate::node::health::TICK;
-use crate::node::readiness::Waiting;
-use crate::node::{ChangeError, ClusterId, Member, Node, Proposal, Record};
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Rejection, Transport};
+use crate::records::Record;
 
 /// The ids of the seeds, until all have joined.
 pub(super) const FORMING_KEY: &str = "replication/forming";
@@ -36,7 +40,7 @@ pub(super) enum Bootstrapped {
     Founder(BTreeMap<NodeId, Member>),
 }
 
-pub(super) struct Bootstrap<'a> {
+pub(crate) struct Bootstrap<'a> {
     config: &'a ClusterConfig,
     pub transport: &'a Transport,
     listener: &'a TcpListener,
@@ -47,7 +51,7 @@ pub(super) struct Bootstrap<'a> {
 }
 
 impl<'a> Bootstrap<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: &'a ClusterConfig,
         transport: &'a Transport,
         listener: &'a TcpListener,
@@ -157,19 +161,19 @@ impl<'a> Bootstrap<'a> {
     }
 }
 
-impl Node {
+impl Membership {
     /// The seeds of a new cluster that does not serve clients yet.
     pub(super) fn forming_seeds(&self) -> Option<Vec<NodeId>> {
-        self.metadata().get(FORMING_KEY)
+        self.local.applied.metadata().get(FORMING_KEY)
     }
 
     /// Whether the cluster no longer depends on its founder.
     fn has_formed(&self, mut seeds: Vec<NodeId>) -> bool {
-        let state = self.0.quorum.state();
+        let state = self.local.quorum.state();
         seeds.retain(|id| state.members.contains_key(id));
-        let has_quorum = self.0.quorum.voters().len() >= seeds.len().min(state.voters_wanted())
-            && self.feature_level() >= self.common_feature_level();
-        let image = &self.metadata().image;
+        let has_quorum = self.local.quorum.voters().len() >= seeds.len().min(state.voters_wanted())
+            && self.local.feature_level() >= self.health.common_feature_level();
+        let image = &self.local.applied.metadata().image;
         let mut internal = image.partitions.range(..PartitionKey::new(PartitionKey::INTERNAL_TOPICS, 0));
         has_quorum
             && seeds.iter().all(|id| image.nodes.contains_key(id))
@@ -179,9 +183,12 @@ impl Node {
     /// Resolves when the cluster may serve clients. The node must have registered.
     pub(super) async fn formed(&self) {
         while let Some(seeds) = self.forming_seeds() {
-            if self.controller() == Some(self.id()) && self.has_formed(seeds) {
+            if self.local.controller() == Some(self.local.id) && self.has_formed(seeds) {
                 let done = Proposal::of_records(vec![Record::new(FORMING_KEY, None)]);
-                let _ = self.change(COMMIT_TIMEOUT, || Ok::<_, ChangeError>((done.clone(), ()))).await;
+                let _ = self
+                    .metadata_log
+                    .change(COMMIT_TIMEOUT, || Ok::<_, ChangeError>((done.clone(), ())))
+                    .await;
             }
             sleep(TICK).await;
         }

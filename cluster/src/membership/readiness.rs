@@ -1,14 +1,14 @@
 //! Whether it is safe to stop another node, and what this one is waiting for.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::error::NodeError;
 use crate::image::Assignment;
-use crate::node::health::Health;
-use crate::node::{Node, NodeError};
+use crate::membership::Membership;
 
 const REMIND_EVERY: Duration = Duration::from_secs(10);
 /// An ordinary start waits for less than this, and logs no warning.
@@ -19,7 +19,7 @@ const START_OVER: &str = "if a disk was lost before the cluster had ever served 
     empty their directories";
 
 /// Tells the log and the program why a node does not serve yet.
-pub(super) struct Waiting {
+pub(crate) struct Waiting {
     pub reason: watch::Sender<String>,
     started: Instant,
     logged: Mutex<Option<Instant>>,
@@ -59,28 +59,23 @@ impl Waiting {
 }
 
 /// Names the way out in the log of a node that has joined.
-pub(super) async fn warn_of_lost_majority(node: Node) -> Result<(), NodeError> {
+pub(crate) async fn warn_of_lost_majority(node: Arc<Membership>) -> Result<(), NodeError> {
     loop {
         sleep(REMIND_EVERY).await;
-        if let Some(reason) = node.lost_majority() {
+        if let Some(reason) = node.health.lost_majority() {
             tracing::warn!("{reason}");
         }
     }
 }
 
-impl Node {
-    /// Checks that the cluster can count on this node, so that it is safe to stop another one: the node has
-    /// its place in the quorum, and its replicas are in sync.
-    ///
-    /// # Errors
-    /// What is missing, as a message for the operator.
-    pub fn check_ready(&self) -> Result<(), String> {
-        let (id, quorum) = (self.id(), &self.0.quorum);
-        self.lost_majority().map_or(Ok(()), Err)?;
+impl Membership {
+    pub(crate) fn check_ready(&self) -> Result<(), String> {
+        let (id, quorum) = (self.local.id, &self.local.quorum);
+        self.health.lost_majority().map_or(Ok(()), Err)?;
         let state = quorum.state();
-        if !state.image.is_alive(id) || !self.metadata().image.is_alive(id) {
+        if !state.image.is_alive(id) || !self.local.applied.metadata().image.is_alive(id) {
             return Err("the node is fenced".into());
-        } else if !state.is_in_sync(id, self.0.registration.directory) {
+        } else if !state.is_in_sync(id, self.local.registration.directory) {
             return Err("the node is catching up with the metadata log".into());
         } else if quorum.awaits_promotion() {
             return Err("the node is not a voter yet".into());
@@ -92,47 +87,26 @@ impl Node {
                 && !it.adding.contains(&id)
                 && it.leader.is_some()
         };
-        match self.metadata().image.partitions.values().filter(is_behind).count() {
+        match self.local.applied.metadata().image.partitions.values().filter(is_behind).count() {
             0 => Ok(()),
             behind => Err(format!("the node is catching up: {behind} of its replicas are not in sync")),
         }
     }
 
-    /// Why this node sees no majority of the voters, and the way out.
-    pub(super) fn lost_majority(&self) -> Option<String> {
-        let (voters, mut missing) = (self.0.quorum.voters(), Vec::new());
-        for id in &voters {
-            match self.health(*id) {
-                Health::Alive(heartbeat, _) if !self.0.quorum.has_node(*id, heartbeat.directory) => {
-                    missing.push(format!("node {id} has lost its data"));
-                }
-                Health::Dead => missing.push(format!("node {id} does not respond")),
-                _ => {}
-            }
-        }
-        (2 * missing.len() >= voters.len().max(1)).then(|| {
-            format!(
-                "there is no majority of the voters ({}); if their data is lost for good, stop all nodes and \
-                 run `thalweg cluster recover-quorum` on the one with the newest metadata",
-                missing.join(", ")
-            )
-        })
-    }
-
     pub(super) fn why_not_joined(&self) -> String {
-        let id = self.id();
+        let id = self.local.id;
         if let Some(seeds) = self.forming_seeds() {
             return format!("the cluster is new, and waits until nodes {seeds:?} have joined; {START_OVER}");
         }
-        let reason = match (self.lost_majority(), self.members().get(&id)) {
+        let reason = match (self.health.lost_majority(), self.local.members().get(&id)) {
             (Some(reason), _) => reason,
             (None, None) => "no Raft leader has made contact; if most voters have lost their data, run \
                 `thalweg cluster recover-quorum` on a node that has kept it"
                 .to_owned(),
             (None, Some(_)) => "it is not registered yet".to_owned(),
         };
-        let advice = match self.members().get(&id) {
-            Some(own) if self.0.config.announces() => {
+        let advice = match self.local.members().get(&id) {
+            Some(own) if self.local.config.announces() => {
                 format!("its recorded addresses are {} and {}", own.wal, own.raft)
             }
             Some(own) => format!(

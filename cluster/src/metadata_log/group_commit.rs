@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use thalweg::Offset;
 use tokio::sync::oneshot;
 
-use crate::node::messages::Reply;
-use crate::node::records::Record;
+use crate::messages::Reply;
+use crate::records::Record;
 use crate::replication::Leadership;
 
 /// Dropping it drops the senders of the replies, which tells the callers that the outcome is unknown.
@@ -121,7 +121,7 @@ impl Batches {
 }
 
 /// As few batches as hold the records.
-pub(super) fn batches(records: Vec<Record>, bytes_max: usize) -> Vec<Vec<thalweg::Record>> {
+pub(crate) fn batches(records: Vec<Record>, bytes_max: usize) -> Vec<Vec<thalweg::Record>> {
     let mut packed = Batches::new(bytes_max);
     packed.push(records);
     packed.batches

@@ -3,26 +3,30 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use crate::calls;
 use crate::config::{ClusterConfig, is_host_and_port};
+use crate::error::NodeError;
+use crate::health::Liveness;
+use crate::ids::Member;
 use crate::image::NodeId;
-use crate::node::health::Health;
-use crate::node::{Member, Node, NodeError, rebuild};
+use crate::membership::{Membership, rebuild};
+use crate::messages::Command;
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Rejection, Transport};
 use crate::peer::wire::within;
-use crate::quorum::state::Command;
 
 pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
 /// The most members that a cluster may have.
 pub const NODES_MAX: usize = 1000;
 
 /// What an empty node announces. None if only the operator knows its addresses.
-pub(super) fn announcement(
+pub(crate) fn announcement(
     config: &ClusterConfig,
     transport: &Transport,
     incarnation: u64,
@@ -53,24 +57,25 @@ pub(super) async fn announce_to(
 }
 
 /// Announces a member while others may not know where it is. A healthy cluster sends nothing.
-pub(super) async fn announce(node: Node, own: Announcement) -> Result<(), NodeError> {
-    let (config, mut targets) = (&node.0.config, BTreeSet::new());
+pub(crate) async fn announce(node: Arc<Membership>, own: Announcement) -> Result<(), NodeError> {
+    let (config, mut targets) = (&node.local.config, BTreeSet::new());
     loop {
-        let mut members = node.members();
-        let is_recorded = members.remove(&node.id()).as_ref() == Some(&own.addresses);
-        let is_registered = *node.0.is_registered.borrow();
-        if !is_recorded || !is_registered || node.is_isolated() || node.0.quorum.leader().is_none() {
+        let mut members = node.local.members();
+        let is_recorded = members.remove(&node.local.id).as_ref() == Some(&own.addresses);
+        let is_registered = node.local.applied.is_registered();
+        if !is_recorded || !is_registered || node.health.is_isolated() || node.local.quorum.leader().is_none()
+        {
             targets.extend(members.into_values().map(|member| member.wal));
-            targets.extend(node.0.quorum.addresses.unrecorded());
+            targets.extend(node.local.quorum.addresses.unrecorded());
             targets.extend(config.seed_addresses());
-        } else if members.keys().any(|id| matches!(node.health(*id), Health::Dead)) {
+        } else if members.keys().any(|id| matches!(node.health.liveness(*id), Liveness::Dead)) {
             // If all seeds were wiped, this keeps them from founding another cluster.
             targets = config.seed_addresses();
         } else {
             targets.clear();
         }
         let asked = std::mem::take(&mut targets);
-        for (address, response) in announce_to(asked, &own, &node.0.dialer.transport, config).await {
+        for (address, response) in announce_to(asked, &own, &node.local.dialer.transport, config).await {
             match response {
                 // Two nodes that have moved, and are not seeds, find each other only in this way.
                 Ok(Discovered::Member { moved, .. }) => targets.extend(moved.into_iter().take(NODES_MAX)),
@@ -82,24 +87,24 @@ pub(super) async fn announce(node: Node, own: Announcement) -> Result<(), NodeEr
     }
 }
 
-impl Node {
+impl Membership {
     /// Returns the response to an announcement, and the member to [record](Self::record_member), if any.
-    pub(super) fn hear(
+    pub(crate) fn hear(
         &self,
         caller: Announcement,
     ) -> Result<(Discovered, Option<(NodeId, Member)>), Rejection> {
-        let quorum = &self.0.quorum;
-        let response = Discovered::Member { node: self.id(), moved: quorum.addresses.unrecorded() };
-        if caller.incarnation == self.0.registration.incarnation {
+        let quorum = &self.local.quorum;
+        let response = Discovered::Member { node: self.local.id, moved: quorum.addresses.unrecorded() };
+        if caller.incarnation == self.local.registration.incarnation {
             return Ok((response, None));
         }
-        if caller.cluster.as_ref().is_some_and(|it| it.is_rebuild_of(&self.0.dialer.cluster)) {
+        if caller.cluster.as_ref().is_some_and(|it| it.is_rebuild_of(&self.local.dialer.cluster)) {
             // A restored copy must not take over the address of its original.
             return rebuild::check_replaceable(self).map(|()| (response, None));
         }
         self.check_announcement(&caller).map_err(Rejection::Other)?;
         let Announcement { from, directory, addresses, cluster, .. } = caller;
-        let (recorded, obstacle) = (quorum.state().members.get(&from).cloned(), self.lost_majority());
+        let (recorded, obstacle) = (quorum.state().members.get(&from).cloned(), self.health.lost_majority());
         let is_due = recorded.as_ref().map_or(cluster.is_none(), |recorded| *recorded != addresses);
         let registered = quorum.state().image.nodes.get(&from).map(|it| it.registration.directory);
         if quorum.has_node(from, directory) {
@@ -123,11 +128,11 @@ impl Node {
     }
 
     fn check_announcement(&self, caller: &Announcement) -> Result<(), String> {
-        let (own, state, id) = (&self.0.dialer.cluster, self.0.quorum.state(), caller.from);
+        let (own, state, id) = (&self.local.dialer.cluster, self.local.quorum.state(), caller.from);
         let Member { kafka, wal, raft } = &caller.addresses;
-        let has_rival = match self.health(id) {
-            Health::Alive(heartbeat, _) => heartbeat.incarnation != caller.incarnation,
-            health => !matches!(health, Health::Dead),
+        let has_rival = match self.health.liveness(id) {
+            Liveness::Alive(heartbeat, _) => heartbeat.incarnation != caller.incarnation,
+            health => !matches!(health, Liveness::Dead),
         };
         if caller.cluster.as_ref().is_some_and(|it| (&it.id, it.founder) != (&own.id, own.founder)) {
             Err(format!("it belongs to another cluster, {}", own.id))
@@ -137,7 +142,7 @@ impl Node {
             Err(format!("a cluster has at most {NODES_MAX} nodes, with ids of 0 or more"))
         } else if ![kafka, wal, raft].into_iter().all(|address| is_host_and_port(address)) {
             Err(invalid_addresses(id))
-        } else if has_rival && self.0.peers.link(id).is_none_or(|link| link.address() != wal) {
+        } else if has_rival && self.health.peers.link(id).is_none_or(|link| link.address() != wal) {
             Err(format!("node {id} is still running at another address: is node_id unique?"))
         } else {
             Ok(())
@@ -145,9 +150,9 @@ impl Node {
     }
 
     /// The node announces itself again if this fails.
-    pub(super) async fn record_member(&self, node: NodeId, member: Member) {
+    pub(crate) async fn record_member(&self, node: NodeId, member: Member) {
         let (address, deadline) = (member.wal.clone(), Instant::now() + ANNOUNCE_EVERY);
-        if self.command(Command::AddMember(node, member), deadline).await.is_ok() {
+        if calls::command(&self.health, Command::AddMember(node, member), deadline).await.is_ok() {
             tracing::info!(node, address, "recorded the addresses that a node has announced");
         }
     }

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::health::TICK;
+use crate::ids::METADATA;
 use crate::image::{Demotion, Image, NodeId};
-use crate::node::health::TICK;
-use crate::node::messages::Vitals;
-use crate::node::{METADATA, Problem};
+use crate::messages::{Problem, Vitals};
 
 /// A node must be worse off than another for at least this long. Nodes notice a shared fault within it.
 const CONFIRM_AFTER_MIN: Duration = Duration::from_secs(3);

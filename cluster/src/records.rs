@@ -8,16 +8,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thalweg::{BatchView, FetchOptions, Log, Offset};
 
+use crate::error::NodeError;
+use crate::ids::{FEATURE_LEVEL_MAX, METADATA_NAME, Member};
 use crate::image::{Change, Image, NodeId, PartitionKey};
-use crate::node::{FEATURE_LEVEL_MAX, METADATA_NAME, Member, NodeError};
 
 /// The keys of the cluster itself start with this. All others are the broker's.
 const OWN: &str = "replication/";
 /// The feature level. A node refuses a log with one that it does not support.
 const FORMAT_KEY: &str = "replication/format";
-pub(super) const BARRIER_KEY: &str = "replication/controller";
-pub(super) const THROTTLE_KEY: &str = "replication/throttle";
-pub(super) const REBUILT_KEY: &str = "replication/rebuilt";
+pub(crate) const BARRIER_KEY: &str = "replication/controller";
+pub(crate) const THROTTLE_KEY: &str = "replication/throttle";
+pub(crate) const REBUILT_KEY: &str = "replication/rebuilt";
 const MEMBERS: &str = "replication/member/";
 const NODES: &str = "replication/node/";
 const PARTITIONS: &str = "replication/partition/";
@@ -58,20 +59,20 @@ impl Record {
         (key == REBUILT_KEY).then(|| serde_json::from_slice(value).ok())?
     }
 
-    pub(super) fn json(key: String, value: Option<&impl Serialize>) -> Record {
+    pub(crate) fn json(key: String, value: Option<&impl Serialize>) -> Record {
         let encode = |value| serde_json::to_vec(value).expect("metadata values serialize to JSON").into();
         Record { key, value: value.map(encode) }
     }
 
-    pub(super) fn feature_level(level: u32) -> Record {
+    pub(crate) fn feature_level(level: u32) -> Record {
         Record::json(FORMAT_KEY.into(), Some(&level))
     }
 
-    pub(super) fn member(node: NodeId, member: Option<&Member>) -> Record {
+    pub(crate) fn member(node: NodeId, member: Option<&Member>) -> Record {
         Record::json(format!("{MEMBERS}{node}"), member)
     }
 
-    pub(super) fn of(change: &Change) -> Record {
+    pub(crate) fn of(change: &Change) -> Record {
         match change {
             Change::Node(id, node) => Record::json(format!("{NODES}{id}"), Some(node)),
             Change::NodeRemoved(id) => Record::new(format!("{NODES}{id}"), None),
@@ -81,7 +82,7 @@ impl Record {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + 32
     }
 
@@ -115,12 +116,12 @@ impl Record {
         )))
     }
 
-    pub(super) fn into_stored(self) -> thalweg::Record {
+    pub(crate) fn into_stored(self) -> thalweg::Record {
         thalweg::Record { key: Some(self.key.into()), value: self.value, ..thalweg::Record::default() }
     }
 
     /// The records of fetched batches, copied so that they do not pin the tail cache.
-    pub(super) fn read(batches: &[BatchView]) -> Result<Vec<Record>, NodeError> {
+    pub(crate) fn read(batches: &[BatchView]) -> Result<Vec<Record>, NodeError> {
         let records = batches.iter().flat_map(BatchView::records).map(|record| {
             let record = record.map_err(NodeError::metadata)?;
             let key = str::from_utf8(record.key().unwrap_or_default()).map_err(NodeError::metadata)?;
@@ -168,7 +169,7 @@ impl Metadata {
     }
 
     /// Applies records, and returns the changes of the image among them.
-    pub(super) fn apply(&mut self, records: &[Record]) -> Result<Vec<Change>, NodeError> {
+    pub(crate) fn apply(&mut self, records: &[Record]) -> Result<Vec<Change>, NodeError> {
         let mut changes = Vec::new();
         for record in records {
             match record.change()? {
@@ -203,7 +204,7 @@ impl Metadata {
     }
 
     /// The log's copy of the quorum's member list.
-    pub(super) fn members(&self) -> BTreeMap<NodeId, Member> {
+    pub(crate) fn members(&self) -> BTreeMap<NodeId, Member> {
         members(&self.values)
     }
 
@@ -214,14 +215,14 @@ impl Metadata {
     }
 }
 
-pub(super) fn set(values: &mut BTreeMap<String, Bytes>, record: &Record) {
+pub(crate) fn set(values: &mut BTreeMap<String, Bytes>, record: &Record) {
     match &record.value {
         Some(value) => values.insert(record.key.clone(), value.clone()),
         None => values.remove(&record.key),
     };
 }
 
-pub(super) fn with_prefix<'a>(
+pub(crate) fn with_prefix<'a>(
     values: &'a BTreeMap<String, Bytes>,
     prefix: &'a str,
 ) -> impl Iterator<Item = (&'a String, &'a Bytes)> {
@@ -229,11 +230,11 @@ pub(super) fn with_prefix<'a>(
     from.take_while(move |(key, _)| key.starts_with(prefix))
 }
 
-pub(super) fn feature_level(values: &BTreeMap<String, Bytes>) -> u32 {
+pub(crate) fn feature_level(values: &BTreeMap<String, Bytes>) -> u32 {
     values.get(FORMAT_KEY).and_then(|value| serde_json::from_slice(value).ok()).unwrap_or(1)
 }
 
-pub(super) fn members(values: &BTreeMap<String, Bytes>) -> BTreeMap<NodeId, Member> {
+pub(crate) fn members(values: &BTreeMap<String, Bytes>) -> BTreeMap<NodeId, Member> {
     let parse = |(key, value): (&String, &Bytes)| {
         Some((key[MEMBERS.len()..].parse().ok()?, serde_json::from_slice(value).ok()?))
     };
@@ -242,7 +243,7 @@ pub(super) fn members(values: &BTreeMap<String, Bytes>) -> BTreeMap<NodeId, Memb
 
 #[test]
 fn the_golden_records_are_read_and_written() {
-    let lines = include_str!("../../golden/metadata.txt").lines().filter_map(|line| line.split_once(' '));
+    let lines = include_str!("../golden/metadata.txt").lines().filter_map(|line| line.split_once(' '));
     let records = Vec::from_iter(lines.map(|(key, value)| Record::new(key, Some(value.into()))));
     let mut metadata = Metadata::default();
     assert_eq!(metadata.apply(&records).unwrap().len(), 2);

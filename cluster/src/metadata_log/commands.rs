@@ -8,6 +8,7 @@
 //! still waits sends it again.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -18,9 +19,11 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use crate::controller::{Refusal, Request};
-use crate::image::{FEATURE_LEVEL_2, NodeId};
-use crate::node::messages::{Call, Reply};
-use crate::node::{ChangeError, Node, Outcome, Proposal, Record};
+use crate::error::ChangeError;
+use crate::image::FEATURE_LEVEL_2;
+use crate::messages::{Call, Outcome, Proposal, Reply, Submission};
+use crate::metadata_log::MetadataLog;
+use crate::records::Record;
 
 /// Commands that one node has in flight.
 const SESSIONS: usize = 256;
@@ -28,17 +31,6 @@ const SESSIONS: usize = 256;
 const RESPONSE_BYTES_MAX: usize = 4096;
 const REFUSALS_MAX: usize = 64;
 const RECEIPTS: &str = "replication/receipt/";
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Submission {
-    pub node: NodeId,
-    pub incarnation: u64,
-    pub session: usize,
-    pub number: u64,
-    /// An offset of the metadata log that the sender knew of when it sent this.
-    pub sent_after: Offset,
-    pub command: String,
-}
 
 /// What the metadata log keeps of a session's last command.
 #[derive(Serialize, Deserialize)]
@@ -58,30 +50,29 @@ pub(super) enum Seen {
     Forgotten,
 }
 
-impl Submission {
-    fn key(&self) -> String {
-        format!("{RECEIPTS}{}/{}", self.node, self.session)
-    }
+fn receipt_key(submission: &Submission) -> String {
+    format!("{RECEIPTS}{}/{}", submission.node, submission.session)
+}
 
-    pub(super) fn seen(&self, values: &BTreeMap<String, Bytes>) -> Seen {
-        let receipt = values.get(&self.key()).and_then(|value| serde_json::from_slice::<Receipt>(value).ok());
-        match receipt.filter(|it| it.incarnation == self.incarnation && it.number >= self.number) {
-            None => Seen::Never,
-            Some(Receipt { number, result: Some(result), .. }) if number == self.number => {
-                Seen::Executed(result)
-            }
-            Some(_) => Seen::Forgotten,
+pub(super) fn seen(submission: &Submission, values: &BTreeMap<String, Bytes>) -> Seen {
+    let receipt =
+        values.get(&receipt_key(submission)).and_then(|value| serde_json::from_slice::<Receipt>(value).ok());
+    match receipt.filter(|it| it.incarnation == submission.incarnation && it.number >= submission.number) {
+        None => Seen::Never,
+        Some(Receipt { number, result: Some(result), .. }) if number == submission.number => {
+            Seen::Executed(result)
         }
+        Some(_) => Seen::Forgotten,
     }
+}
 
-    pub(super) fn receipt(&self, result: &Executed) -> Record {
-        let result =
-            (result.0.len() <= REFUSALS_MAX && result.1.len() <= RESPONSE_BYTES_MAX).then(|| result.clone());
-        Record::json(
-            self.key(),
-            Some(&Receipt { incarnation: self.incarnation, number: self.number, result }),
-        )
-    }
+pub(super) fn receipt(submission: &Submission, result: &Executed) -> Record {
+    let result =
+        (result.0.len() <= REFUSALS_MAX && result.1.len() <= RESPONSE_BYTES_MAX).then(|| result.clone());
+    Record::json(
+        receipt_key(submission),
+        Some(&Receipt { incarnation: submission.incarnation, number: submission.number, result }),
+    )
 }
 
 /// For each key, an offset of the metadata log from which on no command has written it.
@@ -140,40 +131,36 @@ impl Sessions {
     }
 }
 
-impl Node {
-    /// Whether the cluster's feature level allows [`execute`](Self::execute).
-    #[must_use]
-    pub fn can_execute(&self) -> bool {
-        self.feature_level() >= FEATURE_LEVEL_2
+impl MetadataLog {
+    pub(crate) fn can_execute(&self) -> bool {
+        self.local.feature_level() >= FEATURE_LEVEL_2
     }
 
-    /// Has the controller [validate](super::Host::validate) a command of less than 16 MiB and commit the
-    /// result, at most once. Returns the host's response when the change is applied, as
-    /// [`change`](Self::change) does.
-    ///
-    /// # Errors
-    /// [`ChangeError`].
-    pub async fn execute(&self, command: String, limit: Duration) -> Result<(Outcome, String), ChangeError> {
+    pub(crate) async fn execute(
+        self: &Arc<Self>,
+        command: String,
+        limit: Duration,
+    ) -> Result<(Outcome, String), ChangeError> {
         if !self.can_execute() {
             return Err(ChangeError::Refused(format!("commands need feature level {FEATURE_LEVEL_2}")));
         }
         let deadline = Instant::now() + limit;
         let (session, mut number) =
-            timeout_at(deadline, self.0.sessions.take()).await.map_err(|_| ChangeError::Timeout)?;
+            timeout_at(deadline, self.sessions.take()).await.map_err(|_| ChangeError::Timeout)?;
         *number += 1;
-        let (node, incarnation) = (self.id(), self.0.registration.incarnation);
-        let sent_after = *self.0.applied.borrow();
+        let (node, incarnation) = (self.local.id, self.local.registration.incarnation);
+        let sent_after = self.local.applied.end();
         let mut submission = Submission { node, incarnation, session, number: *number, sent_after, command };
         let (outcome, response) = loop {
             let call = Call::Execute(submission.clone());
-            match self.call_role(|| self.controller(), &call, deadline).await?.0 {
+            match self.call_controller(&call, deadline).await?.0 {
                 Reply::Executed(outcome, response) => break (outcome, response),
                 Reply::Decided(conflict) if Instant::now() < deadline => submission.sent_after = conflict.end,
                 _ => return Err(ChangeError::Timeout),
             }
         };
         drop(number);
-        self.wait_until_applied(outcome.end, deadline).await?;
+        self.local.applied.wait_for(outcome.end, deadline).await?;
         self.settle(outcome.end).await;
         Ok((outcome, response))
     }

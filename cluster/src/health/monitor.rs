@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use thalweg::{AppendError, Log, ShardProgress};
+
+use crate::messages::Problem;
 
 /// A disk has stalled when writes have waited this long without any progress.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
@@ -15,40 +16,6 @@ const SAMPLES: usize = 40;
 const NS_PER_BYTE: u64 = 10;
 /// Reasons travel in every heartbeat.
 const REASON_CHARS_MAX: usize = 300;
-
-/// What can be wrong with a process that runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Problem {
-    /// The disk has no room for records.
-    DiskFull,
-    /// The log can't make files for another reason.
-    DiskFailing,
-    /// The disk stores nothing, not even metadata.
-    DiskStalled,
-    /// The disk is far slower than those of the other nodes.
-    DiskSlow,
-    /// There are no file descriptors for new clients.
-    Descriptors,
-    /// The object store does not respond.
-    Store,
-    /// A node that others reach does not respond.
-    Peer,
-}
-
-impl Problem {
-    /// Each with its name in metrics.
-    pub const ALL: &[(Problem, &str)] = &[
-        (Problem::DiskFull, "disk_full"),
-        (Problem::DiskFailing, "disk_failing"),
-        (Problem::DiskStalled, "disk_stalled"),
-        (Problem::DiskSlow, "disk_slow"),
-        (Problem::Descriptors, "descriptors"),
-        (Problem::Store, "store"),
-        (Problem::Peer, "peer"),
-    ];
-}
 
 /// The present problems of a process. It finds those of the disk itself, and is told of the others.
 #[derive(Debug, Default)]

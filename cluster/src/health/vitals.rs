@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::health::monitor::median;
+use crate::health::triage::{Triage, View, cut_off_from};
+use crate::health::{Health, Liveness, Monitor, TICK};
 use crate::image::{Demotion, FEATURE_LEVEL_2, NodeId};
-use crate::node::health::{Health, TICK};
-use crate::node::messages::{Heartbeat, Reply, Vitals};
-use crate::node::monitor::median;
-use crate::node::triage::{Triage, View, cut_off_from};
-use crate::node::{Monitor, Node, Problem};
+use crate::messages::{Heartbeat, Problem, Reply, Vitals};
 
 /// A disk is slow if so many sampled commits take at least this long, and this many times its peers' median.
 const SLOW_SAMPLES_MIN: usize = 5;
@@ -30,47 +29,42 @@ struct State {
     cut_off_ticks: u32,
 }
 
-impl Node {
-    /// This node's problems. The program adds those that only it can see.
-    #[must_use]
-    pub fn monitor(&self) -> &Arc<Monitor> {
-        &self.0.checkup.monitor
+impl Health {
+    pub(crate) fn monitor(&self) -> &Arc<Monitor> {
+        &self.checkup.monitor
     }
 
-    /// Whether this node leaves its roles to healthier ones.
-    #[must_use]
-    pub fn is_demoted(&self) -> bool {
-        self.0.quorum.state().image.demotion(self.id()).is_some()
-    }
-
-    /// What is wrong with a member that responds, in sentences for operators.
-    #[must_use]
-    pub fn problems(&self, id: NodeId) -> Vec<String> {
+    pub(crate) fn problems(&self, id: NodeId) -> Vec<String> {
         let Some(vitals) = self.checkup().view.get(&id).cloned() else { return Vec::new() };
         let mut problems = Vec::from_iter(vitals.problems.into_values());
-        if self.0.quorum.state().image.demotion(id).is_some() {
+        if self.local.quorum.state().image.demotion(id).is_some() {
             problems.push("demoted: other nodes have its roles until it has been healthy for a while".into());
         }
         problems
     }
 
     fn checkup(&self) -> MutexGuard<'_, State> {
-        self.0.checkup.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checkup.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// See [`Triage::verdict`].
-    pub(super) fn verdict(&self, id: NodeId) -> Option<(u64, Option<Demotion>)> {
+    pub(crate) fn verdict(&self, id: NodeId) -> Option<(u64, Option<Demotion>)> {
         self.checkup().triage.verdict(id)
     }
 
     /// See [`Triage::is_stalled`].
-    pub(super) fn is_stalled(&self, id: NodeId) -> bool {
+    pub(crate) fn is_stalled(&self, id: NodeId) -> bool {
         self.checkup().triage.is_stalled(id)
     }
 
     /// The response to a heartbeat.
     pub(super) fn with_vitals(&self, heartbeat: Heartbeat) -> Reply {
-        match self.checkup().view.get(&self.id()).filter(|_| self.feature_level() >= FEATURE_LEVEL_2) {
+        match self
+            .checkup()
+            .view
+            .get(&self.local.id)
+            .filter(|_| self.local.feature_level() >= FEATURE_LEVEL_2)
+        {
             Some(vitals) => Reply::Vitals(heartbeat, vitals.clone()),
             None => Reply::Heartbeat(heartbeat),
         }
@@ -78,21 +72,22 @@ impl Node {
 
     /// Called at each tick.
     pub(super) fn check_vitals(&self) {
-        let (monitor, quorum, mut view) = (self.monitor(), self.0.quorum.state(), self.0.peers.vitals());
-        monitor.sample(&self.0.log, TICK);
+        let (monitor, quorum, mut view) = (self.monitor(), self.local.quorum.state(), self.peers.vitals());
+        monitor.sample(&self.local.log, TICK);
         monitor.set(Problem::DiskSlow, slowness(monitor, &view));
         // A node registers only once it is in the metadata log's ISR, so it must not be demoted earlier.
-        if *self.0.is_registered.borrow() {
-            let is_silent =
-                |id: &NodeId| *id != self.id() && !matches!(self.0.peers.health(*id), Health::Alive(..));
+        if self.local.applied.is_registered() {
+            let is_silent = |id: &NodeId| {
+                *id != self.local.id && !matches!(self.peers.liveness(*id), Liveness::Alive(..))
+            };
             let unreachable = quorum.members.keys().copied().filter(is_silent).collect();
             view.insert(
-                self.id(),
+                self.local.id,
                 Vitals { problems: monitor.problems(), commit_us: monitor.commit_us(1), unreachable },
             );
         }
-        let (cut_off, mut state) = (cut_off_from(&view, self.id()), self.checkup());
-        state.triage.tick(&view, &quorum.image, self.0.config.failure_timeout());
+        let (cut_off, mut state) = (cut_off_from(&view, self.local.id), self.checkup());
+        state.triage.tick(&view, &quorum.image, self.local.config.failure_timeout());
         state.view = view;
         state.cut_off_ticks = if cut_off.is_empty() { 0 } else { state.cut_off_ticks.saturating_add(1) };
         let reason = (state.cut_off_ticks >= CUT_OFF_TICKS_MIN).then(|| {

@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 use thalweg::{LeaderEpoch, Log, Offset, Replica};
 
 use crate::config::METADATA_CHECKPOINTS;
+use crate::error::NodeError;
+use crate::ids::{ClusterId, METADATA_NAME, Member};
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
-use crate::node::bootstrap::FORMING_KEY;
-use crate::node::group_commit::batches;
-use crate::node::identity::{ClusterId, Identity, Stage, unusable};
-use crate::node::records::{Metadata, REBUILT_KEY, Record, feature_level};
-use crate::node::{METADATA_NAME, Member, NodeError};
-use crate::quorum::{self, state::Seed};
+use crate::membership::bootstrap::FORMING_KEY;
+use crate::membership::identity::{Identity, Stage, unusable};
+use crate::messages::Seed;
+use crate::metadata_log::batches;
+use crate::quorum;
+use crate::records::{Metadata, REBUILT_KEY, Record, feature_level};
 
 /// Metadata that was restored may be behind, so its epochs leap past any that were given out since.
 const EPOCH_LEAP: u32 = 10_000;

@@ -15,9 +15,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::image::{Change, NodeId, PartitionKey};
-use crate::node::messages::Lane;
-use crate::node::runner::Runner;
-use crate::node::{Host, Node};
+use crate::local::Local;
+use crate::messages::Lane;
+use crate::metadata_log::runner::Runner;
+use crate::metadata_log::{Host, MetadataLog};
 use crate::replication::{Frame, Replicator, Standing};
 
 /// Inputs that may wait for a shard's task. Further ones are dropped, as a network may, and sent again.
@@ -48,7 +49,7 @@ impl Replicators {
 
 /// The driver's side. Dropping it ends the tasks.
 pub(super) struct Shards {
-    node: Node,
+    local: Arc<Local>,
     host: Arc<dyn Host>,
     replicators: Replicators,
     inputs: Vec<mpsc::Sender<Input>>,
@@ -65,21 +66,22 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    pub(super) fn start(node: Node, host: Arc<dyn Host>) -> Shards {
-        let (config, registration) = (node.0.config.replication(), node.0.registration.clone());
+    pub(super) fn start(shared: &Arc<MetadataLog>, host: Arc<dyn Host>) -> Shards {
+        let local = shared.local.clone();
+        let (config, registration) = (local.config.replication(), local.registration.clone());
         let whole =
-            Replicator::with_replicas(config, node.id(), registration, node.0.log.clone(), host.clone());
+            Replicator::with_replicas(config, local.id, registration, local.log.clone(), host.clone());
         let replicators = Replicators(Arc::new(RwLock::new(whole.into_shards().map(Mutex::new).collect())));
         let ((handed_over, handovers), started) = (mpsc::unbounded_channel(), Instant::now());
         let (mut inputs, mut tasks) = (Vec::new(), JoinSet::new());
-        for shard in 0..node.0.log.shards() {
+        for shard in 0..local.log.shards() {
             let ((input, queue), runner) =
-                (mpsc::channel(INPUTS_MAX), Runner::new(node.clone(), Lane::Data, started));
+                (mpsc::channel(INPUTS_MAX), Runner::new(shared.clone(), Lane::Data, started));
             inputs.push(input);
             tasks.spawn(run(shard, replicators.clone(), runner, queue, handed_over.clone()));
         }
         Shards {
-            node,
+            local,
             host,
             replicators,
             counts: vec![0; inputs.len()],
@@ -161,7 +163,7 @@ impl Shards {
                 };
                 keys.push(*key);
                 let owner = match assignment {
-                    Some(it) if it.replicas.contains(&self.node.id()) => Some(self.assign(*key)),
+                    Some(it) if it.replicas.contains(&self.local.id) => Some(self.assign(*key)),
                     Some(_) => self.owners.get(key).copied(),
                     None => self.owners.remove(key).inspect(|shard| self.counts[*shard] -= 1),
                 };
@@ -180,9 +182,9 @@ impl Shards {
                 self.send(shard, Input::Poll);
             }
             self.standing = replicators[0].standing();
-            if self.standing == Standing::Registered && !*self.node.0.is_registered.borrow() {
+            if self.standing == Standing::Registered && !self.local.applied.is_registered() {
                 self.host.registered();
-                self.node.0.is_registered.send_replace(true);
+                self.local.applied.set_registered();
             }
             self.tell_host(replicators, keys);
         });
@@ -192,8 +194,8 @@ impl Shards {
     fn assign(&mut self, key: PartitionKey) -> usize {
         *self.owners.entry(key).or_insert_with(|| {
             // A later change may have deleted it, and the host is asked only about partitions that exist.
-            let name = self.node.assignment(key).map(|_| self.host.locate(key).0);
-            let stored = name.and_then(|name| Some(self.node.0.log.partition(&name).ok()?.shard()));
+            let name = self.local.assignment(key).map(|_| self.host.locate(key).0);
+            let stored = name.and_then(|name| Some(self.local.log.partition(&name).ok()?.shard()));
             let fewest = || (0..self.counts.len()).min_by_key(|shard| self.counts[*shard]);
             let shard = stored.or_else(fewest).expect("a log has a shard");
             self.counts[shard] += 1;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,21 +11,23 @@ use thalweg::{FetchOptions, Offset, Ticket, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
+use crate::error::NodeError;
+use crate::ids::{METADATA, METADATA_NAME};
 use crate::image::{Change, NodeId, PartitionKey};
-use crate::node::commands::Submission;
-use crate::node::deciding::Deciding;
-use crate::node::messages::{Lane, Proposal, Reply};
-use crate::node::records::{self, BARRIER_KEY, Record, THROTTLE_KEY};
-use crate::node::runner::Runner;
-use crate::node::shards::Shards;
-use crate::node::{Host, METADATA, METADATA_NAME, Node, NodeError, duties};
+use crate::local::Local;
+use crate::messages::{Lane, Proposal, Reply, Submission};
+use crate::metadata_log::deciding::Deciding;
+use crate::metadata_log::runner::Runner;
+use crate::metadata_log::shards::Shards;
+use crate::metadata_log::{Host, MetadataLog, duties};
+use crate::records::{self, BARRIER_KEY, Record, THROTTLE_KEY};
 use crate::replication::{Frame, Leadership, Replicator, Standing, is_corrupt};
 
 /// Events that are taken before the replicators act and other tasks get a turn.
 const EVENTS_AT_ONCE: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-pub(super) enum Event {
+pub(crate) enum Event {
     Frame(Lane, Frame),
     Reconnected(NodeId),
     QuorumChanged,
@@ -53,8 +55,9 @@ enum Role {
     Failed,
 }
 
-pub(super) struct Driver {
-    node: Node,
+pub(crate) struct Driver {
+    local: Arc<Local>,
+    shared: Arc<MetadataLog>,
     host: Arc<dyn Host>,
     events: mpsc::Receiver<Event>,
     metadata: Replicator,
@@ -69,19 +72,25 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(node: Node, host: Arc<dyn Host>, events: mpsc::Receiver<Event>) -> Driver {
-        let (config, registration) = (node.0.config.metadata_replication(), node.0.registration.clone());
+    pub(crate) fn new(
+        shared: Arc<MetadataLog>,
+        host: Arc<dyn Host>,
+        events: mpsc::Receiver<Event>,
+    ) -> Driver {
+        let (config, registration) =
+            (shared.local.config.metadata_replication(), shared.local.registration.clone());
         Driver {
             metadata: Replicator::with_replicas(
                 config,
-                node.id(),
+                shared.local.id,
                 registration,
-                node.0.log.clone(),
+                shared.local.log.clone(),
                 host.clone(),
             ),
-            runner: Runner::new(node.clone(), Lane::Metadata, Instant::now()),
-            data: Shards::start(node.clone(), host.clone()),
-            node,
+            runner: Runner::new(shared.clone(), Lane::Metadata, Instant::now()),
+            data: Shards::start(&shared, host.clone()),
+            local: shared.local.clone(),
+            shared,
             host,
             events,
             role: Role::Follower,
@@ -91,7 +100,7 @@ impl Driver {
         }
     }
 
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let ended = poll_fn(|context| {
             self.turn(context)?;
             self.closing.take().map_or(Poll::Pending, |closed| Poll::Ready(Ok(closed)))
@@ -101,7 +110,7 @@ impl Driver {
                 tokio::join!(self.metadata.close(), self.data.close());
                 let _ = closed.send(());
             }
-            Err(error) => self.node.fail(error),
+            Err(error) => self.local.fail(error),
         }
     }
 
@@ -122,19 +131,19 @@ impl Driver {
         }
         self.data.poll(context);
         self.settle();
-        if !*self.node.0.is_metadata_proven.borrow() && self.metadata.is_proven(METADATA) {
-            self.node.0.is_metadata_proven.send_replace(true);
+        if !*self.shared.is_proven.borrow() && self.metadata.is_proven(METADATA) {
+            self.shared.is_proven.send_replace(true);
         }
         self.advance_role(context);
         if [self.metadata.standing(), self.data.standing()].contains(&Standing::Replaced) && self.is_member()
         {
-            return Err(NodeError::replaced(self.node.id()));
+            return Err(NodeError::replaced(self.local.id));
         }
         Ok(())
     }
 
     fn is_member(&self) -> bool {
-        self.node.0.quorum.state().members.contains_key(&self.node.id())
+        self.local.quorum.state().members.contains_key(&self.local.id)
     }
 
     fn take(&mut self, event: Event) -> Result<(), NodeError> {
@@ -157,7 +166,7 @@ impl Driver {
             Event::Tick(count) => match &self.role {
                 Role::Failed => self.change_role(self.metadata.leadership(METADATA)),
                 Role::Controller(deciding) => {
-                    duties::of_controller(&self.node, deciding, self.controls_since, count)
+                    duties::of_controller(&self.shared.health, deciding, self.controls_since, count)
                         .into_iter()
                         .for_each(|proposal| self.decide(|it, _| it.decide(proposal), None));
                 }
@@ -168,21 +177,21 @@ impl Driver {
     }
 
     fn learn_feature_level(&mut self, level: u32) -> Result<(), NodeError> {
-        self.node.learn_feature_level(level)?;
+        self.local.learn_feature_level(level)?;
         self.metadata.set_feature_level(level);
         self.data.set_feature_level(level);
         Ok(())
     }
 
     fn follow_quorum(&mut self) -> Result<(), NodeError> {
-        let state = self.node.0.quorum.state();
+        let state = self.local.quorum.state();
         self.learn_feature_level(state.feature_level())?;
         let changes = self.metadata.image().changes_to(&state.image);
         for change in &changes {
             if let Change::Node(id, node) = change
                 && self.metadata.image().incarnation(*id) != Some(node.registration.incarnation)
             {
-                self.node.0.peers.restarted(*id, node.registration.incarnation);
+                self.shared.health.peers.restarted(*id, node.registration.incarnation);
             }
         }
         self.metadata.apply(&changes);
@@ -191,35 +200,30 @@ impl Driver {
     }
 
     fn apply(&mut self, records: &[Record], end: Offset) -> Result<(), NodeError> {
-        let changes = {
-            let mut metadata = self.node.0.metadata.write().unwrap_or_else(PoisonError::into_inner);
-            metadata.end = end;
-            metadata.apply(records)?
-        };
-        let level = records::feature_level(&self.node.metadata().values);
+        let changes = self.local.applied.apply(records, end)?;
+        let level = records::feature_level(&self.local.applied.metadata().values);
         self.learn_feature_level(level)?;
         let (mut partitions, mut elected) = (Vec::new(), Vec::new());
         for change in &changes {
             if let Change::Partition(key, assignment) = change {
                 partitions.push(*key);
-                elected
-                    .extend(assignment.iter().filter(|it| it.leader == Some(self.node.id())).map(|_| *key));
+                elected.extend(assignment.iter().filter(|it| it.leader == Some(self.local.id)).map(|_| *key));
             }
         }
         if records.iter().any(|record| record.key == THROTTLE_KEY) {
-            let rate = self.node.metadata().get(THROTTLE_KEY);
-            self.data.set_move_rate(rate.or(Some(self.node.0.config.move_bytes_per_s)));
+            let rate = self.local.applied.metadata().get(THROTTLE_KEY);
+            self.data.set_move_rate(rate.or(Some(self.local.config.move_bytes_per_s)));
         }
         self.data.apply(changes, || self.host.apply(records, &partitions));
         self.unsettled.push_back((end, elected));
-        self.node.0.applied.send_replace(end);
+        self.local.applied.set_end(end);
         Ok(())
     }
 
     fn settle(&mut self) {
         while let Some((end, keys)) = self.unsettled.front_mut() {
             let is_done = |key: &mut PartitionKey| {
-                let led = self.node.assignment(*key).filter(|it| it.leader == Some(self.node.id()));
+                let led = self.local.assignment(*key).filter(|it| it.leader == Some(self.local.id));
                 led.is_none_or(|it| match it.is_external {
                     true => self.host.leads_external(*key),
                     false => self.data.leads(*key),
@@ -229,14 +233,14 @@ impl Driver {
             if !keys.is_empty() {
                 return;
             }
-            self.node.0.settled.send_replace(*end);
+            self.shared.settled.send_replace(*end);
             self.unsettled.pop_front();
         }
     }
 
     fn change_role(&mut self, leadership: Option<Leadership>) {
         self.role = leadership.map_or(Role::Follower, |leadership| {
-            let barrier = Record::json(BARRIER_KEY.into(), Some(&self.node.id())).into_stored();
+            let barrier = Record::json(BARRIER_KEY.into(), Some(&self.local.id)).into_stored();
             let ticket = leadership.append(barrier);
             Role::Elected(leadership, ticket)
         });
@@ -255,10 +259,11 @@ impl Driver {
             self.role = Role::Failed;
         }
         if let Role::CatchingUp(leadership, barrier) = &self.role
-            && *self.node.0.applied.borrow() >= *barrier
+            && self.local.applied.end() >= *barrier
         {
             tracing::info!(epoch = leadership.epoch().0, "this node is now the controller");
-            let (metadata, limit) = (self.node.metadata().clone(), self.node.level_1_batch_bytes_max());
+            let (metadata, limit) =
+                (self.local.applied.metadata().clone(), self.local.level_1_batch_bytes_max());
             self.controls_since = Instant::now();
             self.role = Role::Controller(Box::new(Deciding::new(leadership.clone(), metadata, limit)));
         }
@@ -285,13 +290,13 @@ impl Driver {
 
 /// Passes the committed records of the metadata log to the driver, always up to the high watermark: a part of
 /// a compacted log is no state that the cluster ever had.
-pub(super) async fn read_metadata(node: Node) -> Result<(), NodeError> {
+pub(crate) async fn read_metadata(shared: Arc<MetadataLog>) -> Result<(), NodeError> {
     // An old copy may be replaced because it lacks tombstones, and its keys would then stay in memory.
-    let _ = node.0.is_metadata_proven.subscribe().wait_for(|is_proven| *is_proven).await;
+    let _ = shared.is_proven.subscribe().wait_for(|is_proven| *is_proven).await;
     let (mut next, mut records) = (Offset(0), Vec::new());
     loop {
         // The replicator creates the replica, and may replace it.
-        let Ok(partition) = node.0.log.partition(METADATA_NAME) else {
+        let Ok(partition) = shared.local.log.partition(METADATA_NAME) else {
             sleep(RETRY_AFTER).await;
             continue;
         };
@@ -306,7 +311,7 @@ pub(super) async fn read_metadata(node: Node) -> Result<(), NodeError> {
             next = fetched.next;
             if next >= fetched.end {
                 drop(fetched);
-                let _ = node.0.events.send(Event::Records(std::mem::take(&mut records), next)).await;
+                let _ = shared.events.send(Event::Records(std::mem::take(&mut records), next)).await;
             }
         };
         if is_corrupt(&error) {

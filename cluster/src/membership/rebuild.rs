@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
@@ -20,11 +21,14 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use crate::config::ClusterConfig;
+use crate::error::NodeError;
+use crate::ids::{ClusterId, Member};
 use crate::image::NodeId;
-use crate::node::announcing::{ANNOUNCE_EVERY, announce_to, invalid_addresses};
-use crate::node::identity::{Identity, Stage, unusable};
-use crate::node::readiness::Waiting;
-use crate::node::{ClusterId, Member, Node, NodeError, mark_repaired};
+use crate::membership::Membership;
+use crate::membership::announcing::{ANNOUNCE_EVERY, announce_to, invalid_addresses};
+use crate::membership::founding::mark_repaired;
+use crate::membership::identity::{Identity, Stage, unusable};
+use crate::membership::readiness::Waiting;
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
 use crate::peer::wire::within;
@@ -53,12 +57,12 @@ pub(super) struct Rebuilds {
 }
 
 /// Resolves when the node may begin to serve clients, which is never if it is superseded.
-pub(super) async fn confirm_join(node: &Node) {
-    let (own, rebuilds) = (&node.0.dialer.cluster, &node.0.rebuilds);
+pub(super) async fn confirm_join(node: &Membership) {
+    let (own, rebuilds) = (&node.local.dialer.cluster, &node.rebuilds);
     let next = ClusterId { generation: own.generation.saturating_add(1), ..own.clone() };
     // That member's greeting may arrive only after the other survivors have formed a majority.
-    let is_rebuilt = |id| node.0.peers.trouble(id) == Some(outdated(node.id()));
-    while node.members().into_keys().any(is_rebuilt) && refusing_member(node, &next).await.is_none() {
+    let is_rebuilt = |id| node.health.peers.trouble(id) == Some(outdated(node.local.id));
+    while node.local.members().into_keys().any(is_rebuilt) && refusing_member(node, &next).await.is_none() {
         sleep(ANNOUNCE_EVERY).await;
     }
     let _verified = rebuilds.verifying.lock().await;
@@ -66,9 +70,9 @@ pub(super) async fn confirm_join(node: &Node) {
 }
 
 /// Fails if this node refuses a rebuilt quorum.
-pub(super) fn check_replaceable(node: &Node) -> Result<(), Rejection> {
-    let Rebuilds { has_joined, has_refused, .. } = &node.0.rebuilds;
-    let is_serving = has_joined.load(Ordering::Relaxed) && node.lost_majority().is_none();
+pub(super) fn check_replaceable(node: &Membership) -> Result<(), Rejection> {
+    let Rebuilds { has_joined, has_refused, .. } = &node.rebuilds;
+    let is_serving = has_joined.load(Ordering::Relaxed) && node.health.lost_majority().is_none();
     if is_serving && !has_refused.swap(true, Ordering::Relaxed) {
         tracing::warn!("refused a quorum that `cluster recover-quorum` has rebuilt: this one has a majority");
     }
@@ -76,14 +80,14 @@ pub(super) fn check_replaceable(node: &Node) -> Result<(), Rejection> {
 }
 
 /// Responds to the greeting of a rebuilt quorum, and has it [verified](follow).
-pub(super) fn respond(node: &Node, greeting: &Greeting) -> Result<(), Rejection> {
+pub(super) fn respond(node: &Membership, greeting: &Greeting) -> Result<(), Rejection> {
     check_replaceable(node)?;
-    node.0.rebuilds.greeting.send_replace(Some(greeting.clone()));
-    Err(Rejection::Other(format!("node {} has not joined the rebuilt quorum; see its log", node.id())))
+    node.rebuilds.greeting.send_replace(Some(greeting.clone()));
+    Err(Rejection::Other(format!("node {} has not joined the rebuilt quorum; see its log", node.local.id)))
 }
 
 /// Fails if this start would found a rebuilt quorum beside another one.
-pub(super) async fn check_start(
+pub(crate) async fn check_start(
     identity: &Identity,
     data_dir: &Path,
     transport: &Transport,
@@ -97,12 +101,9 @@ pub(super) async fn check_start(
 }
 
 /// Stops a rebuilt node that a peer refuses, unless others have joined it.
-pub(super) fn stop_if_refused(node: &Node, peer: NodeId, error: &io::Error) {
-    if is_rejection(error, STILL_RUNNING) && node.0.quorum.voters() == [node.id()].into() {
-        // Under the lock, because several links may be refused at once.
-        node.0.failure.send_modify(|failure| {
-            failure.get_or_insert_with(|| withdraw(&node.0.data_dir, &format!("node {peer}")));
-        });
+pub(super) fn stop_if_refused(node: &Membership, peer: NodeId, error: &io::Error) {
+    if is_rejection(error, STILL_RUNNING) && node.local.quorum.voters() == [node.local.id].into() {
+        node.local.fail_with(|| withdraw(&node.local.data_dir, &format!("node {peer}")));
     }
 }
 
@@ -137,21 +138,23 @@ async fn ask_members(
     announce_to(others, &question, transport, config).await.into_iter().find(rejects).map(|it| it.0)
 }
 
-async fn refusing_member(node: &Node, rebuilt: &ClusterId) -> Option<String> {
-    let (Dialer { transport, .. }, config) = (&node.0.dialer, &node.0.config);
-    ask_members(rebuilt, node.members(), transport, config, &[STILL_RUNNING.into()]).await
+async fn refusing_member(node: &Membership, rebuilt: &ClusterId) -> Option<String> {
+    let (Dialer { transport, .. }, config) = (&node.local.dialer, &node.local.config);
+    ask_members(rebuilt, node.local.members(), transport, config, &[STILL_RUNNING.into()]).await
 }
 
 /// Ends the node once it has verified a rebuilt quorum, which its next start then joins.
-pub(super) async fn follow(node: Node) -> Result<(), NodeError> {
-    let (mut greetings, warnings) = (node.0.rebuilds.greeting.subscribe(), Waiting::default());
+pub(crate) async fn follow(node: Arc<Membership>) -> Result<(), NodeError> {
+    let (mut greetings, warnings) = (node.rebuilds.greeting.subscribe(), Waiting::default());
     while greetings.changed().await.is_ok() {
         let Some(Greeting { from, cluster, .. }) = greetings.borrow_and_update().clone() else { continue };
-        let verifying = node.0.rebuilds.verifying.lock().await;
+        let verifying = node.rebuilds.verifying.lock().await;
         let Err(reason) = verify(&node, from, &cluster).await else {
-            let identity = Identity { node: node.id(), cluster, stage: Stage::Superseded };
+            let identity = Identity { node: node.local.id, cluster, stage: Stage::Superseded };
             let reason = "the quorum has been rebuilt on another node; start this node again to rejoin";
-            node.fail(identity.save(&node.0.data_dir).err().unwrap_or(NodeError::Excluded(reason.into())));
+            node.local.fail(
+                identity.save(&node.local.data_dir).err().unwrap_or(NodeError::Excluded(reason.into())),
+            );
             return std::future::pending().await;
         };
         drop(verifying);
@@ -161,9 +164,9 @@ pub(super) async fn follow(node: Node) -> Result<(), NodeError> {
     Ok(())
 }
 
-async fn verify(node: &Node, caller: NodeId, rebuilt: &ClusterId) -> Result<(), String> {
+async fn verify(node: &Membership, caller: NodeId, rebuilt: &ClusterId) -> Result<(), String> {
     // A node that no Raft leader has reached knows no member, and has no metadata to lose.
-    if node.0.quorum.voters().is_empty() && node.0.quorum.last_entry().1 == 0 {
+    if node.local.quorum.voters().is_empty() && node.local.quorum.last_entry().1 == 0 {
         return Ok(());
     }
     if !is_rebuilt_at_known_address(node, caller).await {
@@ -177,13 +180,13 @@ async fn verify(node: &Node, caller: NodeId, rebuilt: &ClusterId) -> Result<(), 
     }
 }
 
-async fn is_rebuilt_at_known_address(node: &Node, peer: NodeId) -> bool {
-    let (config, dialer) = (&node.0.config, &node.0.dialer);
+async fn is_rebuilt_at_known_address(node: &Membership, peer: NodeId) -> bool {
+    let (config, dialer) = (&node.local.config, &node.local.dialer);
     let mut addresses = config.seed_addresses();
-    addresses.extend(node.members().remove(&peer).map(|member| member.wal));
+    addresses.extend(node.local.members().remove(&peer).map(|member| member.wal));
     let greet = |address: String| async move {
         let response = within(config.failure_timeout(), dialer.dial(peer, &address, Purpose::Requests)).await;
-        response.is_err_and(|error| is_rejection(&error, &outdated(node.id())))
+        response.is_err_and(|error| is_rejection(&error, &outdated(node.local.id)))
     };
     join_all(addresses.into_iter().map(greet)).await.contains(&true)
 }

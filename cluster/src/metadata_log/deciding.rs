@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use crate::controller::{Controller, Request};
 use crate::image::{Change, Image};
-use crate::node::Host;
-use crate::node::commands::{Executed, LastWrites, Seen, Submission};
-use crate::node::group_commit::GroupCommit;
-use crate::node::messages::{Outcome, Proposal, Reply};
-use crate::node::records::{self, Metadata, Record};
+use crate::messages::{Outcome, Proposal, Reply, Submission};
+use crate::metadata_log::Host;
+use crate::metadata_log::commands::{self, Executed, LastWrites, Seen};
+use crate::metadata_log::group_commit::GroupCommit;
+use crate::records::{self, Metadata, Record};
 use crate::replication::Leadership;
 
 /// More than the record of a partition with a few replicas takes.
@@ -61,7 +61,7 @@ impl Deciding {
         if self.image().incarnation(submission.node) != Some(submission.incarnation) {
             return Reply::Unavailable;
         }
-        let (records, (refusals, response)) = match submission.seen(&self.values) {
+        let (records, (refusals, response)) = match commands::seen(submission, &self.values) {
             Seen::Forgotten => return Reply::Done,
             Seen::Executed(result) => (Vec::new(), result),
             Seen::Never => match self.validate(submission, host) {
@@ -88,7 +88,7 @@ impl Deciding {
         let mut outcome = Outcome::default();
         let mut records = self.records_of(proposal, &mut outcome);
         let result = (outcome.refusals, response);
-        let receipt = submission.receipt(&result);
+        let receipt = commands::receipt(submission, &result);
         records::set(&mut self.values, &receipt);
         records.push(receipt);
         Ok((records, result))

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use thalweg::Offset;
+use thalweg::{LeaderEpoch, Offset};
 
 use crate::controller::{Refusal, Request};
+use crate::ids::Member;
 use crate::image::NodeId;
-use crate::node::commands::Submission;
-use crate::node::{Problem, Record};
-use crate::quorum::state::Command;
+use crate::records::Record;
 
 /// The largest request or response.
 pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -63,6 +62,47 @@ pub struct Outcome {
     pub refusals: BTreeMap<usize, Refusal>,
     /// A key had another value than expected, so nothing changed.
     pub is_conflict: bool,
+}
+
+/// A command of the program on a node, on its way to the controller.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Submission {
+    pub node: NodeId,
+    pub incarnation: u64,
+    pub session: usize,
+    pub number: u64,
+    /// An offset of the metadata log that the sender knew of when it sent this.
+    pub sent_after: Offset,
+    pub command: String,
+}
+
+/// What a cluster's first node starts the quorum with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Seed {
+    pub members: BTreeMap<NodeId, Member>,
+    /// Above every epoch in the metadata log.
+    pub epoch: LeaderEpoch,
+}
+
+/// An entry of the Raft log, in JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Command {
+    /// Has no effect after the first.
+    Found {
+        node: NodeId,
+        directory: u128,
+        seed: Seed,
+    },
+    /// Adds a member, or changes its addresses.
+    AddMember(NodeId, Member),
+    RemoveMember(NodeId),
+    /// Raft no longer counts on a removed member, so the other nodes may refuse it.
+    Retire(NodeId),
+    /// A request about the metadata log.
+    Decide(Request),
+    /// Every member supports this feature level.
+    RaiseFeatureLevel(u32),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -118,6 +158,40 @@ pub(crate) struct Heartbeat {
     pub is_fenced_in_quorum: bool,
     /// Whether its metadata has the caller as fenced, or another process under its id.
     pub has_fenced_caller: bool,
+}
+
+/// What can be wrong with a process that runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Problem {
+    /// The disk has no room for records.
+    DiskFull,
+    /// The log can't make files for another reason.
+    DiskFailing,
+    /// The disk stores nothing, not even metadata.
+    DiskStalled,
+    /// The disk is far slower than those of the other nodes.
+    DiskSlow,
+    /// There are no file descriptors for new clients.
+    Descriptors,
+    /// The object store does not respond.
+    Store,
+    /// A node that others reach does not respond.
+    Peer,
+}
+
+impl Problem {
+    /// Each with its name in metrics.
+    pub const ALL: &[(Problem, &str)] = &[
+        (Problem::DiskFull, "disk_full"),
+        (Problem::DiskFailing, "disk_failing"),
+        (Problem::DiskStalled, "disk_stalled"),
+        (Problem::DiskSlow, "disk_slow"),
+        (Problem::Descriptors, "descriptors"),
+        (Problem::Store, "store"),
+        (Problem::Peer, "peer"),
+    ];
 }
 
 /// Whether a node makes progress.

@@ -1,6 +1,7 @@
 //! Connects a replicator to the clock, the peers and the controller.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -9,11 +10,12 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::calls;
 use crate::controller::Request;
 use crate::image::PartitionKey;
-use crate::node::Node;
-use crate::node::messages::{Lane, Proposal};
-use crate::quorum::state::Command;
+use crate::local::Local;
+use crate::messages::{Command, Lane, Proposal};
+use crate::metadata_log::MetadataLog;
 use crate::replication::{Leadership, Output};
 
 /// Requests of the replicator in one proposal.
@@ -21,7 +23,7 @@ const REQUESTS_AT_ONCE: usize = 2000;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 pub(super) struct Runner {
-    node: Node,
+    shared: Arc<MetadataLog>,
     lane: Lane,
     /// The replicator's requests on their way.
     requests: FuturesUnordered<BoxFuture<'static, ()>>,
@@ -30,9 +32,9 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    pub(super) fn new(node: Node, lane: Lane, started: Instant) -> Runner {
+    pub(super) fn new(shared: Arc<MetadataLog>, lane: Lane, started: Instant) -> Runner {
         Runner {
-            node,
+            shared,
             lane,
             requests: FuturesUnordered::new(),
             started,
@@ -52,12 +54,12 @@ impl Runner {
         output: Output,
     ) -> Vec<(PartitionKey, Option<Leadership>)> {
         for frame in output.frames {
-            if let Some(link) = self.node.0.peers.link(frame.to()) {
+            if let Some(link) = self.shared.health.peers.link(frame.to()) {
                 link.send(self.lane, frame);
             }
         }
         for requests in output.requests.chunks(REQUESTS_AT_ONCE) {
-            self.requests.push(submit(self.node.clone(), self.lane, requests.to_vec()).boxed());
+            self.requests.push(submit(self.shared.clone(), self.lane, requests.to_vec()).boxed());
         }
         while let Poll::Ready(Some(())) = self.requests.poll_next_unpin(context) {}
         // A timer that fires too early costs less than one that is set at every turn.
@@ -74,28 +76,28 @@ impl Runner {
 }
 
 /// Tries to deliver a replicator's requests until the replicator repeats them.
-async fn submit(node: Node, lane: Lane, requests: Vec<Request>) {
-    let deadline = Instant::now() + node.0.config.replication().retry_after;
+async fn submit(shared: Arc<MetadataLog>, lane: Lane, requests: Vec<Request>) {
+    let deadline = Instant::now() + shared.local.config.replication().retry_after;
     if lane == Lane::Metadata {
         for request in requests {
-            let _ = node.command(Command::Decide(request), deadline).await;
+            let _ = calls::command(&shared.health, Command::Decide(request), deadline).await;
         }
         return;
     }
     // A node that is still copying a compacted log lacks keys, and would delete replicas that it must keep.
-    while matches!(requests[..], [Request::Register { .. } | Request::Rejoin { .. }]) && !node.is_in_sync() {
+    while matches!(requests[..], [Request::Register { .. } | Request::Rejoin { .. }])
+        && !is_in_sync(&shared.local)
+    {
         if Instant::now() >= deadline {
             return;
         }
         sleep(RETRY_AFTER).await;
     }
-    let _ = node.propose(&Proposal::of_requests(requests), deadline).await;
+    let _ = shared.propose(&Proposal::of_requests(requests), deadline).await;
 }
 
-impl Node {
-    fn is_in_sync(&self) -> bool {
-        let (state, registration) = (self.0.quorum.state(), &self.0.registration);
-        state.image.incarnation(self.id()) == Some(registration.incarnation)
-            && state.is_in_sync(self.id(), registration.directory)
-    }
+fn is_in_sync(local: &Local) -> bool {
+    let (state, registration) = (local.quorum.state(), &local.registration);
+    state.image.incarnation(local.id) == Some(registration.incarnation)
+        && state.is_in_sync(local.id, registration.directory)
 }

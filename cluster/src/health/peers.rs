@@ -7,22 +7,20 @@
 //! of its own, between the threads that run Raft, so that a busy node is not taken for dead.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 
+use crate::health::TICK;
+use crate::health::triage::View;
+use crate::ids::Member;
 use crate::image::NodeId;
-use crate::node::messages::{Call, Heartbeat, REQUEST_BYTES_MAX, Reply, Vitals};
-use crate::node::triage::View;
-use crate::node::{Member, Node};
+use crate::messages::{Call, Heartbeat, Reply, Vitals};
 use crate::peer::link::Link;
-use crate::peer::transport::{Dialer, Greeting, Process, Purpose};
-use crate::peer::wire;
+use crate::peer::transport::{Greeting, Process};
 
-pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Heartbeats are sent every so many ticks.
 const HEARTBEAT_TICKS: u32 = 2;
 /// A peer that responds only to repeated heartbeats for this many failure timeouts is not merely busy.
@@ -73,39 +71,14 @@ impl Peer {
     }
 }
 
-pub(super) struct Peers {
+pub(crate) struct Peers {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     timeout_ticks: u32,
 }
 
-/// The time until which a node may assume that it has not been fenced. Unlike ticks, it runs out while the
-/// node is paused.
-pub(super) struct Lease {
-    origin: Instant,
-    until_ms: AtomicU64,
-}
-
-impl Lease {
-    pub(super) fn new() -> Lease {
-        Lease { origin: Instant::now(), until_ms: u64::MAX.into() }
-    }
-
-    /// Without an end, it never runs out.
-    pub(super) fn set(&self, until: Option<Instant>) {
-        self.until_ms.store(
-            until.map_or(u64::MAX, |until| (until - self.origin).as_millis() as u64),
-            Ordering::Release,
-        );
-    }
-
-    pub(super) fn has_expired(&self) -> bool {
-        self.origin.elapsed().as_millis() as u64 >= self.until_ms.load(Ordering::Acquire)
-    }
-}
-
 /// What a node knows of a peer.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Health {
+pub(crate) enum Liveness {
     /// It has responded within the failure timeout, and its process has done so for this long.
     Alive(Heartbeat, Duration),
     /// It has had less than the failure timeout to respond.
@@ -125,7 +98,7 @@ impl Peers {
     }
 
     /// Keeps a link to each of `members`, and to no other node.
-    pub(super) fn connect(&self, members: &BTreeMap<NodeId, Member>, start: impl Fn(NodeId, String) -> Link) {
+    pub(crate) fn connect(&self, members: &BTreeMap<NodeId, Member>, start: impl Fn(NodeId, String) -> Link) {
         let mut peers = self.lock();
         peers.retain(|node, peer| members.get(node).is_some_and(|it| it.wal == peer.link.address()));
         for (node, member) in members {
@@ -150,16 +123,16 @@ impl Peers {
         }
     }
 
-    pub(super) fn disconnect(&self) {
+    pub(crate) fn disconnect(&self) {
         self.lock().clear();
     }
 
-    pub(super) fn link(&self, node: NodeId) -> Option<Arc<Link>> {
+    pub(crate) fn link(&self, node: NodeId) -> Option<Arc<Link>> {
         self.lock().get(&node).map(|peer| peer.link.clone())
     }
 
     /// A node has registered a new start, so what was known of its earlier one no longer counts.
-    pub(super) fn restarted(&self, node: NodeId, incarnation: u64) {
+    pub(crate) fn restarted(&self, node: NodeId, incarnation: u64) {
         let is_outdated = |peer: &&mut Peer| peer.last.is_none_or(|last| last.incarnation != incarnation);
         if let Some(peer) = self.lock().get_mut(&node).filter(is_outdated) {
             (peer.silent_ticks, peer.alive_ticks, peer.last, peer.vitals) = (0, 0, None, None);
@@ -168,7 +141,7 @@ impl Peers {
     }
 
     /// Records why a peer can't be reached. It logs that at once, and then every 10 s.
-    pub(super) fn failed(&self, node: NodeId, reason: String) {
+    pub(crate) fn failed(&self, node: NodeId, reason: String) {
         if let Some(peer) = self.lock().get_mut(&node) {
             if peer.trouble.is_none() || peer.warned_ticks >= WARN_EVERY_TICKS {
                 let address = peer.link.address();
@@ -180,7 +153,7 @@ impl Peers {
     }
 
     /// A peer has sent a heartbeat on the connection that began with this greeting.
-    pub(super) fn called(&self, greeting: &Greeting) {
+    pub(crate) fn called(&self, greeting: &Greeting) {
         if let Some(peer) = self.lock().get_mut(&greeting.from) {
             peer.caller = greeting.process;
         }
@@ -188,7 +161,7 @@ impl Peers {
 
     /// The highest feature level that a peer's running process has stated. None if it does not respond.
     pub(super) fn supported_feature_level(&self, node: NodeId) -> Option<u32> {
-        let Health::Alive(heartbeat, _) = self.health(node) else { return None };
+        let Liveness::Alive(heartbeat, _) = self.liveness(node) else { return None };
         let running = self.lock().get(&node)?.caller.filter(|it| it.incarnation == heartbeat.incarnation);
         Some(running.map_or(1, |process| process.feature_level_max))
     }
@@ -209,12 +182,12 @@ impl Peers {
         2 * peers.values().filter(|peer| peer.has_disowned).count() > peers.len()
     }
 
-    pub(super) fn trouble(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn trouble(&self, node: NodeId) -> Option<String> {
         self.lock().get(&node)?.trouble.clone()
     }
 
     /// Collects responses and sends the heartbeats that are due. Returns the peers to which one should be
-    /// [repeated](repeat_heartbeat).
+    /// repeated.
     pub(super) fn tick(&self) -> Vec<NodeId> {
         let (mut late, repeat_ticks) = (Vec::new(), (self.timeout_ticks / 4).max(HEARTBEAT_TICKS));
         for (node, peer) in self.lock().iter_mut() {
@@ -245,9 +218,16 @@ impl Peers {
         late
     }
 
+    /// Takes the response to a repeated heartbeat.
+    pub(super) fn responded(&self, node: NodeId, reply: Reply, asked_at: Instant) {
+        if let Some(peer) = self.lock().get_mut(&node) {
+            peer.take(reply, asked_at);
+        }
+    }
+
     /// Whether most peers have long responded only to repeated heartbeats. They will soon take this node for
     /// dead. Of two nodes, neither can tell which is stuck.
-    pub(super) fn are_links_stuck(&self) -> bool {
+    pub(crate) fn are_links_stuck(&self) -> bool {
         let (peers, late_ticks) = (self.lock(), (BUSY_TIMEOUTS_MAX - 1) * self.timeout_ticks);
         let stuck =
             peers.values().filter(|it| it.silent_ticks < self.timeout_ticks && it.late_ticks >= late_ticks);
@@ -261,53 +241,11 @@ impl Peers {
         alive.filter_map(|(node, peer)| Some((*node, peer.vitals.clone()?))).collect()
     }
 
-    pub(super) fn health(&self, node: NodeId) -> Health {
+    pub(super) fn liveness(&self, node: NodeId) -> Liveness {
         match self.lock().get(&node).filter(|peer| peer.silent_ticks < self.timeout_ticks) {
-            Some(Peer { last: Some(last), alive_ticks, .. }) => Health::Alive(*last, TICK * *alive_ticks),
-            Some(_) => Health::Unknown,
-            None => Health::Dead,
+            Some(Peer { last: Some(last), alive_ticks, .. }) => Liveness::Alive(*last, TICK * *alive_ticks),
+            Some(_) => Liveness::Unknown,
+            None => Liveness::Dead,
         }
     }
-}
-
-/// Sends one heartbeat to a peer's Raft listener.
-pub(super) async fn repeat_heartbeat(node: Node, peer: NodeId) {
-    let Some(member) = node.members().remove(&peer) else { return };
-    let asked_at = Instant::now();
-    if let Ok(reply) =
-        wire::within(node.0.config.failure_timeout(), ask(&node.0.dialer, peer, &member.raft)).await
-        && let Some(peer) = node.0.peers.lock().get_mut(&peer)
-    {
-        peer.take(reply, asked_at);
-    }
-}
-
-async fn ask(dialer: &Dialer, peer: NodeId, address: &str) -> std::io::Result<Reply> {
-    let mut stream = dialer.dial(peer, address, Purpose::Heartbeat).await?;
-    wire::send(&mut stream, wire::encode(&(0_u64, Call::Heartbeat))).await?;
-    Ok(wire::decode::<(u64, Reply)>(&wire::receive(&mut stream, REQUEST_BYTES_MAX).await?)?.1)
-}
-
-#[tokio::test]
-async fn a_node_responds_to_a_repeated_heartbeat_while_its_client_thread_is_blocked() {
-    use crate::config::ClusterConfig;
-    use crate::node::identity::{Identity, Stage};
-    use crate::node::{ClusterId, RunningNode};
-
-    let dir = tempfile::tempdir().unwrap();
-    let engine = thalweg::Engine::open_in_memory(thalweg::Config::small(dir.path())).unwrap();
-    let cluster = ClusterId { id: "test".into(), founder: 1, generation: 0 };
-    Identity { node: 1, cluster, stage: Stage::Member }.save(dir.path()).unwrap();
-    let (port, wal_address) = (tokio::net::TcpSocket::new_v4().unwrap(), ([127, 0, 0, 1], 0).into());
-    port.set_reuseaddr(true).and_then(|()| port.bind(wal_address)).unwrap();
-    let raft_address = port.local_addr().unwrap();
-    let config = ClusterConfig { wal_address, raft_address, ..ClusterConfig::default() };
-    let running = RunningNode::open(1, config, &engine, dir.path(), Vec::new()).await.unwrap();
-
-    let dialer = running.node().0.dialer.clone();
-    let (peer, _threads) = thalweg_remote::threads::Threads::single("peer").unwrap();
-    let (reply, replied) = std::sync::mpsc::channel();
-    peer.spawn(async move { reply.send(ask(&dialer, 1, &raft_address.to_string()).await).is_ok() });
-    assert!(matches!(replied.recv_timeout(Duration::from_secs(120)), Ok(Ok(Reply::Heartbeat(_)))));
-    running.stop().await;
 }

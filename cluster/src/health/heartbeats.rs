@@ -1,0 +1,145 @@
+//! Sends heartbeats, and responds to those of other nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::error::NodeError;
+use crate::health::{Health, Liveness, TICK};
+use crate::image::{FEATURE_LEVEL_2, NodeId};
+use crate::local::Local;
+use crate::messages::{Call, Heartbeat, REQUEST_BYTES_MAX, Reply};
+use crate::peer::transport::{Dialer, Greeting, Purpose};
+use crate::peer::wire;
+
+impl Health {
+    /// Sends heartbeats until the node must stop. It calls `on_tick` with the number of each tick.
+    pub(crate) async fn run(self: Arc<Self>, on_tick: impl Fn(u64)) -> Result<(), NodeError> {
+        let (mut ticks, mut repeated) = (interval(TICK), JoinSet::new());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for count in 0.. {
+            ticks.tick().await;
+            while repeated.try_join_next().is_some() {}
+            for peer in
+                self.peers.tick().into_iter().filter(|_| self.local.feature_level() >= FEATURE_LEVEL_2)
+            {
+                repeated.spawn(self.clone().repeat_heartbeat(peer));
+            }
+            self.check_vitals();
+            let is_isolated = self.has_lost_contact();
+            if self
+                .is_isolated
+                .send_if_modified(|before| std::mem::replace(before, is_isolated) != is_isolated)
+            {
+                tracing::info!(is_isolated, "the contact with the cluster has changed");
+            }
+            self.lease.set(self.lease_end());
+            if self.peers.is_disowned() {
+                return Err(NodeError::replaced(self.local.id));
+            }
+            if let Some(reason) = self.local.quorum.failure() {
+                return Err(NodeError::Quorum(
+                    self.local.log.ended().map_or(reason, |halted| halted.to_string()),
+                ));
+            }
+            on_tick(count);
+        }
+        Ok(())
+    }
+
+    /// Whether most voters are silent, or a node with newer metadata says that this one is fenced.
+    fn has_lost_contact(&self) -> bool {
+        let (voters, applied) = (self.local.quorum.voters(), self.local.applied.end());
+        let peers: Vec<_> = voters.iter().map(|id| self.liveness(*id)).collect();
+        let knows_better = |peer: &Liveness| match peer {
+            Liveness::Alive(it, _) => it.has_fenced_caller && it.applied > applied,
+            _ => false,
+        };
+        2 * peers.iter().filter(|peer| matches!(peer, Liveness::Dead)).count() >= voters.len().max(1)
+            || peers.iter().any(knows_better)
+    }
+
+    /// The failure timeout after the last contact with a majority of the voters. A sole voter needs no lease.
+    fn lease_end(&self) -> Option<Instant> {
+        let voters = self.local.quorum.voters();
+        let mut contacts = Vec::from_iter(voters.iter().filter_map(|id| self.peers.confirmed_at(*id)));
+        contacts.sort_unstable();
+        let needed = voters.len() / 2 + usize::from(!voters.contains(&self.local.id));
+        Some(*contacts.iter().nth_back(needed.checked_sub(1)?)? + self.local.config.failure_timeout())
+    }
+
+    /// Sends one heartbeat to a peer's Raft listener.
+    async fn repeat_heartbeat(self: Arc<Self>, peer: NodeId) {
+        let Some(member) = self.local.members().remove(&peer) else { return };
+        let (asked_at, asking) = (Instant::now(), ask(&self.local.dialer, peer, &member.raft));
+        if let Ok(reply) = wire::within(self.local.config.failure_timeout(), asking).await {
+            self.peers.responded(peer, reply, asked_at);
+        }
+    }
+
+    /// A node id is not enough to judge a caller: its successor may be running beside it.
+    pub(crate) fn respond(&self, caller: &Greeting, connected_at: Instant) -> Reply {
+        let is_other = |incarnation: u64| caller.process.is_some_and(|it| it.incarnation != incarnation);
+        // Only a caller that names its process knows this response.
+        if self.peers.incarnation_since(caller.from, connected_at).is_some_and(is_other) {
+            return Reply::Replaced;
+        }
+        let mut heartbeat = self.heartbeat(caller.from);
+        if let Some(known) =
+            self.local.applied.metadata().image.nodes.get(&caller.from).map(|it| &it.registration)
+        {
+            heartbeat.has_fenced_caller |= known.directory != caller.directory || is_other(known.incarnation);
+        }
+        self.with_vitals(heartbeat)
+    }
+
+    pub(super) fn heartbeat(&self, caller: NodeId) -> Heartbeat {
+        let Local { id, registration, log, quorum, .. } = &*self.local;
+        let is_fenced_in_quorum = !quorum.state().image.is_alive(*id);
+        let metadata = self.local.applied.metadata();
+        Heartbeat {
+            directory: registration.directory,
+            incarnation: registration.incarnation,
+            applied: metadata.end,
+            is_leaving: self.is_stopping.load(Ordering::Relaxed) || log.ended().is_some(),
+            is_fenced: !metadata.image.is_alive(*id),
+            is_fenced_in_quorum,
+            has_fenced_caller: !metadata.image.is_alive(caller),
+        }
+    }
+}
+
+async fn ask(dialer: &Dialer, peer: NodeId, address: &str) -> std::io::Result<Reply> {
+    let mut stream = dialer.dial(peer, address, Purpose::Heartbeat).await?;
+    wire::send(&mut stream, wire::encode(&(0_u64, Call::Heartbeat))).await?;
+    Ok(wire::decode::<(u64, Reply)>(&wire::receive(&mut stream, REQUEST_BYTES_MAX).await?)?.1)
+}
+
+#[tokio::test]
+async fn a_node_responds_to_a_repeated_heartbeat_while_its_client_thread_is_blocked() {
+    use std::time::Duration;
+
+    use crate::config::ClusterConfig;
+    use crate::ids::ClusterId;
+    use crate::membership::identity::{Identity, Stage};
+    use crate::node::RunningNode;
+
+    let dir = tempfile::tempdir().unwrap();
+    let engine = thalweg::Engine::open_in_memory(thalweg::Config::small(dir.path())).unwrap();
+    let cluster = ClusterId { id: "test".into(), founder: 1, generation: 0 };
+    Identity { node: 1, cluster, stage: Stage::Member }.save(dir.path()).unwrap();
+    let (port, wal_address) = (tokio::net::TcpSocket::new_v4().unwrap(), ([127, 0, 0, 1], 0).into());
+    port.set_reuseaddr(true).and_then(|()| port.bind(wal_address)).unwrap();
+    let raft_address = port.local_addr().unwrap();
+    let config = ClusterConfig { wal_address, raft_address, ..ClusterConfig::default() };
+    let running = RunningNode::open(1, config, &engine, dir.path(), Vec::new()).await.unwrap();
+
+    let dialer = running.node().local().dialer.clone();
+    let (peer, _threads) = thalweg_remote::threads::Threads::single("peer").unwrap();
+    let (reply, replied) = std::sync::mpsc::channel();
+    peer.spawn(async move { reply.send(ask(&dialer, 1, &raft_address.to_string()).await).is_ok() });
+    assert!(matches!(replied.recv_timeout(Duration::from_secs(120)), Ok(Ok(Reply::Heartbeat(_)))));
+    running.stop().await;
+}

@@ -1,0 +1,68 @@
+//! How a node founds, joins and leaves a cluster, and which other nodes it accepts.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `identity`, `directory` | The file that names a directory's cluster; what a start does about it. |
+//! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
+//! | `rebuild` | Whether a rebuilt quorum may replace the previous one. |
+//! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
+//! | `announcing` | New nodes and new addresses reach the member list. |
+//! | `links` | Connects to the members, and checks the greetings of callers. |
+//! | `campaigning` | Lets the voter with the longest Raft log win after a restart. |
+//! | `raft_leader` | Fences and demotes members, and changes the voters. |
+//! | `readiness` | Whether it is safe to stop another node. |
+//! | `leaving` | A controlled shutdown. |
+
+pub(crate) mod announcing;
+pub(crate) mod bootstrap;
+pub(crate) mod campaigning;
+pub(crate) mod directory;
+pub(crate) mod founding;
+pub(crate) mod identity;
+pub(crate) mod leaving;
+pub(crate) mod links;
+pub(crate) mod raft_leader;
+pub(crate) mod readiness;
+pub(crate) mod rebuild;
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep};
+
+use crate::error::NodeError;
+use crate::health::{Health, TICK};
+use crate::local::Local;
+use crate::membership::readiness::Waiting;
+use crate::membership::rebuild::Rebuilds;
+use crate::metadata_log::MetadataLog;
+
+/// This node as a member of its cluster.
+pub(crate) struct Membership {
+    local: Arc<Local>,
+    health: Arc<Health>,
+    metadata_log: Arc<MetadataLog>,
+    rebuilds: Rebuilds,
+}
+
+impl Membership {
+    pub(crate) fn new(health: Arc<Health>, metadata_log: Arc<MetadataLog>) -> Membership {
+        Membership { local: health.local.clone(), health, metadata_log, rebuilds: Rebuilds::default() }
+    }
+
+    /// Resolves when the node may serve clients. Until then it tells `waiting` why not.
+    pub(crate) async fn joined(&self, waiting: &Waiting) -> Result<(), NodeError> {
+        let joined = async {
+            self.local.applied.registered().await;
+            self.formed().await;
+            rebuild::confirm_join(self).await;
+        };
+        let (mut joined, began) = (std::pin::pin!(joined), Instant::now());
+        loop {
+            tokio::select! {
+                () = &mut joined => return Ok(()),
+                error = self.local.failed() => return Err(error),
+                () = sleep(5 * TICK) => waiting.set_joining(self.why_not_joined(), began.elapsed()),
+            }
+        }
+    }
+}
