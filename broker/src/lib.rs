@@ -53,7 +53,7 @@ pub mod backup {
 
 /// Starts, serves and stops a broker.
 pub mod broker {
-    pub use crate::node::{BrokerError, Running};
+    pub use crate::node::{BrokerError, BrokerOptions, Deployment, Running};
     pub use crate::services::Broker;
 }
 

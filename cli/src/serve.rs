@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use clap::Args;
 use serde::Serialize;
-use thalweg_broker::broker::Running;
+use thalweg_broker::broker::{Deployment, Running};
 use thalweg_broker::config::BrokerConfig;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::is_node;
@@ -65,58 +65,32 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
     let url = args.tiering_bucket.as_ref().map(|bucket| store_url(bucket, args.tiering_region.as_deref()));
     settings.set.extend(url.transpose()?.map(|url| format!("store.url={url}")));
-    let Effective {
-        config,
-        topic_defaults,
-        io_policy,
-        prefault_cache,
-        backup_dir,
-        maintenance,
-        cluster,
-        consumer_groups,
-        transactions,
-        authentication,
-        ..
-    } = load(global, &settings)?;
+    let Effective { mut options, cluster, .. } = load(global, &settings)?;
     if args.stateless {
-        check_stateless(&config, &cluster)?;
+        check_stateless(&options.config, &cluster)?;
     }
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
-        warn_of_unreadable_files(&config, &cluster);
+        warn_of_unreadable_files(&options.config, &cluster);
         return Ok(ExitCode::SUCCESS);
     }
-    let runtime = thalweg_broker::server::runtime(config.client_threads)?;
+    if args.stateless {
+        options.deployment = Deployment::Stateless;
+    } else if cluster.is_enabled() || is_node(&options.config.engine.data_dir) {
+        options.deployment = Deployment::Cluster(Box::new(cluster));
+    }
+    let runtime = thalweg_broker::server::runtime(options.config.client_threads)?;
     runtime.block_on(async {
-        // Taken over first: who asks for an end while the log opens gets a clean one.
+        // The handlers come first, so that a signal during recovery still gives a clean shutdown.
         let mut asked = Box::pin(stop()?);
         args.slow_disk_ms.map(slow_disk_at_signal).transpose()?;
-        let running = if args.stateless {
-            tokio::select! {
-                running = Running::start_stateless(config, topic_defaults) => running?,
-                () = &mut asked => return Ok(()),
-            }
-        } else if cluster.is_enabled() || is_node(&config.engine.data_dir) {
-            tokio::select! {
-                running = Running::start_in_cluster(config, topic_defaults, cluster) => running?,
-                // A node may wait for its cluster indefinitely.
-                () = &mut asked => return Ok(()),
-            }
-        } else {
-            Running::start_with(config, topic_defaults).await?
+        // These may wait for their cluster or their store indefinitely.
+        let may_interrupt = !matches!(options.deployment, Deployment::Single);
+        let running = tokio::select! {
+            running = Running::launch(options) => running?,
+            () = &mut asked, if may_interrupt => return Ok(()),
         };
-        running.engine().set_io_policy(io_policy);
-        running.engine().configure_maintenance(maintenance)?;
-        if prefault_cache {
-            for ticket in running.engine().prefault_cache() {
-                ticket.await;
-            }
-        }
         args.share.apply(running.engine())?;
-        running.configure_backups(backup_dir);
-        running.configure_consumer_groups(consumer_groups)?;
-        running.configure_transactions(transactions)?;
-        running.configure_authentication(&authentication)?;
         say(global, &Ready::of(&running))?;
         let node = running.node().cloned();
         running.serve(asked).await?;

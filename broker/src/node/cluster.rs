@@ -15,7 +15,7 @@ use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::roles::{Led, commit_forwarded, is_commit};
-use crate::node::{BrokerError, Parts, Ports, Running, blocking, open_engine};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine};
 use crate::partition::ProducerStates;
 use crate::settings::Settings;
 use crate::tiering::{History, MetadataUploads, check_start};
@@ -42,42 +42,35 @@ pub(super) fn with_cluster_defaults(mut defaults: Settings) -> Settings {
     defaults
 }
 
-impl Running {
-    /// As [`start_with`](Self::start_with), for a node of a cluster. The directory must be one of a node, or
-    /// be empty. This waits until the node has joined: for an empty directory, until it is added to a
-    /// cluster, or the seeds have formed one.
-    ///
-    /// # Errors
-    /// [`ClusterError`].
-    pub async fn start_in_cluster(
-        config: BrokerConfig,
-        defaults: Settings,
-        mut cluster: ClusterConfig,
-    ) -> Result<Running, ClusterError> {
-        cluster.validate()?;
-        if let Some(member) = config.store.etcd.first() {
-            let rule = "is for a single broker: the nodes of a cluster share the store without a lease";
-            return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
-        }
-        cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
-        let ports = Ports::bind(&config, &defaults).await?;
-        let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
-        engine.reserve_space(priority_on_node);
-        check_start(&config, None).await.map_err(BrokerError::from)?;
-        let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
-        let startup = startup(Log::clone(&engine), config.clone(), defaults.clone());
-        if let Some(admin) = &ports.admin {
-            admin.joining(startup.waiting());
-        }
-        let (id, data_dir) = (config.node_id, &config.engine.data_dir);
-        let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
-        let host = open(config, defaults, &engine, node.node()).await?;
-        let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
-        node.join(Arc::new(host)).await?;
-        broker.topics.check_store().map_err(BrokerError::from)?;
-        broker.security.initialize().await.map_err(BrokerError::from)?;
-        Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
+pub(super) async fn start(
+    options: BrokerOptions,
+    mut cluster: ClusterConfig,
+) -> Result<Running, ClusterError> {
+    let config = options.config.clone();
+    cluster.validate()?;
+    if let Some(member) = config.store.etcd.first() {
+        let rule = "is for a single broker: the nodes of a cluster share the store without a lease";
+        return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
     }
+    cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
+    let ports = Ports::bind(&options).await?;
+    let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
+    engine.reserve_space(priority_on_node);
+    options.configure_log(&engine).await?;
+    check_start(&config, None).await.map_err(BrokerError::from)?;
+    let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
+    let startup = startup(Log::clone(&engine), config.clone(), options.topic_defaults.clone());
+    if let Some(admin) = &ports.admin {
+        admin.joining(startup.waiting());
+    }
+    let (id, data_dir) = (config.node_id, &config.engine.data_dir);
+    let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
+    let host = open(options, &engine, node.node()).await?;
+    let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
+    node.join(Arc::new(host)).await?;
+    broker.topics.check_store().map_err(BrokerError::from)?;
+    broker.security.initialize().await.map_err(BrokerError::from)?;
+    Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
 }
 
 fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {
@@ -88,25 +81,20 @@ fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {
 }
 
 /// A broker without metadata, which it gets from its node.
-async fn open(
-    config: BrokerConfig,
-    defaults: Settings,
-    log: &Log,
-    node: &Node,
-) -> Result<BrokerHost, BrokerError> {
-    let led = Arc::new(Led::default());
+async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHost, BrokerError> {
+    let (config, led) = (&options.config, Arc::new(Led::default()));
     let producers = ProducerStates::open(log).await;
-    let history = History::start_shared(log, &config, node.founder(), led.clone()).await?;
+    let history = History::start_shared(log, config, node.founder(), led.clone()).await?;
     let modes = history.as_ref().map(|history| {
-        Modes::new(history.storage(&config, log, Some(led.clone())), Some(MetadataUploads::new(log, history)))
+        Modes::new(history.storage(config, log, Some(led.clone())), Some(MetadataUploads::new(log, history)))
     });
     let policy = TopicPolicy {
         replication_factor: node.config().replication_factor.into(),
         names_by_id: true,
-        ..TopicPolicy::of(&config, with_cluster_defaults(defaults))
+        ..TopicPolicy::of(config, with_cluster_defaults(options.topic_defaults.clone()))
     };
     let parts = Parts {
-        config,
+        options,
         policy,
         log: log.clone(),
         metadata: Journal::of_cluster(node.clone()),

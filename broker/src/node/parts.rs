@@ -12,7 +12,7 @@ use crate::catalog::{Catalog, TopicPolicy};
 use crate::config::{BrokerConfig, engine_config};
 use crate::groups::Groups;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
-use crate::node::BrokerError;
+use crate::node::{BrokerError, BrokerOptions};
 use crate::partition::ProducerStates;
 use crate::quotas::Quotas;
 use crate::security::Security;
@@ -24,7 +24,7 @@ use crate::transactions::{Services, Transactions};
 use crate::transport::outgoing::Outgoing;
 
 pub(super) struct Parts {
-    pub config: BrokerConfig,
+    pub options: BrokerOptions,
     pub policy: TopicPolicy,
     pub log: Log,
     pub metadata: Journal,
@@ -43,7 +43,8 @@ impl Parts {
         group_partitions: usize,
         found: &mut Found,
     ) -> Result<Arc<Broker>, BrokerError> {
-        let Parts { config, policy, log, metadata, producers, history, modes } = self;
+        let Parts { options, policy, log, metadata, producers, history, modes } = self;
+        let config = options.config;
         history.iter().for_each(|history| producers.tier.connect(history.tier()));
         let topics = Catalog::load(metadata.clone(), found, policy, producers)?;
         let groups = Groups::with_partitions(config.groups, group_partitions);
@@ -58,7 +59,7 @@ impl Parts {
         };
         let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
         let answers_bytes = config.limits.answers_bytes_max / 4;
-        Ok(Arc::new(Broker {
+        let broker = Arc::new(Broker {
             security: Security::load(&config.security, metadata.clone(), found)?,
             quotas: Quotas::open(metadata.clone(), found)?,
             transactions: Transactions::new(services, group_partitions, found),
@@ -84,7 +85,12 @@ impl Parts {
             modes,
             metadata,
             topology,
-        }))
+        });
+        broker.backups.set_directory(options.backup_dir);
+        broker.groups.configure(options.consumer_groups);
+        broker.transactions.configure(options.transactions);
+        options.authentication.iter().try_for_each(|config| broker.security.configure(config))?;
+        Ok(broker)
     }
 }
 

@@ -13,14 +13,13 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admin::Admin;
 use crate::catalog::{NO_STORE, TopicError};
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::ConfigError;
 use crate::groups::ConsumerGroupsConfig;
 use crate::node::replicas::OpenReplicas;
-use crate::node::{BrokerError, health, stateless};
+use crate::node::{BrokerError, BrokerOptions, health, stateless};
 use crate::security::AuthenticationConfig;
 use crate::server::{Admission, Bound, Stop};
 use crate::services::Broker;
-use crate::settings::Settings;
 use crate::transactions::{self, TransactionsConfig};
 
 /// How often the upload backlog is checked.
@@ -44,8 +43,9 @@ pub(super) struct Ports {
 impl Ports {
     /// Checks the settings and binds the ports. That comes first: opening the log may take a while, and a
     /// port that is taken is the commoner mistake.
-    pub(super) async fn bind(config: &BrokerConfig, defaults: &Settings) -> Result<Ports, BrokerError> {
-        config.validate()?;
+    pub(super) async fn bind(options: &BrokerOptions) -> Result<Ports, BrokerError> {
+        options.validate()?;
+        let BrokerOptions { config, topic_defaults: defaults, .. } = options;
         defaults.check_together().map_err(TopicError::from)?;
         if defaults.commits_to_store() && config.store.url.is_none() {
             return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), NO_STORE).into());
@@ -111,11 +111,6 @@ impl Running {
     /// [`ConfigError`].
     pub fn configure_consumer_groups(&self, config: ConsumerGroupsConfig) -> Result<(), ConfigError> {
         config.validate().map(|()| self.broker.groups.configure(config))
-    }
-
-    /// Sets the directory in which administrators may create backups. Without one, they cannot.
-    pub fn configure_backups(&self, directory: Option<std::path::PathBuf>) {
-        self.broker.backups.set_directory(directory);
     }
 
     /// The node, if the broker is in a cluster.

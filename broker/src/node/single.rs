@@ -7,83 +7,52 @@ use thalweg_remote::store::ObjectStore;
 
 use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::ConfigError;
 use crate::groups::group_of_key;
 use crate::metadata::{Found, Journal, JournalError};
 use crate::node::health::priority_on_single_broker;
-use crate::node::{BrokerError, Parts, Ports, Running, blocking, cluster_id, open_engine};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, cluster_id, open_engine};
 use crate::partition::ProducerStates;
 use crate::recovery::heal_metadata;
 use crate::services::Broker;
-use crate::settings::Settings;
 use crate::tiering::{History, HistoryError, MetadataUploads, check_start, open_raw_store};
 use crate::topology::Single;
 
-impl Running {
-    /// Opens the engine, reads what the broker knows, and binds every listener. Blocks while it recovers.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn start(config: BrokerConfig) -> Result<Running, BrokerError> {
-        Running::start_with(config, Settings::default()).await
+/// A `store` takes the place of `store.url`.
+pub(super) async fn start(
+    options: BrokerOptions,
+    store: Option<Arc<dyn ObjectStore>>,
+) -> Result<Running, BrokerError> {
+    let config = options.config.clone();
+    if is_node(&config.engine.data_dir) {
+        let rule = "belongs to a cluster, and cannot be served by a single broker";
+        return Err(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule).into());
     }
-
-    /// As [`start`](Self::start), with defaults for the settings that topics do not set.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn start_with(config: BrokerConfig, defaults: Settings) -> Result<Running, BrokerError> {
-        Running::start_single(config, defaults, None).await
-    }
-
-    /// As [`start_with`](Self::start_with), with an object store of the caller's in place of `store.url`.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn start_on(
-        mut config: BrokerConfig,
-        defaults: Settings,
-        store: Arc<dyn ObjectStore>,
-    ) -> Result<Running, BrokerError> {
-        config.store.url = Some(store.url().to_owned());
-        Running::start_single(config, defaults, Some(store)).await
-    }
-
-    async fn start_single(
-        config: BrokerConfig,
-        defaults: Settings,
-        store: Option<Arc<dyn ObjectStore>>,
-    ) -> Result<Running, BrokerError> {
-        if is_node(&config.engine.data_dir) {
-            let rule = "belongs to a cluster, and cannot be served by a single broker";
-            return Err(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule).into());
-        }
-        let ports = Ports::bind(&config, &defaults).await?;
-        let opening = blocking(move || {
-            let engine = open_engine(&config)?;
-            engine.reserve_space(priority_on_single_broker);
-            heal_metadata(&engine, &config.engine.data_dir)?;
-            Ok((config, engine))
-        });
-        let (config, engine) = opening.await?;
-        check_start(&config, store.clone()).await?;
-        let store =
-            if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
-        let producers = ProducerStates::open(&engine).await;
-        let history = History::start_on(&engine, &config, store).await?;
-        let modes = history.as_ref().map(|history| {
-            Modes::new(history.storage(&config, &engine, None), Some(MetadataUploads::new(&engine, history)))
-        });
-        let (policy, log) = (TopicPolicy::of(&config, defaults), engine.log().clone());
-        let (metadata, found) = Journal::load(&log).await?;
-        let broker = open(Parts { config, policy, log, metadata, producers, history, modes }, found).await?;
-        Ok(Running::new(broker, engine, ports, None))
-    }
+    let ports = Ports::bind(&options).await?;
+    let opening = blocking(move || {
+        let engine = open_engine(&config)?;
+        engine.reserve_space(priority_on_single_broker);
+        heal_metadata(&engine, &config.engine.data_dir)?;
+        Ok((config, engine))
+    });
+    let (config, engine) = opening.await?;
+    options.configure_log(&engine).await?;
+    check_start(&config, store.clone()).await?;
+    let store = if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
+    let producers = ProducerStates::open(&engine).await;
+    let history = History::start_on(&engine, &config, store).await?;
+    let modes = history.as_ref().map(|history| {
+        Modes::new(history.storage(&config, &engine, None), Some(MetadataUploads::new(&engine, history)))
+    });
+    let (policy, log) = (TopicPolicy::of(&config, options.topic_defaults.clone()), engine.log().clone());
+    let (metadata, found) = Journal::load(&log).await?;
+    let broker = open(Parts { options, policy, log, metadata, producers, history, modes }, found).await?;
+    Ok(Running::new(broker, engine, ports, None))
 }
 
 /// Loads all of the metadata log, and only then changes anything.
 pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, BrokerError> {
-    let (node_id, (id, new_id)) = (parts.config.node_id, cluster_id(&mut found)?);
+    let (node_id, (id, new_id)) = (parts.options.config.node_id, cluster_id(&mut found)?);
     let has_groups = found.has_key(|key| group_of_key(key).is_some());
     let broker = parts.assemble(id, Arc::new(Single(node_id)), 1, &mut found)?;
     let Broker { log, metadata, topics, groups, history, modes, .. } = &*broker;

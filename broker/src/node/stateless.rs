@@ -9,10 +9,10 @@ use crate::catalog::modes::Modes;
 use crate::catalog::{TopicError, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::metadata::{Journal, PARTITION};
-use crate::node::{BrokerError, Parts, Ports, Running, blocking, single};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, single};
 use crate::partition::ProducerStates;
 use crate::services::Broker;
-use crate::settings::{MODE, Settings};
+use crate::settings::MODE;
 use crate::tiering::{STATELESS, has_manifest, has_stateless_broker, open_raw_store, storage_config};
 
 fn refused(config: &BrokerConfig, rule: impl ToString) -> BrokerError {
@@ -32,39 +32,30 @@ async fn check_store(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> Resu
     Ok(())
 }
 
-impl Running {
-    /// As [`start_with`](Self::start_with), for a single broker that writes no file. It has only diskless
-    /// topics, and finds them with its groups, producers and users in `store.url`. It fences the previous
-    /// stateless broker of that store, and [stops](Self::serve) when it is fenced itself.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn start_stateless(
-        config: BrokerConfig,
-        mut defaults: Settings,
-    ) -> Result<Running, BrokerError> {
-        let store = open_raw_store(&config)?;
-        let store = store.ok_or_else(|| refused(&config, "must be set for a stateless broker"))?;
-        if defaults.is_given(MODE) && defaults.mode() != StorageMode::Diskless {
-            let rule = "must be diskless on a stateless broker";
-            return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), rule).into());
-        }
-        defaults.set(MODE, StorageMode::Diskless.name()).map_err(TopicError::from)?;
-        let ports = Ports::bind(&config, &defaults).await?;
-        check_store(&config, store.clone()).await?;
-        let like = engine_config(&config);
-        let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
-        let mut storage = storage_config(&config, store);
-        (storage.folders[1], storage.memory) = (STATELESS.to_owned(), Some(engine.log().clone()));
-        let modes = Modes::new(Storage::new(storage), None);
-        let table = Table::open(&modes.storage, PARTITION).await;
-        let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
-        let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, defaults) };
-        let (log, (metadata, found)) = (engine.log().clone(), Journal::of_table(table));
-        let producers = ProducerStates::open(&log).await;
-        let parts = Parts { config, policy, log, metadata, producers, history: None, modes: Some(modes) };
-        Ok(Running::new(single::open(parts, found).await?, engine, ports, None))
+pub(super) async fn start(mut options: BrokerOptions) -> Result<Running, BrokerError> {
+    let (config, defaults) = (options.config.clone(), &mut options.topic_defaults);
+    let store = open_raw_store(&config)?;
+    let store = store.ok_or_else(|| refused(&config, "must be set for a stateless broker"))?;
+    if defaults.is_given(MODE) && defaults.mode() != StorageMode::Diskless {
+        let rule = "must be diskless on a stateless broker";
+        return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), rule).into());
     }
+    defaults.set(MODE, StorageMode::Diskless.name()).map_err(TopicError::from)?;
+    let ports = Ports::bind(&options).await?;
+    check_store(&config, store.clone()).await?;
+    let like = engine_config(&config);
+    let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
+    options.configure_log(&engine).await?;
+    let mut storage = storage_config(&config, store);
+    (storage.folders[1], storage.memory) = (STATELESS.to_owned(), Some(engine.log().clone()));
+    let modes = Modes::new(Storage::new(storage), None);
+    let table = Table::open(&modes.storage, PARTITION).await;
+    let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
+    let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, options.topic_defaults.clone()) };
+    let (log, (metadata, found)) = (engine.log().clone(), Journal::of_table(table));
+    let producers = ProducerStates::open(&log).await;
+    let parts = Parts { options, policy, log, metadata, producers, history: None, modes: Some(modes) };
+    Ok(Running::new(single::open(parts, found).await?, engine, ports, None))
 }
 
 /// Resolves when another stateless broker has taken over from this one.

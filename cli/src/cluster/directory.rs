@@ -35,7 +35,8 @@ fn reachable(given: Option<&String>, bound: SocketAddr, flag: &str) -> anyhow::R
 }
 
 pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
-    let Effective { config, topic_defaults, cluster, .. } = load(global, &args.config)?;
+    let Effective { options, cluster, .. } = load(global, &args.config)?;
+    let (config, topic_defaults) = (options.config, options.topic_defaults);
     let listener = &config.listeners[0];
     let member = Member::new(
         listener.advertised.clone().unwrap_or_else(|| listener.address.to_string()),
@@ -54,7 +55,7 @@ pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
 }
 
 pub(super) fn recover_quorum(global: &Global, args: &ConfigArgs, consent: &Consent) -> anyhow::Result<()> {
-    let config = load(global, args)?.config;
+    let config = load(global, args)?.options.config;
     let dir = config.engine.data_dir.display();
     ensure!(thalweg_cluster::node::is_node(&config.engine.data_dir), "{dir} is not a node of a cluster");
     if config.store.url.is_some() {

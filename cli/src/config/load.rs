@@ -4,8 +4,8 @@ use std::ffi::OsString;
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
+use thalweg_broker::broker::BrokerOptions;
 use thalweg_broker::config::BrokerConfig;
-use thalweg_broker::topics::Settings;
 
 use crate::Global;
 use crate::config::file::File;
@@ -30,24 +30,15 @@ pub(crate) struct ConfigArgs {
 
 /// Settings that were checked, and where each is from.
 pub(crate) struct Effective {
-    /// The settings.
-    pub(crate) config: BrokerConfig,
-    /// The defaults for topic settings.
-    pub(crate) topic_defaults: Settings,
-    pub(crate) io_policy: thalweg::IoPolicy,
-    pub(crate) prefault_cache: bool,
-    pub(crate) backup_dir: Option<std::path::PathBuf>,
-    pub(crate) maintenance: thalweg::MaintenanceConfig,
+    /// Those of a single broker: `serve` chooses the deployment.
+    pub(crate) options: BrokerOptions,
     pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
-    pub(crate) consumer_groups: thalweg_broker::groups::ConsumerGroupsConfig,
-    pub(crate) transactions: thalweg_broker::transactions::TransactionsConfig,
-    pub(crate) authentication: thalweg_broker::security::AuthenticationConfig,
     layers: Layers,
 }
 
 impl std::fmt::Debug for Effective {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.config.fmt(f)
+        self.options.config.fmt(f)
     }
 }
 
@@ -121,19 +112,13 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
     layers.tree[transactions::TABLE] = transactions::shown(transactions);
     authentication::put(&mut layers.tree, &authentication);
-    Ok(Effective {
-        config,
-        topic_defaults,
-        io_policy,
-        prefault_cache,
-        backup_dir,
-        maintenance,
-        cluster,
-        consumer_groups,
-        transactions,
-        authentication,
-        layers,
-    })
+    let mut options = BrokerOptions::new(config);
+    (options.topic_defaults, options.backup_dir) = (topic_defaults, backup_dir);
+    (options.io_policy, options.prefault_cache, options.maintenance) =
+        (io_policy, prefault_cache, maintenance);
+    (options.consumer_groups, options.transactions) = (consumer_groups, transactions);
+    options.authentication = Some(authentication);
+    Ok(Effective { options, cluster, layers })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.
@@ -154,6 +139,8 @@ fn advertise_host_names(config: &mut BrokerConfig, layers: &mut Layers) {
 
 #[cfg(test)]
 mod tests {
+    use thalweg_broker::topics::Settings;
+
     use super::*;
 
     struct Given {
@@ -189,7 +176,7 @@ mod tests {
         given.variables = vec![("THALWEG_LIMITS__IDLE_MS", "6"), ("THALWEG_LIMITS__SLOW_MS", "6")];
         given.set = vec!["limits.slow_ms=7"];
         let effective = given.load().unwrap();
-        let limits = &effective.config.limits;
+        let limits = &effective.options.config.limits;
         assert_eq!((limits.fetch_bytes_max, limits.idle_ms, limits.slow_ms), (5, 6, 7));
         assert!(effective.source("limits.fetch_bytes_max").to_string().ends_with("broker.toml:5:1"));
         assert_eq!(effective.source("limits.idle_ms").to_string(), "THALWEG_LIMITS__IDLE_MS");
@@ -206,7 +193,7 @@ mod tests {
         given.variables = vec![("HOSTNAME", "log2-07.dc1"), ("THALWEG_CLUSTER__SEEDS", "a, b:1")];
         given.refused(&["broker.toml:5:1", "cluster.rack", "\"ZONE\" is not set"]);
         given.variables.push(("ZONE", "${east}"));
-        let Effective { config, cluster, .. } = given.load().unwrap();
+        let Effective { options: BrokerOptions { config, .. }, cluster, .. } = given.load().unwrap();
         assert_eq!((config.node_id, config.listeners[0].advertised.as_deref()), (7, Some("log2-07.dc1:1")));
         assert_eq!(config.engine.data_dir.to_str(), Some("/data-7"));
         assert_eq!((cluster.rack.as_deref(), cluster.seeds.len()), (Some("${east}"), 2));
@@ -258,8 +245,9 @@ mod tests {
 
     #[test]
     fn a_listener_that_is_given_by_name_advertises_it() {
-        let listener =
-            |text| given(&format!("[[listeners]]\n{text}")).load().unwrap().config.listeners.remove(0);
+        let listener = |text| {
+            given(&format!("[[listeners]]\n{text}")).load().unwrap().options.config.listeners.remove(0)
+        };
         let named = listener("address = \"PLAINTEXT://localhost:1\"");
         assert_eq!(
             (named.address.to_string(), named.advertised),
@@ -292,7 +280,7 @@ mod tests {
             ("min.cleanable.dirty.ratio", "0.1"),
         ];
         let wanted = Settings::new(wanted.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        assert_eq!(given.load().unwrap().topic_defaults, wanted.unwrap());
+        assert_eq!(given.load().unwrap().options.topic_defaults, wanted.unwrap());
         given.set = vec!["topic_defaults.compression_type=brotli"];
         given.refused(&["--set: topic_defaults.compression_type", "zstd"]);
         given.set = vec!["log.retention.hours=1"];
@@ -301,9 +289,9 @@ mod tests {
 
     #[test]
     fn the_cache_is_prefaulted_only_on_request() {
-        assert!(!given("").load().unwrap().prefault_cache);
+        assert!(!given("").load().unwrap().options.prefault_cache);
         let mut given = given("prefault_cache = true\n");
-        assert!(given.load().unwrap().prefault_cache);
+        assert!(given.load().unwrap().options.prefault_cache);
         given.set = vec!["prefault_cache=all"];
         given.refused(&["--set: prefault_cache"]);
     }
@@ -311,11 +299,11 @@ mod tests {
     #[test]
     fn the_io_policy_comes_from_every_source_and_is_validated() {
         use thalweg::IoPolicy;
-        assert_eq!(given("").load().unwrap().io_policy, IoPolicy::Balanced);
+        assert_eq!(given("").load().unwrap().options.io_policy, IoPolicy::Balanced);
         let mut given = given("io_policy = \"latency\"\n");
-        assert_eq!(given.load().unwrap().io_policy, IoPolicy::Latency);
+        assert_eq!(given.load().unwrap().options.io_policy, IoPolicy::Latency);
         given.variables = vec![("THALWEG_IO_POLICY", "Throughput")];
-        assert_eq!(given.load().unwrap().io_policy, IoPolicy::Throughput);
+        assert_eq!(given.load().unwrap().options.io_policy, IoPolicy::Throughput);
         given.set = vec!["io_policy=fast"];
         given.refused(&["--set: io_policy", "latency, balanced, throughput"]);
     }
@@ -323,7 +311,7 @@ mod tests {
     #[test]
     fn the_bounds_of_transactions_are_read_and_validated() {
         let mut given = given("[transactions]\ntimeout_max_ms = \"1h\"\nbytes_max = \"1MiB\"\n");
-        let bounds = given.load().unwrap().transactions;
+        let bounds = given.load().unwrap().options.transactions;
         assert_eq!((bounds.timeout_max_ms, bounds.bytes_max), (3_600_000, 1 << 20));
         given.set = vec!["transactions.open_max=0"];
         given.refused(&["--set: transactions.open_max=0", "at least 1"]);
@@ -335,8 +323,8 @@ mod tests {
     fn a_part_of_the_tree_leaves_the_other_defaults_of_the_broker() {
         let effective = given("[engine.limits]\nqueue_requests_max = 100\n").load().unwrap();
         let defaults = BrokerConfig::default().engine.limits;
-        assert_eq!(effective.config.engine.limits.name_bytes_max, defaults.name_bytes_max);
-        assert_eq!(effective.config.engine.limits.queue_requests_max, 100);
+        assert_eq!(effective.options.config.engine.limits.name_bytes_max, defaults.name_bytes_max);
+        assert_eq!(effective.options.config.engine.limits.queue_requests_max, 100);
     }
 
     #[test]
@@ -346,7 +334,7 @@ mod tests {
         given.variables = vec![("THALWEG_LISTENERS__1__ADDRESS", "127.0.0.1:2")];
         given.set =
             vec!["listeners.2.address=127.0.0.1:3", "listeners.2.tls.certificate=c", "listeners.2.tls.key=k"];
-        let listeners = given.load().unwrap().config.listeners;
+        let listeners = given.load().unwrap().options.config.listeners;
         assert_eq!(listeners.iter().map(|each| each.address.port()).collect::<Vec<_>>(), [1, 2, 3]);
         assert!(listeners[1].authentication && listeners[2].tls.is_some());
         given.set = vec!["listeners.5.address=127.0.0.1:3"];

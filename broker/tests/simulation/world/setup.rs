@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use thalweg::MaintenanceConfig;
-use thalweg_broker::broker::Running;
+use thalweg_broker::broker::{BrokerOptions, Deployment, Running};
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
 use thalweg_broker::groups::ConsumerGroupsConfig;
 use thalweg_broker::topics::Settings;
@@ -101,17 +101,15 @@ impl Setup {
     }
 
     pub(crate) async fn start(self) -> Result<Running, String> {
-        let Setup { broker, topic_defaults, cluster, .. } = self;
-        let running = match self.kind {
-            Kind::Single => Running::start_with(broker, topic_defaults).await.map_err(explain),
-            Kind::Stateless => Running::start_stateless(broker, topic_defaults).await.map_err(explain),
-            Kind::Cluster => {
-                Running::start_in_cluster(broker, topic_defaults, cluster).await.map_err(explain)
-            }
-        }?;
-        running.configure_consumer_groups(self.groups).map_err(explain)?;
-        running.engine().configure_maintenance(self.maintenance).map_err(explain)?;
-        Ok(running)
+        let mut options = BrokerOptions::new(self.broker);
+        options.deployment = match self.kind {
+            Kind::Single => Deployment::Single,
+            Kind::Stateless => Deployment::Stateless,
+            Kind::Cluster => Deployment::Cluster(Box::new(self.cluster)),
+        };
+        options.topic_defaults = self.topic_defaults;
+        (options.consumer_groups, options.maintenance) = (self.groups, self.maintenance);
+        Running::launch(options).await.map_err(explain)
     }
 }
 

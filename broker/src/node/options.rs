@@ -1,0 +1,152 @@
+//! Everything that a broker is started with, and the functions that start one.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use thalweg::{IoPolicy, Log, MaintenanceConfig, OpenError};
+use thalweg_cluster::config::ClusterConfig;
+use thalweg_remote::store::ObjectStore;
+
+use crate::config::{BrokerConfig, ConfigError};
+use crate::groups::ConsumerGroupsConfig;
+use crate::node::{BrokerError, ClusterError, Running, cluster, single, stateless};
+use crate::security::AuthenticationConfig;
+use crate::settings::Settings;
+use crate::transactions::TransactionsConfig;
+
+/// Where a broker keeps its metadata, and whether it has peers.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub enum Deployment {
+    /// One broker with a data directory.
+    #[default]
+    Single,
+    /// One broker that writes no file. It has only diskless topics, and finds them with its groups, producers
+    /// and users in `store.url`. It fences the previous stateless broker of that store, and
+    /// [stops](Running::serve) when it is fenced itself.
+    Stateless,
+    /// A node of a cluster. Its directory must be one of a node, or be empty. The start waits until the node
+    /// has joined: for an empty directory, until it is added to a cluster, or the seeds have formed one.
+    Cluster(Box<ClusterConfig>),
+}
+
+/// All settings of a broker. Start from [`BrokerOptions::new`], and pass the result to [`Running::launch`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct BrokerOptions {
+    /// Listeners, limits, security, the engine and the object store.
+    pub config: BrokerConfig,
+    /// Whether the broker is single, stateless or a node.
+    pub deployment: Deployment,
+    /// Defaults for the settings that topics do not set.
+    pub topic_defaults: Settings,
+    /// See [`Log::set_io_policy`].
+    pub io_policy: IoPolicy,
+    /// Whether to [allocate the tail cache](Log::prefault_cache) at the start.
+    pub prefault_cache: bool,
+    /// See [`Log::configure_maintenance`].
+    pub maintenance: MaintenanceConfig,
+    /// The directory in which administrators may create backups. Without one, they cannot.
+    pub backup_dir: Option<PathBuf>,
+    /// The timing of groups that use the consumer protocol.
+    pub consumer_groups: ConsumerGroupsConfig,
+    /// The bounds of the transaction coordinator.
+    pub transactions: TransactionsConfig,
+    /// As [`Running::configure_authentication`], which may only be called if this is none.
+    pub authentication: Option<AuthenticationConfig>,
+}
+
+impl BrokerOptions {
+    /// A single broker, with defaults for everything else.
+    #[must_use]
+    pub fn new(config: BrokerConfig) -> BrokerOptions {
+        BrokerOptions::with_defaults(config, Settings::default())
+    }
+
+    fn with_defaults(config: BrokerConfig, topic_defaults: Settings) -> BrokerOptions {
+        BrokerOptions { config, topic_defaults, ..BrokerOptions::default() }
+    }
+
+    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        self.config.validate()?;
+        self.consumer_groups.validate()?;
+        self.transactions.validate()?;
+        self.authentication.iter().try_for_each(AuthenticationConfig::validate)
+    }
+
+    /// Applies the settings that the engine does not take when it opens.
+    pub(super) async fn configure_log(&self, log: &Log) -> Result<(), BrokerError> {
+        log.set_io_policy(self.io_policy);
+        log.configure_maintenance(self.maintenance).map_err(OpenError::from)?;
+        if self.prefault_cache {
+            for ticket in log.prefault_cache() {
+                ticket.await;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Running {
+    /// Binds the listeners, opens the engine and loads the metadata. The broker then waits for
+    /// [`serve`](Self::serve).
+    ///
+    /// # Errors
+    /// [`ClusterError::Broker`], and for a node also [`ClusterError::Node`].
+    pub async fn launch(options: BrokerOptions) -> Result<Running, ClusterError> {
+        match options.deployment.clone() {
+            Deployment::Single => Ok(Box::pin(single::start(options, None)).await?),
+            Deployment::Stateless => Ok(Box::pin(stateless::start(options)).await?),
+            Deployment::Cluster(config) => Box::pin(cluster::start(options, *config)).await,
+        }
+    }
+
+    /// As [`launch`](Self::launch), for a single broker.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start(config: BrokerConfig) -> Result<Running, BrokerError> {
+        single::start(BrokerOptions::new(config), None).await
+    }
+
+    /// As [`start`](Self::start), with defaults for the settings that topics do not set.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_with(config: BrokerConfig, defaults: Settings) -> Result<Running, BrokerError> {
+        single::start(BrokerOptions::with_defaults(config, defaults), None).await
+    }
+
+    /// As [`start_with`](Self::start_with), with an object store of the caller's in place of `store.url`.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_on(
+        mut config: BrokerConfig,
+        defaults: Settings,
+        store: Arc<dyn ObjectStore>,
+    ) -> Result<Running, BrokerError> {
+        config.store.url = Some(store.url().to_owned());
+        single::start(BrokerOptions::with_defaults(config, defaults), Some(store)).await
+    }
+
+    /// As [`launch`](Self::launch), for [`Deployment::Stateless`].
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_stateless(config: BrokerConfig, defaults: Settings) -> Result<Running, BrokerError> {
+        stateless::start(BrokerOptions::with_defaults(config, defaults)).await
+    }
+
+    /// As [`launch`](Self::launch), for [`Deployment::Cluster`].
+    ///
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn start_in_cluster(
+        config: BrokerConfig,
+        defaults: Settings,
+        cluster: ClusterConfig,
+    ) -> Result<Running, ClusterError> {
+        cluster::start(BrokerOptions::with_defaults(config, defaults), cluster).await
+    }
+}
