@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::controller::Request;
 use crate::error::ChangeError;
-use crate::health::Health;
+use crate::health::{Health, Liveness};
 use crate::image::NodeId;
 use crate::messages::{Call, Command, Reply};
-use crate::quorum::Quorum;
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
@@ -59,7 +59,7 @@ pub(crate) async fn command(health: &Health, command: Command, deadline: Instant
     let (local, command) = (&health.local, &command);
     let send = |leader| async move {
         match leader == local.id {
-            true => respond_to_command(&local.quorum, command).await,
+            true => respond_to_command(health, command).await,
             false => call_peer(health, leader, Call::Quorum(command.clone())).await,
         }
     };
@@ -67,8 +67,17 @@ pub(crate) async fn command(health: &Health, command: Command, deadline: Instant
 }
 
 /// The Raft leader's side of [`command`].
-pub(crate) async fn respond_to_command(quorum: &Quorum, command: &Command) -> Reply {
-    match quorum.write(command).await {
+pub(crate) async fn respond_to_command(health: &Health, command: &Command) -> Reply {
+    // A copy of a node must not replace a process that still responds.
+    if let Command::Decide(
+        Request::Register { node, registration, .. } | Request::Rejoin { node, registration, .. },
+    ) = command
+        && let Liveness::Alive(running, _) = health.liveness(*node)
+        && running.incarnation != registration.incarnation
+    {
+        return Reply::Unavailable;
+    }
+    match health.local.quorum.write(command).await {
         Ok(outcome) => outcome.map_or_else(Reply::Refused, |()| Reply::Done),
         Err(_) => Reply::Unknown,
     }

@@ -1,7 +1,9 @@
 //! Sends heartbeats, and responds to those of other nodes.
 
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -13,6 +15,9 @@ use crate::local::Local;
 use crate::messages::{Call, Heartbeat, REQUEST_BYTES_MAX, Reply};
 use crate::peer::transport::{Dialer, Greeting, Purpose};
 use crate::peer::wire;
+
+/// A caller waits this long for the response to its greeting.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Health {
     /// Sends heartbeats until the node must stop. It calls `on_tick` with the number of each tick.
@@ -70,13 +75,25 @@ impl Health {
         Some(*contacts.iter().nth_back(needed.checked_sub(1)?)? + self.local.config.failure_timeout())
     }
 
-    /// Sends one heartbeat to a peer's Raft listener.
     async fn repeat_heartbeat(self: Arc<Self>, peer: NodeId) {
-        let Some(member) = self.local.members().remove(&peer) else { return };
-        let (asked_at, asking) = (Instant::now(), ask(&self.local.dialer, peer, &member.raft));
-        if let Ok(reply) = wire::within(self.local.config.failure_timeout(), asking).await {
-            self.peers.responded(peer, reply, asked_at);
-        }
+        let _ = self.send_heartbeat(peer, self.local.config.failure_timeout()).await;
+    }
+
+    /// Asks which process responds at a member's address now.
+    pub(crate) async fn probe(&self, peer: NodeId) -> io::Result<Heartbeat> {
+        self.send_heartbeat(peer, PROBE_TIMEOUT).await
+    }
+
+    /// Sends one heartbeat to a peer's Raft listener.
+    async fn send_heartbeat(&self, peer: NodeId, limit: Duration) -> io::Result<Heartbeat> {
+        let Local { quorum, dialer, .. } = &*self.local;
+        let (address, asked_at) = (quorum.raft_address(peer).ok_or(ErrorKind::NotFound)?, Instant::now());
+        let reply = wire::within(limit, ask(dialer, peer, &address)).await?;
+        let (Reply::Heartbeat(heartbeat) | Reply::Vitals(heartbeat, _)) = reply else {
+            return Err(ErrorKind::InvalidData.into());
+        };
+        self.peers.responded(peer, reply, asked_at);
+        Ok(heartbeat)
     }
 
     /// A node id is not enough to judge a caller: its successor may be running beside it.
@@ -111,7 +128,7 @@ impl Health {
     }
 }
 
-async fn ask(dialer: &Dialer, peer: NodeId, address: &str) -> std::io::Result<Reply> {
+async fn ask(dialer: &Dialer, peer: NodeId, address: &str) -> io::Result<Reply> {
     let mut stream = dialer.dial(peer, address, Purpose::Heartbeat).await?;
     wire::send(&mut stream, wire::encode(&(0_u64, Call::Heartbeat))).await?;
     Ok(wire::decode::<(u64, Reply)>(&wire::receive(&mut stream, REQUEST_BYTES_MAX).await?)?.1)
@@ -119,8 +136,6 @@ async fn ask(dialer: &Dialer, peer: NodeId, address: &str) -> std::io::Result<Re
 
 #[tokio::test]
 async fn a_node_responds_to_a_repeated_heartbeat_while_its_client_thread_is_blocked() {
-    use std::time::Duration;
-
     use crate::config::ClusterConfig;
     use crate::ids::ClusterId;
     use crate::membership::identity::{Identity, Stage};

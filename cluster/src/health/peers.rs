@@ -176,6 +176,13 @@ impl Peers {
         Some(self.lock().get(&node)?.confirmed_at)
     }
 
+    /// A peer refuses this process's connections, because it takes another one for the member.
+    pub(crate) fn disowned_by(&self, node: NodeId) {
+        if let Some(peer) = self.lock().get_mut(&node) {
+            peer.has_disowned = true;
+        }
+    }
+
     /// Whether most peers say that this process has been replaced. A single one may have an old member list.
     pub(super) fn is_disowned(&self) -> bool {
         let peers = self.lock();

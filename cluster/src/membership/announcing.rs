@@ -103,11 +103,17 @@ impl Membership {
             return rebuild::check_replaceable(self).map(|()| (response, None));
         }
         self.check_announcement(&caller).map_err(Rejection::Other)?;
-        let Announcement { from, directory, addresses, cluster, .. } = caller;
+        let Announcement { from, directory, incarnation, addresses, cluster, .. } = caller;
         let (recorded, obstacle) = (quorum.state().members.get(&from).cloned(), self.health.lost_majority());
         let is_due = recorded.as_ref().map_or(cluster.is_none(), |recorded| *recorded != addresses);
         let registered = quorum.state().image.nodes.get(&from).map(|it| it.registration.directory);
         if quorum.has_node(from, directory) {
+            let image = &quorum.state().image;
+            let has_rival = image.is_alive(from) && image.incarnation(from) != Some(incarnation);
+            // It may be a copy whose original only this node cannot reach. The Raft leader decides that.
+            if is_due && has_rival && obstacle.is_none() && quorum.leader().is_some() {
+                return Err(Rejection::Other(format!("node {from} is still up at another address")));
+            }
             quorum.addresses.set(from, addresses.clone(), recorded);
         } else if let Some(reason) = obstacle {
             return Err(Rejection::Other(reason));

@@ -76,7 +76,7 @@ impl<'a> Bootstrap<'a> {
                 accepted = self.listener.accept(), if greetings.len() < GREETINGS_MAX => match accepted {
                     Ok((stream, _)) => {
                         let respond = |caller| self.respond(&caller);
-                        greetings.push(self.transport.accept(stream, |_| Ok(()), respond));
+                        greetings.push(self.transport.accept(stream, |_| async { Ok(()) }, respond));
                     }
                     Err(_) => sleep(TICK).await,
                 },

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::error::NodeError;
 use crate::image::NodeId;
 use crate::local::unsupported;
-use crate::membership::{Membership, rebuild};
+use crate::membership::{Membership, copies, rebuild};
 use crate::metadata_log::Event;
 use crate::peer::link::{Link, LinkEvent};
 use crate::peer::transport::{Greeting, Purpose, Rejection};
@@ -42,6 +42,7 @@ fn report(node: &Membership, peer: NodeId, event: &LinkEvent<'_>) {
         LinkEvent::Failed(error) => match Rejection::of(error) {
             Some(Rejection::Removed) => node.local.fail(NodeError::Excluded(error.to_string())),
             _ => {
+                copies::stop_if_refused(&node.health, peer, error);
                 rebuild::stop_if_refused(node, peer, error);
                 node.health.peers.failed(peer, error.to_string());
             }
@@ -49,9 +50,9 @@ fn report(node: &Membership, peer: NodeId, event: &LinkEvent<'_>) {
     }
 }
 
-pub(crate) fn check_greeting(
+pub(crate) async fn check_greeting(
     node: &Membership,
-    greeting: &Greeting,
+    greeting: Greeting,
     is_for_raft: bool,
 ) -> Result<(), Rejection> {
     let (own, other, id) = (&node.local.dialer.cluster, &greeting.cluster, node.local.id);
@@ -61,7 +62,7 @@ pub(crate) fn check_greeting(
     } else if other.generation < own.generation {
         reject(rebuild::outdated(greeting.from))
     } else if other.generation > own.generation {
-        rebuild::respond(node, greeting)
+        rebuild::respond(node, &greeting)
     } else if node.local.quorum.state().retired.contains(&greeting.directory) {
         Err(Rejection::Removed)
     } else if greeting.feature_level_max() < node.local.feature_level() {
@@ -69,6 +70,6 @@ pub(crate) fn check_greeting(
     } else if is_for_raft != matches!(greeting.purpose, Purpose::Raft | Purpose::Heartbeat) {
         reject(format!("the addresses of node {id} are swapped: check --wal and --raft"))
     } else {
-        Ok(())
+        copies::check_caller(&node.health, &greeting).await
     }
 }

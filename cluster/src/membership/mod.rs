@@ -8,6 +8,7 @@
 //! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
 //! | `announcing` | New nodes and new addresses reach the member list. |
 //! | `links` | Connects to the members, and checks the greetings of callers. |
+//! | `copies` | Refuses a clone of a member that runs. |
 //! | `campaigning` | Lets the voter with the longest Raft log win after a restart. |
 //! | `raft_leader` | Fences and demotes members, and changes the voters. |
 //! | `readiness` | Whether it is safe to stop another node. |
@@ -16,6 +17,7 @@
 pub(crate) mod announcing;
 pub(crate) mod bootstrap;
 pub(crate) mod campaigning;
+pub(crate) mod copies;
 pub(crate) mod directory;
 pub(crate) mod founding;
 pub(crate) mod identity;

@@ -41,10 +41,6 @@ pub(super) fn outdated(caller: NodeId) -> String {
     format!("the quorum has been rebuilt, and node {caller} has not rejoined it")
 }
 
-fn is_rejection(error: &io::Error, reason: &str) -> bool {
-    Rejection::of(error).is_some_and(|rejection| rejection.to_string() == reason)
-}
-
 /// What a node knows of rebuilt quorums.
 #[derive(Default)]
 pub(super) struct Rebuilds {
@@ -102,7 +98,7 @@ pub(crate) async fn check_start(
 
 /// Stops a rebuilt node that a peer refuses, unless others have joined it.
 pub(super) fn stop_if_refused(node: &Membership, peer: NodeId, error: &io::Error) {
-    if is_rejection(error, STILL_RUNNING) && node.local.quorum.voters() == [node.local.id].into() {
+    if Rejection::is(error, STILL_RUNNING) && node.local.quorum.voters() == [node.local.id].into() {
         node.local.fail_with(|| withdraw(&node.local.data_dir, &format!("node {peer}")));
     }
 }
@@ -133,7 +129,7 @@ async fn ask_members(
     let question = Announcement { from, directory, incarnation: 0, cluster, addresses };
     let others = members.into_values().map(|member| member.wal).collect();
     let rejects = |(_, response): &(String, io::Result<Discovered>)| {
-        response.as_ref().is_err_and(|error| reasons.iter().any(|reason| is_rejection(error, reason)))
+        response.as_ref().is_err_and(|error| reasons.iter().any(|reason| Rejection::is(error, reason)))
     };
     announce_to(others, &question, transport, config).await.into_iter().find(rejects).map(|it| it.0)
 }
@@ -186,7 +182,7 @@ async fn is_rebuilt_at_known_address(node: &Membership, peer: NodeId) -> bool {
     addresses.extend(node.local.members().remove(&peer).map(|member| member.wal));
     let greet = |address: String| async move {
         let response = within(config.failure_timeout(), dialer.dial(peer, &address, Purpose::Requests)).await;
-        response.is_err_and(|error| is_rejection(&error, &outdated(node.local.id)))
+        response.is_err_and(|error| Rejection::is(&error, &outdated(node.local.id)))
     };
     join_all(addresses.into_iter().map(greet)).await.contains(&true)
 }

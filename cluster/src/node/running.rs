@@ -24,7 +24,7 @@ use crate::membership::directory::{Found, become_member, prepare};
 use crate::membership::identity::unusable;
 use crate::membership::leaving::HANDOVER_TIMEOUT;
 use crate::membership::readiness::{Waiting, warn_of_lost_majority};
-use crate::membership::{links, raft_leader, rebuild};
+use crate::membership::{copies, links, raft_leader, rebuild};
 use crate::metadata_log::{Driver, Event, Host, read_metadata};
 use crate::net::TcpListener;
 use crate::node::handle::Parts;
@@ -122,6 +122,7 @@ impl RunningNode {
         let own = announcement(&config, &transport, incarnation, &listeners);
         let bootstrap = Bootstrap::new(&config, &transport, &wal, own.as_ref(), &waiting);
         let identity = prepare(log, data_dir, bootstrap, found).await?;
+        copies::check_start(data_dir, &identity.cluster)?;
         rebuild::check_start(&identity, data_dir, &transport, &config).await?;
         let announcement = own.map(|own| Announcement { cluster: Some(identity.cluster.clone()), ..own });
         let process = Process { incarnation, feature_level_max: config.supported_feature_level() };

@@ -174,7 +174,7 @@ impl Node {
             // The response depends on the caller's connection.
             Call::Heartbeat => Reply::Unavailable,
             Call::Propose(_) | Call::Execute(_) | Call::Settle(_) => self.0.metadata_log.respond(call).await,
-            Call::Quorum(command) => calls::respond_to_command(&self.local().quorum, &command).await,
+            Call::Quorum(command) => calls::respond_to_command(&self.0.health, &command).await,
             Call::Host(request) => match self.0.service.get() {
                 Some(service) => service(request).await.map_or(Reply::Unavailable, Reply::Host),
                 None => Reply::Unavailable,

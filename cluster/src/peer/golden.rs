@@ -87,8 +87,8 @@ async fn connections_start_with_the_golden_frames() {
 
         let mut stream = TcpStream::connect(&address).await.unwrap();
         stream.write_all(&greeting).await.unwrap();
-        let judge = |read: &Greeting| {
-            assert_eq!(json(read), meaning);
+        let judge = |read: Greeting| async move {
+            assert_eq!(json(&read), meaning);
             serde_json::from_str(verdict).unwrap()
         };
         let accepted =

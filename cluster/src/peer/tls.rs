@@ -192,7 +192,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let accept = async || {
             let respond = |_| Ok(Discovered::Member { node, moved: Vec::new() });
-            server.accept(listener.accept().await.unwrap().0, |_| Ok(()), respond).await
+            server.accept(listener.accept().await.unwrap().0, |_| async { Ok(()) }, respond).await
         };
         let cluster = ClusterId { id: String::new(), founder: 1, generation: 0 };
         let dialer = Dialer { transport: caller.clone(), cluster, process: None };

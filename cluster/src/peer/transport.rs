@@ -78,6 +78,11 @@ impl Rejection {
     pub(crate) fn of(error: &io::Error) -> Option<&Rejection> {
         error.get_ref()?.downcast_ref()
     }
+
+    /// Whether a connection failed because the peer gave this reason.
+    pub(crate) fn is(error: &io::Error, reason: &str) -> bool {
+        Rejection::of(error).is_some_and(|rejection| rejection.to_string() == reason)
+    }
 }
 
 /// One node's side of its connections.
@@ -180,10 +185,10 @@ impl Transport {
 
     /// Reads a greeting, and responds as `judge` says. An error is what the peer was told, if anything. An
     /// announcement gets its response from `respond`, and ends the connection.
-    pub(crate) async fn accept(
+    pub(crate) async fn accept<F: Future<Output = Result<(), Rejection>>>(
         &self,
         stream: TcpStream,
-        judge: impl FnOnce(&Greeting) -> Result<(), Rejection>,
+        judge: impl FnOnce(Greeting) -> F,
         respond: impl FnOnce(Announcement) -> Result<Discovered, Rejection>,
     ) -> io::Result<Option<(Box<dyn Stream>, Greeting)>> {
         within(GREETING_TIMEOUT, async {
@@ -204,14 +209,16 @@ impl Transport {
                     return send_json(&mut stream, &response).await.map(|()| None);
                 }
             };
-            let judged = greeting.and_then(|greeting| {
+            let judging = async {
+                let greeting = greeting?;
                 let Greeting { from, to, .. } = greeting;
                 self.check_name(certificate.as_ref(), from)?;
                 if to != self.node {
                     return Err(Rejection::Other(format!("this is node {}, not node {to}", self.node)));
                 }
-                judge(&greeting).map(|()| greeting)
-            });
+                judge(greeting.clone()).await.map(|()| greeting)
+            };
+            let judged = judging.await;
             send_json(&mut stream, &judged.as_ref().map(drop)).await?;
             Ok(Some((stream, judged.map_err(io::Error::other)?)))
         })

@@ -66,9 +66,12 @@ impl Addresses {
         });
     }
 
+    pub(super) fn announced_raft(&self, node: NodeId) -> Option<String> {
+        self.lock().get(&node).map(|it| it.announced.raft.clone())
+    }
+
     fn of_raft(&self, id: u64) -> Option<String> {
-        let announced = self.lock().get(&node_of(id)).map(|it| it.announced.raft.clone());
-        announced.or_else(|| {
+        self.announced_raft(node_of(id)).or_else(|| {
             let stored = self.metrics.get()?.borrow_watched().membership_config.clone();
             Some(stored.membership().get_node(&id)?.addr.clone())
         })

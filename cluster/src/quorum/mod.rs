@@ -131,6 +131,11 @@ impl Quorum {
         self.metrics(|now| now.membership_config.voter_ids().map(node_of).collect())
     }
 
+    /// Where a member's Raft listener is, as it has announced or as is recorded.
+    pub(crate) fn raft_address(&self, node: NodeId) -> Option<String> {
+        self.addresses.announced_raft(node).or_else(|| Some(self.state().members.get(&node)?.raft.clone()))
+    }
+
     /// Whether this directory of a node is a voter or a learner.
     pub(crate) fn has_node(&self, node: NodeId, directory: u128) -> bool {
         self.metrics(|now| now.membership_config.membership().get_node(&raft_id(node, directory)).is_some())

@@ -43,6 +43,8 @@ pub(super) enum Fault {
     HungDisk,
     /// One node has a lasting [`Defect`].
     HalfDead,
+    /// A copy of a running node boots beside it.
+    CloneMachine,
 }
 
 use Fault::*;
@@ -52,6 +54,7 @@ impl Fault {
     pub(super) const ALL: &[Fault] = &[
         Kill, PowerCut, KillAll, Stop, Pause, Isolate, CutLink, LoseResponses, FlakyNetwork, StoreOutage,
         FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk, SlowDisk, HungDisk, HalfDead,
+        CloneMachine,
     ];
 
     pub(super) fn applies_to(self, plan: &Plan) -> bool {
@@ -60,7 +63,7 @@ impl Fault {
             StoreOutage | FlakyStore => plan.has_store,
             DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
             KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
-            HalfDead => plan.kind == Kind::Cluster,
+            HalfDead | CloneMachine => plan.kind == Kind::Cluster,
             SlowDisk | HungDisk => plan.kind != Kind::Stateless,
             // Only replicas repair each other.
             CorruptDisk => {
@@ -72,7 +75,7 @@ impl Fault {
     }
 
     fn is_exclusive(self) -> bool {
-        matches!(self, RestoreDisk | WipeDisk | CorruptDisk | HalfDead)
+        matches!(self, RestoreDisk | WipeDisk | CorruptDisk | HalfDead | CloneMachine)
     }
 }
 
@@ -155,6 +158,7 @@ impl Injector<'_> {
             SlowDisk => during(|| sim.disk(node).delay_writes(50), || sim.disk(node).repair()).await,
             HungDisk => self.hang_disk(node).await,
             HalfDead => self.half_dead(node).await,
+            CloneMachine => self.boot_clone(node).await,
         }
         if fault.is_exclusive() {
             settle(self.run).await;
@@ -199,6 +203,12 @@ impl Injector<'_> {
         let slowest = sim.slowest_write(&topic, 10_000).await;
         promise!(slowest < WRITE_TIME_MAX, "a write takes {slowest:?} while node {node} has {defect:?}");
         sim.repair();
+    }
+
+    async fn boot_clone(&self, node: i32) {
+        let clone = self.sim.clone_machine(node);
+        hold().await;
+        promise!(clone.try_start(node).await.is_err(), "a clone of node {node} serves beside it");
     }
 
     async fn flaky_network(&self) {

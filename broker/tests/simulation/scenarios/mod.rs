@@ -1,6 +1,7 @@
 //! Scripted scenarios, one file for each area.
 
 mod busy_bucket;
+mod clones;
 mod corruption;
 mod diskless;
 mod fetch_sessions;

@@ -258,6 +258,15 @@ impl Sim {
         self.machine(node).disk.replace(snapshot.snapshot());
     }
 
+    /// Another machine with a copy of a node's disk, and its seeds.
+    pub(crate) fn clone_machine(&self, node: i32) -> Sim {
+        let seeds = self.setup_of(node).cluster.seeds;
+        let clone =
+            Sim::new(self.setup.borrow().clone().with(|it| (it.seeds, it.cluster.seeds) = (0, seeds)));
+        clone.restore(node, &self.disk(node));
+        clone
+    }
+
     pub(crate) fn wipe(&self, node: i32) {
         self.restore(node, &Disk::empty());
     }
