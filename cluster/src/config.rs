@@ -68,6 +68,9 @@ pub struct PeerTlsConfig {
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
+    /// Whether the node also talks to nodes without TLS, so that a rolling restart can turn it on or off.
+    #[serde(default)]
+    pub optional: bool,
 }
 
 impl Default for ClusterConfig {
@@ -134,9 +137,12 @@ impl ClusterConfig {
             if address.port() == 0 && self.announces() {
                 return Err(NodeError::setting(key, address, "needs a fixed port, which the node announces"));
             }
-            if !address.ip().is_loopback() && self.tls.is_none() && !self.allow_plaintext {
-                let rule = "is not on loopback, so it needs cluster.tls (see `thalweg cluster certs`), or \
-                    cluster.allow_plaintext on a network that you trust";
+            if !address.ip().is_loopback()
+                && self.tls.as_ref().is_none_or(|tls| tls.optional)
+                && !self.allow_plaintext
+            {
+                let rule = "is not on loopback, so it needs cluster.tls (see `thalweg cluster certs`) that \
+                    is not optional, or cluster.allow_plaintext on a network that you trust";
                 return Err(NodeError::setting(key, address, rule));
             }
         }

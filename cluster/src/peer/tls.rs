@@ -63,7 +63,14 @@ impl Tls {
     pub(crate) fn open(config: &PeerTlsConfig, node: NodeId) -> Result<Tls, NodeError> {
         let files = vec![config.certificate.clone(), config.key.clone(), config.ca.clone()];
         let loaded = Reloading::new(files, || Loaded::read(config, node))?;
+        if config.optional {
+            tracing::warn!("cluster.tls.optional is set, so nodes without a certificate are accepted");
+        }
         Ok(Tls { config: config.clone(), node, loaded: Mutex::new(loaded) })
+    }
+
+    pub(super) fn is_optional(&self) -> bool {
+        self.config.optional
     }
 
     /// What the next connection uses.
@@ -178,7 +185,7 @@ mod tests {
             std::fs::write(&path, pem).unwrap();
             path
         });
-        PeerTlsConfig { ca, certificate, key }
+        PeerTlsConfig { ca, certificate, key, optional: false }
     }
 
     fn transport(config: &PeerTlsConfig, node: NodeId) -> Arc<Transport> {
@@ -192,15 +199,45 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let accept = async || {
             let respond = |_| Ok(Discovered::Member { node, moved: Vec::new() });
-            server.accept(listener.accept().await.unwrap().0, |_| async { Ok(()) }, respond).await
+            loop {
+                let _ =
+                    server.accept(listener.accept().await.unwrap().0, |_| async { Ok(()) }, respond).await;
+            }
         };
         let cluster = ClusterId { id: String::new(), founder: 1, generation: 0 };
         let dialer = Dialer { transport: caller.clone(), cluster, process: None };
         let addresses = Member::new("k:1", "w:1", "r:1");
         let own = Announcement { from, directory: 1, incarnation: 1, cluster: None, addresses };
-        let greeted = tokio::join!(dialer.dial(node, &address, Purpose::Requests), accept()).0.err();
-        let announced = tokio::join!(caller.announce(&address, &own), accept()).0.err();
-        [greeted, announced].map(|error| error.map(|it| it.to_string()).unwrap_or_default())
+        let calling = async {
+            let greeted = dialer.dial(node, &address, Purpose::Requests).await.err();
+            [greeted, caller.announce(&address, &own).await.err()]
+        };
+        let errors = tokio::select! { errors = calling => errors, never = accept() => never };
+        errors.map(|error| error.map(|it| it.to_string()).unwrap_or_default())
+    }
+
+    #[tokio::test]
+    async fn optional_tls_connects_to_nodes_with_and_without_it_and_still_checks_certificates() {
+        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::generate().unwrap());
+        let optional = |authority: &Authority, node| {
+            transport(&PeerTlsConfig { optional: true, ..write(dir.path(), authority, node) }, node)
+        };
+        let plain = Arc::new(Transport { node: 1, directory: 1, tls: None, allow_plaintext: false });
+        let (between, required) = (optional(&authority, 2), transport(&write(dir.path(), &authority, 3), 3));
+        let foreign = optional(&Authority::generate().unwrap(), 4);
+        let pairs = [
+            (&plain, &between, true),
+            (&between, &required, true),
+            (&plain, &required, false),
+            (&between, &foreign, false),
+        ];
+        for (first, second, connects) in pairs {
+            for (from, to) in [(first, second), (second, first)] {
+                let errors = errors(from, from.node, to, to.node).await;
+                assert!(errors.iter().all(|it| it.is_empty() == connects), "{}: {errors:?}", from.node);
+            }
+        }
+        assert_eq!(errors(&between, 2, &required, 5).await, ["the certificate is not that of node 5"; 2]);
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thalweg_raft::openraft::Stream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 use crate::ids::ClusterId;
 use crate::image::NodeId;
@@ -25,6 +25,7 @@ const GREETING_BYTES_MAX: usize = 4096;
 const DISCOVERED_BYTES_MAX: usize = 512 << 10;
 /// The TLS server name for a node whose id is not known.
 const SEED_NAME: &str = "seed.thalweg";
+const TLS_HINT: &str = "while some nodes have no cluster.tls, the others need cluster.tls.optional";
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a connection carries.
@@ -160,7 +161,7 @@ impl Transport {
     }
 
     fn check_name(&self, certificate: Option<&CertificateDer<'_>>, node: NodeId) -> Result<(), Rejection> {
-        if self.tls.is_some() && !certificate.is_some_and(|it| names_node(it, node)) {
+        if !certificate.map_or(self.tls.as_ref().is_none_or(Tls::is_optional), |it| names_node(it, node)) {
             return Err(Rejection::Other(format!("the certificate is not that of node {node}")));
         }
         Ok(())
@@ -169,16 +170,44 @@ impl Transport {
     /// The caller must [check the name](Self::check_name) in the certificate.
     async fn connect(&self, server_name: String, address: &str) -> io::Result<Connection> {
         let addresses = resolve(address).await?;
-        if self.tls.is_none() && !self.allow_plaintext && addresses.iter().any(|it| !it.ip().is_loopback()) {
+        let open = || async {
+            let stream = TcpStream::connect(&addresses[..]).await?;
+            stream.set_nodelay(true).map(|()| stream)
+        };
+        if let Some(tls) = &self.tls {
+            let name =
+                ServerName::try_from(server_name).map_err(|_| malformed("the node's id is invalid"))?;
+            match tls.current().connector.connect(name, open().await?).await {
+                Ok(stream) => {
+                    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+                    return Ok((Box::new(stream), certificate));
+                }
+                // A node without TLS hangs up. A refused certificate is invalid data, and must not be hidden.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(error),
+                Err(_) if tls.is_optional() => {}
+                Err(error) => return Err(io::Error::new(error.kind(), format!("{error}; {TLS_HINT}"))),
+            }
+        }
+        if !self.allow_plaintext && addresses.iter().any(|it| !it.ip().is_loopback()) {
             return Err(io::Error::other(
                 "it is not on loopback: set cluster.tls or cluster.allow_plaintext",
             ));
         }
-        let stream = TcpStream::connect(&addresses[..]).await?;
-        stream.set_nodelay(true)?;
-        let Some(tls) = &self.tls else { return Ok((Box::new(stream), None)) };
-        let name = ServerName::try_from(server_name).map_err(|_| malformed("the node's id is invalid"))?;
-        let stream = tls.current().connector.connect(name, stream).await?;
+        Ok((Box::new(open().await?), None))
+    }
+
+    /// The server's side of the TLS handshake, if the connection has one.
+    async fn handshake(&self, stream: TcpStream) -> io::Result<Connection> {
+        let mut stream: Box<dyn Stream> = Box::new(stream);
+        let Some(tls) = &self.tls else { return Ok((stream, None)) };
+        if tls.is_optional() {
+            let mut buffered = BufReader::new(stream);
+            if buffered.fill_buf().await?.first() == MAGIC.first() {
+                return Ok((Box::new(buffered), None));
+            }
+            stream = Box::new(buffered);
+        }
+        let stream = tls.current().acceptor.accept(stream).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         Ok((Box::new(stream), certificate))
     }
@@ -193,14 +222,7 @@ impl Transport {
     ) -> io::Result<Option<(Box<dyn Stream>, Greeting)>> {
         within(GREETING_TIMEOUT, async {
             stream.set_nodelay(true)?;
-            let (mut stream, certificate): Connection = match &self.tls {
-                Some(tls) => {
-                    let stream = tls.current().acceptor.accept(stream).await?;
-                    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-                    (Box::new(stream), certificate)
-                }
-                None => (Box::new(stream), None),
-            };
+            let (mut stream, certificate) = self.handshake(stream).await?;
             let greeting = match read_opening(&mut stream).await? {
                 Opening::Greeting(greeting) => greeting,
                 Opening::Announcement(caller) => {
