@@ -4,16 +4,14 @@ use std::ops::Range;
 use std::time::Instant;
 
 use anyhow::Context;
-use kafka_protocol::messages::AlterPartitionReassignmentsRequest;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
-use thalweg_broker::client::{Cluster, To};
+use thalweg_broker::client::Cluster;
 use tokio::task::JoinSet;
 
 use crate::bench::cluster::requests::{create_topic, healthy, produce_until_acknowledged, topic_name};
-use crate::bench::cluster::{Report, Scale};
-use crate::broker::{CHANGE_MS, Checked};
+use crate::bench::cluster::{Report, Scale, metadata_mix};
 use crate::cluster::local::LocalCluster;
 
 const TOPIC: &str = "assigned";
@@ -29,12 +27,7 @@ async fn reassign(client: &mut Cluster, partitions: Range<i32>, round: i32) -> a
     });
     let topic =
         ReassignableTopic::default().with_name(topic_name(TOPIC)).with_partitions(partitions.collect());
-    let request =
-        AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_MS);
-    let response = client.call(To::Controller, &request).await?;
-    let results = response.responses.iter().flat_map(|topic| &topic.partitions);
-    let code = results.map(|it| it.error_code).chain([response.error_code]).find(|code| *code != 0);
-    Ok(Checked(code.unwrap_or(0), None).or_say(|| "reassigning partitions".into())?)
+    metadata_mix::reassign(client, vec![topic]).await
 }
 
 async fn changes_per_s(cluster: &mut LocalCluster, scale: Scale, batch: i32) -> anyhow::Result<f64> {
@@ -92,6 +85,11 @@ pub(super) async fn measure(
             rate,
             "changes/s",
         )?;
+    }
+    for batch in [1, BATCH] {
+        let rate = metadata_mix::operations_per_s(cluster, scale, CLIENTS, batch).await?;
+        let name = format!("create, alter, reassign, delete by {CLIENTS} clients, {batch} in each request");
+        report.add(&name, rate, "changes/s")?;
     }
     Ok(())
 }

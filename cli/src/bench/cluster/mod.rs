@@ -3,6 +3,7 @@
 mod failover;
 mod idle_partitions;
 mod metadata;
+mod metadata_mix;
 pub(super) mod requests;
 mod slow_disk;
 
