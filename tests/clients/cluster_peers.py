@@ -6,6 +6,7 @@ The protocol is that of cluster/src/peer/transport.rs and cluster/src/peer/wire.
 import contextlib
 import json
 import random
+import signal
 import socket
 import ssl
 import struct
@@ -141,6 +142,18 @@ def a_certificate_of_another_authority_or_node_is_refused(cluster):
     check_serves(cluster, "after-certificates")
 
 
+def rolling_restarts_turn_on_tls(cluster):
+    cluster.use_tls()
+    for optional in "true", "false":
+        cluster.common.append(f"cluster.tls.optional={optional}")
+        for node in 1, 2, 3:
+            cluster.stop(node, signal.SIGTERM)
+            cluster.start(node)
+            cluster.healthy()
+    check_serves(cluster, "with-tls")
+    await_close(connect(cluster, "requests"), greeting(cluster, "requests"))
+
+
 def with_tls(cluster):
     cluster.use_tls()
     cluster.form()
@@ -152,5 +165,8 @@ SUITES = [
         a_peer_of_another_cluster_or_version_is_told_why_it_is_refused,
         a_certificate_of_another_authority_or_node_is_refused,
     ]),
-    Suite([bad_input_on_peer_listeners_leaves_the_cluster_healthy], Cluster.form, "plaintext"),
+    Suite(set_up=Cluster.form, variant="plaintext", tests=[
+        bad_input_on_peer_listeners_leaves_the_cluster_healthy,
+        rolling_restarts_turn_on_tls,
+    ]),
 ]
