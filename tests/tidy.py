@@ -45,6 +45,10 @@ CLUSTER_LAYERS = [  # the same for cluster/src
     "golden", "planted", "net", "image", "ids", "error", "controller", "replication", "config", "records", "messages",
     "peer", "quorum", "local", "health", "calls", "metadata_log", "membership", "node",
 ]
+REMOTE_LAYERS = [  # and for remote/src
+    "backoff", "memory", "pem", "redact", "reservation", "stretches", "threads", "throttle", "store", "leases", "tier",
+    "wal", "subscriptions", "modes",
+]
 UNSAFE = ("io/", "bindings/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
@@ -205,11 +209,12 @@ def layers(tree: Tree, root: str, order: list[str]) -> Iterator[tuple[str, int, 
         if parts[0] not in rank:
             yield path, 1, f"`{parts[0]}` is in no layer: add it to its crate's list in {SELF}"
             continue
-        for _, line, _, match in find([(path, code)], rf"\b(?:crate::|(?:super::){{{len(parts)}}})(\w+|[{{*])"):
-            if match.group(1) not in rank:
+        for _, line, _, match in find([(path, code)], rf"\b(?:crate::|(?:super::){{{len(parts)}}})(\w+|\{{[\w, ]+\}}|[{{*])"):
+            names = match.group(1).strip("{}").split(", ")
+            if not rank.keys() >= set(names):
                 yield path, line, f"`{match.group()}` hides the layer: name the module that defines the item"
-            elif rank[match.group(1)] > rank[parts[0]]:
-                yield path, line, f"{parts[0]} must not import {match.group(1)}: move the shared item down"
+            elif above := [name for name in names if rank[name] > rank[parts[0]]]:
+                yield path, line, f"{parts[0]} must not import {above[0]}: move the shared item down"
 
 def engine_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
     """The engine's modules import downwards only, so that no two form a cycle."""
@@ -290,6 +295,7 @@ RULES = {  # each gives path, line, and what is wrong and what to do
     "engine_layers": engine_layers,
     "broker_layers": broker_layers,
     "cluster_layers": lambda tree: layers(tree, "cluster/src/", CLUSTER_LAYERS),
+    "remote_layers": lambda tree: layers(tree, "remote/src/", REMOTE_LAYERS),
     "engine_impls": lambda tree: impls(tree, "engine/src/"),
     "cluster_impls": lambda tree: impls(tree, "cluster/src/"),
     "leftovers": lambda tree: find(tree.of("", but=SELF), r"\b(?:TODO|FIXME|XXX)\b|\b(?:todo|unimplemented|dbg)!",
@@ -326,6 +332,7 @@ dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == broker/src/metadata/view.rs: use crate::refusal::Refusal; use crate::node::Running; // ~broker_layers
 == cluster/src/health/peers.rs: use crate::local::Local; use crate::node::Node; // ~cluster_layers
 impl Node {} // ~cluster_impls
+== remote/src/tier/handle.rs: use crate::{memory, store}; use crate::{modes, store}; // ~remote_layers
 == engine/src/v2/offsets.rs: // ~names ~engine_layers
 == engine/src/wal/ring.rs: use crate::ids::Offset; use super::group::Placed; pub struct Ring;
 use crate::shard::Shard; use super::super::api::Log; // ~engine_layers*2

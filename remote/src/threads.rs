@@ -18,6 +18,12 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work)
 }
 
+/// Runs a future on this thread.
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+    // Inside a tokio task, an exhausted budget would keep the result from ever being seen.
+    thalweg::block_on(tokio::task::unconstrained(future))
+}
+
 /// Runs `work` in the context of `runtime`. A thread that is exiting has lost tokio's thread-local state, so
 /// it has another thread do that.
 pub(crate) fn in_context<T: Send>(runtime: &Handle, work: impl FnOnce() -> T + Send) -> io::Result<T> {

@@ -26,7 +26,6 @@ pub use copy::PartitionCopy;
 pub use mode::{PartitionOptions, StorageMode};
 pub use object_log::{ObjectLog, ObjectLogConfig, ObjectPartition};
 pub use pending::Pending;
-pub(crate) use pending::block_on;
 pub use storage::{ModeStats, Storage, StorageConfig};
 pub use table::Table;
 pub use wal_backend::{Admission, Durability, WalBackend, WriteGuarantee, Written};

@@ -8,6 +8,7 @@ use thalweg_io::fork::{Origin, ProcessLocal};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use crate::threads::block_on;
 use crate::wal::WalError;
 
 /// A log's runtime, and the process that has its threads.
@@ -52,12 +53,6 @@ impl<T: Send + 'static> Pending<T> {
     pub fn wait(self) -> Result<T, WalError> {
         block_on(self)
     }
-}
-
-/// Runs a future on this thread.
-pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
-    // Inside a tokio task, an exhausted budget would keep the result from ever being seen.
-    thalweg::block_on(tokio::task::unconstrained(future))
 }
 
 impl<T> Future for Pending<T> {

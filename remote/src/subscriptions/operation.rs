@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use thalweg::{AppendError, FetchError, Offset, PartitionError};
 
 use crate::leases::MetadataError;
-use crate::modes::block_on;
+use crate::threads::block_on;
 use crate::tier::TierError;
 use crate::wal::WalError;
 

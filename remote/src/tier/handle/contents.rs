@@ -26,7 +26,7 @@ impl Tier {
         } else if self._threads.is_some() && thalweg_io::sim::Process::current().is_none() {
             let mut whole = root.clone();
             let expanding = async move { expand(&*store, &mut whole).await.map(|()| whole) };
-            if let Some(Ok(whole)) = crate::modes::block_on(self.on_own_threads(expanding)) {
+            if let Some(Ok(whole)) = crate::threads::block_on(self.on_own_threads(expanding)) {
                 return whole;
             }
         }

@@ -8,10 +8,10 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 
 use super::Tier;
-use crate::modes::block_on;
 use crate::reservation::Reservation;
 use crate::store::ObjectStore;
 use crate::threads::Threads;
+use crate::threads::block_on;
 use crate::tier::commands::Commands;
 use crate::tier::config::{TierConfig, TierConfigError};
 use crate::tier::context::{Context, Standing};
